@@ -57,3 +57,10 @@ pub(super) struct Rebased {
     /// blank, or had another history.
     pub(super) shares_cut: bool,
 }
+
+/// What other machines need to know of this node's mastership.
+#[derive(Clone, Copy)]
+pub(super) struct MasterOf {
+    pub epoch: Epoch,
+    pub open: bool,
+}

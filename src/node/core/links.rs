@@ -14,10 +14,9 @@
 
 use slog::Logger;
 
-use crate::node::core::generations::generation_of;
 use crate::node::core::start::StartError;
 use crate::shelf::Shelf;
-use crate::storage::task::CURRENT;
+use crate::storage::task::{CURRENT, generation_of};
 use crate::storage::{Disk, DiskFile, synced};
 use crate::types::Epoch;
 

@@ -1,4 +1,6 @@
 use crate::node::core::Core;
+use crate::node::core::local_file::FIRST;
+use crate::shelf::Shelf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,20 +10,19 @@ use super::*;
 use crate::delays::DAMAGED_TAIL_PATIENCE_MS;
 use crate::node::core::Action;
 use crate::node::core::role::Role;
-use crate::node::core::start::FIRST;
 use crate::node::core::testing::{asked_for, carry_out, first_of, says};
 use crate::node::core::{Input, role::slave};
 use crate::pack::blocks::Lister;
 use crate::proto::control::peer_message::Kind;
-use crate::proto::replication as rep;
 use crate::proto::replication::client_reply::Answer;
 use crate::proto::replication::client_request::Ask;
+use crate::proto::{control as pb, replication as rep};
 use crate::replication::wire;
 use crate::shelf::testing::commit;
-use crate::storage::Disk;
 use crate::storage::mirror::MirrorDisk;
 use crate::storage::task::CURRENT;
-use crate::types::{BootId, ConnId, Epoch, Seq};
+use crate::storage::{CHECK_BLOCK, Disk};
+use crate::types::{BootId, ConnId, Epoch, Generation, Now, Seq, Tip};
 
 const CLIENT: ConnId = ConnId(1);
 const OTHER: ConnId = ConnId(2);
@@ -154,7 +155,8 @@ impl Fixture {
     }
 
     fn is_healed(&self) -> bool {
-        self.disk.bytes(FIRST) == self.good && self.core.cx.damage.bad.is_empty()
+        self.disk.bytes(FIRST) == self.good
+            && self.core.cx.rot_report().is_none_or(|rot| rot.bad.is_empty())
     }
 
     fn kept(&self) -> Vec<String> {

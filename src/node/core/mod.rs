@@ -55,12 +55,13 @@ use crate::storage::names::Kept;
 use crate::types::{BootId, NodeId};
 
 pub use generations::base_fetch::partial_name;
-pub use generations::fetch_server::FETCH_BYTES_MAX;
 pub use io::{Action, Input, lane};
+pub use local_file::FIRST;
 pub use local_file::follow::FOLLOW_BYTES;
+pub use local_file::served::FETCH_BYTES_MAX;
 pub use members::REMOVED;
 pub use router::Core;
-pub use start::{FIRST, StartError, start};
+pub use start::{StartError, start};
 
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
 /// after a full stop.

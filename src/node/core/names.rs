@@ -16,7 +16,7 @@ use crate::proto::control::FilesReport;
 use crate::storage::DiskError;
 use crate::storage::names::{Expected, Looked};
 use crate::storage::task::{AMNESIAC, CURRENT, DiskTask, REJOINING};
-use crate::types::{Generation, Now, Tip};
+use crate::types::Now;
 
 #[derive(Default)]
 pub(super) struct Names {
@@ -62,31 +62,6 @@ impl Context {
             kept: self.setup.kept.clone(),
             aside: self.now.wall_us.to_string(),
         }
-    }
-
-    /// If the current file has no name, what is durable up to `tip` does not count yet. Then this notes it for later
-    /// and returns true.
-    pub(super) fn hold_nameless(&mut self, generation: Generation, tip: Tip) -> bool {
-        if self.file.nameless.is_none() {
-            return false;
-        }
-        self.file.held_nameless = Some((generation, tip));
-        true
-    }
-
-    /// The noted transactions were cut off.
-    pub(super) fn forget_held(&mut self) {
-        self.file.held_nameless = None;
-    }
-
-    pub(super) fn is_nameless(&self) -> bool {
-        self.file.nameless.is_some()
-    }
-
-    /// Used for the status, and as the reason why another node should be master.
-    pub(super) fn nameless_text(&self) -> Option<String> {
-        let why = self.file.nameless.as_ref()?;
-        Some(format!("its data file has lost its name, and can't be restored: {why}"))
     }
 }
 

@@ -1,16 +1,16 @@
 use crate::node::core::Core;
+use crate::node::core::local_file::FIRST;
 use std::sync::Arc;
 
 use super::*;
 use crate::node::core::Input;
 use crate::node::core::role::Role;
-use crate::node::core::start::FIRST;
 use crate::node::core::testing::{carry_out, first_of_three};
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
-use crate::types::Seq;
+use crate::types::{Generation, Seq};
 
 fn at(ms: u64) -> Now {
     Now { mono_us: 1 + 1000 * ms, wall_us: 1 + 1000 * ms }

@@ -1,9 +1,9 @@
 use crate::node::core::Core;
+use crate::node::core::local_file::FIRST;
 use std::sync::Arc;
 
 use super::*;
 use crate::node::core::Input;
-use crate::node::core::start::FIRST;
 use crate::node::core::testing::{carry_out, elect_second, first_of, own_generation};
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{AdminRequest, Outcome, Verify as VerifyVerb};

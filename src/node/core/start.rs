@@ -47,14 +47,14 @@ use crate::delays::Retry;
 use crate::durus::CommitChecker;
 use crate::mutants::{self, Mutant};
 use crate::node::core::clients::Clients;
-use crate::node::core::clients::durability;
-use crate::node::core::clients::durability::{Acknowledged, Losses};
 use crate::node::core::consensus::Consensus;
 use crate::node::core::context::{Context, Own};
 use crate::node::core::generations::Generations;
 use crate::node::core::leading::Leading;
 use crate::node::core::local_file::LocalFile;
-use crate::node::core::mend::Damage;
+use crate::node::core::local_file::acknowledged::Acknowledged;
+use crate::node::core::local_file::damage::Damage;
+use crate::node::core::local_file::losses::{self, Losses};
 use crate::node::core::peers::Peers;
 use crate::node::core::role::Role;
 use crate::node::core::status::admin;
@@ -79,8 +79,6 @@ use crate::work::Work;
 const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when it last ran. No \
     object is lost: current.durus is a Durus file, which stock Durus opens";
 
-/// The first generation's file.
-pub const FIRST: &str = "g00000001.durus";
 /// How many of the newest transactions are read again, to recognise repeated commits.
 const REMEMBER_SEQS: u64 = 50_000;
 /// How many bytes of them are read at most.
@@ -212,7 +210,7 @@ pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
     let shelf = data_file::open_current(&disk, promised, &log, now, others, was_used)?;
     write_again(&*disk, &shelf, ended, &log)?;
     disk_space::begin(&*disk)?;
-    let cut_before = durability::cut_before(&*disk, setup.id)?;
+    let cut_before = losses::cut_before(&*disk, setup.id)?;
     let is_promise_lost = lost.promise && !mutants::broken(Mutant::PromiseWithoutBarrier);
     let recovering = still_lost(&*disk, &shelf, loss::read(&*disk, promised)?)?;
     // The loss counts from now on, so it must be durable.

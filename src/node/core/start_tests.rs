@@ -1,7 +1,8 @@
+use crate::node::core::local_file::FIRST;
 use crate::node::core::testing::asked_for;
 use std::sync::Arc;
 
-use super::{FIRST, StartError, start};
+use super::{StartError, start};
 use crate::control;
 use crate::node::core::testing::{carry_out, elect_second, first_of, own_generation, setup_of};
 use crate::node::core::{Action, Core, Input};

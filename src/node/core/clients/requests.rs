@@ -19,7 +19,7 @@ use crate::node::core::clients::Clients;
 use crate::node::core::context::Context;
 use crate::node::core::context::Handled;
 use crate::node::core::local_file::LocalFile;
-use crate::node::core::mend::Damage;
+use crate::node::core::local_file::damage::Damage;
 use crate::node::core::{Action, Input};
 use crate::plausible::{Disbelieved, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::proto::control::peer_message::Kind;

@@ -14,8 +14,8 @@ use crate::plausible::{Claim, Disbelieved};
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{
-    Asked, Command, Member as MemberMessage, MemberUp, OddityKind, Propose, QuarantineCause,
-    RaftMessage, RaftRecord, SnapshotPlace,
+    Asked, Command, ControlState, Member as MemberMessage, MemberUp, OddityKind, Propose,
+    QuarantineCause, RaftMessage, RaftRecord, SnapshotPlace,
 };
 use crate::raft::{Driver, DriverError, HEARTBEAT};
 use crate::replication::quorum::majority;
@@ -491,6 +491,11 @@ impl Context {
         for message in messages {
             self.send(NodeId(message.to), Kind::Raft(message));
         }
+    }
+
+    /// The replicated state as a message.
+    pub fn control_message(&self) -> ControlState {
+        ControlState::decode(&self.control.encode()[..]).expect("what was just encoded")
     }
 }
 

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::node::core::generations::file_name;
-use crate::node::core::start::FIRST;
+use crate::node::core::local_file::FIRST;
 use crate::node::core::testing::{first_of_three, says};
 use crate::node::core::{Action, Core};
 use crate::pack::Build;
@@ -10,7 +10,7 @@ use crate::shelf::testing::{commit, get, put};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
 use crate::storage::task::CURRENT;
-use crate::types::{Now, Seq};
+use crate::types::{Chain, Now, Seq};
 
 const NOW: Now = Now { mono_us: 1, wall_us: 1 };
 

@@ -1,18 +1,18 @@
 use crate::node::core::Core;
+use crate::node::core::local_file::FIRST;
 use crate::node::core::testing::asked_for;
 use std::sync::Arc;
 
 use super::*;
 use crate::node::core::Action;
 use crate::node::core::generations::file_name;
-use crate::node::core::start::FIRST;
 use crate::node::core::testing::{elect_second, first_of_three, own_generation};
 use crate::pack::{Build, Job, JobOutcome};
 use crate::shelf::Shelf;
 use crate::shelf::testing::{commit, put};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
-use crate::storage::task::CURRENT;
+use crate::storage::task::{CURRENT, DiskTask};
 use crate::types::Now;
 
 #[test]

@@ -24,13 +24,11 @@ use crate::node::core::generations::packing::PackRun;
 use crate::node::core::generations::rebase::Rebase;
 use crate::node::core::generations::rebase_stats::RebaseStats;
 use crate::node::core::generations::tail_fetch::TailFetch;
-use crate::node::core::local_file::tasks::Purpose;
-use crate::node::core::start::FIRST;
+use crate::node::core::local_file::FIRST;
 use crate::policy::keep::{Old, Rules, why_kept};
 use crate::proto::control::{Beat, NodeReport, OldFile};
 use crate::replication::wire;
-use crate::storage::task::DiskTask;
-pub use crate::storage::task::generation_of;
+use crate::storage::task::generation_of;
 use crate::types::{Chain, Generation};
 
 /// Prefix of the names of bases that are being built.
@@ -176,10 +174,6 @@ impl Context {
             slog::info!(self.log, "removing what a pack has left"; "files" => left.join(" "));
             self.remove(left);
         }
-    }
-
-    pub fn remove(&mut self, names: Vec<String>) {
-        self.disk(Purpose::Housekeeping, DiskTask::Remove { names });
     }
 }
 

@@ -1,10 +1,10 @@
 use crate::node::core::Core;
+use crate::node::core::local_file::FIRST;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::*;
 use crate::node::core::generations::file_name;
-use crate::node::core::start::FIRST;
 use crate::node::core::testing::{
     asked_for, carry_out, decide, elect_second, first_of_three, make_open_master, own_generation,
 };

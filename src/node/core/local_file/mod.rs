@@ -1,7 +1,12 @@
 //! This node's current data file: how far it is written, durable, committed and verified.
 
+pub mod acknowledged;
+pub mod cut_back;
+pub mod damage;
 pub mod follow;
+pub mod losses;
 pub mod rechain;
+pub mod served;
 pub mod tasks;
 pub mod transfer;
 
@@ -11,13 +16,16 @@ use roaring::RoaringTreemap;
 
 use crate::durus::CommitChecker;
 use crate::node::core::context::Context;
-use crate::node::core::generations::fetch_server::Listed;
 use crate::node::core::local_file::follow::Next;
+use crate::node::core::local_file::served::Listed;
 use crate::node::core::local_file::tasks::{Purpose, SyncedNoted};
 use crate::replication::transfer::Incoming;
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
+
+/// The first generation's file.
+pub const FIRST: &str = "g00000001.durus";
 
 /// The current data file with its positions, and the open files of other generations.
 pub struct LocalFile {
@@ -98,5 +106,35 @@ impl Context {
         self.file.synced_noted = None;
         self.note_synced();
         self.file.old.insert(old.generation(), old);
+    }
+
+    /// Bytes that were committed since the last pack.
+    pub fn tail_bytes(&self) -> u64 {
+        self.file.shelf.tip().offset.saturating_sub(self.file.shelf.base_end())
+    }
+
+    /// If the current file has no name, what is durable up to `tip` does not count yet. Then this notes it for later
+    /// and returns true.
+    pub fn hold_nameless(&mut self, generation: Generation, tip: Tip) -> bool {
+        if self.file.nameless.is_none() {
+            return false;
+        }
+        self.file.held_nameless = Some((generation, tip));
+        true
+    }
+
+    /// The noted transactions were cut off.
+    pub fn forget_held(&mut self) {
+        self.file.held_nameless = None;
+    }
+
+    pub fn is_nameless(&self) -> bool {
+        self.file.nameless.is_some()
+    }
+
+    /// Used for the status, and as the reason why another node should be master.
+    pub fn nameless_text(&self) -> Option<String> {
+        let why = self.file.nameless.as_ref()?;
+        Some(format!("its data file has lost its name, and can't be restored: {why}"))
     }
 }

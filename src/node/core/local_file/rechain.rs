@@ -119,7 +119,7 @@ fn rechain_long(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::core::start::FIRST;
+    use crate::node::core::local_file::FIRST;
     use crate::shelf::testing::commit;
     use crate::storage::Disk;
     use crate::storage::mem::MemDisk;

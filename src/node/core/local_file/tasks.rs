@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::delays::NOTE_SYNCED_MS;
+use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::events::Event;
@@ -174,6 +174,17 @@ impl Context {
         self.file.shelf.written_to(tip.offset);
         self.file.durable = tip;
         self.tell(Event::Durable);
+    }
+
+    pub fn remove(&mut self, names: Vec<String>) {
+        self.disk(Purpose::Housekeeping, DiskTask::Remove { names });
+    }
+
+    /// How long the disk has not finished its tasks, if that is too long.
+    pub fn stuck_ms(&self) -> Option<u64> {
+        let log_ms = self.raft.persist_since.map_or(0, |since| self.now.since_ms(since));
+        let late_ms = self.disk_late_ms();
+        Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS)
     }
 }
 

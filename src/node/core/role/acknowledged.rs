@@ -2,6 +2,8 @@
 //! (`clients::durability`).
 
 use crate::durus::Answer;
+use crate::mutants;
+use crate::mutants::Mutant;
 use crate::node::core::context::Context;
 use crate::node::core::events::Event;
 use crate::node::core::role::Role;
@@ -90,5 +92,16 @@ impl Role {
         cx.note_alone();
         cx.tell(Event::Committed);
         self.answer_acknowledged(cx);
+    }
+}
+
+impl Context {
+    /// Up to where the client behind this request may be told that a commit is stored.
+    pub fn told_to(&self, asker: &Asker) -> Seq {
+        let elsewhere = !asker.is_of(self.setup.id);
+        match elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {
+            true => self.acknowledged.upto.min(self.file.committed),
+            false => self.acknowledged.upto,
+        }
     }
 }

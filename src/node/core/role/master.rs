@@ -11,7 +11,7 @@ use crate::durus::{Answer, BaseOids, CommitAsk, FirstRoot, OidPool, Reservations
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::context::{Handled, bad};
-use crate::node::core::events::Event;
+use crate::node::core::events::{Event, MasterOf};
 use crate::node::core::role::Role;
 use crate::node::core::role::handover::Handover;
 use crate::node::core::role::large_commits::Preparing;
@@ -79,13 +79,6 @@ pub struct Master {
     pub(super) held: Vec<(Asker, Arc<CommitAsk>)>,
     /// The large commit that is being built. Other commits wait for it.
     pub(super) preparing: Option<Preparing>,
-}
-
-/// What other machines need to know of this mastership.
-#[derive(Clone, Copy)]
-pub struct MasterOf {
-    pub epoch: Epoch,
-    pub open: bool,
 }
 
 impl Master {

@@ -8,10 +8,11 @@ use crate::node::core::local_file::tasks::Purpose;
 use crate::node::core::role::Role;
 use crate::node::core::voter::LostPromise;
 use crate::proto::control::peer_message::Kind;
-use crate::proto::control::{FenceReport, FenceRequest};
+use crate::proto::control::{Barrier, FenceReport, FenceRequest};
 use crate::replication::wire::{self};
+use crate::storage::loss::Loss;
 use crate::storage::task::DiskTask;
-use crate::types::{Epoch, NodeId};
+use crate::types::{Epoch, Generation, NodeId};
 
 impl Role {
     /// The promise is on the disk: this node may report its position and acknowledge in this epoch.
@@ -130,5 +131,35 @@ impl Role {
             self.report(from, cx);
         }
         Ok(())
+    }
+
+    /// A barrier was applied (`voter::barrier`).
+    pub fn on_barrier(&mut self, barrier: &Barrier, cx: &mut Context) {
+        let ours = (barrier.node, barrier.boot) == (cx.setup.id.0, cx.setup.boot.0);
+        if !ours || !matches!(cx.voter.lost_promise, Some(LostPromise::Unknown { .. })) {
+            return;
+        }
+        let epoch = cx.control.epoch();
+        if epoch == Epoch(0) {
+            // There was no election yet, so nothing was ever promised or acknowledged.
+            cx.voter.lost_promise = None;
+            cx.disk(Purpose::Housekeeping, DiskTask::Promise { epoch });
+            cx.tell(Event::TakesPart);
+            return;
+        }
+        let me = cx.setup.id;
+        cx.voter.lost_promise = Some(LostPromise::Written);
+        if !cx.control.voters().contains(&me) && cx.control.promise_of(me) == Epoch(0) {
+            slog::info!(cx.log, "this node is a new member, and begins to follow the master"; "epoch" => epoch.0);
+            return self.promise(epoch, cx);
+        }
+        slog::warn!(cx.log, "this disk had lost its promise, and Raft shows which epoch it can have been for; until the next one \
+            this node neither votes nor acknowledges"; "epoch" => epoch.0);
+        // Only an epoch after this one shows that the file has everything that this node has acknowledged.
+        let unknown = Loss { epoch, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
+        let loss = cx.voter.recovering.map_or(unknown, |loss| Loss { epoch, ..loss });
+        cx.voter.recovering = Some(loss);
+        cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
+        self.promise(epoch, cx);
     }
 }

@@ -1,3 +1,4 @@
+use crate::node::core::local_file::FIRST;
 use crate::node::core::local_file::tasks::Purpose;
 use crate::storage::task::DiskTask;
 use std::sync::Arc;
@@ -5,7 +6,6 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use crate::delays::Retry;
-use crate::node::core::start::FIRST;
 use crate::node::core::testing::{asked_for, carry_out, first_of, open_master, says};
 use crate::node::core::{Action, Core, Input};
 use crate::proto::control::command::Kind as Command;

@@ -12,7 +12,7 @@ use crate::node::core::role::Role;
 use crate::plausible::{SEQ_AHEAD_MAX, within};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::replication as pb;
-use crate::replication::{points, wire};
+use crate::replication::wire;
 use crate::shelf;
 use crate::storage::loss::Loss;
 use crate::storage::task::{DiskTask, RECOVERING};
@@ -137,16 +137,6 @@ impl Context {
             Err(error) if self.doubted(&error) => Ok(false),
             Err(error) => bad(error),
         }
-    }
-
-    /// The first positions to show a master that looks for the common point.
-    pub fn coarse_points(&self) -> Vec<Tip> {
-        self.tips_at(&points::coarse(self.file.shelf.cut(), self.file.shelf.tip().seq))
-    }
-
-    /// Leaves out transactions that the file does not have, or that cannot be read.
-    pub fn tips_at(&self, seqs: &[Seq]) -> Vec<Tip> {
-        seqs.iter().filter_map(|seq| self.file.shelf.tip_at(*seq).ok().flatten()).collect()
     }
 }
 

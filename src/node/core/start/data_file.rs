@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{FIRST, StartError, at};
+use super::{StartError, at};
 use crate::mutants::{self, Mutant};
-use crate::node::core::generations::generation_of;
 use crate::node::core::links;
+use crate::node::core::local_file::FIRST;
 use crate::shelf::{self, Opened, Shelf, ShelfError};
 use crate::storage::loss::{self, Loss};
 use crate::storage::synced;
-use crate::storage::task::CURRENT;
+use crate::storage::task::{CURRENT, generation_of};
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Epoch, Generation, Now, Tip};
 

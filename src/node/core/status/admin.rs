@@ -22,8 +22,8 @@ use crate::proto::admin::{AdminReply, AdminRequest, ConfigSet, Outcome, PackVerb
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{
-    AdminForward, AdminForwardReply, Asked, Beat, Command, ControlState, PackCancel, PackStart,
-    Pause, Seen, Setting,
+    AdminForward, AdminForwardReply, Asked, Beat, Command, PackCancel, PackStart, Pause, Seen,
+    Setting,
 };
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now};
@@ -137,11 +137,6 @@ impl Context {
 
     fn is_ours(&self, asked: &Asked) -> bool {
         asked.node == self.setup.id.0 && asked.boot == self.setup.boot.0
-    }
-
-    /// The replicated state as a message.
-    pub fn control_message(&self) -> ControlState {
-        ControlState::decode(&self.control.encode()[..]).expect("what was just encoded")
     }
 
     // Only the state machine compares a request with what was seen: entries that are already in the log may change the

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use slog::Logger;
 
 use crate::delays::{
-    BEAT_SOON_US, COMPLAIN_EVERY_MS, DISK_STUCK_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS,
-    REPORT_EVERY_MS, Retry,
+    BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
 };
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
@@ -87,13 +86,6 @@ impl Context {
             times: it.times,
         });
         told.collect()
-    }
-
-    /// How long the disk has not finished its tasks, if that is too long.
-    pub fn stuck_ms(&self) -> Option<u64> {
-        let log_ms = self.raft.persist_since.map_or(0, |since| self.now.since_ms(since));
-        let late_ms = self.disk_late_ms();
-        Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS)
     }
 }
 

@@ -10,12 +10,12 @@ use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::node::core::FETCH_BYTES_MAX;
 use crate::node::core::context::Context;
+use crate::node::core::local_file::served::Given;
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{AdminReply, AdminRequest, ListFiles, OfferedFile, Outcome, ReadFile};
 use crate::storage::DiskError;
-use crate::types::Generation;
 
 /// Number of reads for all tools that run at once.
 const READS_MAX: usize = 64;
@@ -26,14 +26,6 @@ const ORPHANS_MAX: usize = 1000;
 /// By job: the shell's number of the request, and the tool's.
 #[derive(Default)]
 pub struct Copies(BTreeMap<u64, (u64, u64)>);
-
-/// A file that tools may copy.
-pub struct Given {
-    pub generation: Generation,
-    pub name: String,
-    /// Bytes that tools can see.
-    pub len: u64,
-}
 
 impl Context {
     fn offered(&self, file: &Given) -> OfferedFile {

@@ -18,11 +18,6 @@ impl Context {
     fn is_held_back(&self) -> bool {
         self.control.pack().is_some_and(|pack| pack.is_held_back(self.setup.id))
     }
-
-    /// Bytes that were committed since the last pack.
-    pub fn tail_bytes(&self) -> u64 {
-        self.file.shelf.tip().offset.saturating_sub(self.file.shelf.base_end())
-    }
 }
 
 impl Generations {
@@ -136,8 +131,8 @@ mod tests {
 
     use super::*;
     use crate::delays::Retry;
+    use crate::node::core::local_file::FIRST;
     use crate::node::core::local_file::follow::Next;
-    use crate::node::core::start::FIRST;
     use crate::node::core::testing::first_of_three;
     use crate::shelf::Shelf;
     use crate::shelf::testing::commit;
