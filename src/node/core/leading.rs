@@ -33,7 +33,7 @@ impl Leading {
 
     pub(super) fn decide(&mut self, own: &Beat, cx: &mut Context) {
         for decision in self.controller.decide(&cx.view(own)) {
-            cx.carry_out(decision);
+            carry_out(decision, cx);
         }
         cx.let_moved_in();
         for command in std::mem::take(&mut cx.raft.packs_asked) {
@@ -65,33 +65,31 @@ impl Leading {
     }
 }
 
-impl Context {
-    fn carry_out(&mut self, decision: Decision) {
-        match decision {
-            Decision::Propose(kind) => self.propose(kind),
-            Decision::AskFence { voter, epoch } => {
-                self.send(voter, Kind::FenceRequest(FenceRequest { epoch: epoch.0 }));
-            }
-            Decision::PackTurn { node, pack, generation, heir } => {
-                let hold_for = heir.map_or(0, |id| id.0);
-                let turn = PackTurn { generation: generation.0, hold_for, pack: pack.0 };
-                self.send(node, Kind::PackTurn(turn));
-            }
-            Decision::PackWaits { cause, why } => {
-                slog::warn!(self.log, "a pack is due and can't begin"; "cause" => cause, "why" => why);
-            }
-            Decision::PromoteWaits { target, lacks_bytes } => {
-                slog::info!(self.log, "promote: the target catches up first"; "target" => target.0,
-                    "lacks_bytes" => lacks_bytes);
-            }
-            Decision::PromoteCancelled { target, asked_by, why } => {
-                slog::warn!(self.log, "promote: cancelled; the present master continues"; "target" => target.0,
-                    "asked_by" => asked_by, "why" => why);
-            }
-            Decision::LeadRaft(heir) => self.raft.driver.transfer_leader(heir),
-            Decision::Alarm(why) => {
-                slog::crit!(self.log, "election stopped: a person must look"; "why" => &why);
-            }
+fn carry_out(decision: Decision, cx: &mut Context) {
+    match decision {
+        Decision::Propose(kind) => cx.propose(kind),
+        Decision::AskFence { voter, epoch } => {
+            cx.send(voter, Kind::FenceRequest(FenceRequest { epoch: epoch.0 }));
+        }
+        Decision::PackTurn { node, pack, generation, heir } => {
+            let hold_for = heir.map_or(0, |id| id.0);
+            let turn = PackTurn { generation: generation.0, hold_for, pack: pack.0 };
+            cx.send(node, Kind::PackTurn(turn));
+        }
+        Decision::PackWaits { cause, why } => {
+            slog::warn!(cx.log, "a pack is due and can't begin"; "cause" => cause, "why" => why);
+        }
+        Decision::PromoteWaits { target, lacks_bytes } => {
+            slog::info!(cx.log, "promote: the target catches up first"; "target" => target.0,
+                "lacks_bytes" => lacks_bytes);
+        }
+        Decision::PromoteCancelled { target, asked_by, why } => {
+            slog::warn!(cx.log, "promote: cancelled; the present master continues"; "target" => target.0,
+                "asked_by" => asked_by, "why" => why);
+        }
+        Decision::LeadRaft(heir) => cx.raft.driver.transfer_leader(heir),
+        Decision::Alarm(why) => {
+            slog::crit!(cx.log, "election stopped: a person must look"; "why" => &why);
         }
     }
 }

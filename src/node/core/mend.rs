@@ -35,7 +35,7 @@ use crate::types::NodeId;
 #[cfg(test)]
 use lend::REPAIR_BYTES_MAX;
 
-use case::Case;
+use case::{Case, new_case};
 use lend::Lending;
 
 /// The present repair, and the reads for other nodes.
@@ -64,11 +64,9 @@ impl Mending {
     }
 }
 
-impl Context {
-    /// Continues everything that waited for the repair, and also what waits for a repair that is impossible.
-    fn after_repair(&mut self) {
-        self.tell(Event::Repaired);
-    }
+/// Continues everything that waited for the repair, and also what waits for a repair that is impossible.
+fn after_repair(cx: &mut Context) {
+    cx.tell(Event::Repaired);
 }
 
 impl Mending {
@@ -79,7 +77,7 @@ impl Mending {
         else {
             return false;
         };
-        match cx.new_case(generation, BTreeSet::from([block])) {
+        match new_case(generation, BTreeSet::from([block]), cx) {
             Ok(case) => {
                 self.case = Some(case);
                 self.judge_ours(cx);

@@ -41,27 +41,24 @@ impl Names {
     }
 }
 
-impl Context {
-    /// The files as they must be after the disk has done all its present tasks.
-    fn expected(&self) -> Expected {
-        // A lost promise must not be replaced by a smaller one.
-        let trusted = self.voter.quarantined.is_none() && self.voter.lost_promise.is_none();
-        // The mark is being removed.
-        let recovered = self.has_task(|purpose| matches!(purpose, Purpose::Recovered));
-        let rejoined = self.has_task(|purpose| matches!(purpose, Purpose::Rejoined));
-        let rejoins = self.voter.rejoins && !self.voter.is_new && !rejoined;
-        let marks = [(AMNESIAC, self.voter.amnesiac), (REJOINING, rejoins)];
-        Expected {
-            file: self.file.shelf.file(),
-            name: self.file.shelf.name().to_owned(),
-            synced: (!self.file.cutting)
-                .then(|| (self.file.shelf.generation(), self.file.durable.offset)),
-            promised: trusted.then_some(self.voter.promised),
-            loss: self.voter.recovering.filter(|_| !recovered),
-            marks: marks.into_iter().filter(|it| it.1).map(|it| it.0).collect(),
-            kept: self.setup.kept.clone(),
-            aside: self.now.wall_us.to_string(),
-        }
+/// The files as they must be after the disk has done all its present tasks.
+fn expected(cx: &Context) -> Expected {
+    // A lost promise must not be replaced by a smaller one.
+    let trusted = cx.voter.quarantined.is_none() && cx.voter.lost_promise.is_none();
+    // The mark is being removed.
+    let recovered = cx.has_task(|purpose| matches!(purpose, Purpose::Recovered));
+    let rejoined = cx.has_task(|purpose| matches!(purpose, Purpose::Rejoined));
+    let rejoins = cx.voter.rejoins && !cx.voter.is_new && !rejoined;
+    let marks = [(AMNESIAC, cx.voter.amnesiac), (REJOINING, rejoins)];
+    Expected {
+        file: cx.file.shelf.file(),
+        name: cx.file.shelf.name().to_owned(),
+        synced: (!cx.file.cutting).then(|| (cx.file.shelf.generation(), cx.file.durable.offset)),
+        promised: trusted.then_some(cx.voter.promised),
+        loss: cx.voter.recovering.filter(|_| !recovered),
+        marks: marks.into_iter().filter(|it| it.1).map(|it| it.0).collect(),
+        kept: cx.setup.kept.clone(),
+        aside: cx.now.wall_us.to_string(),
     }
 }
 
@@ -74,7 +71,7 @@ impl Names {
         if cx.now.mono_us < self.names_due_us() || cx.is_exited() {
             return;
         }
-        let expected = cx.expected();
+        let expected = expected(cx);
         cx.disk(Purpose::Names, DiskTask::LookAtNames(expected));
         cx.out.push(Action::RaftLook);
         (self.looking, self.looking_at_raft_log) = (true, true);
@@ -120,23 +117,21 @@ impl Names {
     }
 }
 
-impl Context {
-    fn on_nameless(&mut self, nameless: Option<String>) {
-        let was = self.file.nameless.is_some();
-        if was != nameless.is_some() {
-            self.beat_soon();
-        }
-        if let Some(why) = nameless.as_ref().filter(|_| !was) {
-            slog::crit!(self.log, "the data file was removed, renamed or replaced while this node runs, and can't be restored: \
-                nothing that is written counts until it is. Do not stop this node: its open file may be the last \
-                copy"; "file" => self.file.shelf.name(), "why" => why);
-        }
-        self.file.nameless = nameless;
-        if self.file.nameless.is_none()
-            && let Some((generation, tip)) = self.file.held_nameless.take()
-        {
-            self.on_appended(generation, tip);
-        }
+fn on_nameless(nameless: Option<String>, cx: &mut Context) {
+    let was = cx.file.nameless.is_some();
+    if was != nameless.is_some() {
+        cx.beat_soon();
+    }
+    if let Some(why) = nameless.as_ref().filter(|_| !was) {
+        slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node runs, and can't be restored: \
+            nothing that is written counts until it is. Do not stop this node: its open file may be the last \
+            copy"; "file" => cx.file.shelf.name(), "why" => why);
+    }
+    cx.file.nameless = nameless;
+    if cx.file.nameless.is_none()
+        && let Some((generation, tip)) = cx.file.held_nameless.take()
+    {
+        cx.on_appended(generation, tip);
     }
 }
 
@@ -150,7 +145,7 @@ impl Names {
             cx.tell(Event::ProveAgain);
         }
         self.note_failed(failed.join("; "), cx);
-        cx.on_nameless(nameless);
+        on_nameless(nameless, cx);
         // After the last append before a pause, only this notes how far the file is synced.
         cx.note_synced();
     }

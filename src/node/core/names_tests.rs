@@ -74,7 +74,7 @@ fn a_mark_that_is_being_removed_is_not_restored() {
         bound: None,
     };
     core.cx.voter.recovering = Some(loss);
-    assert_eq!(core.cx.expected().loss, Some(loss));
+    assert_eq!(expected(&core.cx).loss, Some(loss));
     core.cx.disk(Purpose::Recovered, DiskTask::Remove { names: Vec::new() });
-    assert_eq!(core.cx.expected().loss, None);
+    assert_eq!(expected(&core.cx).loss, None);
 }

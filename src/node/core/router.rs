@@ -23,6 +23,7 @@ use super::timers;
 use super::{Action, Input};
 use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
+use crate::node::core::role::serve;
 use crate::pack::{JobError, JobOutcome};
 use crate::proto::admin::AdminRequest;
 use crate::proto::admin::admin_request::Verb;
@@ -140,7 +141,7 @@ impl Core {
 
     /// What an administrator's request acts on, as this node knows it now.
     pub fn seen(&self, message: &AdminRequest) -> Seen {
-        self.cx.seen(message)
+        admin::seen(message, &self.cx)
     }
 
     /// The generation of the current file.
@@ -370,7 +371,7 @@ impl Core {
         let Some(kind) = message.kind else { return };
         let refused = match kind {
             Kind::Raft(message) => self.cx.on_raft_message(from, message),
-            Kind::Beat(beat) => self.cx.on_beat(from, *beat),
+            Kind::Beat(beat) => beats::on_beat(from, *beat, &mut self.cx),
             Kind::FenceRequest(request) => self.role.on_fence_request(from, request, &mut self.cx),
             Kind::FenceReport(report) => self.cx.on_fence_report(from, report),
             Kind::Propose(propose) => self.cx.on_propose(from, propose),
@@ -401,7 +402,7 @@ impl Core {
                 self.mending.on_repair_request(from, request, &mut self.cx)
             }
             Kind::RepairReply(reply) => self.mending.on_repair_reply(from, reply, &mut self.cx),
-            Kind::Confirm(confirm) => self.cx.on_confirm(from, confirm),
+            Kind::Confirm(confirm) => serve::on_confirm(from, confirm, &mut self.cx),
             Kind::ConfirmReply(reply) => self.role.on_confirm_reply(from, reply, &mut self.cx),
             Kind::Register(register) => self.role.on_register(from, register, &mut self.cx),
             Kind::RegisterReply(reply) => self.clients.on_register_reply(from, reply, &mut self.cx),
@@ -652,7 +653,7 @@ impl Core {
     /// The heartbeat that elections and packs need. Each machine fills in its own fields.
     pub(super) fn own_beat(&self) -> Beat {
         let cx = &self.cx;
-        let mut beat = cx.beat();
+        let mut beat = beats::beat(cx);
         self.role.put_beat(&mut beat, cx);
         self.generations.put_beat(&mut beat, cx);
         self.leading.put_beat(&mut beat);
@@ -662,17 +663,16 @@ impl Core {
     /// The heartbeat with the report for people and scripts.
     pub(super) fn full_beat(&self) -> Beat {
         let cx = &self.cx;
-        let mut report = cx.report();
+        let mut report = beats::report(cx);
         self.role.put_report(&mut report, cx);
         self.generations.put_report(&mut report, cx);
         self.leading.put_report(&mut report);
         report.clients = self.clients.sessions.len() as u64;
         report.scrub = Some(self.scrub.scrubbing(cx));
         report.files = self.names.files_report(cx);
-        report.state = cx
-            .unsound_text()
+        report.state = beats::unsound_text(cx)
             .or_else(|| self.generations.rebase_text(cx))
-            .or_else(|| cx.busy_text())
+            .or_else(|| beats::busy_text(cx))
             .unwrap_or_else(|| self.role.text(self.generations.tail_fetch.is_some(), cx));
         Beat { report: Some(Box::new(report)), ..self.own_beat() }
     }

@@ -128,36 +128,34 @@ impl durus::View for ShelfView<'_> {
     }
 }
 
-impl Context {
-    /// Rejects new clients, since a quarantined node will not serve them. They should connect to another node.
-    pub fn turn_away(&mut self, input: Input) {
-        if let Input::ClientOpened { conn } = input {
-            let reason = format!("this node is quarantined: {}", self.voter.why_quarantined());
-            self.out.push(Action::ClientClose { conn, reason, limit: None });
-        }
+/// Rejects new clients, since a quarantined node will not serve them. They should connect to another node.
+fn turn_away(input: Input, cx: &mut Context) {
+    if let Input::ClientOpened { conn } = input {
+        let reason = format!("this node is quarantined: {}", cx.voter.why_quarantined());
+        cx.out.push(Action::ClientClose { conn, reason, limit: None });
     }
+}
 
-    // ---- answers ----
+// ---- answers ----
 
-    /// Checks that the numbers in an answer are plausible. A session waits until its node has the transaction that the
-    /// answer names. So an implausible answer is ignored, and the request is repeated.
-    fn check_answer(&self, from: NodeId, answer: &Answer) -> Result<(), Disbelieved> {
-        let written = self.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
-        let known = written.max(self.file.shelf.tip().seq.0);
-        match answer {
-            Answer::Synced(seq)
-            | Answer::Reserved(seq)
-            | Answer::Committed(seq)
-            | Answer::Root(seq) => within("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
-            Answer::Conflict { changed_by, .. } => {
-                within("seq of a conflict", changed_by.0, known, SEQ_AHEAD_MAX)
-            }
-            Answer::Oids(oids) => {
-                let greatest = oids.iter().copied().max().unwrap_or_default();
-                within("oid", greatest.0, self.control.oid_limit().0, OID_AHEAD_MAX)
-            }
-            _ => Ok(()),
+/// Checks that the numbers in an answer are plausible. A session waits until its node has the transaction that the
+/// answer names. So an implausible answer is ignored, and the request is repeated.
+fn check_answer(from: NodeId, answer: &Answer, cx: &Context) -> Result<(), Disbelieved> {
+    let written = cx.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
+    let known = written.max(cx.file.shelf.tip().seq.0);
+    match answer {
+        Answer::Synced(seq)
+        | Answer::Reserved(seq)
+        | Answer::Committed(seq)
+        | Answer::Root(seq) => within("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
+        Answer::Conflict { changed_by, .. } => {
+            within("seq of a conflict", changed_by.0, known, SEQ_AHEAD_MAX)
         }
+        Answer::Oids(oids) => {
+            let greatest = oids.iter().copied().max().unwrap_or_default();
+            within("oid", greatest.0, cx.control.oid_limit().0, OID_AHEAD_MAX)
+        }
+        _ => Ok(()),
     }
 }
 
@@ -180,7 +178,7 @@ impl Clients {
     pub fn turn_away_early(&mut self, cx: &mut Context) {
         if cx.voter.quarantined.is_some() {
             for input in self.startup_queue.take() {
-                cx.turn_away(input);
+                turn_away(input, cx);
             }
         }
     }
@@ -361,7 +359,7 @@ impl Clients {
     /// Takes any input from a client's socket. While this node does not serve, it goes to the startup queue.
     pub fn on_client(&mut self, input: Input, cx: &mut Context) {
         if !self.serving && cx.voter.quarantined.is_some() {
-            return cx.turn_away(input);
+            return turn_away(input, cx);
         }
         if !self.serving {
             let (now, before) = (cx.now, cx.out.len());
@@ -391,7 +389,7 @@ impl Clients {
             return;
         }
         match input {
-            Input::ClientOpened { .. } if cx.voter.quarantined.is_some() => cx.turn_away(input),
+            Input::ClientOpened { .. } if cx.voter.quarantined.is_some() => turn_away(input, cx),
             Input::ClientOpened { conn } => self.on_client_opened(conn, cx),
             Input::ClientData { conn, bytes } => self.on_client_data(conn, bytes, cx),
             Input::ClientDrained { conn } => self.on_client_drained(conn, cx),
@@ -506,7 +504,7 @@ impl Clients {
         let open = self.requests.open.get_mut(&id);
         let asked = open.filter(|open| open.sent.is_some_and(|(to, _)| to == epoch));
         let Some(asked) = asked.filter(|_| boot == cx.setup.boot && !late) else { return };
-        if let Err(number) = cx.check_answer(from, &answer) {
+        if let Err(number) = check_answer(from, &answer, cx) {
             cx.disbelieve(from, &number.to_string());
             return;
         }

@@ -104,21 +104,17 @@ fn generation_of(partial: &str) -> Generation {
     Generation(number.and_then(|digits| digits.parse().ok()).unwrap_or(0))
 }
 
-impl Context {
-    /// Removes unfinished bases, except the wanted one, and those of generations that this node does not know yet.
-    fn remove_partials(&mut self, wanted: Option<&str>) {
-        let Some(current) = self.control.generation().map(|it| it.number) else { return };
-        let names = self.setup.disk.list().unwrap_or_default();
-        let of_no_use = |name: &String| {
-            name.starts_with(PARTIAL)
-                && Some(name.as_str()) != wanted
-                && generation_of(name) <= current
-        };
-        let names: Vec<String> = names.into_iter().filter(of_no_use).collect();
-        if !names.is_empty() {
-            slog::info!(self.log, "an unfinished base that nobody wants is removed"; "files" => names.join(", "));
-            self.disk(Purpose::Housekeeping, DiskTask::Remove { names });
-        }
+/// Removes unfinished bases, except the wanted one, and those of generations that this node does not know yet.
+fn remove_partials(wanted: Option<&str>, cx: &mut Context) {
+    let Some(current) = cx.control.generation().map(|it| it.number) else { return };
+    let names = cx.setup.disk.list().unwrap_or_default();
+    let of_no_use = |name: &String| {
+        name.starts_with(PARTIAL) && Some(name.as_str()) != wanted && generation_of(name) <= current
+    };
+    let names: Vec<String> = names.into_iter().filter(of_no_use).collect();
+    if !names.is_empty() {
+        slog::info!(cx.log, "an unfinished base that nobody wants is removed"; "files" => names.join(", "));
+        cx.disk(Purpose::Housekeeping, DiskTask::Remove { names });
     }
 }
 
@@ -129,7 +125,7 @@ impl Generations {
         let record = self.begun_base(&current, cx).unwrap_or(current);
         slog::info!(cx.log, "rebasing: fetching the base"; "generation" => record.number.0);
         let name = partial_name(record.number, record.base_hash);
-        cx.remove_partials(Some(&name));
+        remove_partials(Some(&name), cx);
         self.rebase_stats.begin(RebaseMethod::Base, record.number, cx.now);
         let me = cx.setup.id;
         let mut sources = match self.past_fetches.sources.take() {
@@ -160,7 +156,7 @@ impl Generations {
     /// This node has the current generation, and needs no unfinished base.
     pub fn tidy_partials(&mut self, cx: &mut Context) {
         if !std::mem::replace(&mut self.past_fetches.tidied, true) {
-            cx.remove_partials(None);
+            remove_partials(None, cx);
         }
     }
 

@@ -37,41 +37,36 @@ pub struct FetchServer {
     waiting: VecDeque<(NodeId, pb::FetchReply, Read)>,
 }
 
-impl Context {
-    /// The end of the transaction after `seq`, if other nodes may have it.
-    fn durable_after(&self, shelf: &Shelf, seq: Seq) -> Handled<Option<pb::Tip>> {
-        let next = seq.0.checked_add(1).map(|next| shelf.tip_at(Seq(next))).transpose();
-        let next = next?.flatten();
-        let is_current = shelf.generation() == self.file.shelf.generation();
-        let durable = |tip: &Tip| !is_current || tip.offset <= self.file.durable.offset;
-        Ok(next.filter(durable).as_ref().map(wire::put_tip))
-    }
+/// The end of the transaction after `seq`, if other nodes may have it.
+fn durable_after(shelf: &Shelf, seq: Seq, cx: &Context) -> Handled<Option<pb::Tip>> {
+    let next = seq.0.checked_add(1).map(|next| shelf.tip_at(Seq(next))).transpose();
+    let next = next?.flatten();
+    let is_current = shelf.generation() == cx.file.shelf.generation();
+    let durable = |tip: &Tip| !is_current || tip.offset <= cx.file.durable.offset;
+    Ok(next.filter(durable).as_ref().map(wire::put_tip))
 }
 
-impl Context {
-    fn listing(&self, job: u64) -> Option<Generation> {
-        let mut lists = self.file.lists.iter();
-        let is_it =
-            |listed: &Listed| matches!(listed, Listed::Counting { job: its } if *its == job);
-        lists.find(|(_, (_, listed))| is_it(listed)).map(|(generation, _)| *generation)
-    }
+fn listing(job: u64, cx: &Context) -> Option<Generation> {
+    let mut lists = cx.file.lists.iter();
+    let is_it = |listed: &Listed| matches!(listed, Listed::Counting { job: its } if *its == job);
+    lists.find(|(_, (_, listed))| is_it(listed)).map(|(generation, _)| *generation)
+}
 
-    fn on_listed(&mut self, generation: Generation, blocks: Blocks) {
-        let Some((base, listed)) = self.file.lists.get_mut(&generation) else {
-            return;
-        };
-        let record = self.control.generation_record(generation);
-        let agreed = record.filter(|it| it.base_hash == *base).and_then(|it| it.block_root);
-        if agreed.is_some_and(|agreed| agreed != blocks.root()) {
-            *listed = Listed::Damaged(blocks);
-            slog::error!(self.log, "this node's own base is not what was agreed: it is repaired from the other nodes";
-                "generation" => generation.0);
-            // This makes the node fetch the agreed list, which shows where the damage is.
-            self.doubt(generation, 0);
-            return;
-        }
-        *listed = Listed::Here(Arc::new(blocks));
+fn on_listed(generation: Generation, blocks: Blocks, cx: &mut Context) {
+    let Some((base, listed)) = cx.file.lists.get_mut(&generation) else {
+        return;
+    };
+    let record = cx.control.generation_record(generation);
+    let agreed = record.filter(|it| it.base_hash == *base).and_then(|it| it.block_root);
+    if agreed.is_some_and(|agreed| agreed != blocks.root()) {
+        *listed = Listed::Damaged(blocks);
+        slog::error!(cx.log, "this node's own base is not what was agreed: it is repaired from the other nodes";
+            "generation" => generation.0);
+        // This makes the node fetch the agreed list, which shows where the damage is.
+        cx.doubt(generation, 0);
+        return;
     }
+    *listed = Listed::Here(Arc::new(blocks));
 }
 
 impl Generations {
@@ -91,7 +86,7 @@ impl Generations {
                 let differs = differs.filter(|tip| tip.seq <= shelf.tip().seq);
                 reply.newer_mismatch = differs.as_ref().map(wire::put_tip);
                 reply.next = match found {
-                    Some(found) => cx.durable_after(shelf, found.point.seq)?,
+                    Some(found) => durable_after(shelf, found.point.seq, cx)?,
                     None => None,
                 };
                 reply.file_len = shelf.tip().offset;
@@ -189,7 +184,7 @@ impl Generations {
 
     /// Whether the job reads or hashes blocks for other nodes.
     pub fn is_giving_job(&self, job: u64, cx: &Context) -> bool {
-        self.fetch_server.reads.contains_key(&job) || cx.listing(job).is_some()
+        self.fetch_server.reads.contains_key(&job) || listing(job, cx).is_some()
     }
 
     pub fn on_giving_job(
@@ -212,9 +207,9 @@ impl Generations {
             cx.send(to, Kind::FetchReply(reply));
             return self.read_for_peers(cx);
         }
-        let Some(generation) = cx.listing(job) else { return };
+        let Some(generation) = listing(job, cx) else { return };
         match result {
-            Ok(JobOutcome::Listed(blocks)) => cx.on_listed(generation, blocks),
+            Ok(JobOutcome::Listed(blocks)) => on_listed(generation, blocks, cx),
             Ok(_) => {}
             Err(error) => {
                 cx.file.lists.remove(&generation);

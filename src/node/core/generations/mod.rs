@@ -161,19 +161,16 @@ impl OldFiles {
     }
 }
 
-impl Context {
-    /// Removes leftovers of packs that were cancelled, perhaps while this node was not running. They are also removed
-    /// from `names`.
-    fn remove_leftovers(&mut self, names: &mut Vec<String>) {
-        let current = (self.file.shelf.generation(), self.file.shelf.name());
-        let agreed = |of| self.control.generation_record(of).map(|record| record.base_hash);
-        let left: Vec<String> =
-            names.extract_if(.., |name| is_left(name, current, agreed)).collect();
-        if !left.is_empty() {
-            self.file.old.retain(|_, shelf| !left.iter().any(|name| name == shelf.name()));
-            slog::info!(self.log, "removing what a pack has left"; "files" => left.join(" "));
-            self.remove(left);
-        }
+/// Removes leftovers of packs that were cancelled, perhaps while this node was not running. They are also removed
+/// from `names`.
+fn remove_leftovers(names: &mut Vec<String>, cx: &mut Context) {
+    let current = (cx.file.shelf.generation(), cx.file.shelf.name());
+    let agreed = |of| cx.control.generation_record(of).map(|record| record.base_hash);
+    let left: Vec<String> = names.extract_if(.., |name| is_left(name, current, agreed)).collect();
+    if !left.is_empty() {
+        cx.file.old.retain(|_, shelf| !left.iter().any(|name| name == shelf.name()));
+        slog::info!(cx.log, "removing what a pack has left"; "files" => left.join(" "));
+        cx.remove(left);
     }
 }
 
@@ -193,7 +190,7 @@ impl Generations {
         // Other code notices a disk that does not answer.
         let Ok(mut names) = cx.setup.disk.list() else { return };
         if cx.control.pack().is_none() && cx.file.next.is_none() {
-            cx.remove_leftovers(&mut names);
+            remove_leftovers(&mut names, cx);
         }
         self.look_at_old(&names, cx);
         self.remove_old(cx);

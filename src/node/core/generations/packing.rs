@@ -145,43 +145,41 @@ impl PackRun {
     }
 }
 
-impl Context {
-    /// Up to here a job can read the file: it is committed, and durable on this node.
-    fn settled(&self) -> Seq {
-        match mutants::broken(Mutant::UncommittedPacked) {
-            true => self.file.durable.seq,
-            false => self.file.committed.min(self.file.durable.seq),
+/// Up to here a job can read the file: it is committed, and durable on this node.
+fn settled(cx: &Context) -> Seq {
+    match mutants::broken(Mutant::UncommittedPacked) {
+        true => cx.file.durable.seq,
+        false => cx.file.committed.min(cx.file.durable.seq),
+    }
+}
+
+fn is_due(proposed: Retry, cx: &Context) -> bool {
+    proposed.is_due(PROPOSE_AGAIN_MS, cx.now)
+}
+
+/// Whether so little was appended after F that it can be read in one step.
+fn is_near(marked: &Marked, cx: &Context) -> bool {
+    let (tip, f) = (cx.file.shelf.tip(), marked.f);
+    let bytes = cx.file.shelf.end_of(f).map_or(u64::MAX, |end| tip.offset - end);
+    // A single transaction may have any length. Otherwise a mark could never catch up with a series of long ones.
+    let few = tip.seq.0 - f.0 <= BEHIND_MAX && bytes <= BEHIND_BYTES_MAX;
+    few || tip.seq <= f.next()
+}
+
+/// Whether nothing that was appended after F, committed or not, stores a dead object or refers to one.
+fn is_clean_after(marked: &Marked, cx: &Context) -> bool {
+    let Ok(Some(mut at)) = cx.file.shelf.tip_at(marked.f) else { return false };
+    let end = cx.file.shelf.tip().offset;
+    while at.offset < end {
+        let Ok(data) = cx.file.shelf.read_range(at.offset, 1 << 20) else { return false };
+        for tx in shelf::split_transactions(&data) {
+            let Some(tx) = tx.ok().filter(|tx| is_clean(tx, &marked.dead)) else {
+                return false;
+            };
+            at.offset += tx.len() as u64;
         }
     }
-
-    fn is_due(&self, proposed: Retry) -> bool {
-        proposed.is_due(PROPOSE_AGAIN_MS, self.now)
-    }
-
-    /// Whether so little was appended after F that it can be read in one step.
-    fn is_near(&self, marked: &Marked) -> bool {
-        let (tip, f) = (self.file.shelf.tip(), marked.f);
-        let bytes = self.file.shelf.end_of(f).map_or(u64::MAX, |end| tip.offset - end);
-        // A single transaction may have any length. Otherwise a mark could never catch up with a series of long ones.
-        let few = tip.seq.0 - f.0 <= BEHIND_MAX && bytes <= BEHIND_BYTES_MAX;
-        few || tip.seq <= f.next()
-    }
-
-    /// Whether nothing that was appended after F, committed or not, stores a dead object or refers to one.
-    fn is_clean_after(&self, marked: &Marked) -> bool {
-        let Ok(Some(mut at)) = self.file.shelf.tip_at(marked.f) else { return false };
-        let end = self.file.shelf.tip().offset;
-        while at.offset < end {
-            let Ok(data) = self.file.shelf.read_range(at.offset, 1 << 20) else { return false };
-            for tx in shelf::split_transactions(&data) {
-                let Some(tx) = tx.ok().filter(|tx| is_clean(tx, &marked.dead)) else {
-                    return false;
-                };
-                at.offset += tx.len() as u64;
-            }
-        }
-        true
-    }
+    true
 }
 
 impl Generations {
@@ -368,25 +366,27 @@ impl Generations {
         }
         match &self.pack.marking {
             // Other nodes may have synced these transactions before this one.
-            Marking::No if cx.settled() < self.pack.from => {}
+            Marking::No if settled(cx) < self.pack.from => {}
             Marking::No if cx.bad_from().is_some() => {}
             Marking::No => {
-                let mark = Mark::new(cx.file.shelf.name().to_string(), cx.settled());
+                let mark = Mark::new(cx.file.shelf.name().to_string(), settled(cx));
                 let job = cx.start_job(Job::Mark(mark));
-                slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => cx.settled().0);
+                slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
                 self.pack.begin(cx.now);
                 self.pack.marking = Marking::Running { job, extensions: 0 };
                 cx.beat_soon();
             }
-            Marking::Failed { proposed } if cx.is_due(*proposed) => self.pack.marking = Marking::No,
-            Marking::Done { proposed, .. } if cx.is_due(*proposed) => self.propose_seal(cx),
+            Marking::Failed { proposed } if is_due(*proposed, cx) => {
+                self.pack.marking = Marking::No
+            }
+            Marking::Done { proposed, .. } if is_due(*proposed, cx) => self.propose_seal(cx),
             _ => {}
         }
     }
 
     fn on_marked(&mut self, mut marked: Marked, extensions: u32, cx: &mut Context) {
-        let clean = || cx.is_clean_after(&marked) || mutants::broken(Mutant::MarkNotRechecked);
-        match cx.is_near(&marked) && clean() {
+        let clean = || is_clean_after(&marked, cx) || mutants::broken(Mutant::MarkNotRechecked);
+        match is_near(&marked, cx) && clean() {
             true => {
                 slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0,
                     "kept" => marked.kept.len(), "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.pack.began));
@@ -399,7 +399,7 @@ impl Generations {
             }
             false => {
                 let name = cx.file.shelf.name().to_string();
-                let job = cx.start_job(Job::Mark(Mark::extend(name, marked, cx.settled())));
+                let job = cx.start_job(Job::Mark(Mark::extend(name, marked, settled(cx))));
                 self.pack.marking = Marking::Running { job, extensions: extensions + 1 };
             }
         }
@@ -477,12 +477,12 @@ impl Generations {
         let due = match &self.pack.building {
             Building::Waiting => {
                 let has_cut =
-                    cx.settled() >= seal.cut_seq || mutants::broken(Mutant::BuiltBeforeCut);
+                    settled(cx) >= seal.cut_seq || mutants::broken(Mutant::BuiltBeforeCut);
                 self.pack.my_turn && has_cut && cx.bad_from().is_none()
             }
             // The other nodes may have agreed on it by now.
             Building::Making { base: OwnBase::Built { .. }, .. } => true,
-            Building::Following { proposed, .. } => cx.is_due(*proposed),
+            Building::Following { proposed, .. } => is_due(*proposed, cx),
             _ => false,
         };
         if !due {

@@ -65,31 +65,29 @@ pub enum Rebase {
     },
 }
 
-impl Context {
-    /// Whether this node's file is the one that the cluster had for this generation, as far as is known.
-    fn descends(&self, ours: Generation) -> bool {
-        self.control
-            .generation_record(ours)
-            .is_none_or(|record| record.base_hash == self.file.shelf.base_hash())
-    }
+/// Whether this node's file is the one that the cluster had for this generation, as far as is known.
+fn descends(ours: Generation, cx: &Context) -> bool {
+    cx.control
+        .generation_record(ours)
+        .is_none_or(|record| record.base_hash == cx.file.shelf.base_hash())
+}
 
-    /// Whether the cluster has begun with an older generation than this node's, by `ctl rescue`. Generations never go back otherwise.
-    /// This is certain if this node knows the epoch of the open master.
-    fn is_past_rescue(&self) -> bool {
-        let master = self.control.master().and_then(|(id, _)| self.peers.health.beat(id));
-        let is_present = |beat: &Beat| beat.open && beat.promised == self.control.epoch().0;
-        !self.control.rescues().is_empty() && master.is_some_and(is_present)
-    }
+/// Whether the cluster has begun with an older generation than this node's, by `ctl rescue`. Generations never go back otherwise.
+/// This is certain if this node knows the epoch of the open master.
+fn is_past_rescue(cx: &Context) -> bool {
+    let master = cx.control.master().and_then(|(id, _)| cx.peers.health.beat(id));
+    let is_present = |beat: &Beat| beat.open && beat.promised == cx.control.epoch().0;
+    !cx.control.rescues().is_empty() && master.is_some_and(is_present)
+}
 
-    /// The node to ask first: the master, which has everything, or any other node if there is no master yet.
-    fn likely_source(&self) -> NodeId {
-        let me = self.setup.id;
-        let elected = self.control.mastership().map(|mastership| mastership.master);
-        elected
-            .filter(|id| *id != me)
-            .or_else(|| self.control.members().map(|member| member.id).find(|id| *id != me))
-            .unwrap_or(me)
-    }
+/// The node to ask first: the master, which has everything, or any other node if there is no master yet.
+fn likely_source(cx: &Context) -> NodeId {
+    let me = cx.setup.id;
+    let elected = cx.control.mastership().map(|mastership| mastership.master);
+    elected
+        .filter(|id| *id != me)
+        .or_else(|| cx.control.members().map(|member| member.id).find(|id| *id != me))
+        .unwrap_or(me)
 }
 
 impl Generations {
@@ -260,7 +258,7 @@ impl Generations {
         if waiting || cx.voter.quarantined.is_some() {
             return;
         }
-        if ours > current.number && !cx.is_past_rescue() {
+        if ours > current.number && !is_past_rescue(cx) {
             // After a restart, this node has not applied all of the Raft log again.
             return;
         }
@@ -269,7 +267,7 @@ impl Generations {
         }
         self.drop_next(cx);
         let next = cx.control.generation_record(ours.next()).cloned();
-        let can_build = ours < current.number && cx.descends(ours);
+        let can_build = ours < current.number && descends(ours, cx);
         match next.filter(|_| can_build && !mutants::broken(Mutant::NeedlessCopy)) {
             Some(record) => self.step_to(record, cx),
             None => self.fetch_base(current, cx),
@@ -300,7 +298,7 @@ impl Generations {
                 "from_seq" => cx.file.shelf.tip().seq.0, "cut" => record.cut_seq.0);
             let (generation, base_hash) = (cx.file.shelf.generation(), cx.file.shelf.base_hash());
             let goal = Goal::OldTail { until: record.cut_seq, chain: record.cut_chain };
-            self.start_tail_fetch(goal, generation, base_hash, cx.likely_source(), cx);
+            self.start_tail_fetch(goal, generation, base_hash, likely_source(cx), cx);
             self.rebase_stats.begin(RebaseMethod::Tail, record.number, cx.now);
             self.rebase = Some(Rebase::FetchingTail);
         }

@@ -108,19 +108,16 @@ impl TailFetch {
     }
 }
 
-impl Context {
-    /// Keeps the data of a late answer, if it still fits.
-    fn keep_fetched(&mut self, next: &Key, reply: &pb::FetchReply) -> Handled {
-        let ours =
-            (self.file.shelf.generation(), self.file.shelf.base_hash(), self.file.shelf.tip());
-        let offset = reply.offset.checked_sub(next.prev.offset);
-        let of_use = ours == (next.generation, next.base_hash, next.prev)
-            && self.file.incoming.is_free_for(next);
-        let (Some(offset), Some(len), true) = (offset, next.bytes(), of_use) else { return Ok(()) };
-        // Data after this transaction is not kept.
-        let data_max = len.saturating_sub(offset).min(reply.data.len() as u64) as usize;
-        Ok(self.file.incoming.take(next, offset.min(len), &reply.data[..data_max])?)
-    }
+/// Keeps the data of a late answer, if it still fits.
+fn keep_fetched(next: &Key, reply: &pb::FetchReply, cx: &mut Context) -> Handled {
+    let ours = (cx.file.shelf.generation(), cx.file.shelf.base_hash(), cx.file.shelf.tip());
+    let offset = reply.offset.checked_sub(next.prev.offset);
+    let of_use =
+        ours == (next.generation, next.base_hash, next.prev) && cx.file.incoming.is_free_for(next);
+    let (Some(offset), Some(len), true) = (offset, next.bytes(), of_use) else { return Ok(()) };
+    // Data after this transaction is not kept.
+    let data_max = len.saturating_sub(offset).min(reply.data.len() as u64) as usize;
+    Ok(cx.file.incoming.take(next, offset.min(len), &reply.data[..data_max])?)
 }
 
 impl Generations {
@@ -307,7 +304,7 @@ impl Generations {
         }
         if self.late_fetch.as_ref().is_some_and(|late| (late.id, late.source) == (reply.id, from)) {
             let next = self.late_fetch.take().expect("just seen").next;
-            return cx.keep_fetched(&next, &reply);
+            return keep_fetched(&next, &reply, cx);
         }
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
         let Some(next) = fetch.next.filter(|_| (fetch.id, fetch.source) == (reply.id, from)) else {
@@ -316,7 +313,7 @@ impl Generations {
         let wanted = next.prev.offset + cx.file.incoming.has(&next);
         let Stage::Fetching { asked } = &mut fetch.stage else {
             // This node has stopped waiting for this answer.
-            return cx.keep_fetched(&next, &reply);
+            return keep_fetched(&next, &reply, cx);
         };
         if reply.offset != wanted {
             return Ok(());

@@ -13,7 +13,7 @@ use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::context::{Handled, bad};
 use crate::node::core::local_file::tasks::Purpose;
-use crate::node::core::mend::Mending;
+use crate::node::core::mend::{Mending, after_repair};
 use crate::pack::blocks::Parts;
 use crate::pack::{Job, JobError, JobOutcome, Judge, Judged, Proof};
 use crate::policy::disk_space::FREE_BYTES_MIN;
@@ -28,6 +28,8 @@ use crate::types::{Chain, Generation, NodeId, Now, Tip};
 
 mod list;
 mod plan;
+
+pub(super) use plan::new_case;
 
 /// How often a busy peer is asked again, before another one is asked.
 const BUSY_MAX: u32 = 200;
@@ -284,7 +286,7 @@ impl Mending {
         // Everything else that these hashes cover is right, too.
         let covered: BTreeSet<u64> = case.starts();
         cx.made_right(case.generation, covered.into_iter());
-        cx.after_repair();
+        after_repair(cx);
     }
 }
 
@@ -294,7 +296,7 @@ impl Mending {
         let Some(old) = self.case.take() else { return false };
         let mut starts = old.starts();
         starts.extend(more);
-        match cx.new_case(old.generation, starts) {
+        match new_case(old.generation, starts, cx) {
             Ok(new) => {
                 let bytes: u64 = new.blocks.values().sum();
                 if bytes > CASE_BYTES_MAX {
@@ -381,7 +383,7 @@ impl Mending {
         }
         if cx.control.members().count() <= 1 {
             self.end_case(Why::Alone, cx);
-            return cx.after_repair();
+            return after_repair(cx);
         }
         case.got.clear();
         case.stage = Stage::Asking { from: None, asked: None };

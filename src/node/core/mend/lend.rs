@@ -55,28 +55,26 @@ enum NotLent {
     Unread(#[from] ShelfError),
 }
 
-impl Context {
-    /// The name of the file to read from.
-    fn may_lend(&mut self, request: &pb::RepairRequest) -> Result<String, NotLent> {
-        let end = request.offset.checked_add(request.len.into()).ok_or(NotLent::Offset)?;
-        let shelf = self
-            .file_of(request.generation, &request.base_hash)
-            .ok_or(NotLent::NoFile(request.generation))?;
-        let name = shelf.name().to_string();
-        let Some(anchor) = &request.anchor else {
-            return match end <= shelf.base_end() {
-                true => Ok(name),
-                false => Err(NotLent::AfterBase),
-            };
-        };
-        let anchor = wire::tip("anchor", Some(anchor))?;
-        if anchor.offset < end || anchor.seq > self.file.committed {
-            return Err(NotLent::Uncommitted(anchor.seq));
-        }
-        match shelf.find(&anchor)? {
+/// The name of the file to read from.
+fn may_lend(request: &pb::RepairRequest, cx: &mut Context) -> Result<String, NotLent> {
+    let end = request.offset.checked_add(request.len.into()).ok_or(NotLent::Offset)?;
+    let shelf = cx
+        .file_of(request.generation, &request.base_hash)
+        .ok_or(NotLent::NoFile(request.generation))?;
+    let name = shelf.name().to_string();
+    let Some(anchor) = &request.anchor else {
+        return match end <= shelf.base_end() {
             true => Ok(name),
-            false => Err(NotLent::OtherHistory(anchor)),
-        }
+            false => Err(NotLent::AfterBase),
+        };
+    };
+    let anchor = wire::tip("anchor", Some(anchor))?;
+    if anchor.offset < end || anchor.seq > cx.file.committed {
+        return Err(NotLent::Uncommitted(anchor.seq));
+    }
+    match shelf.find(&anchor)? {
+        true => Ok(name),
+        false => Err(NotLent::OtherHistory(anchor)),
     }
 }
 
@@ -94,7 +92,7 @@ impl Mending {
         if len == 0 || len > REPAIR_BYTES_MAX {
             return bad(format!("repair: {len} bytes in one request"));
         }
-        match cx.may_lend(&request) {
+        match may_lend(&request, cx) {
             Ok(name) if self.lending.reads.len() < READS_MAX => {
                 let job = cx.start_job(Job::Read(Read { name, offset, len }));
                 self.lending.reads.insert(job, (from, reply));

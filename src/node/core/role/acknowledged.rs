@@ -7,7 +7,7 @@ use crate::mutants::Mutant;
 use crate::node::core::context::Context;
 use crate::node::core::events::Event;
 use crate::node::core::role::Role;
-use crate::node::core::role::serve::Asker;
+use crate::node::core::role::serve::{Asker, send_answer};
 use crate::proto::control::NodeReport;
 use crate::replication::quorum::Durability;
 use crate::types::Seq;
@@ -34,14 +34,14 @@ impl Role {
 
     fn answer_acknowledged(&mut self, cx: &mut Context) {
         let Role::Master(master) = &*self else { return };
-        let done = |(seq, asker): &(&Seq, &Asker)| **seq <= cx.told_to(asker);
+        let done = |(seq, asker): &(&Seq, &Asker)| **seq <= told_to(asker, cx);
         let done = master.in_flight.range(..=self.visible(cx)).filter(done);
         let done: Vec<(Seq, Asker)> = done.map(|(seq, asker)| (*seq, *asker)).collect();
         for (seq, asker) in done {
             if let Some(master) = self.master() {
                 master.in_flight.remove(&seq);
             }
-            cx.answer(asker, Answer::Committed(seq));
+            send_answer(asker, Answer::Committed(seq), cx);
         }
     }
 
@@ -95,13 +95,11 @@ impl Role {
     }
 }
 
-impl Context {
-    /// Up to where the client behind this request may be told that a commit is stored.
-    pub fn told_to(&self, asker: &Asker) -> Seq {
-        let elsewhere = !asker.is_of(self.setup.id);
-        match elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {
-            true => self.acknowledged.upto.min(self.file.committed),
-            false => self.acknowledged.upto,
-        }
+/// Up to where the client behind this request may be told that a commit is stored.
+pub(super) fn told_to(asker: &Asker, cx: &Context) -> Seq {
+    let elsewhere = !asker.is_of(cx.setup.id);
+    match elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {
+        true => cx.acknowledged.upto.min(cx.file.committed),
+        false => cx.acknowledged.upto,
     }
 }

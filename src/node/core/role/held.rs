@@ -9,7 +9,7 @@ use crate::durus::{Answer, CommitAsk, SessionKey};
 use crate::node::core::context::Context;
 use crate::node::core::role::Role;
 use crate::node::core::role::master::Master;
-use crate::node::core::role::serve::Asker;
+use crate::node::core::role::serve::{Asker, send_answer};
 use crate::types::{Oid, Seq};
 
 impl Role {
@@ -60,7 +60,7 @@ impl Role {
             told.push((asker, Seq(0)));
         }
         for (asker, seq) in told {
-            cx.answer(asker, Answer::Root(seq));
+            send_answer(asker, Answer::Root(seq), cx);
         }
     }
 
@@ -106,7 +106,7 @@ impl Role {
             return;
         };
         if let Some(asker) = master.reservations.begin(now) {
-            cx.answer(asker, Answer::Reserved(tip));
+            send_answer(asker, Answer::Reserved(tip), cx);
         }
     }
 }

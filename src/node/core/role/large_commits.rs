@@ -20,11 +20,9 @@ pub struct Preparing {
     building: Building,
 }
 
-impl Context {
-    /// Whether the commit is too long to be built in the step in which it is appended.
-    pub fn is_large(&self, commit: &CommitAsk) -> bool {
-        commit.bytes() > self.setup.pacing.piece_max
-    }
+/// Whether the commit is too long to be built in the step in which it is appended.
+pub(super) fn is_large(commit: &CommitAsk, cx: &Context) -> bool {
+    commit.bytes() > cx.setup.pacing.piece_max
 }
 
 impl Role {

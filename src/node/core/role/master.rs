@@ -141,39 +141,37 @@ impl Master {
     }
 }
 
-impl Context {
-    /// The time of the next transaction. It is never before that of the previous one.
-    pub fn next_time_us(&self) -> u64 {
-        match mutants::broken(Mutant::TimeGoesBack) {
-            true => self.now.wall_us,
-            false => self.file.shelf.last_time_us().max(self.now.wall_us),
-        }
+/// The time of the next transaction. It is never before that of the previous one.
+pub(super) fn next_time_us(cx: &Context) -> u64 {
+    match mutants::broken(Mutant::TimeGoesBack) {
+        true => cx.now.wall_us,
+        false => cx.file.shelf.last_time_us().max(cx.now.wall_us),
     }
+}
 
-    /// How many bytes of the file can be read from `from` on, as far as is known. Damaged blocks cannot be sent before
-    /// they are repaired.
-    fn sound_bytes(&self, from: u64) -> u64 {
-        let first = self.damage.first_in(self.file.shelf.generation(), from, u64::MAX);
-        // What is not on the disk yet is in memory.
-        let first = first.filter(|_| from < self.file.durable.offset);
-        first.map_or(u64::MAX, |block| block.saturating_sub(from))
-    }
+/// How many bytes of the file can be read from `from` on, as far as is known. Damaged blocks cannot be sent before
+/// they are repaired.
+fn sound_bytes(from: u64, cx: &Context) -> u64 {
+    let first = cx.damage.first_in(cx.file.shelf.generation(), from, u64::MAX);
+    // What is not on the disk yet is in memory.
+    let first = first.filter(|_| from < cx.file.durable.offset);
+    first.map_or(u64::MAX, |block| block.saturating_sub(from))
+}
 
-    /// Reads complete transactions from this node's file. Their format is checked again, since a disk can return other
-    /// bytes than were written.
-    fn read_back(&self, offset: u64, bytes_max: u64) -> Result<Bytes, ShelfError> {
-        let data = self.file.shelf.read_range(offset, bytes_max)?;
-        for tx in shelf::split_transactions(&data) {
-            let parsed = tx.and_then(shelf::parse);
-            parsed.map_err(|error| ShelfError::Corrupt {
-                name: self.file.shelf.name().to_string(),
-                offset,
-                seq: self.file.shelf.tip().seq,
-                why: error.to_string(),
-            })?;
-        }
-        Ok(data)
+/// Reads complete transactions from this node's file. Their format is checked again, since a disk can return other
+/// bytes than were written.
+fn read_back(offset: u64, bytes_max: u64, cx: &Context) -> Result<Bytes, ShelfError> {
+    let data = cx.file.shelf.read_range(offset, bytes_max)?;
+    for tx in shelf::split_transactions(&data) {
+        let parsed = tx.and_then(shelf::parse);
+        parsed.map_err(|error| ShelfError::Corrupt {
+            name: cx.file.shelf.name().to_string(),
+            offset,
+            seq: cx.file.shelf.tip().seq,
+            why: error.to_string(),
+        })?;
     }
+    Ok(data)
 }
 
 impl Role {
@@ -198,7 +196,7 @@ impl Role {
 
     fn start_epoch(&mut self, cx: &mut Context) {
         let before = cx.file.shelf.tip();
-        let time_us = cx.next_time_us();
+        let time_us = next_time_us(cx);
         let Role::Master(master) = self else { return };
         let floor = master.floor.tip;
         assert!(
@@ -293,7 +291,7 @@ impl Role {
         else {
             return 0;
         };
-        let sound = cx.sound_bytes(prev.offset);
+        let sound = sound_bytes(prev.offset, cx);
         let needed = match plan.brings {
             Brings::Nothing | Brings::Piece { bytes: 0, .. } => 0,
             _ => cx.file.shelf.end_of(prev.seq.next()).map_or(0, |end| end - prev.offset),
@@ -309,7 +307,7 @@ impl Role {
                 match fits && prev.offset < cx.file.shelf.tip().offset {
                     true => {
                         let bytes_max = bytes_max.min(sound);
-                        cx.read_back(prev.offset, bytes_max).map(|data| (data, None))
+                        read_back(prev.offset, bytes_max, cx).map(|data| (data, None))
                     }
                     false => Ok((Bytes::new(), None)),
                 }

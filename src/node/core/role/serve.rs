@@ -13,7 +13,9 @@ use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::context::Handled;
 use crate::node::core::role::Role;
-use crate::node::core::role::master::Master;
+use crate::node::core::role::acknowledged::told_to;
+use crate::node::core::role::large_commits::is_large;
+use crate::node::core::role::master::{Master, next_time_us};
 use crate::plausible::within;
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
@@ -72,40 +74,38 @@ impl Asker {
     }
 }
 
-impl Context {
-    pub fn answer(&mut self, to: Asker, answer: Answer) {
-        let Asker { node, boot, id } = to;
-        let epoch = self.voter.promised;
-        self.reply(node, Reply { epoch, boot, id, answer });
-    }
+pub(super) fn send_answer(to: Asker, answer: Answer, cx: &mut Context) {
+    let Asker { node, boot, id } = to;
+    let epoch = cx.voter.promised;
+    cx.reply(node, Reply { epoch, boot, id, answer });
+}
 
-    /// Checks what the client was told in advance: its node's file up to `seq`, the last transaction of which is of
-    /// `epoch`. Returns `seq` if this node's file has that transaction, and so all before it. No two transactions have
-    /// the same epoch and seq.
-    fn known_ahead(&self, epoch: Epoch, seq: Seq) -> Handled<Option<Seq>> {
-        if seq == Seq(0) || seq > self.file.shelf.tip().seq {
-            return Ok(None);
-        }
-        let ours = self.file.shelf.tip_at(seq)?;
-        let known = ours.is_some_and(|ours| ours.epoch == epoch);
-        Ok((known || mutants::broken(Mutant::AheadBelieved)).then_some(seq))
+/// Checks what the client was told in advance: its node's file up to `seq`, the last transaction of which is of
+/// `epoch`. Returns `seq` if this node's file has that transaction, and so all before it. No two transactions have
+/// the same epoch and seq.
+fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> Handled<Option<Seq>> {
+    if seq == Seq(0) || seq > cx.file.shelf.tip().seq {
+        return Ok(None);
     }
+    let ours = cx.file.shelf.tip_at(seq)?;
+    let known = ours.is_some_and(|ours| ours.epoch == epoch);
+    Ok((known || mutants::broken(Mutant::AheadBelieved)).then_some(seq))
+}
 
-    /// A master asks whether it still is one. This node says so if it has promised no later epoch.
-    pub fn on_confirm(&mut self, from: NodeId, confirm: pb::Confirm) -> Handled {
-        // A node that may have forgotten a newer promise must not confirm an older mastership.
-        let proved = !self.is_unproved() || mutants::broken(Mutant::UnprovedConfirms);
-        let sound = self.voter.quarantined.is_none() || mutants::broken(Mutant::SuspectConfirms);
-        // A late request of an earlier epoch must not be answered for this one. The master may be the same process,
-        // whose rounds begin again with each epoch.
-        let of_this_epoch =
-            confirm.epoch == self.voter.promised.0 || mutants::broken(Mutant::ConfirmOfNewerEpoch);
-        if of_this_epoch && sound && proved && !self.is_accused() {
-            let pb::Confirm { epoch, boot, round } = confirm;
-            self.send(from, Kind::ConfirmReply(pb::ConfirmReply { epoch, boot, round }));
-        }
-        Ok(())
+/// A master asks whether it still is one. This node says so if it has promised no later epoch.
+pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> Handled {
+    // A node that may have forgotten a newer promise must not confirm an older mastership.
+    let proved = !cx.is_unproved() || mutants::broken(Mutant::UnprovedConfirms);
+    let sound = cx.voter.quarantined.is_none() || mutants::broken(Mutant::SuspectConfirms);
+    // A late request of an earlier epoch must not be answered for this one. The master may be the same process,
+    // whose rounds begin again with each epoch.
+    let of_this_epoch =
+        confirm.epoch == cx.voter.promised.0 || mutants::broken(Mutant::ConfirmOfNewerEpoch);
+    if of_this_epoch && sound && proved && !cx.is_accused() {
+        let pb::Confirm { epoch, boot, round } = confirm;
+        cx.send(from, Kind::ConfirmReply(pb::ConfirmReply { epoch, boot, round }));
     }
+    Ok(())
 }
 
 impl Role {
@@ -177,10 +177,10 @@ impl Role {
         if self.answer_refused(&asker, cx) {
             return;
         }
-        let told = cx.told_to(&asker);
+        let told = told_to(&asker, cx);
         match cx.file.checker.find(commit_id) {
             Some(seq) if seq <= told || mutants::broken(Mutant::AgainIsTold) => {
-                cx.answer(asker, Answer::Committed(seq));
+                send_answer(asker, Answer::Committed(seq), cx);
             }
             Some(seq) => {
                 if let Some(master) = self.master() {
@@ -189,7 +189,7 @@ impl Role {
             }
             None if self.is_held(&asker) => {}
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
-            None => cx.answer(asker, Answer::SendRecords),
+            None => send_answer(asker, Answer::SendRecords, cx),
         }
     }
 
@@ -201,7 +201,7 @@ impl Role {
         cx: &mut Context,
     ) {
         let seq = cx.file.shelf.tip().seq.next();
-        let time_us = cx.next_time_us();
+        let time_us = next_time_us(cx);
         self.note_waiting(cx);
         let Some(master) = self.master() else { return };
         master.in_flight.insert(seq, asker);
@@ -261,7 +261,7 @@ impl Role {
     fn answer_synced(&mut self, waiting: Vec<Asker>, cx: &mut Context) {
         for asker in waiting {
             let seq = self.synced_to(&asker, cx);
-            cx.answer(asker, Answer::Synced(seq));
+            send_answer(asker, Answer::Synced(seq), cx);
         }
     }
 
@@ -282,7 +282,7 @@ impl Role {
             Allocation::Gone => return,
             Allocation::RegisterFirst => Answer::RegisterFirst,
         };
-        cx.answer(asker, answer);
+        send_answer(asker, answer, cx);
     }
 
     /// How many oids earlier masters have taken and not given out, and whether more of them can be used soon. They can
@@ -358,7 +358,7 @@ impl Role {
     /// Repeats the answer if the commit was refused before, and returns whether it was.
     fn answer_refused(&mut self, asker: &Asker, cx: &mut Context) -> bool {
         let answer = self.master().and_then(|master| master.refused.get(asker).cloned());
-        answer.map(|answer| cx.answer(*asker, answer)).is_some()
+        answer.map(|answer| send_answer(*asker, answer, cx)).is_some()
     }
 
     /// Checks a commit, and appends it or answers it. `made` is its transaction if it was built before
@@ -372,7 +372,7 @@ impl Role {
     ) -> Handled {
         let session = asker.session(commit.session);
         let ahead = match commit.ahead {
-            Some((epoch, seq)) => cx.known_ahead(epoch, seq)?,
+            Some((epoch, seq)) => known_ahead(epoch, seq, cx)?,
             None => None,
         };
         let request = CommitRequest {
@@ -389,7 +389,7 @@ impl Role {
         }
         let answer = match verdict {
             Verdict::Accept => {
-                match made.is_none() && cx.is_large(&commit) {
+                match made.is_none() && is_large(&commit, cx) {
                     true => self.prepare(asker, commit, cx),
                     false => self.append_commit(asker, &request, made, cx),
                 }
@@ -417,7 +417,7 @@ impl Role {
                 master.refused.pop_first();
             }
         }
-        cx.answer(asker, answer);
+        send_answer(asker, answer, cx);
         Ok(())
     }
 
@@ -427,7 +427,7 @@ impl Role {
         request: &CommitRequest<'_>,
         cx: &mut Context,
     ) -> Handled<Verdict> {
-        let acknowledged = cx.told_to(asker);
+        let acknowledged = told_to(asker, cx);
         let shelf = &cx.file.shelf;
         let exists = |oid| shelf.contains(oid);
         let stored = |oid| shelf.load(oid);
@@ -460,7 +460,7 @@ impl Role {
         }
         let asker = Asker { node: from, boot, id };
         if !master.has_registered(&asker) {
-            cx.answer(asker, Answer::RegisterFirst);
+            send_answer(asker, Answer::RegisterFirst, cx);
             return Ok(());
         }
         match ask {
@@ -482,7 +482,7 @@ impl Role {
             }
             Ask::Pack => {
                 self.propose_pack(from, cx);
-                cx.answer(asker, Answer::Done);
+                send_answer(asker, Answer::Done, cx);
             }
             Ask::Told(told) => {
                 let ours = cx.file.shelf.generation();
@@ -514,14 +514,14 @@ impl Role {
             }
             Ask::Release { session } => {
                 master.reservations.end(asker.session(session));
-                cx.answer(asker, Answer::Done);
+                send_answer(asker, Answer::Done, cx);
             }
             Ask::FreeSession { session } => {
                 let session = asker.session(session);
                 master.oids.free(session);
                 master.first_root.end(session);
                 master.reservations.end(session);
-                cx.answer(asker, Answer::Done);
+                send_answer(asker, Answer::Done, cx);
             }
             _ => unreachable!("only requests that concern a session come here"),
         }
@@ -533,7 +533,7 @@ impl Role {
             known.told = known.told.max(told);
         }
         self.judge_holes(cx);
-        cx.answer(asker, Answer::Done);
+        send_answer(asker, Answer::Done, cx);
     }
 
     /// A client may ask for a pack again and again. It is proposed once, and again only if the state has changed or the

@@ -1,3 +1,4 @@
+use super::known_ahead;
 use crate::node::core::local_file::FIRST;
 use crate::node::core::local_file::tasks::Purpose;
 use crate::storage::task::DiskTask;
@@ -34,7 +35,7 @@ fn transactions_that_a_client_was_told_in_advance_count_only_if_the_master_has_t
     commit(&mut shelf, &[(1, b"of the later epoch", &[])]);
     let (first, later) = (shelf.tip_at(Seq(1)).unwrap().unwrap().epoch, shelf.tip().epoch);
     let core = first_of(1, disk, Now { mono_us: 1, wall_us: 1 });
-    let ahead = |epoch, seq| core.cx.known_ahead(epoch, Seq(seq)).unwrap();
+    let ahead = |epoch, seq| known_ahead(epoch, Seq(seq), &core.cx).unwrap();
     assert_eq!(ahead(first, 1), Some(Seq(1)));
     assert_eq!(ahead(later, 3), Some(Seq(3)));
     assert_eq!(ahead(Epoch(later.0 + 1), 3), None, "another history");

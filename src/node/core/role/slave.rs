@@ -80,63 +80,66 @@ impl Slave {
     }
 }
 
-impl Context {
-    /// Takes the acknowledged position from an append, if it is plausible. With durability `local` a master may have
-    /// acknowledged more than it has committed or sent, but never more than it has written.
-    fn learn_announced(&mut self, from: NodeId, announced: Seq) {
-        let written = self.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
-        let known = written.max(self.file.shelf.tip().seq.0);
-        let far = within("acknowledged seq", announced.0, known, SEQ_AHEAD_MAX);
-        if let Err(number) = far
-            && !mutants::broken(Mutant::FarSeqBelieved)
-        {
-            return self.disbelieve(from, &number.to_string());
-        }
-        self.learn_acknowledged(announced);
+/// Takes the acknowledged position from an append, if it is plausible. With durability `local` a master may have
+/// acknowledged more than it has committed or sent, but never more than it has written.
+fn learn_announced(from: NodeId, announced: Seq, cx: &mut Context) {
+    let written = cx.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
+    let known = written.max(cx.file.shelf.tip().seq.0);
+    let far = within("acknowledged seq", announced.0, known, SEQ_AHEAD_MAX);
+    if let Err(number) = far
+        && !mutants::broken(Mutant::FarSeqBelieved)
+    {
+        return cx.disbelieve(from, &number.to_string());
     }
+    cx.learn_acknowledged(announced);
+}
 
-    /// Takes one transaction of an append. `made` is its chain after this node's tip, if that was computed already.
-    fn take_one(&mut self, append: &Checked, bytes: Bytes, made: Option<Chain>) -> Handled<Took> {
-        let tip = self.file.shelf.tip();
-        let seq = shelf::parse(&bytes).map_err(|error| format!("append: {error}"))?.meta.seq;
-        if seq <= tip.seq {
-            // The transaction was sent twice, or belongs to another history. The chain shows which.
-            let chain = Chain::from_slice(&bytes[bytes.len() - Chain::LEN..]).expect("parsed");
-            let mine = self.file.shelf.tip_at(seq)?;
-            let blind = mutants::broken(Mutant::ChainNotCompared);
-            return Ok(match blind || mine.is_some_and(|tip| tip.chain == chain) {
-                true => Took::Known(seq),
-                false => Took::Fork,
-            });
-        }
-        let tx = match made {
-            Some(made) => shelf::verify_made(made, &bytes),
-            None => shelf::verify(&tip.chain, &bytes),
-        };
-        let tx = tx.map_err(|error| format!("append at seq {seq}: {error}"))?;
-        self.file.shelf.check_next(&tx).map_err(|why| format!("append: {why}"))?;
-        if tx.meta.epoch > append.epoch {
-            return bad(format!(
-                "append: seq {seq} is of epoch {}, which is later than the append's",
-                tx.meta.epoch
-            ));
-        }
-        self.extend(&tx, bytes.clone());
-        Ok(Took::New(bytes, seq))
+/// Takes one transaction of an append. `made` is its chain after this node's tip, if that was computed already.
+fn take_one(
+    append: &Checked,
+    bytes: Bytes,
+    made: Option<Chain>,
+    cx: &mut Context,
+) -> Handled<Took> {
+    let tip = cx.file.shelf.tip();
+    let seq = shelf::parse(&bytes).map_err(|error| format!("append: {error}"))?.meta.seq;
+    if seq <= tip.seq {
+        // The transaction was sent twice, or belongs to another history. The chain shows which.
+        let chain = Chain::from_slice(&bytes[bytes.len() - Chain::LEN..]).expect("parsed");
+        let mine = cx.file.shelf.tip_at(seq)?;
+        let blind = mutants::broken(Mutant::ChainNotCompared);
+        return Ok(match blind || mine.is_some_and(|tip| tip.chain == chain) {
+            true => Took::Known(seq),
+            false => Took::Fork,
+        });
     }
-
-    fn is_in_file(&self, tip: &Tip) -> Handled<bool> {
-        Ok(self.file.shelf.find(tip)?)
+    let tx = match made {
+        Some(made) => shelf::verify_made(made, &bytes),
+        None => shelf::verify(&tip.chain, &bytes),
+    };
+    let tx = tx.map_err(|error| format!("append at seq {seq}: {error}"))?;
+    cx.file.shelf.check_next(&tx).map_err(|why| format!("append: {why}"))?;
+    if tx.meta.epoch > append.epoch {
+        return bad(format!(
+            "append: seq {seq} is of epoch {}, which is later than the append's",
+            tx.meta.epoch
+        ));
     }
+    cx.extend(&tx, bytes.clone());
+    Ok(Took::New(bytes, seq))
+}
 
-    /// Whether this node's file has `tip`. Also false if the file is damaged there: then the master is shown other
-    /// positions.
-    fn is_readable_in_file(&mut self, tip: &Tip) -> Handled<bool> {
-        match self.file.shelf.find(tip) {
-            Ok(found) => Ok(found),
-            Err(error) if self.doubted(&error) => Ok(false),
-            Err(error) => bad(error),
-        }
+fn is_in_file(tip: &Tip, cx: &Context) -> Handled<bool> {
+    Ok(cx.file.shelf.find(tip)?)
+}
+
+/// Whether this node's file has `tip`. Also false if the file is damaged there: then the master is shown other
+/// positions.
+fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> Handled<bool> {
+    match cx.file.shelf.find(tip) {
+        Ok(found) => Ok(found),
+        Err(error) if cx.doubted(&error) => Ok(false),
+        Err(error) => bad(error),
     }
 }
 
@@ -385,7 +388,7 @@ impl Role {
         let blind = mutants::broken(Mutant::ChainNotCompared) && append.prev.seq <= tip.seq;
         let fits = blind
             || append.prev == tip
-            || (append.prev.seq < tip.seq && cx.is_readable_in_file(&append.prev)?);
+            || (append.prev.seq < tip.seq && is_readable_in_file(&append.prev, cx)?);
         if !fits {
             self.refuse_append(from, &append, cx);
             return Ok(());
@@ -404,7 +407,7 @@ impl Role {
         for tx in shelf::split_transactions(&append.transactions) {
             let took = tx
                 .map_err(|error| BadMessage::from(format!("append: {error}")))
-                .and_then(|tx| cx.take_one(&append, append.transactions.slice_ref(tx), None));
+                .and_then(|tx| take_one(&append, append.transactions.slice_ref(tx), None, cx));
             match took {
                 Ok(Took::New(bytes, seq)) => {
                     taken.push(bytes);
@@ -425,7 +428,7 @@ impl Role {
         self.note_bad(from, outcome.is_err(), &append, cx);
         // Transactions that were taken are in the file, even if something after them in the message was wrong.
         self.matched(from, append.commit, proved, forks, tip.seq, cx);
-        cx.learn_announced(from, append.acknowledged);
+        learn_announced(from, append.acknowledged, cx);
         if !taken.is_empty() {
             cx.write_appended(offset, join(taken));
         } else if append.want_reply && outcome.is_ok() && !forks {
@@ -449,10 +452,10 @@ impl Role {
         if append.prev == tip {
             outcome =
                 cx.file.incoming.take(&key, piece.offset, &piece.data).map_err(BadMessage::from);
-        } else if !cx.is_in_file(&key.end)? {
+        } else if !is_in_file(&key.end, cx)? {
             self.refuse_append(from, append, cx);
             self.matched(from, append.commit, append.prev.seq, true, tip.seq, cx);
-            cx.learn_announced(from, append.acknowledged);
+            learn_announced(from, append.acknowledged, cx);
             cx.tell(Event::Committed);
             return Ok(());
         }
@@ -462,7 +465,7 @@ impl Role {
             let mut is_bad = true;
             // A right chain does not make it the master's transaction. It must also be the one that was named.
             let took = match bytes.ends_with(&key.end.chain.0) {
-                true => cx.take_one(append, bytes, Some(chain)),
+                true => take_one(append, bytes, Some(chain), cx),
                 false => Ok(Took::Fork),
             };
             match took {
@@ -480,7 +483,7 @@ impl Role {
             known || cx.file.shelf.tip().seq > tip.seq || mutants::broken(Mutant::PieceProvesWhole);
         let proved = if taken { key.end.seq } else { tip.seq };
         self.matched(from, append.commit, proved, false, tip.seq, cx);
-        cx.learn_announced(from, append.acknowledged);
+        learn_announced(from, append.acknowledged, cx);
         // This is sent even if the transaction was wrong: the master must know that nothing of it is here.
         self.acknowledge(cx);
         cx.tell(Event::Committed);

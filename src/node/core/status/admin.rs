@@ -17,6 +17,9 @@ use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::context::Handled;
 use crate::node::core::events::Event;
+use crate::node::core::status::admin::members::{
+    ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member, other_disk,
+};
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{AdminReply, AdminRequest, ConfigSet, Outcome, PackVerb};
 use crate::proto::control::command::Kind as CommandKind;
@@ -94,91 +97,94 @@ fn is_status(request: &AdminRequest) -> bool {
     matches!(request.verb, Some(Verb::Status(_)))
 }
 
-impl Context {
-    /// For a node that has lost its Raft log: why it knows nothing of the cluster's decisions, and cannot pass on
-    /// requests.
-    fn knows_no_decision(&self) -> Option<String> {
-        if self.control.applied() > 0 {
-            return None;
+/// For a node that has lost its Raft log: why it knows nothing of the cluster's decisions, and cannot pass on
+/// requests.
+fn knows_no_decision(cx: &Context) -> Option<String> {
+    if cx.control.applied() > 0 {
+        return None;
+    }
+    let why = match cx.voter.rejoins {
+        true if cx.voter.is_new => {
+            "it is new: it has not heard from all members yet, and was not let in"
         }
-        let why = match self.voter.rejoins {
-            true if self.voter.is_new => {
-                "it is new: it has not heard from all members yet, and was not let in"
-            }
-            true => "its Raft log is lost, and the Raft leader has not sent it yet",
-            false if self.voter.quarantined.is_some() => self.voter.why_quarantined(),
-            false => return None,
-        };
-        Some(format!("ask another node; this one takes no part: {why}"))
-    }
+        true => "its Raft log is lost, and the Raft leader has not sent it yet",
+        false if cx.voter.quarantined.is_some() => cx.voter.why_quarantined(),
+        false => return None,
+    };
+    Some(format!("ask another node; this one takes no part: {why}"))
+}
 
-    /// What a request acts on if it is taken now.
-    pub fn seen(&self, request: &AdminRequest) -> Seen {
-        let state = &self.control;
-        let setting = match &request.verb {
-            Some(Verb::ConfigSet(set)) => set.name.as_str(),
-            _ => "",
-        };
-        let other_disk = match &request.verb {
-            Some(Verb::ReplaceDisk(replace)) => state.member_by_name(&replace.node),
-            _ => None,
-        };
-        let other_disk = other_disk.and_then(|member| self.other_disk(member.id));
-        Seen {
-            epoch: state.epoch().0,
-            pack: state.cancellable().map_or(0, |id| id.0),
-            packs_changed: state.packs_changed(),
-            pause_changed: state.pause_changed(),
-            setting_changed: state.setting_changed(setting),
-            members_changed: state.members_changed(),
-            other_disk: other_disk.map_or(Bytes::new(), |disk| disk.uuid.to_vec().into()),
+/// What a request acts on if it is taken now.
+pub fn seen(request: &AdminRequest, cx: &Context) -> Seen {
+    let state = &cx.control;
+    let setting = match &request.verb {
+        Some(Verb::ConfigSet(set)) => set.name.as_str(),
+        _ => "",
+    };
+    let replaced = match &request.verb {
+        Some(Verb::ReplaceDisk(replace)) => state.member_by_name(&replace.node),
+        _ => None,
+    };
+    let other_disk = replaced.and_then(|member| other_disk(member.id, cx));
+    Seen {
+        epoch: state.epoch().0,
+        pack: state.cancellable().map_or(0, |id| id.0),
+        packs_changed: state.packs_changed(),
+        pause_changed: state.pause_changed(),
+        setting_changed: state.setting_changed(setting),
+        members_changed: state.members_changed(),
+        other_disk: other_disk.map_or(Bytes::new(), |disk| disk.uuid.to_vec().into()),
+    }
+}
+
+fn is_ours(asked: &Asked, cx: &Context) -> bool {
+    asked.node == cx.setup.id.0 && asked.boot == cx.setup.boot.0
+}
+
+// Only the state machine compares a request with what was seen: entries that are already in the log may change the
+// state before the request is applied.
+
+fn ask_pause(paused: bool, asked_by: String, seen: &Seen, cx: &Context) -> Result<Asks, Refusal> {
+    let after = seen.pause_changed;
+    let pause = CommandKind::Pause(Pause { paused, asked_by, after });
+    Ok(match paused == cx.control.paused() {
+        true => Asks::Already(if paused {
+            "automatic elections are paused already; `packmaster ctl resume` ends that".into()
+        } else {
+            "automatic elections are on already".into()
+        }),
+        false => Asks::For(pause),
+    })
+}
+
+fn ask_setting(
+    set: ConfigSet,
+    asked_by: String,
+    seen: &Seen,
+    cx: &Context,
+) -> Result<Asks, Refusal> {
+    let ConfigSet { name, value } = set;
+    let checked = settings::check(&name, &value)?;
+    let shown = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
+    if checked.as_deref() == cx.control.setting(&name) {
+        return Ok(Asks::Already(format!("{name} is {shown:?} already")));
+    }
+    let after = seen.setting_changed;
+    Ok(Asks::For(CommandKind::Setting(Setting { name, value, asked_by, after })))
+}
+
+fn lag_of(target: NodeId, cx: &Context) -> String {
+    let seq = |id: NodeId| match id == cx.setup.id {
+        true => cx.file.durable.seq.0,
+        false => {
+            let position = cx.peers.health.beat(id).and_then(|beat| beat.position.as_ref());
+            position.and_then(|position| position.tip.as_ref()).map_or(0, |tip| tip.seq)
         }
-    }
-
-    fn is_ours(&self, asked: &Asked) -> bool {
-        asked.node == self.setup.id.0 && asked.boot == self.setup.boot.0
-    }
-
-    // Only the state machine compares a request with what was seen: entries that are already in the log may change the
-    // state before the request is applied.
-
-    fn ask_pause(&self, paused: bool, asked_by: String, seen: &Seen) -> Result<Asks, Refusal> {
-        let after = seen.pause_changed;
-        let pause = CommandKind::Pause(Pause { paused, asked_by, after });
-        Ok(match paused == self.control.paused() {
-            true => Asks::Already(if paused {
-                "automatic elections are paused already; `packmaster ctl resume` ends that".into()
-            } else {
-                "automatic elections are on already".into()
-            }),
-            false => Asks::For(pause),
-        })
-    }
-
-    fn ask_setting(&self, set: ConfigSet, asked_by: String, seen: &Seen) -> Result<Asks, Refusal> {
-        let ConfigSet { name, value } = set;
-        let checked = settings::check(&name, &value)?;
-        let shown = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
-        if checked.as_deref() == self.control.setting(&name) {
-            return Ok(Asks::Already(format!("{name} is {shown:?} already")));
-        }
-        let after = seen.setting_changed;
-        Ok(Asks::For(CommandKind::Setting(Setting { name, value, asked_by, after })))
-    }
-
-    fn lag_of(&self, target: NodeId) -> String {
-        let seq = |id: NodeId| match id == self.setup.id {
-            true => self.file.durable.seq.0,
-            false => {
-                let position = self.peers.health.beat(id).and_then(|beat| beat.position.as_ref());
-                position.and_then(|position| position.tip.as_ref()).map_or(0, |tip| tip.seq)
-            }
-        };
-        let newest = self.control.members().map(|member| seq(member.id)).max().unwrap_or(0);
-        match newest.saturating_sub(seq(target)) {
-            0 => "it lacks no transaction".into(),
-            behind => format!("it is {behind} transactions behind, which it fetches first"),
-        }
+    };
+    let newest = cx.control.members().map(|member| seq(member.id)).max().unwrap_or(0);
+    match newest.saturating_sub(seq(target)) {
+        0 => "it lacks no transaction".into(),
+        behind => format!("it is {behind} transactions behind, which it fetches first"),
     }
 }
 
@@ -199,7 +205,7 @@ impl Requests {
         let reply = AdminReply::decode(reply)?;
         // A late answer of an earlier leader says nothing about what the present one does.
         let fits = |open: &Open| open.given == Some(term) && open.message.id == reply.id;
-        if cx.is_ours(&asked)
+        if is_ours(&asked, cx)
             && self.open.get(&asked.number).is_some_and(fits)
             && let Some(open) = self.open.remove(&asked.number)
         {
@@ -218,7 +224,7 @@ impl Requests {
         cx: &mut Context,
     ) {
         let (Some(asked), Some(kind)) = (&command.asked, &command.kind) else { return };
-        if !cx.is_ours(asked) {
+        if !is_ours(asked, cx) {
             return;
         }
         match applied {
@@ -248,195 +254,177 @@ impl Requests {
     }
 }
 
-impl Context {
-    /// Answers requests that every node can answer.
-    fn answer_here(&self, request: &AdminRequest, own: &Beat) -> Option<AdminReply> {
-        match request.verb.as_ref() {
-            Some(Verb::Status(_)) => Some(status_reply(request.id, &self.cluster_view(own))),
-            Some(Verb::History(history)) => {
-                let state = self.control_message();
-                Some(history_reply(request.id, &self.setup.cluster, &state, history.number))
-            }
-            Some(Verb::ConfigShow(_)) => {
-                let (cluster, keep) = (&self.setup.cluster, self.setup.keep_generations);
-                Some(data_reply(request.id, &config::show(cluster, &self.control_message(), keep)))
-            }
-            Some(Verb::Generations(_)) => {
-                let told = generations::generations(&self.cluster_view(own));
-                Some(data_reply(request.id, &told))
-            }
-            Some(_) => None,
-            None => Some(refusal(
-                request.id,
-                "a request without a verb: is this tool newer than the node?",
-            )),
+/// Answers requests that every node can answer.
+fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<AdminReply> {
+    match request.verb.as_ref() {
+        Some(Verb::Status(_)) => Some(status_reply(request.id, &cluster_view(own, cx))),
+        Some(Verb::History(history)) => {
+            let state = cx.control_message();
+            Some(history_reply(request.id, &cx.setup.cluster, &state, history.number))
+        }
+        Some(Verb::ConfigShow(_)) => {
+            let (cluster, keep) = (&cx.setup.cluster, cx.setup.keep_generations);
+            Some(data_reply(request.id, &config::show(cluster, &cx.control_message(), keep)))
+        }
+        Some(Verb::Generations(_)) => {
+            let told = generations::generations(&cluster_view(own, cx));
+            Some(data_reply(request.id, &told))
+        }
+        Some(_) => None,
+        None => {
+            Some(refusal(request.id, "a request without a verb: is this tool newer than the node?"))
         }
     }
+}
 
-    fn cluster_view(&self, own: &Beat) -> ClusterView {
-        let me = self.setup.id;
-        let mut heard = BTreeMap::from([(me, Heard { beat: own.clone(), age_ms: 0 })]);
-        let mut view = ClusterView {
-            cluster: self.setup.cluster.clone(),
-            own: me,
-            durability: self.durability().name().to_string(),
-            state: self.control_message(),
-            raft_leader: self.raft.driver.leader(),
-            silence_ms: self.setup.timing.silence_ms,
-            now_wall_us: self.now.wall_us,
-            ..ClusterView::default()
-        };
-        for id in self.control.members().map(|member| member.id).filter(|id| *id != me) {
-            if let Some((beat, at)) = self.peers.health.peer(id).and_then(|peer| peer.beat.as_ref())
-            {
-                heard.insert(id, Heard { beat: beat.clone(), age_ms: self.now.since_ms(*at) });
-            }
-            if self.peers.health.look(id, self.setup.timing.silence_ms, self.now)
-                == PeerStatus::Refused
-            {
-                view.refused.insert(id);
-            }
+fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
+    let me = cx.setup.id;
+    let mut heard = BTreeMap::from([(me, Heard { beat: own.clone(), age_ms: 0 })]);
+    let mut view = ClusterView {
+        cluster: cx.setup.cluster.clone(),
+        own: me,
+        durability: cx.durability().name().to_string(),
+        state: cx.control_message(),
+        raft_leader: cx.raft.driver.leader(),
+        silence_ms: cx.setup.timing.silence_ms,
+        now_wall_us: cx.now.wall_us,
+        ..ClusterView::default()
+    };
+    for id in cx.control.members().map(|member| member.id).filter(|id| *id != me) {
+        if let Some((beat, at)) = cx.peers.health.peer(id).and_then(|peer| peer.beat.as_ref()) {
+            heard.insert(id, Heard { beat: beat.clone(), age_ms: cx.now.since_ms(*at) });
         }
-        let with_other_disks = self
-            .control
-            .members()
-            .filter_map(|member| Some((member.id, self.other_disk(member.id)?.can_replace)));
-        view.other_disks = with_other_disks.collect();
-        let asking =
-            self.peers.newcomers.values().filter(|it| self.now.since_ms(it.1) < NEWCOMER_MS);
-        view.newcomers = asking.map(|(member, _)| member.clone()).collect();
-        let moved = self.waiting_elsewhere().filter(|(_, moved)| !moved.certified);
-        view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
-        view.heard = heard;
-        view
-    }
-
-    // ---- the leader ----
-
-    /// Carries out a request on the leader. None: a command was proposed, and the log will show the result.
-    fn answer_as_leader(
-        &mut self,
-        asked: Asked,
-        request: AdminRequest,
-        seen: &Seen,
-        own: &Beat,
-    ) -> Option<Result<String, Refusal>> {
-        let asked_by = request.asked_by;
-        let decided = match request.verb {
-            Some(Verb::Promote(promote)) => {
-                return Some(self.ask_promote(promote, asked_by, seen, own));
-            }
-            Some(Verb::Pack(pack)) => self.ask_pack(pack.verb(), asked_by, seen, own),
-            Some(Verb::SetPause(pause)) => self.ask_pause(pause.paused, asked_by, seen),
-            Some(Verb::ConfigSet(set)) => self.ask_setting(set, asked_by, seen),
-            Some(Verb::ReplaceDisk(replace)) => {
-                self.ask_replace_disk(&replace, asked_by, seen, own)
-            }
-            Some(Verb::AddMember(add)) => self.ask_add_member(&add, asked_by, seen),
-            Some(Verb::RemoveMember(remove)) => {
-                self.ask_remove_member(&remove, asked_by, seen, own)
-            }
-            Some(Verb::SetMember(set)) => self.ask_set_member(&set, asked_by, seen, own),
-            _ => {
-                Err("the leader does not know this verb: is this tool newer than the node?".into())
-            }
-        };
-        match decided {
-            Ok(Asks::Already(done)) => Some(Ok(done)),
-            Ok(Asks::For(kind)) => {
-                let done = what_was_done(&kind);
-                let refused = self.propose_asked(asked, kind).err().map(Err);
-                let early = mutants::broken(Mutant::SaidBeforeDone);
-                refused.or_else(|| early.then_some(Ok(done)))
-            }
-            Err(why) => Some(Err(why)),
+        if cx.peers.health.look(id, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Refused {
+            view.refused.insert(id);
         }
     }
+    let with_other_disks = cx
+        .control
+        .members()
+        .filter_map(|member| Some((member.id, other_disk(member.id, cx)?.can_replace)));
+    view.other_disks = with_other_disks.collect();
+    let asking = cx.peers.newcomers.values().filter(|it| cx.now.since_ms(it.1) < NEWCOMER_MS);
+    view.newcomers = asking.map(|(member, _)| member.clone()).collect();
+    let moved = cx.waiting_elsewhere().filter(|(_, moved)| !moved.certified);
+    view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
+    view.heard = heard;
+    view
+}
 
-    fn ask_promote(
-        &mut self,
-        promote: crate::proto::admin::Promote,
-        asked_by: String,
-        seen: &Seen,
-        own: &Beat,
-    ) -> Result<String, Refusal> {
-        let target = self.member_named(&promote.node)?.id;
-        let state = self.control_message();
-        may_promote(&self.view(own), &state, target, promote.force)?;
-        let (epoch, present) = (Epoch(seen.epoch), self.control.epoch());
-        if epoch != present && !mutants::broken(Mutant::LatePromoteTaken) {
-            return Err(format!(
-                "the request was made in epoch {epoch}, and now it is epoch {present}: see `packmaster ctl status` for the \
-                 master, and repeat the request if {} should still take over",
-                promote.node
-            )
-            .into());
+// ---- the leader ----
+
+/// Carries out a request on the leader. None: a command was proposed, and the log will show the result.
+fn answer_as_leader(
+    asked: Asked,
+    request: AdminRequest,
+    seen: &Seen,
+    own: &Beat,
+    cx: &mut Context,
+) -> Option<Result<String, Refusal>> {
+    let asked_by = request.asked_by;
+    let decided = match request.verb {
+        Some(Verb::Promote(promote)) => {
+            return Some(ask_promote(promote, asked_by, seen, own, cx));
         }
-        let lag = self.lag_of(target);
-        if promote.dry_run {
-            return Ok(format!(
-                "{} would take over: {lag}; clients of every node would wait for some milliseconds",
-                promote.node
-            ));
+        Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
+        Some(Verb::SetPause(pause)) => ask_pause(pause.paused, asked_by, seen, cx),
+        Some(Verb::ConfigSet(set)) => ask_setting(set, asked_by, seen, cx),
+        Some(Verb::ReplaceDisk(replace)) => ask_replace_disk(&replace, asked_by, seen, own, cx),
+        Some(Verb::AddMember(add)) => ask_add_member(&add, asked_by, seen, cx),
+        Some(Verb::RemoveMember(remove)) => ask_remove_member(&remove, asked_by, seen, own, cx),
+        Some(Verb::SetMember(set)) => ask_set_member(&set, asked_by, seen, own, cx),
+        _ => Err("the leader does not know this verb: is this tool newer than the node?".into()),
+    };
+    match decided {
+        Ok(Asks::Already(done)) => Some(Ok(done)),
+        Ok(Asks::For(kind)) => {
+            let done = what_was_done(&kind);
+            let refused = cx.propose_asked(asked, kind).err().map(Err);
+            let early = mutants::broken(Mutant::SaidBeforeDone);
+            refused.or_else(|| early.then_some(Ok(done)))
         }
-        let why = match promote.reason.is_empty() {
-            true => format!("{} was asked for", promote.node),
-            false => promote.reason,
-        };
-        let asked = PromoteAsked { target, asked_by, why };
-        self.tell(Event::PromoteAsked(asked, epoch));
-        self.decide_soon();
-        Ok(format!("{} takes over as soon as it lacks little", promote.node))
+        Err(why) => Some(Err(why)),
     }
+}
 
-    fn member_named(&self, name: &str) -> Result<&Member, Refusal> {
-        let names = || self.control.members().map(|it| it.name.as_str()).collect::<Vec<_>>();
-        let unknown = || format!("there is no member {name:?}; members are {}", names().join(", "));
-        self.control.member_by_name(name).ok_or_else(|| unknown().into())
+fn ask_promote(
+    promote: crate::proto::admin::Promote,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &mut Context,
+) -> Result<String, Refusal> {
+    let target = member_named(&promote.node, cx)?.id;
+    let state = cx.control_message();
+    may_promote(&cx.view(own), &state, target, promote.force)?;
+    let (epoch, present) = (Epoch(seen.epoch), cx.control.epoch());
+    if epoch != present && !mutants::broken(Mutant::LatePromoteTaken) {
+        return Err(format!(
+            "the request was made in epoch {epoch}, and now it is epoch {present}: see `packmaster ctl status` for the \
+             master, and repeat the request if {} should still take over",
+            promote.node
+        )
+        .into());
     }
+    let lag = lag_of(target, cx);
+    if promote.dry_run {
+        return Ok(format!(
+            "{} would take over: {lag}; clients of every node would wait for some milliseconds",
+            promote.node
+        ));
+    }
+    let why = match promote.reason.is_empty() {
+        true => format!("{} was asked for", promote.node),
+        false => promote.reason,
+    };
+    let asked = PromoteAsked { target, asked_by, why };
+    cx.tell(Event::PromoteAsked(asked, epoch));
+    cx.decide_soon();
+    Ok(format!("{} takes over as soon as it lacks little", promote.node))
+}
 
-    /// Answers a dry run: whether the command would be refused, and if not, what it would do.
-    fn try_out(&self, kind: CommandKind, what: String) -> Result<Asks, Refusal> {
-        let mut state = self.control.clone();
-        let command = control::command(state.epoch(), self.now.wall_us, self.setup.id, kind);
-        match state.apply(state.applied() + 1, &command) {
-            Applied::Changed => Ok(Asks::Already(what)),
-            Applied::Refused(why) => Err(why),
+fn member_named<'a>(name: &str, cx: &'a Context) -> Result<&'a Member, Refusal> {
+    let names = || cx.control.members().map(|it| it.name.as_str()).collect::<Vec<_>>();
+    let unknown = || format!("there is no member {name:?}; members are {}", names().join(", "));
+    cx.control.member_by_name(name).ok_or_else(|| unknown().into())
+}
+
+/// Answers a dry run: whether the command would be refused, and if not, what it would do.
+fn try_out(kind: CommandKind, what: String, cx: &Context) -> Result<Asks, Refusal> {
+    let mut state = cx.control.clone();
+    let command = control::command(state.epoch(), cx.now.wall_us, cx.setup.id, kind);
+    match state.apply(state.applied() + 1, &command) {
+        Applied::Changed => Ok(Asks::Already(what)),
+        Applied::Refused(why) => Err(why),
+    }
+}
+
+fn ask_pack(
+    verb: PackVerb,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Refusal> {
+    match verb {
+        PackVerb::Start => {
+            preflight(&cx.view(own))?;
+            let current = cx.control.generation().ok_or("there is no generation yet")?;
+            let generation = current.number.next().0;
+            let after = seen.packs_changed;
+            Ok(Asks::For(CommandKind::PackStart(PackStart { generation, asked_by, after })))
         }
-    }
-
-    fn ask_pack(
-        &self,
-        verb: PackVerb,
-        asked_by: String,
-        seen: &Seen,
-        own: &Beat,
-    ) -> Result<Asks, Refusal> {
-        match verb {
-            PackVerb::Start => {
-                preflight(&self.view(own))?;
-                let current = self.control.generation().ok_or("there is no generation yet")?;
-                let generation = current.number.next().0;
-                let after = seen.packs_changed;
-                Ok(Asks::For(CommandKind::PackStart(PackStart { generation, asked_by, after })))
+        PackVerb::Cancel => {
+            if cx.control.cancellable().is_none() {
+                return Err("no pack is in progress".into());
             }
-            PackVerb::Cancel => {
-                if self.control.cancellable().is_none() {
-                    return Err("no pack is in progress".into());
-                }
-                if seen.pack == 0 {
-                    return Err("the node that was asked knew of no pack: see `packmaster ctl status`, and cancel again".into());
-                }
-                let current = self.control.generation().ok_or("there is no generation yet")?;
-                let (pack, generation) = (seen.pack, current.number.next().0);
-                let why = "asked for".to_string();
-                Ok(Asks::For(CommandKind::PackCancel(PackCancel {
-                    pack,
-                    generation,
-                    why,
-                    asked_by,
-                })))
+            if seen.pack == 0 {
+                return Err("the node that was asked knew of no pack: see `packmaster ctl status`, and cancel again".into());
             }
+            let current = cx.control.generation().ok_or("there is no generation yet")?;
+            let (pack, generation) = (seen.pack, current.number.next().0);
+            let why = "asked for".to_string();
+            Ok(Asks::For(CommandKind::PackCancel(PackCancel { pack, generation, why, asked_by })))
         }
     }
 }
@@ -444,13 +432,13 @@ impl Context {
 impl Requests {
     /// An administrator's request. If this node cannot answer it alone, it waits for the Raft leader.
     pub fn on_admin(&mut self, request: u64, message: AdminRequest, own: &Beat, cx: &mut Context) {
-        if let Some(why) = cx.knows_no_decision().filter(|_| !is_status(&message)) {
+        if let Some(why) = knows_no_decision(cx).filter(|_| !is_status(&message)) {
             let outcome = Outcome::Elsewhere.into();
             let reply = AdminReply { outcome, ..refusal(message.id, why) };
             cx.answer_request(request, reply);
             return;
         }
-        if let Some(reply) = cx.answer_here(&message, own) {
+        if let Some(reply) = answer_here(&message, own, cx) {
             cx.answer_request(request, reply);
             return;
         }
@@ -460,7 +448,7 @@ impl Requests {
             return;
         }
         self.count += 1;
-        let seen = cx.seen(&message);
+        let seen = seen(&message, cx);
         let open = Open { request, message, seen, since: cx.now, given: None };
         self.open.insert(self.count, open);
     }
@@ -499,7 +487,7 @@ impl Requests {
         let (message, seen) = (open.message.clone(), open.seen.clone());
         self.open.insert(number, Open { given: Some(term), ..open });
         if leader == cx.setup.id {
-            if let Some(done) = cx.answer_as_leader(asked, message, &seen, own) {
+            if let Some(done) = answer_as_leader(asked, message, &seen, own, cx) {
                 self.tell(number, done, cx);
             }
             return;
@@ -525,7 +513,7 @@ impl Requests {
         // term.
         if cx.raft.driver.is_leader() && cx.raft.driver.term() == term && self.hears(term, &asked) {
             let id = request.id;
-            if let Some(done) = cx.answer_as_leader(asked, request, &seen, own) {
+            if let Some(done) = answer_as_leader(asked, request, &seen, own, cx) {
                 let reply = Bytes::from(reply(id, done).encode_to_vec());
                 let reply = AdminForwardReply { asked: Some(asked), reply, term };
                 cx.send(from, Kind::AdminForwardReply(reply));

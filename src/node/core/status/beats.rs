@@ -61,32 +61,30 @@ impl Beats {
     }
 }
 
-impl Context {
-    /// Remembers what the sender has promised and acknowledged, and reminds it if its disk should forget that. A wrong
-    /// number would accuse a sound disk. So it is only remembered when this node's own log or file confirms that it is
-    /// possible.
-    fn note_what_it_had(&mut self, from: NodeId, beat: &Beat) {
-        let fenced = beat.promise_durable <= self.control.epoch().0;
-        if fenced || mutants::broken(Mutant::ViewBelieved) {
-            self.peers.health.on_promised(from, beat.promise_durable);
-        }
-        let position = beat.position.as_ref().filter(|_| beat.open && fenced);
-        let tip = position.and_then(|at| wire::tip("tip", at.tip.as_ref()).ok());
-        if let Some(tip) = tip.filter(|tip| self.file.shelf.find(tip).unwrap_or(false)) {
-            self.peers.health.on_acked(from, beat.promised, tip.seq.0);
-        }
+/// Remembers what the sender has promised and acknowledged, and reminds it if its disk should forget that. A wrong
+/// number would accuse a sound disk. So it is only remembered when this node's own log or file confirms that it is
+/// possible.
+fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
+    let fenced = beat.promise_durable <= cx.control.epoch().0;
+    if fenced || mutants::broken(Mutant::ViewBelieved) {
+        cx.peers.health.on_promised(from, beat.promise_durable);
     }
+    let position = beat.position.as_ref().filter(|_| beat.open && fenced);
+    let tip = position.and_then(|at| wire::tip("tip", at.tip.as_ref()).ok());
+    if let Some(tip) = tip.filter(|tip| cx.file.shelf.find(tip).unwrap_or(false)) {
+        cx.peers.health.on_acked(from, beat.promised, tip.seq.0);
+    }
+}
 
-    fn told_disbeliefs(&self) -> Vec<Disbelief> {
-        let told = self.peers.disbelieved.iter().map(|(node, kind, it)| Disbelief {
-            node: node.0,
-            kind: kind.into(),
-            what: it.text.clone(),
-            age_ms: self.now.since_ms(it.last),
-            times: it.times,
-        });
-        told.collect()
-    }
+fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
+    let told = cx.peers.disbelieved.iter().map(|(node, kind, it)| Disbelief {
+        node: node.0,
+        kind: kind.into(),
+        what: it.text.clone(),
+        age_ms: cx.now.since_ms(it.last),
+        times: it.times,
+    });
+    told.collect()
 }
 
 impl Beats {
@@ -97,36 +95,34 @@ impl Beats {
     }
 }
 
-impl Context {
-    pub fn on_beat(&mut self, from: NodeId, mut beat: Beat) -> Handled {
-        // The controller derives the next epoch from the greatest promised one.
-        if !self.believes_epoch(from, "promised epoch", Epoch(beat.promised)) {
-            return Ok(());
-        }
-        if let Err(number) = check_seqs(&beat) {
-            self.disbelieve(from, &number.to_string());
-            return Ok(());
-        }
-        self.on_view_of_me(from, &beat);
-        self.note_what_it_had(from, &beat);
-        let known = self.peers.health.beat(from).filter(|known| known.boot == beat.boot);
-        let newer = known.is_none();
-        if let Some(known) = known {
-            match &mut beat.report {
-                None => beat.report.clone_from(&known.report),
-                Some(report) if report.process.is_none() => {
-                    report.process.clone_from(&known.report().process);
-                }
-                Some(_) => {}
-            }
-        }
-        self.peers.health.on_beat(from, beat, self.now);
-        self.decide_soon();
-        if newer {
-            self.beat_soon();
-        }
-        Ok(())
+pub fn on_beat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
+    // The controller derives the next epoch from the greatest promised one.
+    if !cx.believes_epoch(from, "promised epoch", Epoch(beat.promised)) {
+        return Ok(());
     }
+    if let Err(number) = check_seqs(&beat) {
+        cx.disbelieve(from, &number.to_string());
+        return Ok(());
+    }
+    cx.on_view_of_me(from, &beat);
+    note_what_it_had(from, &beat, cx);
+    let known = cx.peers.health.beat(from).filter(|known| known.boot == beat.boot);
+    let newer = known.is_none();
+    if let Some(known) = known {
+        match &mut beat.report {
+            None => beat.report.clone_from(&known.report),
+            Some(report) if report.process.is_none() => {
+                report.process.clone_from(&known.report().process);
+            }
+            Some(_) => {}
+        }
+    }
+    cx.peers.health.on_beat(from, beat, cx.now);
+    cx.decide_soon();
+    if newer {
+        cx.beat_soon();
+    }
+    Ok(())
 }
 
 impl Beats {
@@ -144,7 +140,7 @@ impl Beats {
         let due = |peer: &NodeId| {
             self.told.get(peer).is_none_or(|told| told.report.is_due(REPORT_EVERY_MS, cx.now))
         };
-        cx.is_beat_soon() || cx.other_members().iter().any(due)
+        cx.is_beat_soon() || other_members(cx).iter().any(due)
     }
 
     /// `beat` must have a report if [`Beats::reports`] returns true.
@@ -152,7 +148,7 @@ impl Beats {
         self.sent = Some(cx.now);
         let soon = cx.is_beat_soon();
         cx.beat_sent();
-        for peer in cx.other_members() {
+        for peer in other_members(cx) {
             let mut beat = beat.clone();
             // A connection may be open before this core is told of it. So whatever comes first on it has a full report.
             if let Some(told) = self.told.get_mut(&peer) {
@@ -170,94 +166,92 @@ impl Beats {
     }
 }
 
-impl Context {
-    fn other_members(&self) -> Vec<NodeId> {
-        let members = self.control.members().map(|member| member.id);
-        let others = members.chain(self.peers.hinted.keys().copied());
-        others.filter(|id| *id != self.setup.id).collect()
-    }
+fn other_members(cx: &Context) -> Vec<NodeId> {
+    let members = cx.control.members().map(|member| member.id);
+    let others = members.chain(cx.peers.hinted.keys().copied());
+    others.filter(|id| *id != cx.setup.id).collect()
+}
 
-    /// This node's heartbeat, without the fields that the machines fill in.
-    pub fn beat(&self) -> Beat {
-        let (shelf, voter) = (&self.file.shelf, &self.voter);
-        let awaits_epoch = voter.awaits_epoch.filter(|epoch| *epoch == voter.promised);
-        Beat {
-            boot: self.setup.boot.0,
-            promised: voter.promised.0,
-            promise_durable: voter.promise_durable.0,
-            awaits_epoch: awaits_epoch.map_or(0, |epoch| epoch.0),
-            takes_part: !self.is_silent(),
-            rejoins: self.voter.rejoins,
-            raft_blank: self.is_blank_in_raft(),
-            founders: if self.is_blank_in_raft() { self.founders() } else { Vec::new() },
-            quarantined: self.told_quarantine(),
-            position: Some(wire::put_position(&self.position())),
-            written_seq: shelf.tip().seq.0,
-            committed_seq: self.file.committed.0,
-            incoming_bytes: self.incoming_after_tip().map_or(0, |(_, bytes)| bytes),
-            seal_seq: shelf.cut().0,
-            blank: shelf.is_blank(),
-            file_bytes: shelf.tip().offset,
-            tail_bytes: self.tail_bytes(),
-            rot: self.rot_report().map(Box::new),
-            free_bytes: self.free_bytes.unwrap_or(0),
-            raft_leader: self.raft.driver.leader().map_or(0, |leader| leader.0),
-            raft_applied: self.raft.driver.applied(),
-            views: self.views(),
-            leaving: self.is_leaving(),
-            stopped: self.stopped().to_owned(),
-            knows_recover: true,
-            rescues: self.control.rescues().iter().map(|id| Bytes::copy_from_slice(id)).collect(),
-            ..Beat::default()
-        }
+/// This node's heartbeat, without the fields that the machines fill in.
+pub fn beat(cx: &Context) -> Beat {
+    let (shelf, voter) = (&cx.file.shelf, &cx.voter);
+    let awaits_epoch = voter.awaits_epoch.filter(|epoch| *epoch == voter.promised);
+    Beat {
+        boot: cx.setup.boot.0,
+        promised: voter.promised.0,
+        promise_durable: voter.promise_durable.0,
+        awaits_epoch: awaits_epoch.map_or(0, |epoch| epoch.0),
+        takes_part: !cx.is_silent(),
+        rejoins: cx.voter.rejoins,
+        raft_blank: cx.is_blank_in_raft(),
+        founders: if cx.is_blank_in_raft() { cx.founders() } else { Vec::new() },
+        quarantined: cx.told_quarantine(),
+        position: Some(wire::put_position(&cx.position())),
+        written_seq: shelf.tip().seq.0,
+        committed_seq: cx.file.committed.0,
+        incoming_bytes: cx.incoming_after_tip().map_or(0, |(_, bytes)| bytes),
+        seal_seq: shelf.cut().0,
+        blank: shelf.is_blank(),
+        file_bytes: shelf.tip().offset,
+        tail_bytes: cx.tail_bytes(),
+        rot: cx.rot_report().map(Box::new),
+        free_bytes: cx.free_bytes.unwrap_or(0),
+        raft_leader: cx.raft.driver.leader().map_or(0, |leader| leader.0),
+        raft_applied: cx.raft.driver.applied(),
+        views: cx.views(),
+        leaving: cx.is_leaving(),
+        stopped: cx.stopped().to_owned(),
+        knows_recover: true,
+        rescues: cx.control.rescues().iter().map(|id| Bytes::copy_from_slice(id)).collect(),
+        ..Beat::default()
     }
+}
 
-    /// This node's report, without the fields that the machines fill in.
-    pub fn report(&self) -> NodeReport {
-        NodeReport {
-            tip_wall_us: self.file.shelf.last_time_us(),
-            verified_seq: self.file.verified.0.0,
-            verified_wall_us: self.file.verified.1,
-            fetched_bytes: self.file.fetched_bytes,
-            disbeliefs: self.told_disbeliefs(),
-            keep_generations: u64::from(self.setup.keep_generations),
-            version: self.setup.version.clone(),
-            process: Some(self.setup.process.clone()),
-            certificate: self.certificate().cloned(),
-            ..NodeReport::default()
-        }
+/// This node's report, without the fields that the machines fill in.
+pub fn report(cx: &Context) -> NodeReport {
+    NodeReport {
+        tip_wall_us: cx.file.shelf.last_time_us(),
+        verified_seq: cx.file.verified.0.0,
+        verified_wall_us: cx.file.verified.1,
+        fetched_bytes: cx.file.fetched_bytes,
+        disbeliefs: told_disbeliefs(cx),
+        keep_generations: u64::from(cx.setup.keep_generations),
+        version: cx.setup.version.clone(),
+        process: Some(cx.setup.process.clone()),
+        certificate: cx.certificate().cloned(),
+        ..NodeReport::default()
     }
+}
 
-    /// What is wrong with this node, for the status.
-    pub fn unsound_text(&self) -> Option<String> {
-        if self.voter.quarantined.is_some() {
-            return Some("quarantined".into());
-        }
-        if self.voter.is_new {
-            let waits = || "new: waiting until it has heard from all members, or is let in".into();
-            return Some(self.other_founders().unwrap_or_else(waits));
-        }
-        if self.voter.rejoins {
-            let text = match self.has_successor() {
-                true => "its cluster was given up: waiting to be let into the new one",
-                false => "waiting for the Raft leader, since its disk has lost its Raft log",
-            };
-            return Some(text.into());
-        }
-        if self.voter.lost_promise.is_some() {
-            return Some("waiting for Raft, since its disk has lost its promise".into());
-        }
-        let recovering = self.voter.recovering.map(|_| "recovering what its disk lost".into());
-        recovering.or_else(|| self.nameless_text())
+/// What is wrong with this node, for the status.
+pub fn unsound_text(cx: &Context) -> Option<String> {
+    if cx.voter.quarantined.is_some() {
+        return Some("quarantined".into());
     }
+    if cx.voter.is_new {
+        let waits = || "new: waiting until it has heard from all members, or is let in".into();
+        return Some(cx.other_founders().unwrap_or_else(waits));
+    }
+    if cx.voter.rejoins {
+        let text = match cx.has_successor() {
+            true => "its cluster was given up: waiting to be let into the new one",
+            false => "waiting for the Raft leader, since its disk has lost its Raft log",
+        };
+        return Some(text.into());
+    }
+    if cx.voter.lost_promise.is_some() {
+        return Some("waiting for Raft, since its disk has lost its promise".into());
+    }
+    let recovering = cx.voter.recovering.map(|_| "recovering what its disk lost".into());
+    recovering.or_else(|| cx.nameless_text())
+}
 
-    /// What keeps this node from its role, for the status.
-    pub fn busy_text(&self) -> Option<String> {
-        match (self.is_leaving(), self.file.cutting) {
-            (true, _) => Some("leaving".into()),
-            (false, true) => Some("cutting back".into()),
-            (false, false) => None,
-        }
+/// What keeps this node from its role, for the status.
+pub fn busy_text(cx: &Context) -> Option<String> {
+    match (cx.is_leaving(), cx.file.cutting) {
+        (true, _) => Some("leaving".into()),
+        (false, true) => Some("cutting back".into()),
+        (false, false) => None,
     }
 }
 

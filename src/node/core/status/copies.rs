@@ -27,34 +27,32 @@ const ORPHANS_MAX: usize = 1000;
 #[derive(Default)]
 pub struct Copies(BTreeMap<u64, (u64, u64)>);
 
-impl Context {
-    fn offered(&self, file: &Given) -> OfferedFile {
-        let Given { generation, len, .. } = file;
-        let base = match *generation == self.file.shelf.generation() {
-            true => Some(self.file.shelf.base_hash()),
-            false => self.control.generation_record(*generation).map(|record| record.base_hash),
-        };
-        let base = base.map_or_else(|| file.name.clone(), |base| base.to_string());
-        OfferedFile {
-            id: generation.0 as u32,
-            name: format!("generation {generation} of {}", self.setup.cluster),
-            identity: format!("{}/{generation}/{base}", self.setup.cluster),
-            len: *len,
-        }
+fn offered(file: &Given, cx: &Context) -> OfferedFile {
+    let Given { generation, len, .. } = file;
+    let base = match *generation == cx.file.shelf.generation() {
+        true => Some(cx.file.shelf.base_hash()),
+        false => cx.control.generation_record(*generation).map(|record| record.base_hash),
+    };
+    let base = base.map_or_else(|| file.name.clone(), |base| base.to_string());
+    OfferedFile {
+        id: generation.0 as u32,
+        name: format!("generation {generation} of {}", cx.setup.cluster),
+        identity: format!("{}/{generation}/{base}", cx.setup.cluster),
+        len: *len,
     }
+}
 
-    /// The files that were kept aside.
-    fn orphans(&self) -> Result<Vec<OfferedFile>, DiskError> {
-        let disk = &self.setup.disk;
-        let mut names = disk.list()?;
-        names.retain(|name| name.starts_with(ORPHANS));
-        let last = names.split_off(names.len().saturating_sub(ORPHANS_MAX));
-        let offered = |name: String| {
-            let len = disk.open(&name)?.len()?;
-            Ok(OfferedFile { name, len, ..OfferedFile::default() })
-        };
-        last.into_iter().map(offered).collect()
-    }
+/// The files that were kept aside.
+fn orphans(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
+    let disk = &cx.setup.disk;
+    let mut names = disk.list()?;
+    names.retain(|name| name.starts_with(ORPHANS));
+    let last = names.split_off(names.len().saturating_sub(ORPHANS_MAX));
+    let offered = |name: String| {
+        let len = disk.open(&name)?.len()?;
+        Ok(OfferedFile { name, len, ..OfferedFile::default() })
+    };
+    last.into_iter().map(offered).collect()
 }
 
 impl Copies {
@@ -91,13 +89,13 @@ impl Copies {
     ) -> Option<()> {
         let id = message.id;
         let reply = match &message.verb {
-            Some(Verb::ListFiles(ListFiles { orphans: true })) => match cx.orphans() {
+            Some(Verb::ListFiles(ListFiles { orphans: true })) => match orphans(cx) {
                 Ok(files) => AdminReply { files, ..done_reply(id, String::new(), Vec::new()) },
                 Err(error) => refusal(id, error.to_string()),
             },
             Some(Verb::ListFiles(_)) => match given {
                 Ok(given) => {
-                    let files = given.iter().map(|file| cx.offered(file)).collect();
+                    let files = given.iter().map(|file| offered(file, cx)).collect();
                     AdminReply { files, ..done_reply(id, String::new(), Vec::new()) }
                 }
                 Err(why) => elsewhere(id, why.0),

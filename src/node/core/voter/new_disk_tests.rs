@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use crate::node::core::status::beats;
 use crate::node::core::testing::{carry_out, says, setup_of};
 use crate::node::core::{Action, Core, Input, start};
 use crate::proto::control::peer_message::Kind;
@@ -45,7 +46,7 @@ fn new_nodes_with_different_members_form_no_cluster() {
     let other = Beat { raft_blank: true, founders, ..Beat::default() };
     hears(&mut core, (3, Kind::Beat(Box::new(other))));
     assert!(core.cx.voter.is_new && !votes(&mut core));
-    let told = core.cx.unsound_text().unwrap();
+    let told = beats::unsound_text(&core.cx).unwrap();
     assert!(told.contains("n3 lists the members [1, 3], and this node [1, 2, 3]"), "{told}");
 }
 

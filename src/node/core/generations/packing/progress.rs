@@ -14,10 +14,8 @@ pub struct Progress {
     pub moved: u64,
 }
 
-impl Context {
-    fn is_held_back(&self) -> bool {
-        self.control.pack().is_some_and(|pack| pack.is_held_back(self.setup.id))
-    }
+fn is_held_back(cx: &Context) -> bool {
+    cx.control.pack().is_some_and(|pack| pack.is_held_back(cx.setup.id))
 }
 
 impl Generations {
@@ -28,7 +26,7 @@ impl Generations {
             (_, Building::Failed(why)) => format!("failed: {why}"),
             (_, Building::Following { .. }) if cx.next_complete().is_some() => "ready".into(),
             (_, Building::Following { .. }) => "rechain".into(),
-            (_, Building::Making { base: OwnBase::Built { .. }, .. }) if cx.is_held_back() => {
+            (_, Building::Making { base: OwnBase::Built { .. }, .. }) if is_held_back(cx) => {
                 "differs: another node has built another base, and a third must settle it".into()
             }
             (_, Building::Making { base: OwnBase::Building { .. }, .. }) => "build".into(),

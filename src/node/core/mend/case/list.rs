@@ -8,6 +8,7 @@ use crate::failover::health::PeerStatus;
 use crate::node::core::context::Context;
 use crate::node::core::local_file::damage::Why;
 use crate::node::core::mend::Mending;
+use crate::node::core::mend::case::plan::{agreed_list, agreed_root, new_case};
 use crate::pack::blocks::Parts;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::replication as pb;
@@ -23,8 +24,8 @@ impl Mending {
         of_base
             && !case.without_list
             && cx.control.members().count() > 1
-            && cx.agreed_root(case.generation, case.base_hash).is_some()
-            && cx.agreed_list(shelf).is_none()
+            && agreed_root(case.generation, case.base_hash, cx).is_some()
+            && agreed_list(shelf, cx).is_none()
     }
 
     pub(super) fn poll_list(&mut self, cx: &mut Context) {
@@ -99,12 +100,12 @@ impl Mending {
                 let blocks = Arc::new(whole.whole());
                 let (generation, base) = (case.generation, case.base_hash);
                 not.insert(from);
-                if cx.agreed_root(generation, base) == Some(blocks.root()) {
+                if agreed_root(generation, base, cx) == Some(blocks.root()) {
                     cx.doubt_by_list(generation, base, &blocks);
                     cx.keep_list(generation, base, blocks);
                     // With the list, other hashes cover the same blocks.
                     let starts = self.case.take().map(|case| case.starts());
-                    match cx.new_case(generation, starts.unwrap_or_default()) {
+                    match new_case(generation, starts.unwrap_or_default(), cx) {
                         Ok(case) => self.case = Some(case),
                         Err(why) => {
                             let blocks = cx.damage.of(generation);

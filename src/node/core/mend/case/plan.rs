@@ -19,78 +19,76 @@ pub(in crate::node_core::mend) enum NotNow {
     BeingWritten,
 }
 
-impl Context {
-    pub(super) fn agreed_root(&self, generation: Generation, base: Chain) -> Option<BlockRoot> {
-        let record = self.control.generation_record(generation)?;
-        record.block_root.filter(|_| record.base_hash == base)
-    }
+pub(super) fn agreed_root(generation: Generation, base: Chain, cx: &Context) -> Option<BlockRoot> {
+    let record = cx.control.generation_record(generation)?;
+    record.block_root.filter(|_| record.base_hash == base)
+}
 
-    /// Finds the hashes that cover these blocks, and all doubtful blocks that they cover.
-    pub(in crate::node_core::mend) fn new_case(
-        &mut self,
-        generation: Generation,
-        mut starts: BTreeSet<u64>,
-    ) -> Result<Case, NotNow> {
-        let id = self.next_job();
-        let shelf = self.shelf_of(generation).ok_or(NotNow::Closed)?;
-        let list = self.agreed_list(shelf);
-        let bad = self.damage.of(generation);
-        let end = shelf.tip().offset;
-        let (proof, anchor) = loop {
-            let mut all = bad.clone();
-            all.extend(&starts);
-            let (from, to) =
-                (starts.first().copied().unwrap_or(0), starts.last().copied().unwrap_or(0));
-            let to = (to + CHECK_BLOCK).min(end);
-            let mut proof = Proof::default();
-            let base_end = shelf.base_end();
-            if from < base_end {
-                match &list {
-                    Some(blocks) => proof.blocks(blocks, starts.range(..base_end).copied()),
-                    None => proof.base(shelf.seal_begin(), base_end, shelf.base_hash()),
-                }
+/// Finds the hashes that cover these blocks, and all doubtful blocks that they cover.
+pub fn new_case(
+    generation: Generation,
+    mut starts: BTreeSet<u64>,
+    cx: &mut Context,
+) -> Result<Case, NotNow> {
+    let id = cx.next_job();
+    let shelf = cx.shelf_of(generation).ok_or(NotNow::Closed)?;
+    let list = agreed_list(shelf, cx);
+    let bad = cx.damage.of(generation);
+    let end = shelf.tip().offset;
+    let (proof, anchor) = loop {
+        let mut all = bad.clone();
+        all.extend(&starts);
+        let (from, to) =
+            (starts.first().copied().unwrap_or(0), starts.last().copied().unwrap_or(0));
+        let to = (to + CHECK_BLOCK).min(end);
+        let mut proof = Proof::default();
+        let base_end = shelf.base_end();
+        if from < base_end {
+            match &list {
+                Some(blocks) => proof.blocks(blocks, starts.range(..base_end).copied()),
+                None => proof.base(shelf.seal_begin(), base_end, shelf.base_hash()),
             }
-            let span = shelf.span(from, to, &all);
-            if let Some(span) = &span {
-                proof.span(span);
-            }
-            let covers = |at: &u64| {
-                let within = |(from, to): &(u64, u64)| at < to && at + CHECK_BLOCK > *from;
-                proof.ranges().iter().any(within)
-            };
-            let covered: BTreeSet<u64> = all.into_iter().filter(covers).collect();
-            if covered.is_subset(&starts) {
-                break (proof, span.map(|span| span.after));
-            }
-            starts.extend(covered);
-        };
-        let is_current = generation == self.file.shelf.generation();
-        let on_disk = if is_current { self.file.durable.offset } else { end };
-        if anchor.is_some_and(|tip| tip.offset > on_disk) || (is_current && self.file.cutting) {
-            return Err(NotNow::BeingWritten);
         }
-        let blocks = starts.into_iter().map(|at| (at, CHECK_BLOCK.min(end - at)));
-        let job = 0;
-        Ok(Case {
-            id,
-            generation,
-            base_hash: shelf.base_hash(),
-            name: shelf.name().to_string(),
-            file: shelf.file(),
-            proof,
-            blocks: blocks.collect(),
-            anchor,
-            got: BTreeMap::new(),
-            tried: BTreeMap::new(),
-            widened: false,
-            without_list: false,
-            stage: Stage::Ours { job },
-        })
+        let span = shelf.span(from, to, &all);
+        if let Some(span) = &span {
+            proof.span(span);
+        }
+        let covers = |at: &u64| {
+            let within = |(from, to): &(u64, u64)| at < to && at + CHECK_BLOCK > *from;
+            proof.ranges().iter().any(within)
+        };
+        let covered: BTreeSet<u64> = all.into_iter().filter(covers).collect();
+        if covered.is_subset(&starts) {
+            break (proof, span.map(|span| span.after));
+        }
+        starts.extend(covered);
+    };
+    let is_current = generation == cx.file.shelf.generation();
+    let on_disk = if is_current { cx.file.durable.offset } else { end };
+    if anchor.is_some_and(|tip| tip.offset > on_disk) || (is_current && cx.file.cutting) {
+        return Err(NotNow::BeingWritten);
     }
+    let blocks = starts.into_iter().map(|at| (at, CHECK_BLOCK.min(end - at)));
+    let job = 0;
+    Ok(Case {
+        id,
+        generation,
+        base_hash: shelf.base_hash(),
+        name: shelf.name().to_string(),
+        file: shelf.file(),
+        proof,
+        blocks: blocks.collect(),
+        anchor,
+        got: BTreeMap::new(),
+        tried: BTreeMap::new(),
+        widened: false,
+        without_list: false,
+        stage: Stage::Ours { job },
+    })
+}
 
-    /// The list of a base's blocks, if it is here and has the agreed root.
-    pub(super) fn agreed_list(&self, shelf: &Shelf) -> Option<Arc<Blocks>> {
-        let root = self.agreed_root(shelf.generation(), shelf.base_hash())?;
-        self.list_here(shelf.generation(), shelf.base_hash()).filter(|blocks| blocks.root() == root)
-    }
+/// The list of a base's blocks, if it is here and has the agreed root.
+pub(super) fn agreed_list(shelf: &Shelf, cx: &Context) -> Option<Arc<Blocks>> {
+    let root = agreed_root(shelf.generation(), shelf.base_hash(), cx)?;
+    cx.list_here(shelf.generation(), shelf.base_hash()).filter(|blocks| blocks.root() == root)
 }

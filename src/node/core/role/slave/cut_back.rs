@@ -3,6 +3,7 @@
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::{Context, Handled};
 use crate::node::core::role::Role;
+use crate::node::core::role::slave::is_in_file;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::replication as pb;
 use crate::replication::{points, wire};
@@ -29,8 +30,8 @@ impl Role {
         let mismatch = wire::tip("newer mismatch", common.newer_mismatch.as_ref())?;
         // Both positions are compared with the present file. So a late message about an earlier state of the file cuts
         // nothing.
-        let ours = cx.is_in_file(&point)?
-            && (cx.is_in_file(&mismatch)? || mutants::broken(Mutant::LateMismatchTaken));
+        let ours = is_in_file(&point, cx)?
+            && (is_in_file(&mismatch, cx)? || mutants::broken(Mutant::LateMismatchTaken));
         if !ours && !mutants::broken(Mutant::LateCutTaken) {
             return Ok(());
         }

@@ -5,6 +5,7 @@ use crate::control::{Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::node::core::context::Context;
 use crate::node::core::peers::OtherDisk;
+use crate::node::core::status::admin::{member_named, try_out};
 use crate::proto::admin::{AddMember, RemoveMember, ReplaceDisk, SetMember};
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::{
@@ -14,203 +15,201 @@ use crate::proto::control::{
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
 
-impl Context {
-    /// The disk on which this member runs now, if it is another one than the cluster knows.
-    pub(super) fn other_disk(&self, id: NodeId) -> Option<OtherDisk> {
-        let known = self.control.member(id)?.disk_uuid;
-        let disk = self.peers.other_disks.get(&id)?;
-        let is_there = self.now.since_ms(disk.heard) < self.setup.timing.silence_ms;
-        (is_there && known != Some(disk.uuid)).then_some(*disk)
-    }
+/// The disk on which this member runs now, if it is another one than the cluster knows.
+pub(super) fn other_disk(id: NodeId, cx: &Context) -> Option<OtherDisk> {
+    let known = cx.control.member(id)?.disk_uuid;
+    let disk = cx.peers.other_disks.get(&id)?;
+    let is_there = cx.now.since_ms(disk.heard) < cx.setup.timing.silence_ms;
+    (is_there && known != Some(disk.uuid)).then_some(*disk)
+}
 
-    /// The old disk may have transactions that only one other voter has. So all others must be in step, unless the old disk is
-    /// known to be gone for good.
-    pub(super) fn ask_replace_disk(
-        &self,
-        replace: &ReplaceDisk,
-        asked_by: String,
-        seen: &Seen,
-        own: &Beat,
-    ) -> Result<Asks, Refusal> {
-        let member = self.member_named(&replace.node)?;
-        let (name, id) = (&member.name, member.id);
-        let (Some(was), Some(disk)) = (member.disk_uuid, self.other_disk(id)) else {
-            let now = match self.is_heard(id) || id == self.setup.id {
-                true => "runs on the disk that the cluster knows",
-                false => "does not answer",
-            };
-            return Err(format!(
-                "no new disk of {name} waits to be let in: {name} {now}. To replace its disk, start {name} with an empty data \
-                 directory, and repeat this command"
-            ).into());
+/// The old disk may have transactions that only one other voter has. So all others must be in step, unless the old disk is
+/// known to be gone for good.
+pub(super) fn ask_replace_disk(
+    replace: &ReplaceDisk,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Refusal> {
+    let member = member_named(&replace.node, cx)?;
+    let (name, id) = (&member.name, member.id);
+    let (Some(was), Some(disk)) = (member.disk_uuid, other_disk(id, cx)) else {
+        let now = match cx.is_heard(id) || id == cx.setup.id {
+            true => "runs on the disk that the cluster knows",
+            false => "does not answer",
         };
-        if !disk.can_replace {
-            return Err(format!(
-                "{name}'s disk still has a Raft log that the cluster does not know: {name} puts that aside by itself. Repeat this \
-                 command in a few seconds"
-            ).into());
-        }
-        if seen.other_disk[..] != disk.uuid {
-            return Err(format!(
-                "{name} has changed its disk since this request was made: see `packmaster ctl status`, and repeat the request"
-            ).into());
-        }
-        let view = self.view(own);
-        let has_all = |id: &NodeId| {
-            view.beat(*id).is_some_and(|beat| beat.in_step || beat.open) && view.is_alive(*id)
-        };
-        let voters = self.control.voters().into_iter().filter(|voter| *voter != id);
-        let behind: Vec<String> =
-            voters.filter(|id| !has_all(id)).map(|id| self.name_of(id)).collect();
-        if !behind.is_empty() && !replace.force {
-            return Err(format!(
-                "{} is not in step, so the old disk of {name} may have transactions that only one other node has. Wait until `packmaster \
-                 ctl status` shows all others in step. If the old disk is gone for good, use --force: nothing that a majority has is lost",
-                behind.join(" and ")
-            ).into());
-        }
-        let (was, disk_uuid) = (was.to_vec().into(), disk.uuid.to_vec().into());
-        let (node, reason) = (id.0, replace.reason.clone());
-        let replaced = DiskReplaced { node, was, disk_uuid, asked_by, reason };
-        let kind = CommandKind::DiskReplaced(replaced);
-        match replace.dry_run {
-            false => Ok(Asks::For(kind)),
-            true => self.try_out(
-                kind,
-                format!(
-                    "{name}'s new disk would be let in, and fetch all data from the others. The old one could not come back \
-                     without this command"
-                ),
+        return Err(format!(
+            "no new disk of {name} waits to be let in: {name} {now}. To replace its disk, start {name} with an empty data \
+             directory, and repeat this command"
+        ).into());
+    };
+    if !disk.can_replace {
+        return Err(format!(
+            "{name}'s disk still has a Raft log that the cluster does not know: {name} puts that aside by itself. Repeat this \
+             command in a few seconds"
+        ).into());
+    }
+    if seen.other_disk[..] != disk.uuid {
+        return Err(format!(
+            "{name} has changed its disk since this request was made: see `packmaster ctl status`, and repeat the request"
+        ).into());
+    }
+    let view = cx.view(own);
+    let has_all = |id: &NodeId| {
+        view.beat(*id).is_some_and(|beat| beat.in_step || beat.open) && view.is_alive(*id)
+    };
+    let voters = cx.control.voters().into_iter().filter(|voter| *voter != id);
+    let behind: Vec<String> = voters.filter(|id| !has_all(id)).map(|id| cx.name_of(id)).collect();
+    if !behind.is_empty() && !replace.force {
+        return Err(format!(
+            "{} is not in step, so the old disk of {name} may have transactions that only one other node has. Wait until `packmaster \
+             ctl status` shows all others in step. If the old disk is gone for good, use --force: nothing that a majority has is lost",
+            behind.join(" and ")
+        ).into());
+    }
+    let (was, disk_uuid) = (was.to_vec().into(), disk.uuid.to_vec().into());
+    let (node, reason) = (id.0, replace.reason.clone());
+    let replaced = DiskReplaced { node, was, disk_uuid, asked_by, reason };
+    let kind = CommandKind::DiskReplaced(replaced);
+    match replace.dry_run {
+        false => Ok(Asks::For(kind)),
+        true => try_out(
+            kind,
+            format!(
+                "{name}'s new disk would be let in, and fetch all data from the others. The old one could not come back \
+                 without this command"
             ),
-        }
+            cx,
+        ),
     }
+}
 
-    pub(super) fn ask_add_member(
-        &self,
-        add: &AddMember,
-        asked_by: String,
-        seen: &Seen,
-    ) -> Result<Asks, Refusal> {
-        let name = &add.node;
-        if self.control.member_by_name(name).is_some() {
-            return Ok(Asks::Already(format!("{name} is a member already")));
-        }
-        let asks = |(member, heard): &&(MemberMessage, Now)| {
-            member.name == *name && self.now.since_ms(*heard) < NEWCOMER_MS
-        };
-        let Some((member, _)) = self.peers.newcomers.values().find(asks) else {
-            return Err(format!(
-                "no node {name:?} asks to join. Add it to the list of members in its own configuration, with the present members, \
-                 and start it there with an empty data directory. Then repeat this command"
-            ).into());
-        };
-        if !add.peer.is_empty() && add.peer != member.peer {
-            return Err(format!(
-                "{name} reports the peer address {}, and not {}",
-                member.peer, add.peer
-            )
-            .into());
-        }
-        let role = if add.learner { "learner" } else { "voter" };
-        let (member, after) =
-            (MemberMessage { role: role.into(), ..member.clone() }, seen.members_changed);
-        let peer = member.peer.clone();
-        let (member, reason) = (Some(member), add.reason.clone());
-        let kind = CommandKind::MemberAdded(MemberAdded { member, asked_by, after, reason });
-        match add.dry_run {
-            false => Ok(Asks::For(kind)),
-            true => self.try_out(kind, format!("{name} at {peer} would join as a {role}")),
-        }
+pub(super) fn ask_add_member(
+    add: &AddMember,
+    asked_by: String,
+    seen: &Seen,
+    cx: &Context,
+) -> Result<Asks, Refusal> {
+    let name = &add.node;
+    if cx.control.member_by_name(name).is_some() {
+        return Ok(Asks::Already(format!("{name} is a member already")));
     }
+    let asks = |(member, heard): &&(MemberMessage, Now)| {
+        member.name == *name && cx.now.since_ms(*heard) < NEWCOMER_MS
+    };
+    let Some((member, _)) = cx.peers.newcomers.values().find(asks) else {
+        return Err(format!(
+            "no node {name:?} asks to join. Add it to the list of members in its own configuration, with the present members, \
+             and start it there with an empty data directory. Then repeat this command"
+        ).into());
+    };
+    if !add.peer.is_empty() && add.peer != member.peer {
+        return Err(format!(
+            "{name} reports the peer address {}, and not {}",
+            member.peer, add.peer
+        )
+        .into());
+    }
+    let role = if add.learner { "learner" } else { "voter" };
+    let (member, after) =
+        (MemberMessage { role: role.into(), ..member.clone() }, seen.members_changed);
+    let peer = member.peer.clone();
+    let (member, reason) = (Some(member), add.reason.clone());
+    let kind = CommandKind::MemberAdded(MemberAdded { member, asked_by, after, reason });
+    match add.dry_run {
+        false => Ok(Asks::For(kind)),
+        true => try_out(kind, format!("{name} at {peer} would join as a {role}"), cx),
+    }
+}
 
-    pub(super) fn ask_remove_member(
-        &self,
-        remove: &RemoveMember,
-        asked_by: String,
-        seen: &Seen,
-        own: &Beat,
-    ) -> Result<Asks, Refusal> {
-        let member = self.member_named(&remove.node)?;
-        let (name, id) = (&member.name, member.id);
-        if !remove.force {
-            self.survives_without(id, name, own)?;
-        }
-        let (node, after, reason) = (id.0, seen.members_changed, remove.reason.clone());
-        let kind = CommandKind::MemberLeaves(MemberLeaves { node, asked_by, after, reason });
-        match remove.dry_run {
-            false => Ok(Asks::For(kind)),
-            true => self.try_out(kind, format!("{name} would leave the cluster, and then stop")),
-        }
+pub(super) fn ask_remove_member(
+    remove: &RemoveMember,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Refusal> {
+    let member = member_named(&remove.node, cx)?;
+    let (name, id) = (&member.name, member.id);
+    if !remove.force {
+        survives_without(id, name, own, cx)?;
     }
+    let (node, after, reason) = (id.0, seen.members_changed, remove.reason.clone());
+    let kind = CommandKind::MemberLeaves(MemberLeaves { node, asked_by, after, reason });
+    match remove.dry_run {
+        false => Ok(Asks::For(kind)),
+        true => try_out(kind, format!("{name} would leave the cluster, and then stop"), cx),
+    }
+}
 
-    pub(super) fn ask_set_member(
-        &self,
-        set: &SetMember,
-        asked_by: String,
-        seen: &Seen,
-        own: &Beat,
-    ) -> Result<Asks, Refusal> {
-        let member = self.member_named(&set.node)?;
-        let (name, id) = (&member.name, member.id);
-        let change = set.change.clone().unwrap_or_default();
-        if change == MemberChange::default() {
-            return Err(format!("nothing is to be changed of {name}: {CAN_BE_SET}").into());
-        }
-        let changes = self.control.changes_of(id, &change)?;
-        if changes.is_empty() {
-            return Ok(Asks::Already(format!("{name} is like that already")));
-        }
-        let steps_down = change.role.as_deref() == Some(Role::Learner.name())
-            && (self.control.voters().contains(&id) || self.control.raft_voters().contains(&id));
-        if steps_down && !set.force {
-            self.survives_without(id, name, own)?;
-        }
-        let moves = change.peer.as_ref().is_some_and(|peer| *peer != member.peer);
-        if moves && (id == self.setup.id || self.is_heard(id)) && !set.force {
-            return Err(format!(
-                "{name} still runs, and answers at {}. Two processes of one member would endanger the data: stop it first. If this is \
-                 another name for the same place, use --force",
-                member.peer
-            )
-            .into());
-        }
-        let (node, after, reason) = (id.0, seen.members_changed, set.reason.clone());
-        let set_to = MemberSet { node, asked_by, after, reason, change: Some(change) };
-        let kind = CommandKind::MemberSet(set_to);
-        match set.dry_run {
-            false => Ok(Asks::For(kind)),
-            true => self.try_out(kind, format!("{name} would be changed: {changes}")),
-        }
+pub(super) fn ask_set_member(
+    set: &SetMember,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Refusal> {
+    let member = member_named(&set.node, cx)?;
+    let (name, id) = (&member.name, member.id);
+    let change = set.change.clone().unwrap_or_default();
+    if change == MemberChange::default() {
+        return Err(format!("nothing is to be changed of {name}: {CAN_BE_SET}").into());
     }
+    let changes = cx.control.changes_of(id, &change)?;
+    if changes.is_empty() {
+        return Ok(Asks::Already(format!("{name} is like that already")));
+    }
+    let steps_down = change.role.as_deref() == Some(Role::Learner.name())
+        && (cx.control.voters().contains(&id) || cx.control.raft_voters().contains(&id));
+    if steps_down && !set.force {
+        survives_without(id, name, own, cx)?;
+    }
+    let moves = change.peer.as_ref().is_some_and(|peer| *peer != member.peer);
+    if moves && (id == cx.setup.id || cx.is_heard(id)) && !set.force {
+        return Err(format!(
+            "{name} still runs, and answers at {}. Two processes of one member would endanger the data: stop it first. If this is \
+             another name for the same place, use --force",
+            member.peer
+        )
+        .into());
+    }
+    let (node, after, reason) = (id.0, seen.members_changed, set.reason.clone());
+    let set_to = MemberSet { node, asked_by, after, reason, change: Some(change) };
+    let kind = CommandKind::MemberSet(set_to);
+    match set.dry_run {
+        false => Ok(Asks::For(kind)),
+        true => try_out(kind, format!("{name} would be changed: {changes}"), cx),
+    }
+}
 
-    /// Refuses if the cluster would go on without this voter, but take no commits after the next failure, and would now.
-    fn survives_without(&self, id: NodeId, name: &str, own: &Beat) -> Result<(), Refusal> {
-        let view = self.view(own);
-        let in_step = |id: &NodeId| {
-            view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.in_step || beat.open)
+/// Refuses if the cluster would go on without this voter, but take no commits after the next failure, and would now.
+fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Refusal> {
+    let view = cx.view(own);
+    let in_step = |id: &NodeId| {
+        view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.in_step || beat.open)
+    };
+    let survives = |voters: &[NodeId]| {
+        voters.iter().filter(|id| in_step(id)).count().checked_sub(majority(voters.len()))
+    };
+    let voters = cx.control.voters();
+    let others: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != id).collect();
+    let (now, then) = (survives(&voters), survives(&others));
+    // After the last failure that it survives, the cluster would take no commits.
+    if then < now && then < Some(1) {
+        let told = |failures: Option<usize>| match failures {
+            None => "would take no commits".to_owned(),
+            Some(1) => "survives one failure".to_owned(),
+            Some(more) => format!("survives {more} failures"),
         };
-        let survives = |voters: &[NodeId]| {
-            voters.iter().filter(|id| in_step(id)).count().checked_sub(majority(voters.len()))
-        };
-        let voters = self.control.voters();
-        let others: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != id).collect();
-        let (now, then) = (survives(&voters), survives(&others));
-        // After the last failure that it survives, the cluster would take no commits.
-        if then < now && then < Some(1) {
-            let told = |failures: Option<usize>| match failures {
-                None => "would take no commits".to_owned(),
-                Some(1) => "survives one failure".to_owned(),
-                Some(more) => format!("survives {more} failures"),
-            };
-            return Err(format!(
-                "now the cluster {}; without {name} it {}. Add another node first, or use --force",
-                told(now),
-                told(then)
-            )
-            .into());
-        }
-        Ok(())
+        return Err(format!(
+            "now the cluster {}; without {name} it {}. Add another node first, or use --force",
+            told(now),
+            told(then)
+        )
+        .into());
     }
+    Ok(())
 }
 
 const CAN_BE_SET: &str = "use --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl member set --help`)";
