@@ -53,7 +53,7 @@ impl Fixture {
         let mut core = first_of(nodes, Arc::new(disk.clone()), at(0));
         core.cx.file.committed = core.cx.file.shelf.tip().seq;
         core.cx.voter.amnesia_check = None;
-        core.clients.serving = true;
+        core.clients.serve_at_once();
         let good = disk.bytes(FIRST);
         let mut fixture = Fixture { core, disk, good, now: at(1) };
         for conn in [CLIENT, OTHER] {
@@ -641,9 +641,8 @@ fn a_master_whose_slave_reports_wrong_data_repairs_its_own_file() {
     let before = before.filter(|tip| tip.offset <= place).last().unwrap();
     let tip = fixture.core.cx.file.shelf.tip();
     let Role::Master(master) = &mut fixture.core.role else { panic!("no master") };
-    master.start = Some(tip.seq);
     let follower = crate::replication::follower::Follower::new(tip, Default::default(), at(0));
-    master.followers.insert(NodeId(2), follower);
+    master.set_started(tip.seq, NodeId(2), follower);
     let reply = rep::AppendReply {
         boot: 11,
         generation: 1,

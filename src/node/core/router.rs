@@ -11,7 +11,6 @@ use super::clients::Clients;
 use super::context::{BadMessage, Context, FromUs};
 use super::events::{Event, Rebased};
 use super::generations::Generations;
-use super::generations::packing::Progress;
 use super::leading::Leading;
 use super::local_file::tasks::Purpose;
 use super::mend::Mending;
@@ -102,8 +101,7 @@ impl Core {
             Input::RaftDone { number, result } => self.cx.on_raft_done(number, result),
             Input::RaftLooked { result } => self.names.on_raft_looked(result, &mut self.cx),
             Input::JobProgress { job, permille, moved } => {
-                self.generations.pack.on_progress(job, Progress { permille, moved });
-                self.generations.on_rebase_progress(job, permille, &mut self.cx);
+                self.generations.on_job_progress(job, permille, moved, &mut self.cx);
                 self.scrub.on_scrub_progress(job, permille);
             }
             Input::JobDone { job, result } => self.on_job_done(job, result),
@@ -165,7 +163,7 @@ impl Core {
             |core| core.generations.poll_pack(core.role.master_of(), &mut core.cx),
             |core| core.generations.poll_generations(&mut core.cx),
             |core| core.scrub.poll_scrub(core.generations.is_moving(), &mut core.cx),
-            |core| core.role.poll_master(core.generations.tail_fetch.is_some(), &mut core.cx),
+            |core| core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx),
             |core| core.clients.poll_requests(&mut core.cx),
             |core| core.cx.poll_losses(),
             |core| {
@@ -255,7 +253,7 @@ impl Core {
     /// A request of an administrator or a tool.
     fn on_request(&mut self, request: u64, message: AdminRequest) {
         if let Some(Verb::Verify(_)) = message.verb {
-            let done = self.scrub.ask_scrub(self.generations.rebase.is_some(), &mut self.cx);
+            let done = self.scrub.ask_scrub(self.generations.is_rebasing(), &mut self.cx);
             let reply = admin::reply(message.id, done);
             self.cx.answer_request(request, reply);
         } else if self
@@ -572,9 +570,7 @@ impl Core {
     }
 
     fn flip_if_complete(&mut self) -> bool {
-        let is_time = self.cx.next_is_elected() && self.cx.next_complete().is_some();
-        let Some(next) = self.cx.file.next.take_if(|_| is_time) else { return false };
-        self.generations.pack.forget_building();
+        let Some(next) = self.generations.take_elected(&mut self.cx) else { return false };
         // This must be computed when the next file has what came after the cut. Otherwise those objects would count as
         // removed.
         let removed = next.removed.unwrap_or_else(|| self.cx.file.shelf.oids() - next.shelf.oids());
@@ -589,7 +585,7 @@ impl Core {
             "base_hash" => %shelf.base_hash(), "removed" => removed.len());
         self.cx.take_file(shelf, durable);
         self.scrub.scrubbed(&mut self.cx);
-        self.generations.old_files.look_soon();
+        self.generations.on_flipped();
         self.clients.on_removed(generation, removed, &mut self.cx);
         self.cx.beat_soon();
     }
@@ -609,7 +605,7 @@ impl Core {
             self.clients.drop_shown(self.cx.file.committed, end, &mut self.cx);
             self.cx.file.committed = end;
             self.cx.file.checker.jumped(end);
-            self.clients.sessions.jumped(end);
+            self.clients.on_jumped(end);
             removed.unwrap_or_default()
         };
         self.flip_to(shelf, durable, removed);
@@ -667,13 +663,13 @@ impl Core {
         self.role.put_report(&mut report, cx);
         self.generations.put_report(&mut report, cx);
         self.leading.put_report(&mut report);
-        report.clients = self.clients.sessions.len() as u64;
+        report.clients = self.clients.count() as u64;
         report.scrub = Some(self.scrub.scrubbing(cx));
         report.files = self.names.files_report(cx);
         report.state = beats::unsound_text(cx)
             .or_else(|| self.generations.rebase_text(cx))
             .or_else(|| beats::busy_text(cx))
-            .unwrap_or_else(|| self.role.text(self.generations.tail_fetch.is_some(), cx));
+            .unwrap_or_else(|| self.role.text(self.generations.is_fetching_tail(), cx));
         Beat { report: Some(Box::new(report)), ..self.own_beat() }
     }
 }

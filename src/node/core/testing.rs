@@ -89,7 +89,7 @@ pub(super) fn make_open_master(core: &mut Core, epoch: u64) {
     core.cx.voter.promised = Epoch(epoch);
     let (floor, voters) = (core.cx.position(), [1, 2, 3].map(NodeId).to_vec());
     let mut master = Master::new(NodeId(1), Epoch(epoch), voters, floor, NodeId(1), core.cx.now);
-    master.open = true;
+    master.set_open();
     core.role = Role::Master(Box::new(master));
 }
 

@@ -17,17 +17,17 @@ use crate::types::{Generation, Seq};
 
 /// The machine for this node's Durus clients: their sessions, and what these ask of the master.
 pub struct Clients {
-    pub sessions: Sessions,
+    sessions: Sessions,
     /// This node serves clients. It does not before everything that its file shows is known to be committed; until then
     /// they wait in `startup_queue`.
-    pub serving: bool,
+    serving: bool,
     /// This process has served clients before.
     has_served: bool,
     /// This node's mastership has ended, and its clients were shown more than is committed. They wait until it is known
     /// what becomes of that.
     held: bool,
-    pub startup_queue: StartupQueue,
-    pub requests: Requests,
+    startup_queue: StartupQueue,
+    requests: Requests,
 }
 
 impl Clients {
@@ -97,5 +97,32 @@ impl Clients {
     /// Whether a session waits for its next share of work.
     pub fn reads_on(&self) -> bool {
         self.serving && self.sessions.reads_on()
+    }
+
+    /// The current file was replaced by one with another history, which ends at `end`.
+    pub fn on_jumped(&mut self, end: Seq) {
+        self.sessions.jumped(end);
+    }
+
+    /// The number of sessions.
+    pub fn count(&self) -> usize {
+        self.sessions.len()
+    }
+
+    /// When a client must be served or closed, in microseconds of the monotonic clock.
+    pub fn due_us(&self, cx: &Context) -> Option<u64> {
+        let queued = self.startup_queue.deadline_us(&cx.setup.limits);
+        [self.sessions.deadline(), self.reads_on().then_some(0), queued].into_iter().flatten().min()
+    }
+
+    /// The same for the requests to the master.
+    pub fn requests_due_us(&self) -> Option<u64> {
+        self.requests.deadline_us()
+    }
+
+    /// Serves clients without waiting for a master.
+    #[cfg(test)]
+    pub fn serve_at_once(&mut self) {
+        self.serving = true;
     }
 }

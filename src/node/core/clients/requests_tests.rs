@@ -189,12 +189,12 @@ fn a_request_for_oids_ends_with_its_session() {
     node.clients.on_client(Input::ClientClosed { conn: CLIENT }, &mut node.cx);
     asks(&mut node, 3, &mut second);
     second.role.use_block(Oid(0), Oid(100), &mut second.cx);
-    assert_eq!(second.role.master().unwrap().oids.owner(Oid::ROOT), None, "it has heard of it");
+    assert_eq!(second.role.master().unwrap().oids().owner(Oid::ROOT), None, "it has heard of it");
     let mut third = open_master(5, at(400));
     says(&mut third, at(400), 2, nothing_is_held(5));
     third.role.use_block(Oid(0), Oid(100), &mut third.cx);
     asks(&mut node, 401, &mut third);
-    assert_eq!(third.role.master().unwrap().oids.owner(Oid::ROOT), None);
+    assert_eq!(third.role.master().unwrap().oids().owner(Oid::ROOT), None);
     let wanted = node.clients.requests.open.values();
     assert_eq!(wanted.filter(|open| matches!(open.ask, Ask::NewOids { .. })).count(), 0);
 }

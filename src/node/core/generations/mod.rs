@@ -25,6 +25,7 @@ use crate::node::core::generations::rebase::Rebase;
 use crate::node::core::generations::rebase_stats::RebaseStats;
 use crate::node::core::generations::tail_fetch::TailFetch;
 use crate::node::core::local_file::FIRST;
+use crate::node::core::local_file::follow::Next;
 use crate::policy::keep::{Old, Rules, why_kept};
 use crate::proto::control::{Beat, NodeReport, OldFile};
 use crate::replication::wire;
@@ -82,16 +83,16 @@ pub fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) 
 /// This node's packs and rebases, and its files of other generations.
 #[derive(Default)]
 pub struct Generations {
-    pub pack: PackRun,
-    pub rebase: Option<Rebase>,
-    pub tail_fetch: Option<TailFetch>,
+    pack: PackRun,
+    rebase: Option<Rebase>,
+    tail_fetch: Option<TailFetch>,
     /// A tail fetch whose epoch has ended. Its last answer may still arrive.
     late_fetch: Option<tail_fetch::Late>,
     base_fetch: Option<BaseFetch>,
     past_fetches: base_fetch::Past,
     fetch_server: FetchServer,
-    pub rebase_stats: RebaseStats,
-    pub last_rebase: String,
+    rebase_stats: RebaseStats,
+    last_rebase: String,
     /// No peer had the transactions that this node lacks to reach the cut of that generation.
     tail_failed_for: Option<Generation>,
     /// The job that opens an older file for other nodes, and the file's generation and name.
@@ -99,7 +100,7 @@ pub struct Generations {
     /// The older file that could not be opened at the last attempt.
     unopened_old: Option<String>,
     /// The files of older generations on the disk, open or not.
-    pub old_files: OldFiles,
+    old_files: OldFiles,
     /// A generation, and how many bytes of unreachable objects a mark has found in its file.
     dead_bytes: (Generation, u64),
 }
@@ -108,6 +109,32 @@ impl Generations {
     /// Whether this node is moving to another generation, or fetching what its file lacks.
     pub fn is_moving(&self) -> bool {
         self.rebase.is_some() || self.tail_fetch.is_some()
+    }
+
+    pub fn is_rebasing(&self) -> bool {
+        self.rebase.is_some()
+    }
+
+    pub fn is_fetching_tail(&self) -> bool {
+        self.tail_fetch.is_some()
+    }
+
+    /// Takes the next generation's file if it is complete and its generation was elected. It must become the current one.
+    pub fn take_elected(&mut self, cx: &mut Context) -> Option<Next> {
+        let is_time = cx.next_is_elected() && cx.next_complete().is_some();
+        let next = cx.file.next.take_if(|_| is_time)?;
+        self.pack.forget_building();
+        Some(next)
+    }
+
+    /// Another file has become the current one.
+    pub fn on_flipped(&mut self) {
+        self.old_files.look_soon();
+    }
+
+    pub fn on_job_progress(&mut self, job: u64, permille: u32, moved: u64, cx: &mut Context) {
+        self.pack.on_progress(job, permille, moved);
+        self.on_rebase_progress(job, permille, cx);
     }
 
     /// The current file was cut back. The file that followed it may be gone.

@@ -28,7 +28,7 @@ use crate::replication::wire;
 use crate::shelf::{self};
 use crate::types::{Generation, NodeId, Now, PackId, Seq};
 
-pub use progress::Progress;
+use progress::Progress;
 
 /// After so many extensions of the mark the pack is cancelled: clients relink objects faster than the mark can follow.
 const EXTENSIONS_MAX: u32 = 50;
@@ -122,9 +122,9 @@ impl PackRun {
         }
     }
 
-    pub fn on_progress(&mut self, job: u64, progress: Progress) {
+    pub fn on_progress(&mut self, job: u64, permille: u32, moved: u64) {
         if self.jobs().any(|mine| mine == job) {
-            self.progress = progress;
+            self.progress = Progress { permille, moved };
         }
     }
 

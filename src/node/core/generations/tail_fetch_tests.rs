@@ -55,7 +55,7 @@ fn probes(actions: &[Action]) -> usize {
 }
 
 fn has_started(core: &Core) -> bool {
-    matches!(&core.role, Role::Master(master) if master.start.is_some())
+    matches!(&core.role, Role::Master(master) if master.has_started())
 }
 
 /// Found by the soak test (seeds 8023474, 8152174, 8045641 and 8120362): an elected node asked the node with the

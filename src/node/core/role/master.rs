@@ -47,12 +47,12 @@ pub struct Master {
     floor: Position,
     floor_holder: NodeId,
     /// The seq of the epoch start, once it is written.
-    pub start: Option<Seq>,
-    pub open: bool,
+    pub(super) start: Option<Seq>,
+    pub(super) open: bool,
     /// How much data this node's own file has received since the election.
     pub(super) moved: Moved,
     pub(super) quorum: Quorum,
-    pub followers: BTreeMap<NodeId, Follower>,
+    pub(super) followers: BTreeMap<NodeId, Follower>,
     /// Reads that wait until a majority has confirmed this mastership.
     pub(super) confirm: Confirm<Asker>,
     pub(super) confirm_sent: Retry,
@@ -62,7 +62,7 @@ pub struct Master {
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
     pub(super) refused: BTreeMap<Asker, Answer>,
-    pub oids: OidPool,
+    pub(super) oids: OidPool,
     /// Requests that wait for the next block of oids.
     pub(super) oids_wanted: VecDeque<WantedOids>,
     pub(super) block_asked: Retry,

@@ -11,6 +11,8 @@ pub mod opening;
 pub mod promise;
 pub mod serve;
 pub mod slave;
+#[cfg(test)]
+mod testing;
 
 use crate::control::{Mastership, Settings, State};
 use crate::mutants::{self, Mutant};

@@ -10,8 +10,8 @@ use crate::replication::wire;
 /// The progress of a job: an estimate in permille, and the bytes that it has read and written.
 #[derive(Clone, Copy, Default)]
 pub struct Progress {
-    pub permille: u32,
-    pub moved: u64,
+    pub(super) permille: u32,
+    pub(super) moved: u64,
 }
 
 fn is_held_back(cx: &Context) -> bool {
