@@ -9,6 +9,7 @@ use crate::control::{Settings, State};
 use crate::failover::health::PeerStatus;
 use crate::node::core::consensus::Consensus;
 use crate::node::core::events::Event;
+use crate::node::core::jobs::Jobs;
 use crate::node::core::local_file::LocalFile;
 use crate::node::core::local_file::acknowledged::Acknowledged;
 use crate::node::core::local_file::damage::Damage;
@@ -17,7 +18,6 @@ use crate::node::core::local_file::tasks::{Purpose, Tasks};
 use crate::node::core::peers::Peers;
 use crate::node::core::voter::Voter;
 use crate::node::core::{Action, Setup};
-use crate::pack::Job;
 use crate::proto::admin::AdminReply;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{CertificateReport, PeerMessage};
@@ -66,6 +66,7 @@ pub(super) struct Context {
     pub(super) acknowledged: Acknowledged,
     pub(super) losses: Losses,
     pub(super) damage: Damage,
+    pub(super) jobs: Jobs,
     /// Free bytes on the disk when it was last checked; None if that is unknown.
     pub(super) free_bytes: Option<u64>,
     pub(super) own: Own,
@@ -76,7 +77,6 @@ pub(super) struct Context {
 pub(super) struct Own {
     /// What the disk is doing.
     tasks: Tasks,
-    jobs_begun: u64,
     /// Messages from this node to itself.
     loopback: VecDeque<FromUs>,
     /// There is news that other nodes wait for: the next heartbeat is sent early.
@@ -164,29 +164,6 @@ impl Context {
     /// For how long the disk has been too slow.
     pub(super) fn disk_late_ms(&self) -> u64 {
         self.own.tasks.late_ms(self.now, self.setup.timing.disk_bytes_per_s_min)
-    }
-
-    /// Returns a number for a new job.
-    pub(super) fn next_job(&mut self) -> u64 {
-        self.own.jobs_begun += 1;
-        self.own.jobs_begun
-    }
-
-    /// Starts a job. Returns its number.
-    pub(super) fn start_job(&mut self, work: Job) -> u64 {
-        let job = self.next_job();
-        self.start_job_as(job, work);
-        job
-    }
-
-    /// The same with a number from `next_job`, for work that contains the number.
-    pub(super) fn start_job_as(&mut self, job: u64, work: Job) {
-        self.out.push(Action::Job { job, work });
-    }
-
-    /// The job reports nothing any more, and removes its file.
-    pub(super) fn cancel_job(&mut self, job: u64) {
-        self.out.push(Action::CancelJob { job });
     }
 
     /// Answers a request of an administrator or a tool. `request` is the shell's number for it.

@@ -24,6 +24,7 @@ mod context;
 mod events;
 mod generations;
 pub mod io;
+mod jobs;
 mod leading;
 mod links;
 mod local_file;

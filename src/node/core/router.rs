@@ -10,7 +10,8 @@ use roaring::RoaringTreemap;
 use super::clients::Clients;
 use super::context::{BadMessage, Context, FromUs};
 use super::events::{Event, Rebased};
-use super::generations::Generations;
+use super::generations::{self, Generations};
+use super::jobs::JobPurpose;
 use super::leading::Leading;
 use super::local_file::tasks::Purpose;
 use super::mend::Mending;
@@ -31,7 +32,7 @@ use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{Beat, PeerMessage, Seen};
 use crate::replication::quorum::Durability;
 use crate::replication::requests;
-use crate::shelf::{Shelf, ShelfError};
+use crate::shelf::Shelf;
 use crate::storage::DiskError;
 use crate::storage::task::TaskDone;
 use crate::types::{Epoch, Generation, NodeId, Now, Tip};
@@ -306,36 +307,16 @@ impl Core {
     }
 
     pub(super) fn on_job_done(&mut self, job: u64, result: Result<JobOutcome, JobError>) {
-        // After a failed sync, data and file names may exist in memory only. So nothing that follows could be trusted.
-        if let Err(JobError::Disk(error) | JobError::Shelf(ShelfError::Io(error))) = &result
-            && error.is_failed_sync()
-        {
-            return self.cx.on_disk_failed(error);
+        let cx = &mut self.cx;
+        let Some(done) = cx.check_job(job, result) else { return };
+        match cx.end_job(job) {
+            Some(JobPurpose::Generations(purpose)) => self.generations.on_job(purpose, done, cx),
+            Some(JobPurpose::Repair) => self.mending.on_mend_job(job, done.result, cx),
+            Some(JobPurpose::Lend) => self.mending.on_lent(job, done.result, cx),
+            Some(JobPurpose::Scrub) => self.scrub.on_job(done, cx),
+            Some(JobPurpose::Copy) => self.copies.on_copy_job(job, done.result, cx),
+            None => generations::discard(done, cx),
         }
-        // It does not matter which job has found the damage: it is repaired, and then the job starts again.
-        let damaged = result.as_ref().err().is_some_and(|error| self.cx.doubted(error));
-        if self.mending.is_mend_job(job) {
-            return self.mending.on_mend_job(job, result, &mut self.cx);
-        }
-        if self.generations.is_rebase_job(job) {
-            return self.generations.on_rebase_job(result, damaged, &mut self.cx);
-        }
-        if self.generations.is_old_job(job) {
-            return self.generations.on_old_opened(result, &mut self.cx);
-        }
-        if self.generations.is_fetch_job(job) {
-            return self.generations.on_fetch_job(result, &mut self.cx);
-        }
-        if self.scrub.is_scrub_job(job) {
-            return self.scrub.on_scrub_job(result, damaged, &mut self.cx);
-        }
-        if self.generations.is_giving_job(job, &self.cx) {
-            return self.generations.on_giving_job(job, result, &mut self.cx);
-        }
-        if self.copies.is_copy_job(job) {
-            return self.copies.on_copy_job(job, result, &mut self.cx);
-        }
-        self.generations.on_pack_job(job, result, damaged, &mut self.cx);
     }
 
     // ---- other nodes ----

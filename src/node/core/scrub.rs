@@ -12,6 +12,7 @@ use crate::control::Refusal;
 use crate::delays::SCRUB_AGAIN_MS;
 use crate::node::core::Action;
 use crate::node::core::context::Context;
+use crate::node::core::jobs::{JobDone, JobPurpose};
 use crate::pack::{Job, JobError, JobOutcome, Rates};
 use crate::proto::control::Scrubbing;
 use crate::shelf::{ShelfError, Verified, Verify};
@@ -79,23 +80,15 @@ impl Scrub {
         self.last.map(|last| last.mono_us.saturating_add(wait_ms.saturating_mul(1000)))
     }
 
-    pub(super) fn is_scrub_job(&self, job: u64) -> bool {
-        self.running.as_ref().is_some_and(|running| running.job == job)
-    }
-
     pub(super) fn on_scrub_progress(&mut self, job: u64, permille: u32) {
         if let Some(running) = self.running.as_mut().filter(|running| running.job == job) {
             running.permille = permille;
         }
     }
 
-    pub(super) fn on_scrub_job(
-        &mut self,
-        result: Result<JobOutcome, JobError>,
-        damaged: bool,
-        cx: &mut Context,
-    ) {
-        let Some(running) = self.running.take() else { return };
+    pub(super) fn on_job(&mut self, done: JobDone, cx: &mut Context) {
+        let JobDone { job, result, damaged } = done;
+        let Some(running) = self.running.take_if(|it| it.job == job) else { return };
         self.last = Some(cx.now);
         cx.beat_soon();
         match result {
@@ -178,7 +171,7 @@ impl Scrub {
         let paced = !std::mem::take(&mut self.asked);
         self.waits = None;
         let verify = Box::new(Verify::new(cx.file.shelf.name().to_owned(), until));
-        let job = cx.start_job(Job::Verify { verify, paced });
+        let job = cx.start_job(JobPurpose::Scrub, Job::Verify { verify, paced });
         self.running = Some(Running { job, generation: current, until, paced, permille: 0 });
         self.last = Some(cx.now);
         cx.beat_soon();

@@ -50,6 +50,7 @@ use crate::node::core::clients::Clients;
 use crate::node::core::consensus::Consensus;
 use crate::node::core::context::{Context, Own};
 use crate::node::core::generations::Generations;
+use crate::node::core::jobs::Jobs;
 use crate::node::core::leading::Leading;
 use crate::node::core::local_file::LocalFile;
 use crate::node::core::local_file::acknowledged::Acknowledged;
@@ -283,6 +284,7 @@ pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
             damage: Damage::default(),
             free_bytes: None,
             out: Vec::new(),
+            jobs: Jobs::default(),
             own: Own::default(),
             setup,
         },

@@ -22,6 +22,7 @@ use crate::node::core::context::Context;
 use crate::node::core::context::{Handled, bad};
 use crate::node::core::generations::Generations;
 use crate::node::core::generations::rebase::Rebase;
+use crate::node::core::jobs::GenerationJob;
 use crate::node::core::local_file::tasks::Purpose;
 use crate::pack::blocks::{Check, Checked, Parts};
 use crate::pack::{Blocks, Job, JobError, JobOutcome};
@@ -282,7 +283,10 @@ impl Generations {
         }
         // A file that is longer than the base cannot be completed.
         if there.is_ok_and(|len| len > 0 && len <= base_len) {
-            let job = cx.start_job(Job::Check(Check::new(name, list.blocks.clone())));
+            let job = cx.start_job(
+                GenerationJob::CheckPartial,
+                Job::Check(Check::new(name, list.blocks.clone())),
+            );
             self.rebase_stats.at("check", 0, base_len, now);
             self.set_stage(Stage::Checking { job, list });
         } else {
@@ -472,7 +476,10 @@ impl Generations {
         };
         let (blocks, lister) = (fetching.list.blocks.clone(), fetching.list.from);
         let Some(record) = self.stop_fetching() else { return };
-        let job = cx.start_job(Job::Open(partial_name(record.number, record.base_hash)));
+        let job = cx.start_job(
+            GenerationJob::NewBase,
+            Job::Open(partial_name(record.number, record.base_hash)),
+        );
         self.rebase_stats.at("verify", 0, blocks.base_len(), cx.now);
         self.rebase = Some(Rebase::Proving { job, record, blocks, lister });
     }

@@ -13,6 +13,7 @@ use crate::control::Refusal;
 use crate::node::core::context::Context;
 use crate::node::core::context::Handled;
 use crate::node::core::generations::Generations;
+use crate::node::core::jobs::GenerationJob;
 use crate::node::core::local_file::served::{FETCH_BYTES_MAX, Given, Listed};
 use crate::pack::blocks::{List, Read};
 use crate::pack::{Blocks, Job, JobError, JobOutcome};
@@ -139,7 +140,7 @@ impl Generations {
             let Some((from, reply, read)) = self.fetch_server.waiting.pop_front() else {
                 return;
             };
-            let job = cx.start_job(Job::Read(read));
+            let job = cx.start_job(GenerationJob::Serve, Job::Read(read));
             self.fetch_server.reads.insert(job, (from, reply));
         }
     }
@@ -169,7 +170,7 @@ impl Generations {
                     None => {
                         list.counting = true;
                         let work = Job::List(List::new(name, base_len, cx.setup.block_bytes));
-                        let job = cx.start_job(work);
+                        let job = cx.start_job(GenerationJob::Serve, work);
                         cx.file.lists.insert(generation, (base, Listed::Counting { job }));
                     }
                 }
@@ -182,17 +183,7 @@ impl Generations {
         Ok(())
     }
 
-    /// Whether the job reads or hashes blocks for other nodes.
-    pub fn is_giving_job(&self, job: u64, cx: &Context) -> bool {
-        self.fetch_server.reads.contains_key(&job) || listing(job, cx).is_some()
-    }
-
-    pub fn on_giving_job(
-        &mut self,
-        job: u64,
-        result: Result<JobOutcome, JobError>,
-        cx: &mut Context,
-    ) {
+    pub fn on_served(&mut self, job: u64, result: Result<JobOutcome, JobError>, cx: &mut Context) {
         if let Some((to, mut reply)) = self.fetch_server.reads.remove(&job) {
             match result {
                 Ok(JobOutcome::Read(bytes)) => {

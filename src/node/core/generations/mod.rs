@@ -24,8 +24,10 @@ use crate::node::core::generations::packing::PackRun;
 use crate::node::core::generations::rebase::Rebase;
 use crate::node::core::generations::rebase_stats::RebaseStats;
 use crate::node::core::generations::tail_fetch::TailFetch;
+use crate::node::core::jobs::{GenerationJob, JobDone};
 use crate::node::core::local_file::FIRST;
 use crate::node::core::local_file::follow::Next;
+use crate::pack::JobOutcome;
 use crate::policy::keep::{Old, Rules, why_kept};
 use crate::proto::control::{Beat, NodeReport, OldFile};
 use crate::replication::wire;
@@ -39,6 +41,13 @@ const BUILDING: &str = "building";
 /// the next one.
 pub fn building_name(job: u64) -> String {
     format!("{BUILDING}-{job}.durus")
+}
+
+/// Nothing waits for this job any more. If it has built a base, the file is removed.
+pub fn discard(done: JobDone, cx: &mut Context) {
+    if let Ok(JobOutcome::Built(_)) = done.result {
+        cx.remove(vec![building_name(done.job)]);
+    }
 }
 
 /// Whether this is the name of a base that is being built, or that a crash has left unfinished.
@@ -130,6 +139,24 @@ impl Generations {
     /// Another file has become the current one.
     pub fn on_flipped(&mut self) {
         self.old_files.look_soon();
+    }
+
+    /// A job has ended. The pack, rebase or fetch that started it may have ended before.
+    pub fn on_job(&mut self, purpose: GenerationJob, done: JobDone, cx: &mut Context) {
+        let job = done.job;
+        match purpose {
+            GenerationJob::Mark => self.on_pack_job(job, done.result, done.damaged, cx),
+            GenerationJob::NewBase if self.is_rebase_job(job) => {
+                self.on_rebase_job(done.result, done.damaged, cx)
+            }
+            GenerationJob::NewBase => self.on_pack_job(job, done.result, done.damaged, cx),
+            GenerationJob::CheckPartial if self.is_fetch_job(job) => {
+                self.on_fetch_job(done.result, cx)
+            }
+            GenerationJob::CheckPartial => {}
+            GenerationJob::OpenOld => self.on_old_opened(done.result, cx),
+            GenerationJob::Serve => self.on_served(job, done.result, cx),
+        }
     }
 
     pub fn on_job_progress(&mut self, job: u64, permille: u32, moved: u64, cx: &mut Context) {

@@ -7,6 +7,7 @@ use roaring::RoaringTreemap;
 
 use crate::node::core::context::Context;
 use crate::node::core::generations::{building_name, file_name};
+use crate::node::core::jobs::GenerationJob;
 use crate::node::core::local_file::tasks::Purpose;
 use crate::pack::{Build, Built, Job};
 use crate::storage::task::DiskTask;
@@ -43,7 +44,7 @@ impl OwnBase {
         let file = cx.file.shelf.name().to_string();
         let build = Build::new(file, generation, p, f, building_name(job));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
-        cx.start_job_as(job, work);
+        cx.start_job_as(job, GenerationJob::NewBase, work);
         OwnBase::Building { job }
     }
 
@@ -67,7 +68,7 @@ impl OwnBase {
     pub fn on_named(self, done: u64, cx: &mut Context) -> OwnBase {
         match self {
             OwnBase::Naming { task, name, removed } if task == done => {
-                let job = cx.start_job(Job::Open(name.clone()));
+                let job = cx.start_job(GenerationJob::NewBase, Job::Open(name.clone()));
                 OwnBase::Opening { job, name, removed }
             }
             other => other,

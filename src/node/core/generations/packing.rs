@@ -19,6 +19,7 @@ use crate::node::core::events::{Event, MasterOf};
 use crate::node::core::generations::Generations;
 use crate::node::core::generations::building_name;
 use crate::node::core::generations::own_base::OwnBase;
+use crate::node::core::jobs::GenerationJob;
 use crate::node::core::local_file::follow::Next;
 use crate::pack::{Built, Job, JobError, JobOutcome, Mark, Marked};
 use crate::policy::disk_space::{self, TooLittle};
@@ -370,7 +371,7 @@ impl Generations {
             Marking::No if cx.bad_from().is_some() => {}
             Marking::No => {
                 let mark = Mark::new(cx.file.shelf.name().to_string(), settled(cx));
-                let job = cx.start_job(Job::Mark(mark));
+                let job = cx.start_job(GenerationJob::Mark, Job::Mark(mark));
                 slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
                 self.pack.begin(cx.now);
                 self.pack.marking = Marking::Running { job, extensions: 0 };
@@ -399,7 +400,10 @@ impl Generations {
             }
             false => {
                 let name = cx.file.shelf.name().to_string();
-                let job = cx.start_job(Job::Mark(Mark::extend(name, marked, settled(cx))));
+                let job = cx.start_job(
+                    GenerationJob::Mark,
+                    Job::Mark(Mark::extend(name, marked, settled(cx))),
+                );
                 self.pack.marking = Marking::Running { job, extensions: extensions + 1 };
             }
         }

@@ -20,6 +20,7 @@ use crate::node::core::generations::base_fetch::partial_name;
 use crate::node::core::generations::own_base::OwnBase;
 use crate::node::core::generations::tail_fetch::Goal;
 use crate::node::core::generations::{building_name, file_name, file_of_base};
+use crate::node::core::jobs::GenerationJob;
 use crate::node::core::local_file::follow::Next;
 use crate::node::core::local_file::rechain::rechain_onto;
 use crate::node::core::local_file::tasks::Purpose;
@@ -203,15 +204,10 @@ impl Generations {
         }
         let may_open = self.unopened_old.as_ref() != Some(&name);
         if self.opening_old.is_none() {
-            let job = cx.start_job(Job::Open(name.clone()));
+            let job = cx.start_job(GenerationJob::OpenOld, Job::Open(name.clone()));
             self.opening_old = Some((job, generation, name));
         }
         may_open
-    }
-
-    /// Whether the job opens an older file for other nodes.
-    pub fn is_old_job(&self, job: u64) -> bool {
-        self.opening_old.as_ref().is_some_and(|(mine, ..)| *mine == job)
     }
 
     pub fn on_old_opened(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {

@@ -12,6 +12,7 @@ use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::context::{Handled, bad};
+use crate::node::core::jobs::JobPurpose;
 use crate::node::core::local_file::tasks::Purpose;
 use crate::node::core::mend::{Mending, after_repair};
 use crate::pack::blocks::Parts;
@@ -142,12 +143,11 @@ impl Mending {
         }
     }
 
-    pub fn is_mend_job(&self, job: u64) -> bool {
-        let of_case = match self.case.as_ref().map(|case| &case.stage) {
+    fn waits_for_job(&self, job: u64) -> bool {
+        match self.case.as_ref().map(|case| &case.stage) {
             Some(Stage::Ours { job: its } | Stage::Theirs { job: its, .. }) => *its == job,
             _ => false,
-        };
-        of_case || self.lending.is_job(job)
+        }
     }
 
     /// The next living peer that was not asked yet.
@@ -192,7 +192,7 @@ impl Mending {
         let Some(case) = &mut self.case else { return };
         case.got.clone_from(&patches);
         let judge = Judge::of_theirs(case.name.clone(), case.proof.clone(), patches);
-        let job = cx.start_job(Job::Judge(Box::new(judge)));
+        let job = cx.start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)));
         case.stage = Stage::Theirs { job, from };
     }
 
@@ -331,7 +331,7 @@ impl Mending {
         }
         let Some(case) = &mut self.case else { return };
         let judge = Judge::of_ours(case.name.clone(), case.proof.clone(), case.blocks.clone());
-        let job = cx.start_job(Job::Judge(Box::new(judge)));
+        let job = cx.start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)));
         case.stage = Stage::Ours { job };
     }
 
@@ -341,8 +341,8 @@ impl Mending {
         result: Result<JobOutcome, JobError>,
         cx: &mut Context,
     ) {
-        if self.lending.is_job(job) {
-            return self.on_lent(job, result, cx);
+        if !self.waits_for_job(job) {
+            return; // its case has ended
         }
         let judged = match result {
             Ok(JobOutcome::Judged(judged)) => judged,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::node::core::context::Context;
 use crate::node::core::context::{Handled, bad};
+use crate::node::core::jobs::JobPurpose;
 use crate::node::core::mend::Mending;
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
@@ -28,12 +29,6 @@ const READS_MAX: usize = 2;
 #[derive(Default)]
 pub(super) struct Lending {
     reads: BTreeMap<u64, (NodeId, pb::RepairReply)>,
-}
-
-impl Lending {
-    pub(super) fn is_job(&self, job: u64) -> bool {
-        self.reads.contains_key(&job)
-    }
 }
 
 /// Why this node cannot send the bytes. The texts go to the other node, whose status shows them after this node's name.
@@ -94,7 +89,7 @@ impl Mending {
         }
         match may_lend(&request, cx) {
             Ok(name) if self.lending.reads.len() < READS_MAX => {
-                let job = cx.start_job(Job::Read(Read { name, offset, len }));
+                let job = cx.start_job(JobPurpose::Lend, Job::Read(Read { name, offset, len }));
                 self.lending.reads.insert(job, (from, reply));
                 return Ok(());
             }
@@ -105,12 +100,7 @@ impl Mending {
         Ok(())
     }
 
-    pub(super) fn on_lent(
-        &mut self,
-        job: u64,
-        result: Result<JobOutcome, JobError>,
-        cx: &mut Context,
-    ) {
+    pub fn on_lent(&mut self, job: u64, result: Result<JobOutcome, JobError>, cx: &mut Context) {
         let Some((to, mut reply)) = self.lending.reads.remove(&job) else { return };
         match result {
             Ok(JobOutcome::Read(bytes)) => reply.data = bytes,

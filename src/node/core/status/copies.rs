@@ -10,6 +10,7 @@ use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::node::core::FETCH_BYTES_MAX;
 use crate::node::core::context::Context;
+use crate::node::core::jobs::JobPurpose;
 use crate::node::core::local_file::served::Given;
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
@@ -56,10 +57,6 @@ fn orphans(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
 }
 
 impl Copies {
-    pub fn is_copy_job(&self, job: u64) -> bool {
-        self.0.contains_key(&job)
-    }
-
     pub fn on_copy_job(
         &mut self,
         job: u64,
@@ -102,7 +99,7 @@ impl Copies {
             },
             Some(Verb::ReadFile(read)) => match self.read_for_copy(read, given, cx) {
                 Ok(work) => {
-                    let job = cx.start_job(Job::Read(work));
+                    let job = cx.start_job(JobPurpose::Copy, Job::Read(work));
                     self.0.insert(job, (request, id));
                     return Some(());
                 }
