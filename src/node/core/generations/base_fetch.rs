@@ -21,6 +21,7 @@ use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
 use crate::node::core::context::Context;
 use crate::node::core::context::{Handled, bad};
 use crate::node::core::generations::Generations;
+use crate::node::core::generations::new_base::NewBase;
 use crate::node::core::generations::rebase::Rebase;
 use crate::node::core::jobs::GenerationJob;
 use crate::node::core::local_file::tasks::Purpose;
@@ -476,12 +477,9 @@ impl Generations {
         };
         let (blocks, lister) = (fetching.list.blocks.clone(), fetching.list.from);
         let Some(record) = self.stop_fetching() else { return };
-        let job = cx.start_job(
-            GenerationJob::NewBase,
-            Job::Open(partial_name(record.number, record.base_hash)),
-        );
         self.rebase_stats.at("verify", 0, blocks.base_len(), cx.now);
-        self.rebase = Some(Rebase::Proving { job, record, blocks, lister });
+        let base = NewBase::fetched(&record, blocks, lister, cx);
+        self.rebase = Some(Rebase::Making { base, record });
     }
 
     /// All blocks agree with the list, but together they are not the base. If the list was a peer's own, that peer is

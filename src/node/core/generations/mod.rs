@@ -8,7 +8,7 @@
 
 pub mod base_fetch;
 pub mod fetch_server;
-pub mod own_base;
+pub mod new_base;
 pub mod packing;
 pub mod rebase;
 pub mod rebase_stats;
@@ -145,18 +145,29 @@ impl Generations {
     pub fn on_job(&mut self, purpose: GenerationJob, done: JobDone, cx: &mut Context) {
         let job = done.job;
         match purpose {
-            GenerationJob::Mark => self.on_pack_job(job, done.result, done.damaged, cx),
-            GenerationJob::NewBase if self.is_rebase_job(job) => {
-                self.on_rebase_job(done.result, done.damaged, cx)
+            GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job(done, cx),
+            GenerationJob::NewBase if self.pack.has_job(job) => {
+                cx.beat_soon();
+                self.advance_pack(|base, cx| base.on_job(done, None, cx), cx);
             }
-            GenerationJob::NewBase => self.on_pack_job(job, done.result, done.damaged, cx),
+            GenerationJob::NewBase if self.is_rebase_job(job) => {
+                self.advance_rebase(|base, record, cx| base.on_job(done, Some(record), cx), cx);
+            }
             GenerationJob::CheckPartial if self.is_fetch_job(job) => {
                 self.on_fetch_job(done.result, cx)
             }
-            GenerationJob::CheckPartial => {}
+            GenerationJob::Mark | GenerationJob::NewBase | GenerationJob::CheckPartial => {
+                discard(done, cx)
+            }
             GenerationJob::OpenOld => self.on_old_opened(done.result, cx),
             GenerationJob::Serve => self.on_served(job, done.result, cx),
         }
+    }
+
+    /// The disk has renamed a base.
+    pub fn on_base_named(&mut self, task: u64, cx: &mut Context) {
+        self.advance_pack(|base, cx| base.on_named(task, cx), cx);
+        self.advance_rebase(|base, _, cx| base.on_named(task, cx), cx);
     }
 
     pub fn on_job_progress(&mut self, job: u64, permille: u32, moved: u64, cx: &mut Context) {

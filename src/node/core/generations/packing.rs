@@ -17,11 +17,10 @@ use crate::node::core::context::Context;
 use crate::node::core::context::Handled;
 use crate::node::core::events::{Event, MasterOf};
 use crate::node::core::generations::Generations;
-use crate::node::core::generations::building_name;
-use crate::node::core::generations::own_base::OwnBase;
-use crate::node::core::jobs::GenerationJob;
+use crate::node::core::generations::new_base::{Advanced, NewBase};
+use crate::node::core::jobs::{GenerationJob, JobDone};
 use crate::node::core::local_file::follow::Next;
-use crate::pack::{Built, Job, JobError, JobOutcome, Mark, Marked};
+use crate::pack::{Built, Job, JobOutcome, Mark, Marked};
 use crate::policy::disk_space::{self, TooLittle};
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::{PackBase, PackCancel, PackReady, PackSeal, PackTurn};
@@ -67,7 +66,7 @@ enum Building {
     Waiting,
     /// `proposed`: when this node last proposed what it has built.
     Making {
-        base: OwnBase,
+        base: NewBase,
         proposed: Retry,
     },
     /// `LocalFile::next` follows the current file.
@@ -78,7 +77,7 @@ enum Building {
 }
 
 impl Building {
-    fn making(base: OwnBase) -> Building {
+    fn making(base: NewBase) -> Building {
         Building::Making { base, proposed: Retry::default() }
     }
 }
@@ -124,13 +123,17 @@ impl PackRun {
     }
 
     pub fn on_progress(&mut self, job: u64, permille: u32, moved: u64) {
-        if self.jobs().any(|mine| mine == job) {
+        if self.has_job(job) {
             self.progress = Progress { permille, moved };
         }
     }
 
     fn begin(&mut self, now: Now) {
         (self.progress, self.began) = (Progress::default(), now);
+    }
+
+    pub fn has_job(&self, job: u64) -> bool {
+        self.jobs().any(|mine| mine == job)
     }
 
     fn jobs(&self) -> impl Iterator<Item = u64> {
@@ -184,54 +187,56 @@ fn is_clean_after(marked: &Marked, cx: &Context) -> bool {
 }
 
 impl Generations {
-    /// A job has ended that belongs to no other machine. `damaged`: it has failed because a block of the file is
-    /// damaged.
-    pub fn on_pack_job(
+    /// The job that marks has ended.
+    pub fn on_mark_job(&mut self, done: JobDone, cx: &mut Context) {
+        let Marking::Running { extensions, .. } = std::mem::take(&mut self.pack.marking) else {
+            return;
+        };
+        cx.beat_soon();
+        match done.result {
+            Ok(JobOutcome::Marked(marked)) => self.on_marked(marked, extensions, cx),
+            Err(error) if !done.damaged => {
+                self.pack.marking = Marking::Failed { proposed: Retry::since(cx.now) };
+                self.cancel_pack(&error.to_string(), cx);
+            }
+            // The mark starts again when the file is repaired.
+            _ => {}
+        }
+    }
+
+    /// Lets the base of the pack make a step, if there is one, and acts on the result.
+    pub fn advance_pack(
         &mut self,
-        job: u64,
-        result: Result<JobOutcome, JobError>,
-        damaged: bool,
+        step: impl FnOnce(NewBase, &mut Context) -> Advanced,
         cx: &mut Context,
     ) {
-        if !self.pack.jobs().any(|mine| mine == job) {
-            // The job belongs to a pack that was cancelled.
-            if let Ok(JobOutcome::Built(_)) = result {
-                cx.remove(vec![building_name(job)]);
-            }
+        let Building::Making { base, proposed } = std::mem::take(&mut self.pack.building) else {
             return;
-        }
-        cx.beat_soon();
-        let outcome = match result {
-            Ok(outcome) => outcome,
-            Err(error) => return self.on_pack_job_failed(error, damaged, cx),
         };
-        match outcome {
-            JobOutcome::Marked(marked) => {
-                if let Marking::Running { extensions, .. } = std::mem::take(&mut self.pack.marking)
-                {
-                    self.on_marked(marked, extensions, cx);
+        let was_building = matches!(base, NewBase::Building { .. });
+        self.pack.building = match step(base, cx) {
+            Advanced::Pending(base) => {
+                match &base {
+                    NewBase::Built { built, .. } if was_building => {
+                        slog::info!(cx.log, "pack: built"; "base_hash" => %built.base_hash, "bytes" => built.base_len,
+                            "took_ms" => cx.now.since_ms(self.pack.began));
+                    }
+                    NewBase::Opening { .. } => self.pack.begin(cx.now),
+                    _ => {}
                 }
+                Building::Making { base, proposed }
             }
-            JobOutcome::Built(built) => {
-                slog::info!(cx.log, "pack: built"; "base_hash" => %built.base_hash, "bytes" => built.base_len,
-                    "took_ms" => cx.now.since_ms(self.pack.began));
-                self.pack.building = Building::making(OwnBase::built(job, built));
+            Advanced::Open { shelf, removed } => {
+                cx.file.next = Some(Next::new(*shelf, removed, cx.now));
+                self.pack.begin(cx.now);
+                Building::Following { proposed: Retry::default() }
             }
-            JobOutcome::Opened(opened) => {
-                let building = std::mem::take(&mut self.pack.building);
-                if let Building::Making { base: OwnBase::Opening { removed, .. }, .. } = building {
-                    cx.file.next = Some(Next::new(opened.shelf, Some(removed), cx.now));
-                    self.pack.begin(cx.now);
-                    self.pack.building = Building::Following { proposed: Retry::default() };
-                }
+            Advanced::Damaged(_) => Building::Waiting,
+            Advanced::Failed { why, .. } => {
+                slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => %why);
+                Building::Failed(why.to_string())
             }
-            // These are not results of a pack, and nothing waits for them any more.
-            JobOutcome::Listed(_)
-            | JobOutcome::Checked(_)
-            | JobOutcome::Read(_)
-            | JobOutcome::Judged(_)
-            | JobOutcome::Verified(_) => {}
-        }
+        };
     }
 }
 
@@ -259,7 +264,7 @@ impl Generations {
             return;
         }
         slog::info!(cx.log, "pack: building"; "generation" => pack.generation.0);
-        let base = OwnBase::begin(pack.generation, seal.pack_seq, seal.cut_seq, cx);
+        let base = NewBase::begin(pack.generation, seal.pack_seq, seal.cut_seq, cx);
         self.pack.begin(cx.now);
         self.pack.building = Building::making(base);
         cx.beat_soon();
@@ -278,8 +283,8 @@ impl Generations {
     /// continued with it. Otherwise it may still be agreed.
     fn give_up_other_base(&mut self, pack: &Pack, cx: &mut Context) {
         let goes_on = match &self.pack.building {
-            Building::Making { base: OwnBase::Building { .. }, .. } => true,
-            Building::Making { base: OwnBase::Built { .. }, .. } => !pack.is_outvoted(cx.setup.id),
+            Building::Making { base: NewBase::Building { .. }, .. } => true,
+            Building::Making { base: NewBase::Built { .. }, .. } => !pack.is_outvoted(cx.setup.id),
             Building::Making { .. } | Building::Following { .. } => false,
             Building::Waiting | Building::Failed(_) => true,
         };
@@ -485,7 +490,7 @@ impl Generations {
                 self.pack.my_turn && has_cut && cx.bad_from().is_none()
             }
             // The other nodes may have agreed on it by now.
-            Building::Making { base: OwnBase::Built { .. }, .. } => true,
+            Building::Making { base: NewBase::Built { .. }, .. } => true,
             Building::Following { proposed, .. } => is_due(*proposed, cx),
             _ => false,
         };
@@ -494,7 +499,7 @@ impl Generations {
         }
         match std::mem::take(&mut self.pack.building) {
             Building::Waiting => self.start_build(pack, seal, cx),
-            Building::Making { base: OwnBase::Built { file, built }, proposed } => {
+            Building::Making { base: NewBase::Built { file, built }, proposed } => {
                 self.on_built(pack, file, built, proposed, cx);
             }
             Building::Following { proposed } => {
@@ -537,7 +542,7 @@ impl Generations {
         self.pack.mine = Some(mine);
         if pack.builds.get(&cx.setup.id) == Some(&mine) {
             if pack.agreed() == Some(mine) {
-                let base = OwnBase::agreed(file, built, pack.generation, cx);
+                let base = NewBase::agreed(file, built, pack.generation, cx);
                 self.pack.building = Building::making(base);
                 return;
             }
@@ -546,7 +551,7 @@ impl Generations {
                     "agreed" => %pack.base_hash.unwrap_or_default());
                 cx.beat_soon();
             }
-            self.pack.building = Building::making(OwnBase::Built { file, built });
+            self.pack.building = Building::making(NewBase::Built { file, built });
             return;
         }
         if proposed.take(PROPOSE_AGAIN_MS, cx.now) {
@@ -560,44 +565,7 @@ impl Generations {
             };
             cx.propose(CommandKind::PackBase(base));
         }
-        self.pack.building = Building::Making { base: OwnBase::Built { file, built }, proposed };
-    }
-
-    /// The disk has renamed a base.
-    pub fn on_base_named(&mut self, done: u64, cx: &mut Context) {
-        if let Building::Making { base, proposed } = std::mem::take(&mut self.pack.building) {
-            let base = base.on_named(done, cx);
-            if let OwnBase::Opening { .. } = base {
-                self.pack.begin(cx.now);
-            }
-            self.pack.building = Building::Making { base, proposed };
-        }
-        self.rebase_named(done, cx);
-    }
-
-    /// `damaged`: the job has read damaged data. It starts again after the repair.
-    fn on_pack_job_failed(&mut self, error: JobError, damaged: bool, cx: &mut Context) {
-        let why = error.to_string();
-        match (&self.pack.marking, &self.pack.building) {
-            (Marking::Running { .. }, _) if damaged => self.pack.marking = Marking::No,
-            (_, Building::Making { base: OwnBase::Building { .. }, .. }) if damaged => {
-                self.pack.building = Building::Waiting
-            }
-            _ => self.give_up_pack_job(why, cx),
-        }
-    }
-
-    fn give_up_pack_job(&mut self, why: String, cx: &mut Context) {
-        match &self.pack.marking {
-            Marking::Running { .. } => {
-                self.pack.marking = Marking::Failed { proposed: Retry::since(cx.now) };
-                self.cancel_pack(&why, cx);
-            }
-            _ => {
-                slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => &why);
-                self.pack.building = Building::Failed(why);
-            }
-        }
+        self.pack.building = Building::Making { base: NewBase::Built { file, built }, proposed };
     }
 }
 

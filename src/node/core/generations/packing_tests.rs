@@ -9,7 +9,7 @@ use crate::node::core::testing::{
     asked_for, carry_out, decide, elect_second, first_of_three, make_open_master, own_generation,
 };
 use crate::node::core::{Action, Input};
-use crate::pack::Build;
+use crate::pack::{Build, JobError};
 use crate::proto::control::{GenerationRecord, Opened, PackStart};
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
@@ -201,7 +201,8 @@ fn a_pack_contains_everything_that_was_committed_when_it_was_requested() {
     assert_eq!((marks(&mut core), marks(&mut core)), (1, 0));
     // After a failed mark the pack is cancelled once. The mark is repeated only when that must have been lost.
     let failed = JobError::NoRoot { p: written };
-    core.generations.on_pack_job_failed(failed, false, &mut core.cx);
+    let job = core.generations.pack.jobs().next().unwrap();
+    core.on_job_done(job, Err(failed));
     assert_eq!(marks(&mut core), 0);
     core.cx.now = at(10_000);
     assert_eq!((marks(&mut core), marks(&mut core)), (0, 1));

@@ -16,46 +16,30 @@ use crate::node::core::context::Context;
 use crate::node::core::events::Event;
 use crate::node::core::events::Rebased;
 use crate::node::core::generations::Generations;
-use crate::node::core::generations::base_fetch::partial_name;
-use crate::node::core::generations::own_base::OwnBase;
+use crate::node::core::generations::file_of_base;
+use crate::node::core::generations::new_base::{Advanced, NewBase};
 use crate::node::core::generations::tail_fetch::Goal;
-use crate::node::core::generations::{building_name, file_name, file_of_base};
 use crate::node::core::jobs::GenerationJob;
 use crate::node::core::local_file::follow::Next;
 use crate::node::core::local_file::rechain::rechain_onto;
 use crate::node::core::local_file::tasks::Purpose;
-use crate::pack::{Blocks, Job, JobError, JobOutcome};
+use crate::pack::{Job, JobError, JobOutcome};
 use crate::proto::control::{Beat, RebaseMethod};
-use crate::shelf::{Opened, Shelf};
+use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
-use crate::types::{Chain, Generation, NodeId, Now, Seq, Tip};
-use std::sync::Arc;
+use crate::types::{Generation, NodeId, Now, Seq, Tip};
 
 /// What this node is doing to reach the current generation.
 pub enum Rebase {
-    /// Building the base from this node's own file.
+    /// Building the base from this node's own file, or verifying one that was fetched.
     Making {
-        base: OwnBase,
+        base: NewBase,
         record: GenerationRecord,
     },
     /// Fetching the missing transactions of this node's generation.
     FetchingTail,
     /// Fetching a base.
     Fetching,
-    /// Reading back and verifying a fetched base.
-    Proving {
-        job: u64,
-        record: GenerationRecord,
-        blocks: Arc<Blocks>,
-        /// The node that sent the list of its blocks.
-        lister: NodeId,
-    },
-    /// Giving a fetched base its final name.
-    Naming {
-        task: u64,
-        record: GenerationRecord,
-        base: Box<Shelf>,
-    },
     Failed {
         why: String,
         at: Now,
@@ -96,12 +80,12 @@ impl Generations {
     pub fn rebase_text(&self, cx: &Context) -> Option<String> {
         let progress = self.rebase_stats.progress_text(cx.now);
         Some(match self.rebase.as_ref()? {
-            Rebase::Making { base: OwnBase::Building { .. }, record } => {
+            Rebase::Making { base: NewBase::Building { .. }, record } => {
                 format!("rebasing onto generation {}: building{progress}", record.number)
             }
             Rebase::FetchingTail => format!("rebasing: fetching the missing tail{progress}"),
             Rebase::Fetching => format!("rebasing: fetching the base{progress}"),
-            Rebase::Making { .. } | Rebase::Proving { .. } | Rebase::Naming { .. } => {
+            Rebase::Making { .. } => {
                 format!("rebasing: verifying{progress}")
             }
             Rebase::Failed { why, .. } => format!("can't rebase: {why}"),
@@ -143,11 +127,7 @@ impl Generations {
     // ---- a base is there ----
 
     pub fn is_rebase_job(&self, job: u64) -> bool {
-        match &self.rebase {
-            Some(Rebase::Making { base, .. }) => base.job() == Some(job),
-            Some(Rebase::Proving { job: mine, .. }) => *mine == job,
-            _ => false,
-        }
+        matches!(&self.rebase, Some(Rebase::Making { base, .. }) if base.job() == Some(job))
     }
 
     pub fn on_rebase_progress(&mut self, job: u64, permille: u32, cx: &mut Context) {
@@ -161,21 +141,6 @@ impl Generations {
         self.rebase_stats.give_up();
         slog::error!(cx.log, "rebase failed; trying again"; "error" => &why);
         self.rebase = Some(Rebase::Failed { why, at: cx.now });
-    }
-
-    fn name_fetched(
-        &mut self,
-        mut base: Shelf,
-        record: GenerationRecord,
-        blocks: Arc<Blocks>,
-        cx: &mut Context,
-    ) {
-        let from = partial_name(record.number, record.base_hash);
-        let name = file_name(record.number, record.base_hash);
-        base.set_name(&name);
-        cx.keep_list(record.number, record.base_hash, blocks);
-        let task = cx.disk(Purpose::BaseNamed, DiskTask::Rename { from, to: name });
-        self.rebase = Some(Rebase::Naming { task, record, base: Box::new(base) });
     }
 
     /// This node has reached `generation`. `built`: from its own file, and not by fetching the base.
@@ -281,7 +246,7 @@ impl Generations {
             cx.file.committed = cx.file.committed.max(record.cut_seq);
             cx.tell(Event::Committed);
             slog::info!(cx.log, "rebasing: building the generation from our own file"; "generation" => record.number.0);
-            let base = OwnBase::begin(record.number, record.pack_seq, record.cut_seq, cx);
+            let base = NewBase::begin(record.number, record.pack_seq, record.cut_seq, cx);
             self.rebase_stats.begin(RebaseMethod::Local, record.number, cx.now);
             self.rebase_stats.at("build", 0, cx.file.shelf.tip().offset, cx.now);
             self.rebase = Some(Rebase::Making { base, record });
@@ -301,67 +266,34 @@ impl Generations {
         cx.beat_soon();
     }
 
-    pub fn on_rebase_job(
+    /// Lets the base of the rebase make a step, if there is one, and acts on the result.
+    pub fn advance_rebase(
         &mut self,
-        result: Result<JobOutcome, JobError>,
-        damaged: bool,
+        step: impl FnOnce(NewBase, &GenerationRecord, &mut Context) -> Advanced,
         cx: &mut Context,
     ) {
-        match (self.rebase.take(), result) {
-            (Some(Rebase::Making { base: OwnBase::Building { .. }, .. }), Err(error))
-                if damaged =>
-            {
-                self.cannot_read(error.to_string(), cx);
-            }
-            (
-                Some(Rebase::Making { base: OwnBase::Building { job }, record }),
-                Ok(JobOutcome::Built(built)),
-            ) => {
+        let making = self.rebase.take_if(|it| matches!(it, Rebase::Making { .. }));
+        let Some(Rebase::Making { base, record }) = making else { return };
+        match step(base, &record, cx) {
+            Advanced::Pending(NewBase::Built { file, built }) => {
                 if built.base_hash != record.base_hash {
                     slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a bug; \
                         the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
-                    cx.remove(vec![building_name(job)]);
+                    cx.remove(vec![file]);
                     return self.fetch_base(record, cx);
                 }
-                let base = OwnBase::agreed(building_name(job), built, record.number, cx);
+                let base = NewBase::agreed(file, built, record.number, cx);
                 self.rebase = Some(Rebase::Making { base, record });
             }
-            (
-                Some(Rebase::Making { base: OwnBase::Opening { removed, .. }, record }),
-                Ok(JobOutcome::Opened(opened)),
-            ) => match proved(*opened, &record) {
-                Ok(base) => self.rebase_onto(base, record, Some(removed), cx),
-                Err(why) => self.cannot_rebase(why.to_string(), cx),
-            },
-            (Some(Rebase::Proving { record, blocks, lister, .. }), result) => {
-                let opened = match result {
-                    Ok(JobOutcome::Opened(opened)) => proved(*opened, &record),
-                    Ok(_) => Err(Useless::NotOpened),
-                    Err(error) => Err(error.into()),
-                };
-                match opened {
-                    Ok(base) => self.name_fetched(base, record, blocks, cx),
-                    Err(why) => {
-                        self.on_base_disproved(&record, lister, cx);
-                        self.cannot_rebase(why.to_string(), cx);
-                    }
+            Advanced::Pending(base) => self.rebase = Some(Rebase::Making { base, record }),
+            Advanced::Open { shelf, removed } => self.rebase_onto(*shelf, record, removed, cx),
+            Advanced::Damaged(error) => self.cannot_read(error.to_string(), cx),
+            Advanced::Failed { why, lister } => {
+                if let Some(lister) = lister {
+                    self.on_base_disproved(&record, lister, cx);
                 }
+                self.cannot_rebase(why.to_string(), cx);
             }
-            (_, Err(error)) => self.cannot_rebase(error.to_string(), cx),
-            (rebase, Ok(_)) => self.rebase = rebase,
-        }
-    }
-
-    /// The disk has renamed a file. If it is the file of this rebase, the rebase continues.
-    pub fn rebase_named(&mut self, done: u64, cx: &mut Context) {
-        match self.rebase.take() {
-            Some(Rebase::Naming { task, record, base }) if task == done => {
-                self.rebase_onto(*base, record, None, cx);
-            }
-            Some(Rebase::Making { base, record }) => {
-                self.rebase = Some(Rebase::Making { base: base.on_named(done, cx), record });
-            }
-            other => self.rebase = other,
         }
     }
 
@@ -417,26 +349,6 @@ impl Generations {
         }
         let rebased = Rebased { shelf: base, durable, removed, built, shares_cut };
         cx.tell(Event::Rebased(Box::new(rebased)));
-    }
-}
-
-/// Why a base that was built or fetched is of no use.
-#[derive(Debug, thiserror::Error)]
-enum Useless {
-    #[error("the base is {found} instead of {wanted}")]
-    Other { found: Chain, wanted: Chain },
-    #[error("the verification had another result")]
-    NotOpened,
-    #[error(transparent)]
-    Job(#[from] JobError),
-}
-
-/// Returns the opened base if it is the wanted one.
-fn proved(opened: Opened, record: &GenerationRecord) -> Result<Shelf, Useless> {
-    let found = opened.shelf.base_hash();
-    match opened.torn.is_none() && found == record.base_hash {
-        true => Ok(opened.shelf),
-        false => Err(Useless::Other { found, wanted: record.base_hash }),
     }
 }
 

@@ -1,5 +1,6 @@
 use crate::node::core::Action;
 use crate::node::core::Core;
+use crate::node::core::generations::{building_name, file_name};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -268,7 +269,7 @@ fn a_base_is_opened_after_its_own_rename_and_not_after_an_earlier_one_to_the_sam
     let (base_hash, removed) = (record.base_hash, RoaringTreemap::new());
     let (generation, tip) = (record.number, Tip::default());
     let built = Built { generation, base_hash, base_len: 1, blocks: None, tip, removed };
-    let base = OwnBase::agreed(building_name(2), built, record.number, &mut core.cx);
+    let base = NewBase::agreed(building_name(2), built, record.number, &mut core.cx);
     core.generations.rebase = Some(Rebase::Making { base, record });
     let is_rename = |action: &Action| match action {
         Action::Disk { task, work: DiskTask::Rename { .. } } => Some(*task),

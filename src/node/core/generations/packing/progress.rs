@@ -3,7 +3,7 @@
 use super::{Building, Marking};
 use crate::node::core::context::Context;
 use crate::node::core::generations::Generations;
-use crate::node::core::generations::own_base::OwnBase;
+use crate::node::core::generations::new_base::NewBase;
 use crate::proto::control::PackProgress;
 use crate::replication::wire;
 
@@ -26,10 +26,10 @@ impl Generations {
             (_, Building::Failed(why)) => format!("failed: {why}"),
             (_, Building::Following { .. }) if cx.next_complete().is_some() => "ready".into(),
             (_, Building::Following { .. }) => "rechain".into(),
-            (_, Building::Making { base: OwnBase::Built { .. }, .. }) if is_held_back(cx) => {
+            (_, Building::Making { base: NewBase::Built { .. }, .. }) if is_held_back(cx) => {
                 "differs: another node has built another base, and a third must settle it".into()
             }
-            (_, Building::Making { base: OwnBase::Building { .. }, .. }) => "build".into(),
+            (_, Building::Making { base: NewBase::Building { .. }, .. }) => "build".into(),
             (_, Building::Making { .. }) => "verify".into(),
             (Marking::Running { .. }, _) => "mark".into(),
             _ => "wait".into(),
@@ -43,7 +43,7 @@ impl Generations {
         let ran_us = cx.now.mono_us.saturating_sub(self.pack.began.mono_us).max(1);
         let bytes_per_s = u128::from(done) * 1_000_000 / u128::from(ran_us);
         let base_hash = match &self.pack.building {
-            Building::Making { base: OwnBase::Built { built, .. }, .. } => {
+            Building::Making { base: NewBase::Built { built, .. }, .. } => {
                 wire::put_chain(built.base_hash)
             }
             _ => cx
@@ -88,7 +88,7 @@ impl Generations {
     fn job_bytes(&self, cx: &Context) -> Option<u64> {
         let file = cx.file.shelf.tip().offset;
         match (&self.pack.marking, &self.pack.building) {
-            (_, Building::Making { base: OwnBase::Building { .. }, .. }) => {
+            (_, Building::Making { base: NewBase::Building { .. }, .. }) => {
                 let seal = cx.control.pack()?.seal.as_ref().filter(|seal| seal.file_bytes != 0)?;
                 Some(seal.file_bytes + 4 * seal.kept_bytes)
             }
