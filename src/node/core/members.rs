@@ -7,14 +7,50 @@ use crate::node::core::Action;
 use crate::node::core::context::Context;
 use crate::node::core::peers::{Moved, NEWCOMERS_MAX};
 use crate::proto::control::command::Kind;
-use crate::proto::control::{Member as MemberMessage, MemberChange, MemberSet, OddityKind};
+use crate::proto::control::peer_message::Kind as MessageKind;
+use crate::proto::control::{
+    Member as MemberMessage, MemberChange, MemberSet, OddityKind, PeerMessage,
+};
 use crate::types::NodeId;
 
 /// Why the process of a removed node ends.
 pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was given before. Its data directory still has its \
     data. To join, it needs an empty directory, and an id that no node ever had";
 
+/// Why no machine gets a message.
+pub enum Ignored {
+    NoMember,
+    OtherDisk,
+}
+
 impl Context {
+    /// Checks the sender of a message, and notes that it was heard. Returns the message if it is to be handled.
+    pub fn admit(
+        &mut self,
+        from: NodeId,
+        from_disk: [u8; 16],
+        message: PeerMessage,
+    ) -> Result<PeerMessage, Ignored> {
+        let Some(member) = self.control.member(from) else {
+            // If this node is behind, a newer member may be the Raft leader, who sends what it lacks.
+            let may_lead = self.control.may_be_newer(from)
+                && matches!(message.kind, Some(MessageKind::Raft(_) | MessageKind::Rejoined(_)));
+            return if may_lead { Ok(message) } else { Err(Ignored::NoMember) };
+        };
+        // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored.
+        if member.disk_uuid.is_some_and(|known| known != from_disk)
+            && !mutants::broken(Mutant::WipedBelieved)
+        {
+            if let Some(MessageKind::Beat(beat)) = &message.kind {
+                self.on_successor(from, beat);
+            }
+            self.peers.on_other_disk(from, from_disk, message, self.now);
+            return Err(Ignored::OtherDisk);
+        }
+        self.peers.health.on_heard(from, self.now);
+        Ok(message)
+    }
+
     /// A change of the members was applied, or a state with other members than before.
     pub fn on_members_changed(&mut self) {
         let (voters, learners) = (self.control.raft_voters(), self.control.raft_learners());

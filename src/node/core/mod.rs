@@ -23,6 +23,7 @@ mod consensus;
 mod context;
 mod events;
 mod generations;
+mod heartbeat;
 pub mod io;
 mod jobs;
 mod leading;

@@ -1,4 +1,5 @@
 use crate::node::core::Core;
+use crate::node::core::heartbeat::full_beat;
 use crate::node::core::local_file::FIRST;
 use std::sync::Arc;
 
@@ -56,7 +57,7 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
     core.cx.on_appended(generation, tip);
     assert_eq!((core.cx.file.durable, tip.seq), (before, Seq(before.seq.0 + 1)));
     assert!(!core.role.in_step(&core.cx) && core.role.failing(&core.cx).contains("no room"));
-    assert!(core.full_beat().report().state.contains("has lost its name"));
+    assert!(full_beat(&core).report().state.contains("has lost its name"));
     core.names.on_looked(Looked::default(), &mut core.cx);
     assert_eq!(core.cx.file.durable, tip);
     assert_eq!(core.role.failing(&core.cx), "");

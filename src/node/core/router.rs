@@ -11,9 +11,11 @@ use super::clients::Clients;
 use super::context::{BadMessage, Context, FromUs};
 use super::events::{Event, Rebased};
 use super::generations::{self, Generations};
+use super::heartbeat::{full_beat, own_beat};
 use super::jobs::JobPurpose;
 use super::leading::Leading;
 use super::local_file::tasks::Purpose;
+use super::members::Ignored;
 use super::mend::Mending;
 use super::names::Names;
 use super::role::Role;
@@ -29,7 +31,7 @@ use crate::proto::admin::AdminRequest;
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
-use crate::proto::control::{Beat, PeerMessage, Seen};
+use crate::proto::control::{PeerMessage, Seen};
 use crate::replication::quorum::Durability;
 use crate::replication::requests;
 use crate::shelf::Shelf;
@@ -72,41 +74,38 @@ impl Core {
         mem::swap(&mut self.cx.out, out);
         self.cx.now = now;
         self.cx.file.shelf.keep_reads(true);
+        let cx = &mut self.cx;
         match input {
             Input::Tick => {
-                self.clients.read_on(&mut self.cx);
-                self.role.prepare_on(&mut self.cx);
+                self.clients.read_on(cx);
+                self.role.prepare_on(cx);
             }
             Input::Peer { from, from_disk, message } => self.on_peer(from, from_disk, message),
             Input::PeerUp { peer } => self.on_peer_up(peer),
             Input::PeerDown { peer, refused } => self.on_peer_down(peer, refused),
-            Input::PeerOdd { peer, kind, what } => self.cx.on_peer_odd(peer, kind, &what),
-            Input::Certificate(report) => self.cx.on_certificate(report),
-            Input::Newcomer { member, last_node } => self.cx.on_newcomer(member, last_node),
+            Input::PeerOdd { peer, kind, what } => cx.on_peer_odd(peer, kind, &what),
+            Input::Certificate(report) => cx.on_certificate(report),
+            Input::Newcomer { member, last_node } => cx.on_newcomer(member, last_node),
             Input::Moved { node, disk, peer, certified } => {
-                self.cx.on_moved(node, disk, peer, certified);
+                cx.on_moved(node, disk, peer, certified)
             }
-            Input::MembersTold { members, last_node } => {
-                self.cx.on_members_told(members, last_node);
-            }
+            Input::MembersTold { members, last_node } => cx.on_members_told(members, last_node),
             Input::ClientOpened { .. }
             | Input::ClientData { .. }
             | Input::ClientDrained { .. }
             | Input::ClientFinished { .. }
-            | Input::ClientClosed { .. } => self.clients.on_client(input, &mut self.cx),
-            Input::Prefetched { conn, read } => {
-                self.clients.on_prefetched(conn, read, &mut self.cx)
-            }
+            | Input::ClientClosed { .. } => self.clients.on_client(input, cx),
+            Input::Prefetched { conn, read } => self.clients.on_prefetched(conn, read, cx),
             Input::Admin { request, message } => self.on_request(request, message),
             Input::DiskDone { task, result } => self.on_disk_done(task, result),
-            Input::RaftDone { number, result } => self.cx.on_raft_done(number, result),
-            Input::RaftLooked { result } => self.names.on_raft_looked(result, &mut self.cx),
+            Input::RaftDone { number, result } => cx.on_raft_done(number, result),
+            Input::RaftLooked { result } => self.names.on_raft_looked(result, cx),
             Input::JobProgress { job, permille, moved } => {
-                self.generations.on_job_progress(job, permille, moved, &mut self.cx);
+                self.generations.on_job_progress(job, permille, moved, cx);
                 self.scrub.on_scrub_progress(job, permille);
             }
             Input::JobDone { job, result } => self.on_job_done(job, result),
-            Input::Stop => self.cx.on_stop(),
+            Input::Stop => cx.on_stop(),
         }
         self.on_events();
         self.poll();
@@ -169,7 +168,7 @@ impl Core {
             |core| core.cx.poll_losses(),
             |core| {
                 if core.admin.has_open() {
-                    let own = core.full_beat();
+                    let own = full_beat(core);
                     core.admin.poll_admin(&own, &mut core.cx);
                 }
             },
@@ -198,7 +197,7 @@ impl Core {
     /// Makes the decisions of the Raft leader.
     fn poll_leading(&mut self) {
         if self.leading.is_due(&mut self.cx) {
-            let own = self.own_beat();
+            let own = own_beat(self);
             self.leading.decide(&own, &mut self.cx);
         }
     }
@@ -206,46 +205,43 @@ impl Core {
     /// Delivers the events that the machines have emitted.
     pub(super) fn on_events(&mut self) {
         while let Some(event) = self.cx.next_event() {
+            let cx = &mut self.cx;
             match event {
                 Event::TakesPart => self.adopt_phase(None),
                 Event::Fenced => {
                     self.generations.drop_floor_fetch();
-                    self.clients.hold_if_ahead(&mut self.cx);
+                    self.clients.hold_if_ahead(cx);
                 }
                 Event::Durable => {
-                    self.role.on_durable(&mut self.cx);
-                    self.cx.note_synced();
-                    self.generations.go_on_with_tail(&mut self.cx);
+                    self.role.on_durable(cx);
+                    cx.note_synced();
+                    self.generations.go_on_with_tail(cx);
                 }
                 Event::Committed => self.apply_committed(),
-                Event::Grown => self.clients.wake_file(&mut self.cx),
+                Event::Grown => self.clients.wake_file(cx),
                 Event::Open if self.role.is_open_master() => {}
-                Event::Open => self.role.open(&mut self.cx),
-                Event::LacksFloor(floor, holder) => {
-                    self.generations.fetch_floor(floor, holder, &mut self.cx);
-                }
+                Event::Open => self.role.open(cx),
+                Event::LacksFloor(floor, holder) => self.generations.fetch_floor(floor, holder, cx),
                 Event::Cut(seq) => {
-                    self.clients.on_cut(seq, &mut self.cx);
-                    self.generations.on_cut(&self.cx);
+                    self.clients.on_cut(seq, cx);
+                    self.generations.on_cut(cx);
                 }
                 Event::CutDone => {
-                    self.role.on_cut_back(&mut self.cx);
-                    self.generations.go_on_with_tail(&mut self.cx);
+                    self.role.on_cut_back(cx);
+                    self.generations.go_on_with_tail(cx);
                 }
                 Event::Rebased(rebased) => self.on_rebased(*rebased),
                 Event::NextComplete => self.on_next_complete(),
                 Event::Repaired => {
-                    self.clients.mended_sessions(&mut self.cx);
-                    self.generations.go_on_with_tail(&mut self.cx);
-                    self.role.report_to_leader(&mut self.cx);
-                    self.cx.beat_soon();
+                    self.clients.mended_sessions(cx);
+                    self.generations.go_on_with_tail(cx);
+                    self.role.report_to_leader(cx);
+                    cx.beat_soon();
                 }
                 Event::ProveAgain => self.scrub.prove_again(),
                 Event::Reported(from, report) => self.leading.on_report(from, *report),
-                Event::PromoteAsked(asked, epoch) => {
-                    self.leading.ask_promote(asked, epoch, &self.cx);
-                }
-                Event::HoldCommits(heir) => self.role.hold_commits(heir, &mut self.cx),
+                Event::PromoteAsked(asked, epoch) => self.leading.ask_promote(asked, epoch, cx),
+                Event::HoldCommits(heir) => self.role.hold_commits(heir, cx),
                 Event::EndHold => self.role.end_hold(),
             }
         }
@@ -255,51 +251,42 @@ impl Core {
     fn on_request(&mut self, request: u64, message: AdminRequest) {
         if let Some(Verb::Verify(_)) = message.verb {
             let done = self.scrub.ask_scrub(self.generations.is_rebasing(), &mut self.cx);
-            let reply = admin::reply(message.id, done);
-            self.cx.answer_request(request, reply);
-        } else if self
-            .copies
-            .on_copying(request, &message, self.generations.given(&self.cx), &mut self.cx)
-            .is_none()
-        {
-            let own = self.full_beat();
+            return self.cx.answer_request(request, admin::reply(message.id, done));
+        }
+        let given = self.generations.given(&self.cx);
+        if self.copies.on_copying(request, &message, given, &mut self.cx).is_none() {
+            let own = full_beat(self);
             self.admin.on_admin(request, message, &own, &mut self.cx);
         }
     }
 
     pub(super) fn on_disk_done(&mut self, task: u64, result: Result<TaskDone, DiskError>) {
-        let Some(purpose) = self.cx.end_task(task) else { return };
+        let cx = &mut self.cx;
+        let Some(purpose) = cx.end_task(task) else { return };
         let done = match result {
             Ok(done) => done,
             Err(_) if mutants::broken(Mutant::FailedSyncIgnored) => TaskDone::Nothing,
-            Err(error) => return self.cx.on_disk_failed(&error),
+            Err(error) => return cx.on_disk_failed(&error),
         };
         match purpose {
-            Purpose::Append { generation, tip } => self.cx.on_appended(generation, tip),
-            Purpose::AppendNext { generation, tip } => match &mut self.cx.file.next {
-                Some(next) if next.shelf.generation() == generation => {
-                    next.shelf.written_to(tip.offset);
-                    next.durable = tip;
-                }
-                // The file has become the current one in the meantime.
-                _ => self.cx.on_appended(generation, tip),
-            },
-            Purpose::Promise { epoch } => self.role.on_promise_durable(epoch, &mut self.cx),
-            Purpose::CutBack => self.cx.tell(Event::CutDone),
-            Purpose::Flip => self.cx.beat_soon(),
-            Purpose::BaseNamed => self.generations.on_base_named(task, &mut self.cx),
-            Purpose::BaseFile { fetch } => self.generations.on_base_file(fetch, done, &mut self.cx),
+            Purpose::Append { generation, tip } => cx.on_appended(generation, tip),
+            Purpose::AppendNext { generation, tip } => cx.on_next_appended(generation, tip),
+            Purpose::Promise { epoch } => self.role.on_promise_durable(epoch, cx),
+            Purpose::CutBack => cx.tell(Event::CutDone),
+            Purpose::Flip => cx.beat_soon(),
+            Purpose::BaseNamed => self.generations.on_base_named(task, cx),
+            Purpose::BaseFile { fetch } => self.generations.on_base_file(fetch, done, cx),
             Purpose::BaseBlock { fetch, block } => {
-                self.generations.on_block_written(fetch, block, &mut self.cx)
+                self.generations.on_block_written(fetch, block, cx)
             }
-            Purpose::Recovered => self.role.on_recovered(&mut self.cx),
-            Purpose::Rejoined => self.cx.on_rejoining_ended(),
-            Purpose::Founded => self.cx.on_founded(),
-            Purpose::Outdated => self.cx.on_outdated_marked(),
-            Purpose::Mend => self.mending.on_mended(task, done, &mut self.cx),
+            Purpose::Recovered => self.role.on_recovered(cx),
+            Purpose::Rejoined => cx.on_rejoining_ended(),
+            Purpose::Founded => cx.on_founded(),
+            Purpose::Outdated => cx.on_outdated_marked(),
+            Purpose::Mend => self.mending.on_mended(task, done, cx),
             Purpose::Names => {
                 if let TaskDone::Looked(looked) = done {
-                    self.names.on_looked(looked, &mut self.cx);
+                    self.names.on_looked(looked, cx);
                 }
             }
             Purpose::Housekeeping => {}
@@ -322,74 +309,52 @@ impl Core {
     // ---- other nodes ----
 
     fn on_peer(&mut self, from: NodeId, from_disk: [u8; 16], message: PeerMessage) {
-        let Some(member) = self.cx.control.member(from) else {
-            // If this node is behind, a newer member may be the Raft leader, who sends what it lacks.
-            if self.cx.control.may_be_newer(from)
-                && matches!(message.kind, Some(Kind::Raft(_) | Kind::Rejoined(_)))
-            {
-                self.route(from, message);
-            }
-            return;
-        };
-        // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored.
-        if member.disk_uuid.is_some_and(|known| known != from_disk)
-            && !mutants::broken(Mutant::WipedBelieved)
-        {
-            if let Some(Kind::Beat(beat)) = &message.kind {
-                self.cx.on_successor(from, beat);
-            }
-            self.cx.peers.on_other_disk(from, from_disk, message, self.cx.now);
-            self.beats.complain_about_disk(from, &self.cx.log, self.cx.now);
-            return;
+        match self.cx.admit(from, from_disk, message) {
+            Ok(message) => self.route(from, message),
+            Err(Ignored::OtherDisk) => self.beats.complain_about_disk(from, &self.cx),
+            Err(Ignored::NoMember) => {}
         }
-        self.cx.peers.health.on_heard(from, self.cx.now);
-        self.route(from, message);
     }
 
     fn route(&mut self, from: NodeId, message: PeerMessage) {
         let Some(kind) = message.kind else { return };
+        let cx = &mut self.cx;
         let refused = match kind {
-            Kind::Raft(message) => self.cx.on_raft_message(from, message),
-            Kind::Beat(beat) => beats::on_beat(from, *beat, &mut self.cx),
-            Kind::FenceRequest(request) => self.role.on_fence_request(from, request, &mut self.cx),
-            Kind::FenceReport(report) => self.cx.on_fence_report(from, report),
-            Kind::Propose(propose) => self.cx.on_propose(from, propose),
-            Kind::Rejoined(rejoined) => self.cx.on_rejoined(from, rejoined),
-            Kind::PackTurn(turn) => self.generations.on_pack_turn(turn, &mut self.cx),
+            Kind::Raft(message) => cx.on_raft_message(from, message),
+            Kind::Beat(beat) => beats::on_beat(from, *beat, cx),
+            Kind::FenceRequest(request) => self.role.on_fence_request(from, request, cx),
+            Kind::FenceReport(report) => cx.on_fence_report(from, report),
+            Kind::Propose(propose) => cx.on_propose(from, propose),
+            Kind::Rejoined(rejoined) => cx.on_rejoined(from, rejoined),
+            Kind::PackTurn(turn) => self.generations.on_pack_turn(turn, cx),
             Kind::AdminForward(forward) => {
-                let own = self.full_beat();
+                let own = full_beat(self);
                 self.admin.on_admin_forward(from, forward, &own, &mut self.cx)
             }
-            Kind::AdminForwardReply(reply) => {
-                self.admin.on_admin_forward_reply(reply, &mut self.cx)
-            }
-            Kind::Append(append) => self.role.on_append(from, append, &mut self.cx),
-            Kind::AppendReply(reply) => self.role.on_append_reply(from, reply, &mut self.cx),
-            Kind::CommonPoint(common) => self.role.on_common_point(from, common, &mut self.cx),
-            Kind::Probe(probe) => self.generations.on_probe(from, probe, &mut self.cx),
-            Kind::ProbeReply(reply) => self.generations.on_probe_reply(from, reply, &mut self.cx),
-            Kind::Fetch(fetch) => self.generations.on_fetch(from, fetch, &mut self.cx),
-            Kind::FetchReply(reply) => self.generations.on_fetch_reply(from, reply, &mut self.cx),
+            Kind::AdminForwardReply(reply) => self.admin.on_admin_forward_reply(reply, cx),
+            Kind::Append(append) => self.role.on_append(from, append, cx),
+            Kind::AppendReply(reply) => self.role.on_append_reply(from, reply, cx),
+            Kind::CommonPoint(common) => self.role.on_common_point(from, common, cx),
+            Kind::Probe(probe) => self.generations.on_probe(from, probe, cx),
+            Kind::ProbeReply(reply) => self.generations.on_probe_reply(from, reply, cx),
+            Kind::Fetch(fetch) => self.generations.on_fetch(from, fetch, cx),
+            Kind::FetchReply(reply) => self.generations.on_fetch_reply(from, reply, cx),
             Kind::BlockListRequest(request) => {
-                self.generations.on_block_list_request(from, request, &mut self.cx)
+                self.generations.on_block_list_request(from, request, cx)
             }
-            Kind::BlockList(list) if self.mending.on_repair_list(from, &list, &mut self.cx) => {
-                Ok(())
-            }
-            Kind::BlockList(list) => self.generations.on_block_list(from, list, &mut self.cx),
-            Kind::RepairRequest(request) => {
-                self.mending.on_repair_request(from, request, &mut self.cx)
-            }
-            Kind::RepairReply(reply) => self.mending.on_repair_reply(from, reply, &mut self.cx),
-            Kind::Confirm(confirm) => serve::on_confirm(from, confirm, &mut self.cx),
-            Kind::ConfirmReply(reply) => self.role.on_confirm_reply(from, reply, &mut self.cx),
-            Kind::Register(register) => self.role.on_register(from, register, &mut self.cx),
-            Kind::RegisterReply(reply) => self.clients.on_register_reply(from, reply, &mut self.cx),
+            Kind::BlockList(list) if self.mending.on_repair_list(from, &list, cx) => Ok(()),
+            Kind::BlockList(list) => self.generations.on_block_list(from, list, cx),
+            Kind::RepairRequest(request) => self.mending.on_repair_request(from, request, cx),
+            Kind::RepairReply(reply) => self.mending.on_repair_reply(from, reply, cx),
+            Kind::Confirm(confirm) => serve::on_confirm(from, confirm, cx),
+            Kind::ConfirmReply(reply) => self.role.on_confirm_reply(from, reply, cx),
+            Kind::Register(register) => self.role.on_register(from, register, cx),
+            Kind::RegisterReply(reply) => self.clients.on_register_reply(from, reply, cx),
             Kind::ClientRequest(request) => requests::request(request)
                 .map_err(BadMessage::from)
-                .and_then(|request| self.role.on_client_request(from, request, &mut self.cx)),
+                .and_then(|request| self.role.on_client_request(from, request, cx)),
             Kind::ClientReply(reply) => requests::reply(reply)
-                .map(|reply| self.clients.on_client_reply(from, reply, &mut self.cx))
+                .map(|reply| self.clients.on_client_reply(from, reply, cx))
                 .map_err(BadMessage::from),
         };
         self.cx.note_refused(from, refused);
@@ -621,37 +586,10 @@ impl Core {
 
     fn send_beats(&mut self) {
         let beat = match self.beats.reports(&self.cx) {
-            true => self.full_beat(),
-            false => self.own_beat(),
+            true => full_beat(self),
+            false => own_beat(self),
         };
         self.beats.send(&beat, &mut self.cx);
-    }
-
-    /// The heartbeat that elections and packs need. Each machine fills in its own fields.
-    pub(super) fn own_beat(&self) -> Beat {
-        let cx = &self.cx;
-        let mut beat = beats::beat(cx);
-        self.role.put_beat(&mut beat, cx);
-        self.generations.put_beat(&mut beat, cx);
-        self.leading.put_beat(&mut beat);
-        beat
-    }
-
-    /// The heartbeat with the report for people and scripts.
-    pub(super) fn full_beat(&self) -> Beat {
-        let cx = &self.cx;
-        let mut report = beats::report(cx);
-        self.role.put_report(&mut report, cx);
-        self.generations.put_report(&mut report, cx);
-        self.leading.put_report(&mut report);
-        report.clients = self.clients.count() as u64;
-        report.scrub = Some(self.scrub.scrubbing(cx));
-        report.files = self.names.files_report(cx);
-        report.state = beats::unsound_text(cx)
-            .or_else(|| self.generations.rebase_text(cx))
-            .or_else(|| beats::busy_text(cx))
-            .unwrap_or_else(|| self.role.text(self.generations.is_fetching_tail(), cx));
-        Beat { report: Some(Box::new(report)), ..self.own_beat() }
     }
 }
 

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use prost::Message;
 
 use crate::control::Applied;
+use crate::node::core::heartbeat::full_beat;
 use crate::node::core::testing::{carry_out, first_of_three, says};
 use crate::node::core::{Action, Core};
 use crate::plausible::{EPOCH_AHEAD_MAX, INDEX_AHEAD_MAX};
@@ -61,7 +62,7 @@ fn a_snapshot_with_another_index_than_its_data_is_ignored() {
         })
     };
     assert!(!kept(&says(&mut core, NOW, 2, snapshot(1 << 61))));
-    assert!(core.full_beat().report().disbeliefs[0].what.contains("snapshot index"));
+    assert!(full_beat(&core).report().disbeliefs[0].what.contains("snapshot index"));
     assert!(kept(&says(&mut core, NOW, 2, snapshot(40))), "this node's own log does not limit it");
 }
 
@@ -96,7 +97,7 @@ fn away() -> Core {
     let out = says(&mut core, NOW, 2, ask(AWAY_EPOCH));
     carry_out(&mut core, NOW, out);
     assert_eq!((core.cx.voter.promised, core.cx.raft.driver.term()), (Epoch(0), 0));
-    assert!(!core.full_beat().report().disbeliefs.is_empty());
+    assert!(!full_beat(&core).report().disbeliefs.is_empty());
     core
 }
 

@@ -186,6 +186,18 @@ impl Context {
         let late_ms = self.disk_late_ms();
         Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS)
     }
+
+    /// The disk has everything up to `tip` in the next generation's file.
+    pub fn on_next_appended(&mut self, generation: Generation, tip: Tip) {
+        match &mut self.file.next {
+            Some(next) if next.shelf.generation() == generation => {
+                next.shelf.written_to(tip.offset);
+                next.durable = tip;
+            }
+            // The file has become the current one in the meantime.
+            _ => self.on_appended(generation, tip),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slog::Logger;
 
 use crate::delays::{
     BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
@@ -53,9 +52,9 @@ impl Beats {
     }
 
     /// Logs that a peer comes with an unknown disk, at most once per `COMPLAIN_EVERY_MS`.
-    pub fn complain_about_disk(&mut self, from: NodeId, log: &Logger, now: Now) {
-        if self.complained.entry(from).or_default().take(COMPLAIN_EVERY_MS, now) {
-            slog::error!(log, "a node comes with another disk than the cluster knows; its messages are ignored. If the \
+    pub fn complain_about_disk(&mut self, from: NodeId, cx: &Context) {
+        if self.complained.entry(from).or_default().take(COMPLAIN_EVERY_MS, cx.now) {
+            slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If the \
                 old disk is gone for good, let the new one in: packmaster ctl member replace"; "node" => from.0);
         }
     }

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use crate::node::core::heartbeat::full_beat;
 use crate::node::core::testing::{self, says};
 use crate::node::core::{Action, Core, Input};
 use crate::plausible::CLAIM_STALE_MS;
@@ -242,7 +243,7 @@ fn a_forged_heartbeat_between_true_ones_does_not_quarantine_a_node() {
         for ms in 0..9 {
             says(&mut core, at(2000 + ms * 100), 2, beat(epoch, seq));
         }
-        let told = core.full_beat().report().disbeliefs.clone();
+        let told = full_beat(&core).report().disbeliefs.clone();
         assert!(told[0].node == 2 && told[0].what.contains("ours"), "{told:?}");
     }
     assert!(core.cx.voter.quarantined.is_none(), "{:?}", core.cx.voter.quarantined);
@@ -267,7 +268,7 @@ fn implausible_promises_of_a_peer_are_not_remembered() {
         says(&mut core, at(4), 2, Kind::Beat(Box::new(Beat { promised, ..Beat::default() })));
         assert_eq!(core.cx.peers.health.beat(NodeId(2)).unwrap().promised, 4);
         assert!(!promises(&says(&mut core, at(5), 2, fence(promised)), promised));
-        assert!(core.full_beat().report().disbeliefs[0].what.contains(&promised.to_string()));
+        assert!(full_beat(&core).report().disbeliefs[0].what.contains(&promised.to_string()));
     }
     // An epoch in the replicated state is believed, however far ahead it is.
     fenced(&mut core, 200_000_000);

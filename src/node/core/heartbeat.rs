@@ -1,0 +1,32 @@
+//! Collects this node's heartbeat and report from the machines. `status::beats` decides when they are sent.
+
+use super::Core;
+use super::status::beats;
+use crate::proto::control::Beat;
+
+/// The heartbeat that elections and packs need. Each machine fills in its own fields.
+pub(super) fn own_beat(core: &Core) -> Beat {
+    let cx = &core.cx;
+    let mut beat = beats::beat(cx);
+    core.role.put_beat(&mut beat, cx);
+    core.generations.put_beat(&mut beat, cx);
+    core.leading.put_beat(&mut beat);
+    beat
+}
+
+/// The heartbeat with the report for people and scripts.
+pub(super) fn full_beat(core: &Core) -> Beat {
+    let cx = &core.cx;
+    let mut report = beats::report(cx);
+    core.role.put_report(&mut report, cx);
+    core.generations.put_report(&mut report, cx);
+    core.leading.put_report(&mut report);
+    report.clients = core.clients.count() as u64;
+    report.scrub = Some(core.scrub.scrubbing(cx));
+    report.files = core.names.files_report(cx);
+    report.state = beats::unsound_text(cx)
+        .or_else(|| core.generations.rebase_text(cx))
+        .or_else(|| beats::busy_text(cx))
+        .unwrap_or_else(|| core.role.text(core.generations.is_fetching_tail(), cx));
+    Beat { report: Some(Box::new(report)), ..own_beat(core) }
+}
