@@ -1,3 +1,5 @@
+use roaring::RoaringTreemap;
+
 use crate::node::core::Core;
 use crate::node::core::local_file::FIRST;
 use std::collections::BTreeSet;
@@ -9,8 +11,8 @@ use crate::node::core::testing::{
     asked_for, carry_out, decide, elect_second, first_of_three, make_open_master, own_generation,
 };
 use crate::node::core::{Action, Input};
-use crate::pack::{Build, JobError};
-use crate::proto::control::{GenerationRecord, Opened, PackStart};
+use crate::pack::{Build, Job, JobError, JobOutcome};
+use crate::proto::control::{GenerationRecord, Opened, PackSeal, PackStart};
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
 use crate::storage::Disk;
