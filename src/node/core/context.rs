@@ -85,8 +85,8 @@ pub(super) struct Own {
     decide_soon: bool,
     /// When this process was asked to stop.
     leaving: Option<Now>,
-    /// Why and when the disk has stopped this process, for the other nodes; empty if it has not.
-    stopped: String,
+    /// Why and when the disk has stopped this process, for the other nodes; None if it has not.
+    stopped: Option<String>,
     /// None without TLS.
     certificate: Option<CertificateReport>,
     events: VecDeque<Event>,
@@ -203,9 +203,9 @@ impl Context {
         self.own.leaving
     }
 
-    /// Why and when the disk has stopped this process, for the other nodes; empty if it has not.
-    pub(super) fn stopped(&self) -> &str {
-        &self.own.stopped
+    /// Why and when the disk has stopped this process, for the other nodes; None if it has not.
+    pub(super) fn stopped(&self) -> Option<&str> {
+        self.own.stopped.as_deref()
     }
 
     pub(super) fn on_certificate(&mut self, report: CertificateReport) {
@@ -263,7 +263,7 @@ impl Context {
     pub(super) fn on_disk_failed(&mut self, error: &DiskError) {
         if error.is_no_room() {
             let when = rfc3339(self.now.wall_us).unwrap_or_default();
-            self.own.stopped = format!("{error}; it stopped at {when}");
+            self.own.stopped = Some(format!("{error}; it stopped at {when}"));
         }
         self.exit(&format!("disk failed: {error}"), true);
     }

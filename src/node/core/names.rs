@@ -27,7 +27,7 @@ pub(super) struct Names {
     /// How many names this process has restored.
     restored: u64,
     /// What cannot be restored, for the status.
-    failed: String,
+    failed: Vec<String>,
     said: Retry,
 }
 
@@ -93,11 +93,11 @@ impl Names {
             is lost. Find the cause before it happens again"; "file" => name);
     }
 
-    fn note_failed(&mut self, failed: String, cx: &mut Context) {
+    fn note_failed(&mut self, failed: Vec<String>, cx: &mut Context) {
         let is_new = failed != self.failed;
         if !failed.is_empty() && (is_new || self.said.is_due(SAY_AGAIN_MS, cx.now)) {
             self.said = Retry::since(cx.now);
-            slog::error!(cx.log, "a file of this running node is missing, and can't be restored yet"; "why" => &failed);
+            slog::error!(cx.log, "a file of this running node is missing, and can't be restored yet"; "why" => failed.join("; "));
         }
         if is_new {
             self.failed = failed;
@@ -111,7 +111,7 @@ impl Names {
         let report = FilesReport {
             restored: *restored,
             nameless: cx.file.nameless.clone().unwrap_or_default(),
-            failed: failed.clone(),
+            failed: failed.join("; "),
         };
         (report != FilesReport::default()).then_some(report)
     }
@@ -144,7 +144,7 @@ impl Names {
         if restored.iter().any(|name| name == cx.file.shelf.name() || name == CURRENT) {
             cx.tell(Event::ProveAgain);
         }
-        self.note_failed(failed.join("; "), cx);
+        self.note_failed(failed, cx);
         on_nameless(nameless, cx);
         // After the last append before a pause, only this notes how far the file is synced.
         cx.note_synced();

@@ -56,11 +56,13 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
     let (generation, tip) = (core.cx.file.shelf.generation(), core.cx.file.shelf.tip());
     core.cx.on_appended(generation, tip);
     assert_eq!((core.cx.file.durable, tip.seq), (before, Seq(before.seq.0 + 1)));
-    assert!(!core.role.in_step(&core.cx) && core.role.failing(&core.cx).contains("no room"));
+    assert!(
+        !core.role.in_step(&core.cx) && core.role.failing(&core.cx).unwrap().contains("no room")
+    );
     assert!(full_beat(&core).report().state.contains("has lost its name"));
     core.names.on_looked(Looked::default(), &mut core.cx);
     assert_eq!(core.cx.file.durable, tip);
-    assert_eq!(core.role.failing(&core.cx), "");
+    assert_eq!(core.role.failing(&core.cx), None);
     assert_eq!(core.names.files_report(&core.cx), None, "nothing is missing any more");
 }
 

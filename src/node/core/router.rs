@@ -111,7 +111,7 @@ impl Core {
         self.poll();
         self.cx.file.shelf.keep_reads(false);
         if let Some(end) = self.cx.ends() {
-            if !self.cx.stopped().is_empty() {
+            if self.cx.stopped().is_some() {
                 // The other nodes show the reason until the next process of this node reports, and replace a master at
                 // once.
                 self.send_beats();

@@ -101,7 +101,8 @@ pub struct Generations {
     past_fetches: base_fetch::Past,
     fetch_server: FetchServer,
     rebase_stats: RebaseStats,
-    last_rebase: String,
+    /// How the last rebase was done, for the status.
+    last_rebase: Option<String>,
     /// No peer had the transactions that this node lacks to reach the cut of that generation.
     tail_failed_for: Option<Generation>,
     /// The job that opens an older file for other nodes, and the file's generation and name.
@@ -189,7 +190,7 @@ impl Generations {
     }
 
     pub fn put_report(&self, report: &mut NodeReport, cx: &Context) {
-        report.rebase = self.last_rebase.clone();
+        report.rebase = self.last_rebase.clone().unwrap_or_default();
         report.rebases = Some(self.rebase_stats.report(cx.now));
         report.old_files = self.old_files.told();
     }

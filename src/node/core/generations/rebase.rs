@@ -146,11 +146,12 @@ impl Generations {
     /// This node has reached `generation`. `built`: from its own file, and not by fetching the base.
     pub fn note_rebased(&mut self, generation: Generation, built: bool, cx: &mut Context) {
         let bytes = self.rebase_stats.finish(cx.now);
-        self.last_rebase = match built {
+        let how = match built {
             true => format!("built generation {generation} locally, {bytes} bytes fetched"),
             false => format!("fetched the base of generation {generation}, {bytes} bytes"),
         };
-        slog::info!(cx.log, "rebased"; "how" => &self.last_rebase);
+        slog::info!(cx.log, "rebased"; "how" => &how);
+        self.last_rebase = Some(how);
     }
 
     // ---- older generations, for others ----

@@ -7,31 +7,33 @@ use crate::policy::disk_space;
 use crate::proto::control::{Beat, NodeReport};
 
 impl Role {
-    /// Why another node should be master, although this one answers; empty if nothing is wrong.
-    pub fn failing(&self, cx: &Context) -> String {
-        if !cx.stopped().is_empty() {
-            return cx.stopped().to_owned();
+    /// Why another node should be master, although this one answers; None if nothing is wrong.
+    pub fn failing(&self, cx: &Context) -> Option<String> {
+        if let Some(why) = cx.stopped() {
+            return Some(why.to_owned());
         }
         if let Some(ms) = cx.stuck_ms() {
-            return format!("its disk has not finished a task for {ms} ms");
+            return Some(format!("its disk has not finished a task for {ms} ms"));
         }
         if let Some(text) = cx.nameless_text() {
-            return text;
+            return Some(text);
         }
         // If this node were elected, it would never learn of it.
         if cx.peers.claims.stands(Claim::OtherLog, cx.now) {
-            return "its Raft log and the leader's differ in what is committed, so it learns of no decision: the disk of one of \
+            return Some("its Raft log and the leader's differ in what is committed, so it learns of no decision: the disk of one of \
                 them was reset"
-                .into();
+                .into());
         }
         if self.is_master_of_rot(cx) {
-            return "transactions that the other nodes lack are damaged on its disk".to_string();
+            return Some(
+                "transactions that the other nodes lack are damaged on its disk".to_string(),
+            );
         }
         match cx.free_bytes {
             Some(free) if free < disk_space::FREE_BYTES_MIN => {
-                format!("its disk is nearly full: {} KiB are left", free >> 10)
+                Some(format!("its disk is nearly full: {} KiB are left", free >> 10))
             }
-            _ => String::new(),
+            _ => None,
         }
     }
 
@@ -58,7 +60,7 @@ impl Role {
     pub fn put_beat(&self, beat: &mut Beat, cx: &Context) {
         beat.open = self.is_open_master();
         beat.in_step = self.in_step(cx);
-        beat.failing = self.failing(cx);
+        beat.failing = self.failing(cx).unwrap_or_default();
         beat.drained_for = self.drained_for(cx).map_or(0, |heir| heir.0);
         beat.opening_moved_bytes = self.opening_moved_bytes();
         beat.acknowledged_seq = if beat.open { cx.acknowledged().0 } else { 0 };

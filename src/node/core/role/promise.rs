@@ -71,7 +71,7 @@ impl Role {
             next_pack: next.and(cx.control.pack()).map(|pack| pack.id).map_or(0, |id| id.0),
             blank: cx.file.shelf.is_blank(),
             may_be_master: !cx.is_leaving(),
-            failing: !self.failing(cx).is_empty(),
+            failing: self.failing(cx).is_some(),
             bad_from: cx.bad_from().map_or(0, |offset| offset + 1),
             recovering: cx.voter.recovering.is_some() && cx.voter.quarantined.is_none(),
             bound: cx.bound().map(|bound| wire::put_position(&bound)),

@@ -199,7 +199,7 @@ pub fn beat(cx: &Context) -> Beat {
         raft_applied: cx.raft.driver.applied(),
         views: cx.views(),
         leaving: cx.is_leaving(),
-        stopped: cx.stopped().to_owned(),
+        stopped: cx.stopped().unwrap_or_default().to_owned(),
         knows_recover: true,
         rescues: cx.control.rescues().iter().map(|id| Bytes::copy_from_slice(id)).collect(),
         ..Beat::default()

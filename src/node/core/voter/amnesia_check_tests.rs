@@ -352,14 +352,14 @@ fn a_node_whose_raft_log_contradicts_the_leader_reports_that_it_is_failing() {
         ..Default::default()
     };
     for nth in 0..3 {
-        assert_eq!(core.role.failing(&core.cx), "", "once or twice proves nothing");
+        assert_eq!(core.role.failing(&core.cx), None, "once or twice proves nothing");
         says(&mut core, at(150 * nth), 2, Kind::Raft(other.clone()));
     }
     assert!(
-        core.role.failing(&core.cx).contains("it learns of no decision"),
-        "{}",
+        core.role.failing(&core.cx).unwrap().contains("it learns of no decision"),
+        "{:?}",
         core.role.failing(&core.cx)
     );
     core.cx.now = at(300 + CLAIM_STALE_MS + 1);
-    assert_eq!(core.role.failing(&core.cx), "", "the leader is another one now");
+    assert_eq!(core.role.failing(&core.cx), None, "the leader is another one now");
 }
