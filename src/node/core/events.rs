@@ -35,7 +35,7 @@ pub(super) enum Event {
     /// Damaged blocks were repaired, or cannot be repaired.
     Repaired,
     /// The current file was restored under its name, and must be verified.
-    ProveAgain,
+    VerifyAgain,
     /// On the Raft leader: a voter has reported its position.
     Reported(NodeId, Box<Report>),
     /// On the Raft leader: an administrator wants another master, and knew of this epoch.

@@ -162,11 +162,11 @@ impl Context {
 
     /// These nodes may be members that this node does not know yet. This is only used to connect.
     fn on_hints(&mut self, members: Vec<MemberMessage>) {
-        let is_news = |member: &MemberMessage| {
+        let has_changed = |member: &MemberMessage| {
             let id = NodeId(member.id);
             self.control.may_be_newer(id) && !self.peers.hinted.contains_key(&id)
         };
-        let newer: Vec<MemberMessage> = members.into_iter().filter(is_news).collect();
+        let newer: Vec<MemberMessage> = members.into_iter().filter(has_changed).collect();
         if newer.is_empty() {
             return;
         }

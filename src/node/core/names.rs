@@ -22,8 +22,8 @@ use crate::types::Now;
 pub(super) struct Names {
     /// When the next check begins, in microseconds of the monotonic clock.
     due_us: u64,
-    looking: bool,
-    looking_at_raft_log: bool,
+    checking: bool,
+    checking_raft_log: bool,
     /// How many names this process has restored.
     restored: u64,
     /// What cannot be restored, for the status.
@@ -36,8 +36,8 @@ impl Names {
         Names { due_us: now.mono_us + 1000 * NAMES_EVERY_MS, ..Names::default() }
     }
 
-    fn is_looking(&self) -> bool {
-        self.looking || self.looking_at_raft_log
+    fn is_checking(&self) -> bool {
+        self.checking || self.checking_raft_log
     }
 }
 
@@ -64,7 +64,7 @@ fn expected(cx: &Context) -> Expected {
 
 impl Names {
     pub(super) fn names_due_us(&self) -> u64 {
-        if self.is_looking() { u64::MAX } else { self.due_us }
+        if self.is_checking() { u64::MAX } else { self.due_us }
     }
 
     pub(super) fn poll_names(&mut self, cx: &mut Context) {
@@ -74,11 +74,11 @@ impl Names {
         let expected = expected(cx);
         cx.disk(Purpose::Names, DiskTask::LookAtNames(expected));
         cx.out.push(Action::RaftLook);
-        (self.looking, self.looking_at_raft_log) = (true, true);
+        (self.checking, self.checking_raft_log) = (true, true);
     }
 
-    pub(super) fn on_raft_looked(&mut self, result: Result<bool, DiskError>, cx: &mut Context) {
-        self.looking_at_raft_log = false;
+    pub(super) fn on_raft_checked(&mut self, result: Result<bool, DiskError>, cx: &mut Context) {
+        self.checking_raft_log = false;
         match result {
             Ok(false) => {}
             Ok(true) => self.on_restored("raft-a.log and raft-b.log", cx),
@@ -136,13 +136,13 @@ fn on_nameless(nameless: Option<String>, cx: &mut Context) {
 }
 
 impl Names {
-    pub(super) fn on_looked(&mut self, looked: Looked, cx: &mut Context) {
-        self.looking = false;
+    pub(super) fn on_checked(&mut self, looked: Looked, cx: &mut Context) {
+        self.checking = false;
         self.due_us = cx.now.mono_us + 1000 * NAMES_EVERY_MS;
         let Looked { restored, failed, nameless } = looked;
         restored.iter().for_each(|name| self.on_restored(name, cx));
         if restored.iter().any(|name| name == cx.file.shelf.name() || name == CURRENT) {
-            cx.tell(Event::ProveAgain);
+            cx.tell(Event::VerifyAgain);
         }
         self.note_failed(failed, cx);
         on_nameless(nameless, cx);

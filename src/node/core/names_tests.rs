@@ -51,7 +51,7 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
     assert!(matches!(core.role, Role::None));
     let before = core.cx.file.durable;
     let nameless = Some("no room".to_owned());
-    core.names.on_looked(Looked { nameless, ..Looked::default() }, &mut core.cx);
+    core.names.on_checked(Looked { nameless, ..Looked::default() }, &mut core.cx);
     commit(&mut core.cx.file.shelf, &[(0, b"more", &[])]);
     let (generation, tip) = (core.cx.file.shelf.generation(), core.cx.file.shelf.tip());
     core.cx.on_appended(generation, tip);
@@ -60,7 +60,7 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
         !core.role.in_step(&core.cx) && core.role.failing(&core.cx).unwrap().contains("no room")
     );
     assert!(full_beat(&core).report().state.contains("has lost its name"));
-    core.names.on_looked(Looked::default(), &mut core.cx);
+    core.names.on_checked(Looked::default(), &mut core.cx);
     assert_eq!(core.cx.file.durable, tip);
     assert_eq!(core.role.failing(&core.cx), None);
     assert_eq!(core.names.files_report(&core.cx), None, "nothing is missing any more");

@@ -58,7 +58,7 @@ pub struct Core {
     pub(super) names: Names,
     pub(super) leading: Leading,
     pub(super) beats: beats::Beats,
-    pub(super) admin: admin::Requests,
+    pub(super) admin: admin::Admin,
     pub(super) copies: copies::Copies,
 }
 
@@ -99,7 +99,7 @@ impl Core {
             Input::Admin { request, message } => self.on_request(request, message),
             Input::DiskDone { task, result } => self.on_disk_done(task, result),
             Input::RaftDone { number, result } => cx.on_raft_done(number, result),
-            Input::RaftLooked { result } => self.names.on_raft_looked(result, cx),
+            Input::RaftLooked { result } => self.names.on_raft_checked(result, cx),
             Input::JobProgress { job, permille, moved } => {
                 self.generations.on_job_progress(job, permille, moved, cx);
                 self.scrub.on_scrub_progress(job, permille);
@@ -152,7 +152,7 @@ impl Core {
     fn poll(&mut self) {
         const POLLS: [fn(&mut Core); 19] = [
             Core::poll_raft,
-            |core| core.cx.poll_proof(),
+            |core| core.cx.poll_amnesia_check(),
             |core| core.cx.poll_new_disk(),
             |core| core.cx.poll_barrier(),
             |core| core.cx.poll_rejoins(),
@@ -238,7 +238,7 @@ impl Core {
                     self.role.report_to_leader(cx);
                     cx.beat_soon();
                 }
-                Event::ProveAgain => self.scrub.prove_again(),
+                Event::VerifyAgain => self.scrub.verify_again(),
                 Event::Reported(from, report) => self.leading.on_report(from, *report),
                 Event::PromoteAsked(asked, epoch) => self.leading.ask_promote(asked, epoch, cx),
                 Event::HoldCommits(heir) => self.role.hold_commits(heir, cx),
@@ -286,7 +286,7 @@ impl Core {
             Purpose::Mend => self.mending.on_mended(task, done, cx),
             Purpose::Names => {
                 if let TaskDone::Looked(looked) = done {
-                    self.names.on_looked(looked, cx);
+                    self.names.on_checked(looked, cx);
                 }
             }
             Purpose::Housekeeping => {}

@@ -46,7 +46,7 @@ struct Running {
 
 impl Scrub {
     /// The start has read and verified the whole file.
-    pub(super) fn proved_at(now: Now) -> Scrub {
+    pub(super) fn verified_at(now: Now) -> Scrub {
         Scrub { last: Some(now), ..Scrub::default() }
     }
 
@@ -126,7 +126,7 @@ impl Scrub {
     }
 
     /// The file was restored under its name. A pass must verify that it has not changed.
-    pub(super) fn prove_again(&mut self) {
+    pub(super) fn verify_again(&mut self) {
         self.found = None;
         self.asked = true;
     }

@@ -241,7 +241,7 @@ pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
     let me = setup.id;
     let peers = founders.iter().copied().filter(|id| *id != me);
     let tip = shelf.tip();
-    let is_proved = !shelf.has_doubts();
+    let is_verified = !shelf.has_doubts();
     slog::info!(log, "started"; "generation" => shelf.generation().0, "tip" => %tip, "promised" => promised.0);
     let core = Core {
         work: Work::default(),
@@ -249,12 +249,12 @@ pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
         clients: Clients::new(&setup, &shelf),
         generations: Generations::default(),
         mending: mend::Mending::default(),
-        scrub: if is_proved { scrub::Scrub::proved_at(now) } else { scrub::Scrub::waiting() },
+        scrub: if is_verified { scrub::Scrub::verified_at(now) } else { scrub::Scrub::waiting() },
         names: names::Names::begin_at(now),
         goes_on: false,
         leading: Leading::default(),
         beats: beats::Beats::default(),
-        admin: admin::Requests::default(),
+        admin: admin::Admin::default(),
         copies: copies::Copies::default(),
         cx: Context {
             log,
@@ -278,7 +278,7 @@ pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
                 awaits_epoch: None,
             },
             peers: Peers::new(peers, now),
-            file: LocalFile::new(shelf, checker, is_proved.then_some(now.wall_us)),
+            file: LocalFile::new(shelf, checker, is_verified.then_some(now.wall_us)),
             acknowledged: Acknowledged::default(),
             losses: Losses::new(cut_before),
             damage: Damage::default(),

@@ -52,7 +52,7 @@ impl Clients {
         cx.file.shelf.keep_before(self.sessions.reads_before());
         let applied = cx.file.shelf.index_to(visible);
         if !self.serving && !self.is_holding() {
-            self.serve_early(cx);
+            self.serve_queued(cx);
             return;
         }
         if applied.is_empty() && !self.is_holding() {

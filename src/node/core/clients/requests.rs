@@ -175,7 +175,7 @@ impl Clients {
     }
 
     /// Rejects the clients in the startup queue if this node is quarantined.
-    pub fn turn_away_early(&mut self, cx: &mut Context) {
+    pub fn turn_away_queued(&mut self, cx: &mut Context) {
         if cx.voter.quarantined.is_some() {
             for input in self.startup_queue.take() {
                 turn_away(input, cx);
@@ -401,7 +401,7 @@ impl Clients {
 
     /// Begins to serve clients if everything in the file is known to be committed. After a start the file may show
     /// transactions that will be cut off.
-    pub fn serve_early(&mut self, cx: &mut Context) {
+    pub fn serve_queued(&mut self, cx: &mut Context) {
         let shows_more = cx.file.committed < cx.file.shelf.indexed();
         if shows_more && !mutants::broken(Mutant::ServedTooEarly) {
             return;
@@ -472,7 +472,7 @@ impl Clients {
 
     /// Applies the time limits for clients, and sends what is due to the master.
     pub fn poll_requests(&mut self, cx: &mut Context) {
-        self.turn_away_early(cx);
+        self.turn_away_queued(cx);
         let before = cx.out.len();
         let Context { setup, now, out, .. } = cx;
         self.startup_queue.tick(&setup.limits, *now, out);

@@ -484,12 +484,7 @@ impl Generations {
 
     /// All blocks agree with the list, but together they are not the base. If the list was a peer's own, that peer is
     /// at fault.
-    pub fn on_base_disproved(
-        &mut self,
-        record: &GenerationRecord,
-        lister: NodeId,
-        cx: &mut Context,
-    ) {
+    pub fn on_base_wrong(&mut self, record: &GenerationRecord, lister: NodeId, cx: &mut Context) {
         if record.block_root.is_some() {
             return;
         }

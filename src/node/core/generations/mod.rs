@@ -139,7 +139,7 @@ impl Generations {
 
     /// Another file has become the current one.
     pub fn on_flipped(&mut self) {
-        self.old_files.look_soon();
+        self.old_files.search_soon();
     }
 
     /// A job has ended. The pack, rebase or fetch that started it may have ended before.
@@ -199,7 +199,7 @@ impl Generations {
 /// The data files of older generations, as they were when the directory was last searched.
 #[derive(Default)]
 pub struct OldFiles {
-    looked: Retry,
+    searched: Retry,
     files: Vec<Known>,
 }
 
@@ -211,8 +211,8 @@ struct Known {
 
 impl OldFiles {
     /// The next `poll_generations` searches the directory.
-    pub fn look_soon(&mut self) {
-        self.looked.reset();
+    pub fn search_soon(&mut self) {
+        self.searched.reset();
     }
 
     /// Generation, name and length in bytes of each file.
@@ -243,7 +243,7 @@ fn remove_leftovers(names: &mut Vec<String>, cx: &mut Context) {
 impl Generations {
     /// Searches the directory from time to time, and removes files that nothing keeps. Waits while this node rebases.
     pub fn poll_generations(&mut self, cx: &mut Context) {
-        let due = self.old_files.looked.is_due(OLD_FILES_EVERY_MS, cx.now);
+        let due = self.old_files.searched.is_due(OLD_FILES_EVERY_MS, cx.now);
         let settled = cx.is_current_file()
             && cx.voter.quarantined.is_none()
             && cx.voter.recovering.is_none()
@@ -252,17 +252,17 @@ impl Generations {
         if !due || !settled {
             return;
         }
-        self.old_files.looked = Retry::since(cx.now);
+        self.old_files.searched = Retry::since(cx.now);
         // Other code notices a disk that does not answer.
         let Ok(mut names) = cx.setup.disk.list() else { return };
         if cx.control.pack().is_none() && cx.file.next.is_none() {
             remove_leftovers(&mut names, cx);
         }
-        self.look_at_old(&names, cx);
+        self.list_old(&names, cx);
         self.remove_old(cx);
     }
 
-    fn look_at_old(&mut self, names: &[String], cx: &mut Context) {
+    fn list_old(&mut self, names: &[String], cx: &mut Context) {
         let current = cx.file.shelf.generation();
         let before = std::mem::take(&mut self.old_files.files);
         for name in names {

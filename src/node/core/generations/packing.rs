@@ -82,7 +82,7 @@ pub struct PackRun {
     building: Building,
     /// The base that this node has built.
     mine: Option<BuiltBase>,
-    my_turn: bool,
+    may_build: bool,
     /// The pack whose seal has shown how much of the file is garbage.
     sealed: Option<PackId>,
     /// On the master: when it last tried to cancel the pack, because a seal was agreed that it has not made.
@@ -203,7 +203,7 @@ impl Generations {
                 Building::Failed(format!("no chain {} at seq {}", seal.cut_chain, seal.cut_seq));
             return;
         }
-        if let Err(why) = self.room_for(pack, seal, cx) {
+        if let Err(why) = self.check_disk_space(pack, seal, cx) {
             slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => %why);
             self.pack.building = Building::Failed(why.to_string());
             cx.beat_soon();
@@ -217,7 +217,7 @@ impl Generations {
     }
 
     /// Checks that the disk has enough space for the build. A node whose disk is full cannot continue.
-    fn room_for(&self, pack: &Pack, seal: &Seal, cx: &Context) -> Result<(), TooLittle> {
+    fn check_disk_space(&self, pack: &Pack, seal: &Seal, cx: &Context) -> Result<(), TooLittle> {
         let needed = match pack.base_len.max(seal.kept_bytes) {
             0 => disk_space::for_pack(cx.file.shelf.tip().offset, self.garbage_bytes(cx)),
             base => disk_space::for_base(base),
@@ -277,7 +277,7 @@ impl Generations {
         if !cx.next_is_elected() {
             self.drop_next(cx);
         }
-        self.old_files.look_soon();
+        self.old_files.search_soon();
         self.pack = PackRun::default();
         cx.file.dropped = None;
         cx.tell(Event::EndHold);
@@ -288,7 +288,7 @@ impl Generations {
         // A late message may belong to an earlier pack that was to make the same generation.
         if turn.pack != 0 && self.pack.id() == Some(PackId(turn.pack)) {
             match turn.hold_for {
-                0 => self.pack.my_turn = true,
+                0 => self.pack.may_build = true,
                 _ if self.pack.foreign.was_done() => {}
                 heir => cx.tell(Event::HoldCommits(NodeId(heir))),
             }
@@ -318,7 +318,7 @@ impl Generations {
             Building::Waiting => {
                 let has_cut =
                     settled(cx) >= seal.cut_seq || mutants::broken(Mutant::BuiltBeforeCut);
-                self.pack.my_turn && has_cut && cx.bad_from().is_none()
+                self.pack.may_build && has_cut && cx.bad_from().is_none()
             }
             // The other nodes may have agreed on it by now.
             Building::Making { base: NewBase::Built { .. }, .. } => true,

@@ -291,7 +291,7 @@ impl Generations {
             Advanced::Damaged(error) => self.cannot_read(error.to_string(), cx),
             Advanced::Failed { why, lister } => {
                 if let Some(lister) = lister {
-                    self.on_base_disproved(&record, lister, cx);
+                    self.on_base_wrong(&record, lister, cx);
                 }
                 self.cannot_rebase(why.to_string(), cx);
             }

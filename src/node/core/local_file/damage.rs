@@ -214,7 +214,7 @@ impl Context {
     /// The repair of these blocks must wait.
     pub fn put_off(&mut self, generation: Generation, blocks: &BTreeSet<u64>, why: Why) {
         let now = self.now;
-        let mut is_news = false;
+        let mut has_changed = false;
         for block in blocks {
             let Some(bad) = self.damage.bad.get_mut(&(generation, *block)) else { continue };
             let soon = matches!(why, Why::Uncommitted(_) | Why::Soon(_));
@@ -223,10 +223,10 @@ impl Context {
                 bad.pause_ms = (2 * bad.pause_ms).min(REPAIR_AGAIN_MS_MAX);
             }
             bad.due_us = now.mono_us + 1000 * ms;
-            is_news |= bad.why != why;
+            has_changed |= bad.why != why;
             bad.why = why.clone();
         }
-        if is_news {
+        if has_changed {
             let text = self.why_text(&why);
             slog::warn!(self.log, "a damaged block is not repaired yet"; "generation" => generation.0,
                 "offset" => blocks.first().copied().unwrap_or(0), "blocks" => blocks.len(), "why" => text);

@@ -54,7 +54,7 @@ const HEARD_MAX: usize = 10_000;
 /// that was changed since, or to the master of a later epoch. In these cases it is refused, and the administrator must
 /// look again.
 #[derive(Default)]
-pub struct Requests {
+pub struct Admin {
     /// The last number in use. A request gets a new number each time it is given to a leader.
     count: u64,
     open: BTreeMap<u64, Open>,
@@ -62,7 +62,7 @@ pub struct Requests {
     heard: (u64, BTreeSet<(u64, u64, u64)>),
 }
 
-impl Requests {
+impl Admin {
     pub fn has_open(&self) -> bool {
         !self.open.is_empty()
     }
@@ -188,7 +188,7 @@ fn lag_of(target: NodeId, cx: &Context) -> String {
     }
 }
 
-impl Requests {
+impl Admin {
     fn tell(&mut self, number: u64, done: Result<String, Refusal>, cx: &mut Context) {
         let Some(Open { request, message, .. }) = self.open.remove(&number) else { return };
         cx.answer_request(request, reply(message.id, done));
@@ -429,7 +429,7 @@ fn ask_pack(
     }
 }
 
-impl Requests {
+impl Admin {
     /// An administrator's request. If this node cannot answer it alone, it waits for the Raft leader.
     pub fn on_admin(&mut self, request: u64, message: AdminRequest, own: &Beat, cx: &mut Context) {
         if let Some(why) = knows_no_decision(cx).filter(|_| !is_status(&message)) {

@@ -21,7 +21,7 @@ use crate::types::{Epoch, NodeId, Now};
 pub struct Beats {
     sent: Option<Now>,
     complained: BTreeMap<NodeId, Retry>,
-    free_looked_at: Retry,
+    free_space_read: Retry,
     /// For each connected peer: when it last got a report on the present connection.
     told: BTreeMap<NodeId, Told>,
 }
@@ -87,8 +87,8 @@ fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
 }
 
 impl Beats {
-    fn look_at_disk(&mut self, cx: &mut Context) {
-        if self.free_looked_at.take(FREE_SPACE_EVERY_MS, cx.now) {
+    fn read_free_space(&mut self, cx: &mut Context) {
+        if self.free_space_read.take(FREE_SPACE_EVERY_MS, cx.now) {
             cx.free_bytes = cx.setup.disk.free_bytes().ok();
         }
     }
@@ -129,7 +129,7 @@ impl Beats {
     pub fn poll(&mut self, cx: &mut Context) -> bool {
         let due = cx.now.mono_us >= self.due_us(cx) && !cx.is_exited();
         if due {
-            self.look_at_disk(cx);
+            self.read_free_space(cx);
         }
         due
     }

@@ -228,7 +228,7 @@ impl Context {
 
 impl Context {
     /// Ends the amnesia check if this node may take part.
-    pub fn poll_proof(&mut self) {
+    pub fn poll_amnesia_check(&mut self) {
         let Some(proof) = &self.voter.amnesia_check else { return };
         let heard = |id: NodeId| id == self.setup.id || proof.heard.contains_key(&id);
         let heard_all = self.control.members().all(|member| heard(member.id))

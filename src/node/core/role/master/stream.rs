@@ -42,7 +42,7 @@ impl Role {
     }
 
     /// Whether the slave must learn of a new committed position. This is sent even if transactions cannot be.
-    fn has_news_for(&self, id: NodeId, cx: &Context) -> bool {
+    fn must_announce_to(&self, id: NodeId, cx: &Context) -> bool {
         let Role::Master(master) = self else { return false };
         master
             .followers
@@ -63,7 +63,7 @@ impl Role {
             _ => cx.file.shelf.end_of(prev.seq.next()).map_or(0, |end| end - prev.offset),
         };
         let brings = if needed > sound { Brings::Nothing } else { plan.brings };
-        if needed > sound && !self.has_news_for(id, cx) {
+        if needed > sound && !self.must_announce_to(id, cx) {
             return 0;
         }
         let read = match brings {
