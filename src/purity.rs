@@ -174,6 +174,97 @@ fn only_the_router_uses_the_core() {
     assert_eq!(files, <[PathBuf; 0]>::default());
 }
 
+const MACHINES: [&str; 8] =
+    ["clients", "generations", "leading", "mend", "names", "role", "scrub", "status"];
+/// The modules of the core that know all machines. What is in neither list is the ground.
+const ABOVE_MACHINES: [&str; 5] = ["heartbeat", "mod", "router", "start", "timers"];
+
+/// A source file of the core.
+struct CoreFile {
+    /// Its module's path below `core`.
+    path: Vec<String>,
+    /// Without comments and tests.
+    code: String,
+}
+
+fn core_files() -> Vec<CoreFile> {
+    let core = src().join("node/core");
+    let mut files = Vec::new();
+    sources(&core, &mut files);
+    assert!(files.len() > 30, "{} files", files.len());
+    let read = |file: PathBuf| {
+        let name = file.strip_prefix(&core).expect("below the core").with_extension("");
+        let name = name.to_string_lossy();
+        let text = fs::read_to_string(&file).expect("read a source");
+        let code = text.lines().take_while(|line| *line != "mod tests {");
+        let code: Vec<&str> = code.filter_map(|line| line.split("//").next()).collect();
+        let path = name.trim_end_matches("/mod").split('/').map(str::to_owned).collect();
+        CoreFile { path, code: code.join("\n") }
+    };
+    files.into_iter().map(read).collect()
+}
+
+/// The first names of the paths that begin with `prefix`. Of a group in braces, all names.
+fn names_after<'a>(code: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    code.split(prefix).skip(1).flat_map(|rest| {
+        let count = if rest.starts_with('{') { usize::MAX } else { 1 };
+        let statement = rest.split(';').next().unwrap_or_default();
+        statement.split(|c: char| !c.is_alphanumeric() && c != '_').take(count)
+    })
+}
+
+#[test]
+fn neither_the_ground_nor_a_machine_uses_a_machine() {
+    let mut wrong = Vec::new();
+    for CoreFile { path, code } in core_files() {
+        if ABOVE_MACHINES.contains(&path[0].as_str()) {
+            continue;
+        }
+        let up = "super::".repeat(path.len());
+        for used in names_after(&code, "core::").chain(names_after(&code, &up)) {
+            let is_above =
+                MACHINES.contains(&used) || ABOVE_MACHINES.contains(&used) || used == "Core";
+            if is_above && used != path[0] {
+                wrong.push(format!("{} uses {used}", path.join("::")));
+            }
+        }
+    }
+    assert_eq!(wrong, <[String; 0]>::default());
+}
+
+/// The lines of machines for which `is_it` is true. It also gets the depth of the module, which is 1 for a machine.
+fn lines_of_machines(is_it: impl Fn(&str, usize) -> bool) -> Vec<String> {
+    let mut found = Vec::new();
+    for CoreFile { path, code } in core_files() {
+        if MACHINES.contains(&path[0].as_str()) {
+            let lines = code.lines().map(str::trim).filter(|line| is_it(line, path.len()));
+            found.extend(lines.map(|line| format!("{}: {line}", path.join("::"))));
+        }
+    }
+    found
+}
+
+/// Other modules could call such a method without naming the machine.
+#[test]
+fn no_machine_adds_methods_to_the_context() {
+    let is_impl = |line: &str, _| line.starts_with("impl") && line.contains("Context {");
+    assert_eq!(lines_of_machines(is_impl), <[String; 0]>::default());
+}
+
+#[test]
+fn the_fields_of_machines_are_private() {
+    let is_visible_field = |line: &str, depth: usize| {
+        let Some((before, _)) = line.split_once(": ") else { return false };
+        match before.rsplit_once(' ') {
+            Some(("pub" | "pub(crate)", _)) => true,
+            Some(("pub(super)", _)) => depth == 1,
+            Some((scope, _)) => scope.ends_with("core)"),
+            None => false,
+        }
+    };
+    assert_eq!(lines_of_machines(is_visible_field), <[String; 0]>::default());
+}
+
 /// The walks in ARCHITECTURE.md name functions as "`file.rs` `function`, `function`": all of them exist.
 #[test]
 fn the_walks_name_what_is_there() {
