@@ -1,9 +1,9 @@
 //! Repairs damaged blocks while the node runs.
 //!
 //! If a read of a data file returns other bytes than were written, a block of 4 KiB becomes doubtful. The core's own
-//! reads note that in the shelf, and jobs report it in their error. All doubts are collected here. Whatever needs the
-//! block waits: a session keeps its command, a job starts again after the repair, and another node is refused and asks
-//! elsewhere.
+//! reads note that in the shelf, and jobs report it in their error. All doubts are collected in `local_file::damage`.
+//! Whatever needs the block waits: a session keeps its command, a job starts again after the repair, and another node
+//! is refused and asks elsewhere.
 //!
 //! One block is repaired after the other. Together with all other doubtful blocks that the same hashes cover, it forms
 //! a *case* (`case`):

@@ -27,7 +27,6 @@ mod heartbeat;
 pub mod io;
 mod jobs;
 mod leading;
-mod links;
 mod local_file;
 mod members;
 mod mend;

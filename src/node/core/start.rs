@@ -86,6 +86,7 @@ const REMEMBER_SEQS: u64 = 50_000;
 const REMEMBER_BYTES: u64 = 256 << 20;
 
 mod data_file;
+mod links;
 
 /// Why a node cannot start with its data directory or its configuration.
 #[derive(Debug, thiserror::Error)]

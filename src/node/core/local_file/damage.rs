@@ -33,6 +33,7 @@ impl Bad {
     }
 }
 
+/// What the repair of a block waits for.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Why {
     /// Not checked yet.

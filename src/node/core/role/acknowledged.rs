@@ -1,5 +1,5 @@
 //! Which transactions the master shows and acknowledges. It depends on the setting `durability`
-//! (`clients::durability`).
+//! (`local_file::acknowledged`).
 
 use crate::durus::Answer;
 use crate::mutants;

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{StartError, at};
+use super::{StartError, at, links};
 use crate::mutants::{self, Mutant};
-use crate::node::core::links;
 use crate::node::core::local_file::FIRST;
 use crate::shelf::{self, Opened, Shelf, ShelfError};
 use crate::storage::loss::{self, Loss};
