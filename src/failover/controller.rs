@@ -7,129 +7,22 @@
 use std::collections::BTreeMap;
 
 use super::election::{self, Report, Verdict};
-use super::health::{FailureVotes, Health, PeerStatus};
+use super::health::FailureVotes;
 use super::packs::Packs;
 pub use super::packs::preflight;
 pub use super::progress::PromoteAsked;
 use super::progress::{Opening, PromoteStep, Promoting};
-use crate::control::{Phase, Refusal, Role, State};
+pub use super::timing::Timing;
+pub use super::view::View;
+use crate::control::{Phase, Refusal, Role};
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
-use crate::policy::eligible::{Candidate, eligible};
+use crate::policy::eligible::eligible;
 use crate::proto::control::command::Kind;
 use crate::proto::control::{Beat, ControlState, FenceCommand, Opened, PromoteProgress, Reason};
 use crate::replication::quorum::majority;
 use crate::types::{Epoch, Generation, NodeId, Now, PackId};
-
-/// Time limits, in milliseconds unless the name says otherwise. Safety depends on none of them.
-#[derive(Clone, Debug)]
-pub struct Timing {
-    /// Time between two heartbeats of a node.
-    pub beat_ms: u64,
-    /// A node that a majority has not heard from for this long counts as dead.
-    pub silence_ms: u64,
-    /// Length of a Raft tick.
-    pub raft_tick_ms: u64,
-    /// The first member waits this many ticks for a silent Raft leader before it starts an election, and each further one 3 more.
-    /// If the leader's process has ended, `delays::CAMPAIGN_STEP_MS` counts instead.
-    pub raft_election_ticks: u64,
-    /// An elected master that has transferred almost nothing for this long and is not open is replaced.
-    pub open_timeout_ms: u64,
-    /// "Almost nothing" means fewer bytes per second than this.
-    pub opening_bytes_per_s_min: u64,
-    /// A disk that writes fewer bytes per second than this is considered stuck.
-    pub disk_bytes_per_s_min: u64,
-    /// A promote is cancelled when its target has not come closer to the master's position for this long.
-    pub promote_patience_ms: u64,
-    /// How long an election waits for more voters that seem alive, once a majority has reported.
-    pub report_grace_ms: u64,
-    /// How long a pack waits for slower nodes once a majority is ready.
-    pub straggler_ms: u64,
-    /// A pack that an election cancelled starts again when the new master has been open for this long.
-    pub pack_again_ms: u64,
-    /// After a failed pack, no automatic pack begins for this long, whatever the settings say.
-    pub pack_failed_ms: u64,
-    /// The state is saved as a snapshot after this many applied Raft entries.
-    pub raft_compact_every: u64,
-}
-
-impl Default for Timing {
-    fn default() -> Timing {
-        Timing {
-            beat_ms: 50,
-            silence_ms: 500,
-            raft_tick_ms: 25,
-            raft_election_ticks: 16,
-            open_timeout_ms: 2000,
-            opening_bytes_per_s_min: 8 << 10,
-            disk_bytes_per_s_min: 8 << 20,
-            promote_patience_ms: 5000,
-            report_grace_ms: 150,
-            straggler_ms: 10_000,
-            pack_again_ms: 1000,
-            pack_failed_ms: 600_000,
-            raft_compact_every: 512,
-        }
-    }
-}
-
-/// Everything that a decision depends on.
-pub struct View<'a> {
-    pub me: NodeId,
-    pub now: Now,
-    pub state: &'a State,
-    pub health: &'a Health,
-    pub own_beat: &'a Beat,
-    pub timing: &'a Timing,
-}
-
-impl View<'_> {
-    /// The newest heartbeat, however old. This node's own is always there.
-    pub fn beat(&self, id: NodeId) -> Option<&Beat> {
-        if id == self.me { Some(self.own_beat) } else { self.health.beat(id) }
-    }
-
-    fn look(&self, id: NodeId) -> PeerStatus {
-        match id == self.me {
-            true => PeerStatus::Alive,
-            false => self.health.look(id, self.timing.silence_ms, self.now),
-        }
-    }
-
-    /// Whether the node answers at present, and has sent a heartbeat.
-    pub fn is_alive(&self, id: NodeId) -> bool {
-        self.look(id) == PeerStatus::Alive && self.beat(id).is_some()
-    }
-
-    /// The heir, which takes over from a master that continues until then: the best of the voters that are in step
-    /// and may be master.
-    pub(super) fn best_in_step(
-        &self,
-        master: NodeId,
-        fit: impl Fn(NodeId) -> bool,
-    ) -> Option<NodeId> {
-        let can_take_over = |id: &NodeId| {
-            let may = self.state.member(*id).is_some_and(|member| member.may_be_master);
-            let fine = self.beat(*id).is_some_and(|beat| {
-                let sound = beat.rot.as_ref().is_none_or(|rot| rot.bad.is_empty());
-                beat.in_step
-                    && sound
-                    && !beat.leaving
-                    && beat.failing.is_empty()
-                    && beat.quarantined.is_none()
-            });
-            *id != master && may && fine && self.is_alive(*id) && fit(*id)
-        };
-        // Positions do not count, since the node has everything before it takes over.
-        let candidate = |node: NodeId| {
-            let priority = self.state.member(node).map_or(0, |member| member.priority);
-            Candidate { node, priority, ..Candidate::default() }
-        };
-        let ready = self.state.voters().into_iter().filter(can_take_over);
-        ready.map(candidate).max().map(|best| best.node)
-    }
-}
 
 /// What the caller must do.
 #[derive(Debug, PartialEq)]

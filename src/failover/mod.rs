@@ -18,3 +18,5 @@ mod members;
 mod packs;
 mod progress;
 mod recovered;
+mod timing;
+mod view;

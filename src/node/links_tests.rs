@@ -1,12 +1,17 @@
+use std::time::Duration;
+
 use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_send_buffer_size};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
 
 use super::*;
 use crate::config;
 use crate::durus;
+use crate::node::frame::FrameReader;
 use crate::node::limits::Limits;
 use crate::proto::control::Beat;
 use crate::proto::control::peer_message::Kind;
+use crate::security::Socket;
 
 const SOON: Duration = Duration::from_secs(10);
 const SMALL: usize = 4 << 10;

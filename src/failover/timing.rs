@@ -1,0 +1,53 @@
+//! The time limits of failure detection, elections and packs, with their defaults.
+
+/// Time limits, in milliseconds unless the name says otherwise. Safety depends on none of them.
+#[derive(Clone, Debug)]
+pub struct Timing {
+    /// Time between two heartbeats of a node.
+    pub beat_ms: u64,
+    /// A node that a majority has not heard from for this long counts as dead.
+    pub silence_ms: u64,
+    /// Length of a Raft tick.
+    pub raft_tick_ms: u64,
+    /// The first member waits this many ticks for a silent Raft leader before it starts an election, and each further one 3 more.
+    /// If the leader's process has ended, `delays::CAMPAIGN_STEP_MS` counts instead.
+    pub raft_election_ticks: u64,
+    /// An elected master that has transferred almost nothing for this long and is not open is replaced.
+    pub open_timeout_ms: u64,
+    /// "Almost nothing" means fewer bytes per second than this.
+    pub opening_bytes_per_s_min: u64,
+    /// A disk that writes fewer bytes per second than this is considered stuck.
+    pub disk_bytes_per_s_min: u64,
+    /// A promote is cancelled when its target has not come closer to the master's position for this long.
+    pub promote_patience_ms: u64,
+    /// How long an election waits for more voters that seem alive, once a majority has reported.
+    pub report_grace_ms: u64,
+    /// How long a pack waits for slower nodes once a majority is ready.
+    pub straggler_ms: u64,
+    /// A pack that an election cancelled starts again when the new master has been open for this long.
+    pub pack_again_ms: u64,
+    /// After a failed pack, no automatic pack begins for this long, whatever the settings say.
+    pub pack_failed_ms: u64,
+    /// The state is saved as a snapshot after this many applied Raft entries.
+    pub raft_compact_every: u64,
+}
+
+impl Default for Timing {
+    fn default() -> Timing {
+        Timing {
+            beat_ms: 50,
+            silence_ms: 500,
+            raft_tick_ms: 25,
+            raft_election_ticks: 16,
+            open_timeout_ms: 2000,
+            opening_bytes_per_s_min: 8 << 10,
+            disk_bytes_per_s_min: 8 << 20,
+            promote_patience_ms: 5000,
+            report_grace_ms: 150,
+            straggler_ms: 10_000,
+            pack_again_ms: 1000,
+            pack_failed_ms: 600_000,
+            raft_compact_every: 512,
+        }
+    }
+}
