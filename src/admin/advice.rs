@@ -30,7 +30,7 @@ pub struct At {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Advice {
     /// Its process stopped because its disk was full, and waits for free space.
-    MakeRoomToStart { at: At, why: String },
+    FreeSpaceToStart { at: At, why: String },
     /// Its port refuses connections, so no process runs there.
     Start { at: At },
     /// It does not answer, and its port does not refuse connections: it hangs, or its host or the network is down.
@@ -62,7 +62,7 @@ pub enum Advice {
     /// It runs, but the changed files of its certificate cannot be used, or it and another node refuse each other.
     CheckConfiguration { at: At, why: String },
     /// Its disk has too little free space for a pack.
-    MakeRoomToPack { at: At, why: String },
+    FreeSpaceToPack { at: At, why: String },
     /// Commits wait for nodes that are down, since durability is `all`.
     GoOnWithMajority { away: String },
     /// Commits wait; the history shows the last decisions.
@@ -84,9 +84,9 @@ impl Advice {
     /// Certificates are made where the authority's directory is.
     pub fn command(&self) -> String {
         match self {
-            Advice::MakeRoomToStart { at, .. }
+            Advice::FreeSpaceToStart { at, .. }
             | Advice::LookAtDisk { at, .. }
-            | Advice::MakeRoomToPack { at, .. } => match at.data_dir() {
+            | Advice::FreeSpaceToPack { at, .. } => match at.data_dir() {
                 Some(dir) => format!("df -h {dir}"),
                 None => "df -h".to_owned(),
             },
@@ -134,7 +134,7 @@ impl Advice {
     /// The reason, and what else to do.
     pub fn why(&self) -> String {
         match self {
-            Advice::MakeRoomToStart { at, why } => {
+            Advice::FreeSpaceToStart { at, why } => {
                 format!(
                     "{at} has stopped: {why}; it starts again automatically when there is free space"
                 )
@@ -180,7 +180,7 @@ impl Advice {
                 at.name, at.host
             ),
             Advice::CheckConfiguration { at, why } => format!("{at}: {why}"),
-            Advice::MakeRoomToPack { at, why } => format!("{at} {why}"),
+            Advice::FreeSpaceToPack { at, why } => format!("{at} {why}"),
             Advice::GoOnWithMajority { away } => format!("commits continue without {away}"),
             Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),
@@ -324,7 +324,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
 fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Advice> {
     let at = At::new(view, member);
     if let Some(why) = node.stopped.clone() {
-        return Some(Advice::MakeRoomToStart { at, why });
+        return Some(Advice::FreeSpaceToStart { at, why });
     }
     match view.other_disks.get(&NodeId(member.id)) {
         Some(true) => return Some(Advice::ReplaceDisk { at }),
@@ -398,7 +398,7 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
     // Both are 0 if the node has not reported them.
     let told = (disk.free_bytes, disk.file_bytes) != (0, 0);
     let short = disk_space::enough(disk.free_bytes, disk.pack_needs_bytes).err().filter(|_| told);
-    short.map(|why| Advice::MakeRoomToPack { at, why: why.to_string() })
+    short.map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
 }
 
 fn certificate_advice(at: At, it: &CertificateStatus) -> Advice {

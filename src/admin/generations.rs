@@ -166,7 +166,7 @@ fn kept(view: &ClusterView, number: u64, bytes: u64, why: String) -> Kept {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::view::Heard;
+    use crate::admin::view::LastBeat;
     use crate::proto::control::{GenerationRecord, NodeReport, OldFile};
     use crate::proto::replication::Position;
 
@@ -186,7 +186,7 @@ mod tests {
                 })),
                 ..Default::default()
             };
-            view.heard.insert(NodeId(id), Heard { beat, age_ms: 5 });
+            view.heard.insert(NodeId(id), LastBeat { beat, age_ms: 5 });
             let name = format!("n{id}");
             view.state.members.push(Member { id, name, ..Default::default() });
             let record = GenerationRecord { number: id, cut_seq: 10 * id, ..Default::default() };

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use super::*;
-use crate::admin::view::Heard;
+use crate::admin::view::LastBeat;
 use crate::control::State;
-use crate::failover::election::{Report, Verdict, judge};
+use crate::failover::election::{ElectionOutcome, Report, judge};
 use crate::proto::control::{BadBlocks, ControlState, Elect, GenerationRecord, Rot};
 use crate::proto::replication::{Position, Tip};
 use crate::replication::wire;
@@ -96,7 +96,7 @@ fn situation(dice: &mut Dice) -> ClusterView {
     };
     let heard = |id: u64| {
         let age_ms = if dice.one_in(8) { 1000 } else { 10 };
-        (NodeId(id), Heard { beat: beat(dice), age_ms })
+        (NodeId(id), LastBeat { beat: beat(dice), age_ms })
     };
     let heard = (1..=nodes).map(heard).collect();
     ClusterView { state, heard, silence_ms: 500, ..Default::default() }
@@ -136,9 +136,9 @@ fn elected(view: &ClusterView) -> Option<String> {
     });
     let reports: BTreeMap<NodeId, Report> = reports.collect();
     match judge(&state, state.fencing().expect("fenced"), &reports, true) {
-        Verdict::Elect(elect) => Some(view.name(NodeId(elect.master))),
-        Verdict::Wait | Verdict::Blocked(_) | Verdict::Alarm(_) => None,
-        Verdict::BelowItsFile(why) => panic!("{why}"),
+        ElectionOutcome::Elect(elect) => Some(view.name(NodeId(elect.master))),
+        ElectionOutcome::Wait | ElectionOutcome::Blocked(_) | ElectionOutcome::Alarm(_) => None,
+        ElectionOutcome::BelowItsFile(why) => panic!("{why}"),
     }
 }
 

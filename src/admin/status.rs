@@ -8,7 +8,7 @@ use super::model::{
     RotStatus, ScrubStatus, Status, Unrepaired, Verified,
 };
 use super::safety::{self, fit};
-use super::view::{ClusterView, Heard};
+use super::view::{ClusterView, LastBeat};
 use super::{certificate, durability, generations, hex, rfc3339, summary};
 use crate::policy::disk_space;
 use crate::proto::control::{
@@ -130,10 +130,10 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         written_seq: beat.written_seq,
         priority: member.priority,
         quarantined: beat.quarantined.as_ref().map(|it| it.why.clone()),
-        failing: said(&beat.failing),
-        stopped: said(&beat.stopped),
+        failing: non_empty(&beat.failing),
+        stopped: non_empty(&beat.stopped),
         fetched_bytes: beat.report().fetched_bytes,
-        rebase: said(&beat.report().rebase),
+        rebase: non_empty(&beat.report().rebase),
         rebases: beat.report().rebases.as_ref().map(rebases).unwrap_or_default(),
         odd_build: odd_build(view, member),
         disbelieved: disbelieved(view, id),
@@ -141,15 +141,15 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         files: beat.report().files.as_ref().map(files).unwrap_or_default(),
         tip_time: rfc3339(beat.report().tip_wall_us),
         certificate: certificate::certificate(view, id),
-        data_dir: beat.report().process.as_ref().and_then(|process| said(&process.data_dir)),
+        data_dir: beat.report().process.as_ref().and_then(|process| non_empty(&process.data_dir)),
     }
 }
 
 fn files(report: &FilesReport) -> FilesStatus {
     FilesStatus {
         restored: report.restored,
-        nameless: said(&report.nameless),
-        failed: said(&report.failed),
+        nameless: non_empty(&report.nameless),
+        failed: non_empty(&report.failed),
     }
 }
 
@@ -201,7 +201,7 @@ fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<Disbelieved> {
         seconds_ago: it.age_ms.saturating_add(age_ms) as f64 / 1000.0,
         times: it.times,
     };
-    let seen = |(by, heard): (&NodeId, &Heard)| {
+    let seen = |(by, heard): (&NodeId, &LastBeat)| {
         let of_it = heard.beat.report().disbeliefs.iter().filter(|it| it.node == id.0);
         of_it.map(|it| told(*by, heard.age_ms, it)).collect::<Vec<_>>()
     };
@@ -393,7 +393,7 @@ fn pack_node(view: &ClusterView, pack: &PackState, member: &Member) -> PackNode 
 }
 
 /// An empty string in a message means that there is none.
-fn said(text: &str) -> Option<String> {
+fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::admin::model::{Lag, Verdict};
 use crate::admin::render;
-use crate::admin::view::Heard;
+use crate::admin::view::LastBeat;
 use crate::proto::control::{
     BadBlocks, CertificateReport, Elect, FenceCommand, NodeReport, OddBuild, PackProgress,
     PackSeal, Process, Quarantine, QuarantineCause,
@@ -73,7 +73,7 @@ fn cluster(count: u64) -> ClusterView {
     view.state.opened = true;
     view.state.epoch = 7;
     view.heard =
-        (1..=count).map(|id| (NodeId(id), Heard { beat: beat(100), age_ms: 12 })).collect();
+        (1..=count).map(|id| (NodeId(id), LastBeat { beat: beat(100), age_ms: 12 })).collect();
     edit(&mut view, 1).open = true;
     view
 }

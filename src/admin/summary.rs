@@ -52,20 +52,20 @@ fn different(status: &Status) -> String {
 /// process that uses its name), other processes that claim to be this node, and nodes that it refuses.
 fn disbelieved(node: &NodeStatus) -> String {
     /// For how long the first line shows it. The node's row keeps it longer.
-    const NEWS_SECONDS: f64 = 3600.0;
+    const RECENT_SECONDS: f64 = 3600.0;
     let newest = |kind: &str| {
         let of_kind = node.disbelieved.iter().filter(|it| it.kind == kind);
         of_kind.min_by(|a, b| a.seconds_ago.total_cmp(&b.seconds_ago))
     };
     let name = &node.name;
     let mut told = String::new();
-    if let Some(it) = newest("number").filter(|it| it.seconds_ago < NEWS_SECONDS) {
+    if let Some(it) = newest("number").filter(|it| it.seconds_ago < RECENT_SECONDS) {
         told += &format!(
             " An implausible message in the name of {name} was ignored: {}, reported by {} {:.0} s ago.",
             it.what, it.seen_by, it.seconds_ago
         );
     }
-    if let Some(it) = newest("stranger").filter(|it| it.seconds_ago < NEWS_SECONDS) {
+    if let Some(it) = newest("stranger").filter(|it| it.seconds_ago < RECENT_SECONDS) {
         told += &format!(
             " Another process that claims to be {name} was refused: {}, reported by {} {:.0} s ago.",
             it.what, it.seen_by, it.seconds_ago

@@ -15,7 +15,7 @@ pub struct ClusterView {
     pub durability: String,
     pub state: ControlState,
     /// The newest heartbeat of each member that was ever received; this node's own has age 0.
-    pub heard: BTreeMap<NodeId, Heard>,
+    pub heard: BTreeMap<NodeId, LastBeat>,
     /// Members whose connections are closed and whose ports refuse new ones, so their processes are gone.
     pub refused: BTreeSet<NodeId>,
     /// Members that run on another disk than the cluster knows, and whether that can replace the known one.
@@ -33,7 +33,7 @@ pub struct ClusterView {
 
 /// The newest heartbeat of a member, and how long ago it arrived.
 #[derive(Clone, Debug, Default)]
-pub struct Heard {
+pub struct LastBeat {
     pub beat: Beat,
     pub age_ms: u64,
 }

@@ -65,9 +65,9 @@ impl Host {
 impl Config {
     pub fn findings(&self, host: &Host) -> Vec<Finding> {
         let mut found = Vec::new();
-        self.look_at_directories(host, &mut found);
-        self.look_at_addresses(host, &mut found);
-        self.look_at_protection(host, &mut found);
+        self.inspect_directories(host, &mut found);
+        self.inspect_addresses(host, &mut found);
+        self.inspect_protection(host, &mut found);
         found
     }
 
@@ -78,7 +78,7 @@ impl Config {
         is_exposed && !matches!(self.tls, Tls::Required(_))
     }
 
-    fn look_at_protection(&self, host: &Host, found: &mut Vec<Finding>) {
+    fn inspect_protection(&self, host: &Host, found: &mut Vec<Finding>) {
         let is_open = self.peer_port_is_open(host);
         let address = &self.listen.peer;
         match &self.tls {
@@ -99,13 +99,13 @@ impl Config {
                          this cluster. When all nodes have [tls], set tls.mode to required"
                     )));
                 }
-                self.look_at_certificate(files, found);
+                self.inspect_certificate(files, found);
             }
-            Tls::Required(files) => self.look_at_certificate(files, found),
+            Tls::Required(files) => self.inspect_certificate(files, found),
         }
     }
 
-    fn look_at_certificate(&self, files: &Files, found: &mut Vec<Finding>) {
+    fn inspect_certificate(&self, files: &Files, found: &mut Vec<Finding>) {
         let keys = match files.load() {
             Ok(keys) => keys,
             Err(error) => return found.push(Finding::Wrong(format!("tls: {error}"))),
@@ -128,7 +128,7 @@ impl Config {
         }
     }
 
-    fn look_at_directories(&self, host: &Host, found: &mut Vec<Finding>) {
+    fn inspect_directories(&self, host: &Host, found: &mut Vec<Finding>) {
         let data = self.data.display();
         if let Some(point) = host.unmounted(&self.data) {
             let point = point.display();
@@ -164,7 +164,7 @@ impl Config {
         }
     }
 
-    fn look_at_addresses(&self, host: &Host, found: &mut Vec<Finding>) {
+    fn inspect_addresses(&self, host: &Host, found: &mut Vec<Finding>) {
         let (Some((listens, port)), Some((_, told))) =
             (host_and_port(&self.listen.peer), host_and_port(&self.me().peer))
         else {

@@ -9,8 +9,8 @@ use super::packs::how_it_went;
 use super::refusal::Refusal;
 use super::settings;
 use super::state::{
-    Decision, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, Mastership, Phase, Reason, Rested,
-    Role, State,
+    GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, Mastership, Phase, Reason,
+    Rested, Role, State,
 };
 use crate::mutants::{self, Mutant};
 use crate::proto::control as pb;
@@ -20,7 +20,7 @@ use crate::types::{Epoch, NodeId, Oid, PackId, Seq};
 /// Texts in commands are cut to this number of bytes.
 const TEXT_MAX: usize = 512;
 /// Format of commands. Since format 2 they name the object that they act on (see `legacy`).
-pub const FORMAT: u32 = 2;
+pub const COMMAND_FORMAT: u32 = 2;
 /// Greater epochs are refused: they can only come from a fault, and the numbers would soon run out.
 pub const EPOCH_MAX: u64 = 1 << 62;
 /// The same limit for everything else that is counted.
@@ -41,7 +41,7 @@ pub(super) type Decided = Result<(), Refusal>;
 /// A command that the node `by` proposes, decided on a state of epoch `on_epoch`.
 pub fn command(on_epoch: Epoch, at_wall_us: u64, by: NodeId, kind: Kind) -> pb::Command {
     let (on_epoch, by, kind) = (on_epoch.0, by.0, Some(kind));
-    pb::Command { on_epoch, at_wall_us, by, asked: None, format: FORMAT, kind }
+    pb::Command { on_epoch, at_wall_us, by, asked: None, format: COMMAND_FORMAT, kind }
 }
 
 /// What the history says about a decision.
@@ -94,7 +94,8 @@ impl State {
             format!("decided in epoch {on}, but the epoch is {epoch} now")
         })?;
         let kind = command.kind.as_ref().ok_or("the command is of an unknown kind")?;
-        let completed = (command.format < FORMAT).then(|| legacy::decided_on(self, kind.clone()));
+        let completed =
+            (command.format < COMMAND_FORMAT).then(|| legacy::decided_on(self, kind.clone()));
         if let Some(Kind::PackReady(ready)) = &completed {
             self.built_without_a_word(ready);
         }
@@ -129,7 +130,7 @@ impl State {
 
     pub(super) fn record(&mut self, wall_us: u64, about: About<'_>) {
         self.decisions += 1;
-        self.history.push_back(Decision {
+        self.history.push_back(HistoryEntry {
             number: self.decisions,
             wall_us,
             epoch: self.epoch,

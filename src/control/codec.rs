@@ -11,14 +11,14 @@ use prost::Message;
 use super::apply::{EPOCH_MAX, NUMBER_MAX};
 use super::losses::{ALONE_MAX, LOSSES_MAX, get_loss, put_loss};
 use super::state::{
-    BuiltBase, Configured, Decision, Fencing, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX,
+    BuiltBase, Configured, Fencing, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry,
     Mastership, Member, OddBuild, Pack, PackAgain, Reason, Rested, Role, Seal, State,
 };
 use crate::proto::control as pb;
 use crate::proto::replication;
 use crate::types::{BlockRoot, BootId, Chain, Epoch, Generation, NodeId, Oid, PackId, Seq};
 
-const FORMAT: u32 = 1;
+const STATE_FORMAT: u32 = 1;
 
 /// Why an encoded state cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +53,7 @@ impl State {
     /// As an encoded `ControlState`.
     pub fn encode(&self) -> Vec<u8> {
         let state = pb::ControlState {
-            format: FORMAT,
+            format: STATE_FORMAT,
             members: self.members.values().map(put_member).collect(),
             epoch: self.epoch.0,
             fencing: self.fencing.as_ref().map(put_fencing),
@@ -96,7 +96,7 @@ impl State {
     pub fn decode(bytes: &[u8]) -> Result<State, StateError> {
         let state = pb::ControlState::decode(bytes);
         let state = state.map_err(|error| StateError::Decode(error.to_string()))?;
-        if state.format != FORMAT {
+        if state.format != STATE_FORMAT {
             return Err(StateError::Format(state.format));
         }
         from_message(state).map_err(StateError::Invalid)
@@ -497,7 +497,7 @@ pub(super) fn get_seal(seal: &pb::PackSeal) -> Result<Seal, FieldError> {
     })
 }
 
-fn put_decision(decision: &Decision) -> pb::Decision {
+fn put_decision(decision: &HistoryEntry) -> pb::Decision {
     pb::Decision {
         number: decision.number,
         wall_us: decision.wall_us,
@@ -511,8 +511,8 @@ fn put_decision(decision: &Decision) -> pb::Decision {
     }
 }
 
-fn get_decision(decision: pb::Decision) -> Decision {
-    Decision {
+fn get_decision(decision: pb::Decision) -> HistoryEntry {
+    HistoryEntry {
         number: decision.number,
         wall_us: decision.wall_us,
         epoch: Epoch(decision.epoch),

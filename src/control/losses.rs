@@ -11,7 +11,7 @@ use super::apply::NUMBER_MAX;
 use super::codec::FieldError;
 use super::refusal::Refusal;
 use super::settings::DURABILITY;
-use super::state::{Loss, State};
+use super::state::{LostTail, State};
 use crate::proto::control as pb;
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Seq};
@@ -25,7 +25,7 @@ const NAME_MAX: usize = 256;
 
 impl State {
     /// Oldest first, at most the newest `LOSSES_MAX`.
-    pub fn losses(&self) -> impl Iterator<Item = &Loss> {
+    pub fn losses(&self) -> impl Iterator<Item = &LostTail> {
         self.losses.iter()
     }
 
@@ -45,14 +45,14 @@ impl State {
     }
 
     /// Returns the loss if it is new. The error says why it is not a loss.
-    pub fn may_be_lost(&self, lost: &pb::TailLost) -> Result<Loss, Refusal> {
+    pub fn may_be_lost(&self, lost: &pb::TailLost) -> Result<LostTail, Refusal> {
         let loss = get_loss(lost)?;
         let (node, epoch) = (loss.node, loss.epoch);
         if self.alone_in(epoch) != Some(node) {
             return Err(format!("node {node} acknowledged nothing alone in epoch {epoch}").into());
         }
         let known =
-            |other: &Loss| (other.node, other.epoch, &other.kept) == (node, epoch, &loss.kept);
+            |other: &LostTail| (other.node, other.epoch, &other.kept) == (node, epoch, &loss.kept);
         if self.losses.iter().any(known) {
             return Err(format!("the loss of node {node} in epoch {epoch} is already known").into());
         }
@@ -65,7 +65,7 @@ impl State {
         lost: &pb::TailLost,
     ) -> Result<(String, NodeId), Refusal> {
         let loss = self.may_be_lost(lost)?;
-        let Loss { transactions, epoch, after, to, kept, node, .. } = &loss;
+        let LostTail { transactions, epoch, after, to, kept, node, .. } = &loss;
         let why = format!(
             "up to {transactions} transactions are lost: this node alone acknowledged them in epoch {epoch} \
              (durability local): seq {} to {to}, kept in {kept}",
@@ -81,7 +81,7 @@ impl State {
     }
 }
 
-pub(super) fn get_loss(lost: &pb::TailLost) -> Result<Loss, FieldError> {
+pub(super) fn get_loss(lost: &pb::TailLost) -> Result<LostTail, FieldError> {
     let counts = [lost.transactions, lost.after_seq, lost.to_seq, lost.epoch];
     if counts.iter().any(|number| *number >= NUMBER_MAX) || lost.transactions == 0 {
         return Err(FieldError::Absurd("the loss has impossible numbers"));
@@ -94,7 +94,7 @@ pub(super) fn get_loss(lost: &pb::TailLost) -> Result<Loss, FieldError> {
     if lost.kept.is_empty() || lost.kept.len() > NAME_MAX {
         return Err(FieldError::Absurd("the loss names no file that has the transactions now"));
     }
-    Ok(Loss {
+    Ok(LostTail {
         node: NodeId(lost.node),
         epoch: Epoch(lost.epoch),
         transactions: lost.transactions,
@@ -105,7 +105,7 @@ pub(super) fn get_loss(lost: &pb::TailLost) -> Result<Loss, FieldError> {
     })
 }
 
-pub(super) fn put_loss(loss: &Loss) -> pb::TailLost {
+pub(super) fn put_loss(loss: &LostTail) -> pb::TailLost {
     pb::TailLost {
         node: loss.node.0,
         epoch: loss.epoch.0,

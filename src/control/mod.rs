@@ -49,13 +49,13 @@ mod rescue;
 pub mod settings;
 mod state;
 
-pub use apply::{Applied, EPOCH_MAX, FORMAT, command};
+pub use apply::{Applied, COMMAND_FORMAT, EPOCH_MAX, command};
 pub use codec::{FieldError, StateError};
 pub use members::MEMBERS_MAX;
 pub use refusal::Refusal;
 pub use settings::Settings;
 pub use state::{
-    BuiltBase, Configured, Decision, Fencing, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, Loss,
-    Mastership, Member, OddBuild, Pack, PackAgain, Phase, Reason, Rested, Role, Seal, State,
-    VOTES_MIN,
+    BuiltBase, Configured, Fencing, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry,
+    LostTail, Mastership, Member, OddBuild, Pack, PackAgain, Phase, Reason, Rested, Role, Seal,
+    State, VOTES_MIN,
 };

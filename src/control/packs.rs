@@ -9,7 +9,7 @@ use crate::proto::control as pb;
 use crate::types::{Generation, NodeId, PackId, Seq};
 
 impl State {
-    /// Before `FORMAT` 2, a node that had built the agreed base sent only `PackReady` and no `PackBase`.
+    /// Before `COMMAND_FORMAT` 2, a node that had built the agreed base sent only `PackReady` and no `PackBase`.
     pub(super) fn built_without_a_word(&mut self, ready: &pb::PackReady) {
         if let Some(pack) = &mut self.pack
             && let Some(agreed) = pack.agreed()

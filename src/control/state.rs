@@ -250,7 +250,7 @@ pub struct Rested {
 
 /// An entry of the history, which `ctl history` shows.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Decision {
+pub struct HistoryEntry {
     /// Counts from 1.
     pub number: u64,
     pub wall_us: u64,
@@ -268,7 +268,7 @@ pub struct Decision {
 
 /// Transactions that a master acknowledged alone and that are lost (see `losses`).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Loss {
+pub struct LostTail {
     pub node: NodeId,
     /// The epoch in which they were written.
     pub epoch: Epoch,
@@ -314,7 +314,7 @@ pub struct State {
     pub(super) packed_oids: Oid,
     pub(super) paused: bool,
     pub(super) settings: BTreeMap<String, String>,
-    pub(super) history: VecDeque<Decision>,
+    pub(super) history: VecDeque<HistoryEntry>,
     pub(super) decisions: u64,
     pub(super) fenced_wall_us: u64,
     pub(super) pack_again: Option<PackAgain>,
@@ -329,7 +329,7 @@ pub struct State {
     pub(super) garbage_permille: u64,
     /// Epochs in which durability was `local` at some time, with their masters. The oldest are forgotten.
     pub(super) alone: BTreeMap<Epoch, NodeId>,
-    pub(super) losses: VecDeque<Loss>,
+    pub(super) losses: VecDeque<LostTail>,
     /// Total number of lost transactions.
     pub(super) lost_transactions: u64,
     /// Members whose votes and acknowledgements count in Raft. The others only learn.
@@ -548,7 +548,7 @@ impl State {
     }
 
     /// Oldest first, at most `HISTORY_MAX`.
-    pub fn history(&self) -> impl DoubleEndedIterator<Item = &Decision> {
+    pub fn history(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
         self.history.iter()
     }
 

@@ -223,7 +223,7 @@ fn file_bytes(status: &Status) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::view::{ClusterView, Heard};
+    use crate::admin::view::{ClusterView, LastBeat};
     use crate::admin::{history_reply, status_reply};
     use crate::ctl::fake_node::FakeNode;
     use crate::proto::control::{Beat, Decision, Elect, GenerationRecord, Member, PackState};
@@ -242,7 +242,7 @@ mod tests {
             ..Default::default()
         };
         let mut view = ClusterView { own: NodeId(1), ..Default::default() };
-        view.heard = [(NodeId(1), Heard { beat, age_ms: 0 })].into();
+        view.heard = [(NodeId(1), LastBeat { beat, age_ms: 0 })].into();
         view.state.members = vec![Member { id: 1, name: "n1".into(), ..Default::default() }];
         view.state.mastership = Some(Elect { master: 1, voters: vec![1], ..Default::default() });
         view.state.generations =

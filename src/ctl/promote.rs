@@ -121,7 +121,7 @@ pub(super) fn clients_waited_ms(client: &Client, epoch: u64) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::view::{ClusterView, Heard};
+    use crate::admin::view::{ClusterView, LastBeat};
     use crate::admin::{history_reply, refusal, status_reply};
     use crate::ctl::fake_node::FakeNode;
     use crate::proto::control::{Beat, Decision, Elect, Member, PromoteProgress};
@@ -138,7 +138,7 @@ mod tests {
         };
         let beat =
             |id| Beat { open: id == master, in_step: true, promised: epoch, ..Default::default() };
-        let heard = |id| (NodeId(id), Heard { beat: beat(id), age_ms: 0 });
+        let heard = |id| (NodeId(id), LastBeat { beat: beat(id), age_ms: 0 });
         let mut view = ClusterView { silence_ms: 500, ..Default::default() };
         view.heard = [1, 2].map(heard).into();
         view.state.members = members.map(member).into();

@@ -66,7 +66,7 @@ struct Remains {
 }
 
 /// What a cluster lacks that begins with a certain survivor.
-struct Loss {
+struct MissingData {
     transactions: Vec<Lost>,
     /// Further ones must have existed, and no survivor has them.
     more: u64,
@@ -142,7 +142,7 @@ impl Remains {
     }
 
     /// What is lost if the cluster continues with `chosen`.
-    fn loss(&self, chosen: &Survivor, tip: Tip) -> Result<Loss, Failure> {
+    fn loss(&self, chosen: &Survivor, tip: Tip) -> Result<MissingData, Failure> {
         let others = || self.survivors.iter().filter(|it| it.place != chosen.place);
         let own = chosen.directory().and_then(|it| it.shelf.as_ref());
         let mut transactions: Vec<Lost> = Vec::new();
@@ -165,7 +165,7 @@ impl Remains {
         let had = self.survivors.iter().map(|it| it.had);
         let seqs = newer.map(|tip| tip.seq).chain(had).max().unwrap_or_default();
         let more = seqs.0.saturating_sub(greatest.0);
-        Ok(Loss { transactions, more, open: self.open_question() })
+        Ok(MissingData { transactions, more, open: self.open_question() })
     }
 
     fn whole_voters(&self) -> usize {
@@ -198,7 +198,7 @@ impl Remains {
     }
 }
 
-impl Loss {
+impl MissingData {
     /// What an administrator has to type.
     fn figure(&self) -> String {
         let known = self.transactions.len() as u64 + self.more;
@@ -334,7 +334,7 @@ fn works(remains: &Remains) -> Option<&Survivor> {
     remains.survivors.iter().find(|it| matches!(it.is, Is::Running { works: true, .. }))
 }
 
-fn command(remains: &Remains, chosen: &Survivor, loss: &Loss) -> String {
+fn command(remains: &Remains, chosen: &Survivor, loss: &MissingData) -> String {
     let dir = match &chosen.is {
         Is::Stopped(_) => chosen.place.clone(),
         Is::Running { data_dir, .. } => {

@@ -179,7 +179,7 @@ mod tests {
 
     use super::*;
     use crate::admin::status_reply;
-    use crate::admin::view::{ClusterView, Heard};
+    use crate::admin::view::{ClusterView, LastBeat};
     use crate::ctl::fake_node::{FakeNode, closed_port};
     use crate::proto::control::{Beat, Member, NodeReport, Scrubbing};
     use crate::types::NodeId;
@@ -223,7 +223,7 @@ mod tests {
 
     fn view(beat: Beat, peer: String) -> ClusterView {
         let mut view = ClusterView { own: NodeId(1), ..Default::default() };
-        view.heard = [(NodeId(1), Heard { beat, age_ms: 0 })].into();
+        view.heard = [(NodeId(1), LastBeat { beat, age_ms: 0 })].into();
         let member = Member { id: 1, name: "n1".into(), peer, ..Default::default() };
         view.state.members = vec![member];
         view

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::disk::posix::PosixDisk;
 use crate::storage::checked::CheckedDisk;
-use crate::storage::loss::{self, Loss};
+use crate::storage::loss::{self, LossBound};
 use crate::storage::mem::MemDisk;
 use crate::storage::names::{AGAIN, Expected, Looked, PIECE, clear, copy, look};
 use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING};
@@ -127,7 +127,7 @@ fn the_link_and_the_small_files_are_restored() {
 fn the_marks_of_a_loss_are_restored() {
     let disk = MemDisk::new();
     let file = begin(&disk);
-    let loss = Loss { epoch: Epoch(2), generation: Generation(1), end: 9, bound: None };
+    let loss = LossBound { epoch: Epoch(2), generation: Generation(1), end: 9, bound: None };
     let look_now = || Expected { loss: Some(loss), marks: vec![AMNESIAC], ..look_of(&file) };
     assert_eq!(look(&disk, &look_now()), restored(&[RECOVERING, AMNESIAC]));
     assert_eq!(loss::read(&disk, Epoch(2)).unwrap(), Some(loss));

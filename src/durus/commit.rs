@@ -65,7 +65,7 @@ pub struct Ground<'a> {
 
 /// What to do with a commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CommitCheck {
     /// Append it now, then call [`CommitChecker::noted`] and [`OidPool::used`].
     Accept,
     /// It is stored as this transaction, and its client may be told.
@@ -200,9 +200,9 @@ impl CommitChecker {
         &mut self,
         request: &CommitRequest<'_>,
         ground: &Ground<'_>,
-    ) -> Result<Verdict, CheckError> {
+    ) -> Result<CommitCheck, CheckError> {
         let verdict = self.judge(request, ground)?;
-        if let Verdict::Conflict { .. } = verdict
+        if let CommitCheck::Conflict { .. } = verdict
             && !mutants::broken(Mutant::ConflictForgotten)
         {
             self.remember_conflict(request.commit_id);
@@ -225,11 +225,15 @@ impl CommitChecker {
         &self,
         request: &CommitRequest<'_>,
         ground: &Ground<'_>,
-    ) -> Result<Verdict, CheckError> {
+    ) -> Result<CommitCheck, CheckError> {
         let known = self.find(request.commit_id);
         if let Some(seq) = known.filter(|_| !mutants::broken(Mutant::CommitIdNotChecked)) {
             let told = seq <= ground.acknowledged || mutants::broken(Mutant::ToldWhenInFlight);
-            return Ok(if told { Verdict::AlreadyCommitted(seq) } else { Verdict::InFlight(seq) });
+            return Ok(if told {
+                CommitCheck::AlreadyCommitted(seq)
+            } else {
+                CommitCheck::InFlight(seq)
+            });
         }
         let (base, last) = (request.base, self.last);
         if self.conflicts.contains(&request.commit_id) {
@@ -239,19 +243,19 @@ impl CommitChecker {
             let after = self.ids_after;
             let why =
                 format!("outcome unknown: based on {base}, commits are remembered after {after}");
-            return Ok(Verdict::Refused(why));
+            return Ok(CommitCheck::Refused(why));
         }
         if base > last {
-            return Ok(Verdict::Refused(format!("based on {base}, the chain ends at {last}")));
+            return Ok(CommitCheck::Refused(format!("based on {base}, the chain ends at {last}")));
         }
         let oids = match well_formed(request.records) {
             Ok(oids) => oids,
-            Err(why) => return Ok(Verdict::Refused(why.to_string())),
+            Err(why) => return Ok(CommitCheck::Refused(why.to_string())),
         };
         let gone = gone(request, &oids, ground)?;
         if !gone.is_empty() {
             let why = format!("uses {} objects that a pack removed", gone.len());
-            return Ok(Verdict::Conflict { why, dead: gone, changed_by: Seq(0) });
+            return Ok(CommitCheck::Conflict { why, dead: gone, changed_by: Seq(0) });
         }
         if let Some(verdict) = self.changed(request, &oids) {
             return Ok(verdict);
@@ -260,18 +264,20 @@ impl CommitChecker {
             match ground.pool.check(request.session, *oid, ground.exists) {
                 OidUse::Existing | OidUse::Own | OidUse::Free => {}
                 OidUse::Foreign => {
-                    return Ok(Verdict::Refused(format!("oid {oid} is held by another session")));
+                    return Ok(CommitCheck::Refused(format!(
+                        "oid {oid} is held by another session"
+                    )));
                 }
                 OidUse::Surprise => {
-                    return Ok(Verdict::Refused(format!("oid {oid} was never given out")));
+                    return Ok(CommitCheck::Refused(format!("oid {oid} was never given out")));
                 }
             }
         }
-        Ok(Verdict::Accept)
+        Ok(CommitCheck::Accept)
     }
 
     /// A conflict with changes since the base, or with changes that are not remembered any more.
-    fn changed(&self, request: &CommitRequest<'_>, writes: &RoaringTreemap) -> Option<Verdict> {
+    fn changed(&self, request: &CommitRequest<'_>, writes: &RoaringTreemap) -> Option<CommitCheck> {
         let base = request.ahead.map_or(request.base, |ahead| ahead.max(request.base));
         if base < self.changes_after {
             let after = self.changes_after;
@@ -298,12 +304,12 @@ impl CommitChecker {
                 return Some(conflict(&why, *seq));
             }
         }
-        (others && request.touched.is_none()).then_some(Verdict::SendTouched)
+        (others && request.touched.is_none()).then_some(CommitCheck::SendTouched)
     }
 }
 
-fn conflict(why: &str, changed_by: Seq) -> Verdict {
-    Verdict::Conflict { why: why.to_string(), dead: Vec::new(), changed_by }
+fn conflict(why: &str, changed_by: Seq) -> CommitCheck {
+    CommitCheck::Conflict { why: why.to_string(), dead: Vec::new(), changed_by }
 }
 
 /// The oids of the records, if all records are valid. The session's node has checked them already, but the master

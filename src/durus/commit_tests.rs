@@ -66,7 +66,7 @@ fn ask(base: u64, oids: &[u64]) -> Asked {
     Asked { commit_id: id(1000 + base), base, ahead: None, records, touched: None }
 }
 
-fn judge_on(checker: &mut CommitChecker, ask: &Asked, ground: &Ground<'_>) -> Verdict {
+fn judge_on(checker: &mut CommitChecker, ask: &Asked, ground: &Ground<'_>) -> CommitCheck {
     let request = CommitRequest {
         commit_id: ask.commit_id,
         session: S1,
@@ -78,7 +78,7 @@ fn judge_on(checker: &mut CommitChecker, ask: &Asked, ground: &Ground<'_>) -> Ve
     checker.check(&request, ground).unwrap()
 }
 
-fn judge(checker: &mut CommitChecker, ask: &Asked) -> Verdict {
+fn judge(checker: &mut CommitChecker, ask: &Asked) -> CommitCheck {
     let mut pool = OidPool::default();
     pool.register(NodeId(1), BOOT, &[(1, vec![Oid(20)]), (2, vec![Oid(21)])], &exists);
     let acknowledged = Seq(102);
@@ -86,13 +86,13 @@ fn judge(checker: &mut CommitChecker, ask: &Asked) -> Verdict {
     judge_on(checker, ask, &ground)
 }
 
-fn is_conflict(verdict: &Verdict) -> bool {
-    matches!(verdict, Verdict::Conflict { .. })
+fn is_conflict(verdict: &CommitCheck) -> bool {
+    matches!(verdict, CommitCheck::Conflict { .. })
 }
 
 #[test]
 fn a_commit_with_the_newest_base_needs_no_read_set() {
-    assert_eq!(judge(&mut checker(), &ask(103, &[1, 2, 3, 20, 0])), Verdict::Accept);
+    assert_eq!(judge(&mut checker(), &ask(103, &[1, 2, 3, 20, 0])), CommitCheck::Accept);
 }
 
 #[test]
@@ -104,9 +104,9 @@ fn a_write_conflicts_with_later_changes_committed_or_not() {
 #[test]
 fn a_read_conflicts_only_with_later_changes_of_the_same_object() {
     let mut read = ask(102, &[5]);
-    assert_eq!(judge(&mut checker(), &read), Verdict::SendTouched);
+    assert_eq!(judge(&mut checker(), &read), CommitCheck::SendTouched);
     read.touched = Some(set(&[1, 2, 5]));
-    assert_eq!(judge(&mut checker(), &read), Verdict::Accept);
+    assert_eq!(judge(&mut checker(), &read), CommitCheck::Accept);
     read.touched = Some(set(&[3, 5]));
     assert!(is_conflict(&judge(&mut checker(), &read)));
 }
@@ -115,15 +115,15 @@ fn a_read_conflicts_only_with_later_changes_of_the_same_object() {
 fn a_repeated_commit_is_recognised_by_its_id() {
     let mut checker = checker();
     let again = |count| Asked { commit_id: id(count), ..ask(100, &[count]) };
-    assert_eq!(judge(&mut checker, &again(2)), Verdict::AlreadyCommitted(Seq(102)));
-    assert_eq!(judge(&mut checker, &again(3)), Verdict::InFlight(Seq(103)));
+    assert_eq!(judge(&mut checker, &again(2)), CommitCheck::AlreadyCommitted(Seq(102)));
+    assert_eq!(judge(&mut checker, &again(3)), CommitCheck::InFlight(Seq(103)));
     checker.truncated(Seq(102));
     assert_eq!((checker.last(), checker.find(id(3))), (Seq(102), None));
     let mut again = again(3);
     again.base = 102;
-    assert_eq!(judge(&mut checker, &again), Verdict::Accept);
+    assert_eq!(judge(&mut checker, &again), CommitCheck::Accept);
     checker.noted(Seq(103), CommitId::NONE, &[]);
-    assert_eq!(judge(&mut checker, &again), Verdict::Accept);
+    assert_eq!(judge(&mut checker, &again), CommitCheck::Accept);
 }
 
 #[test]
@@ -134,18 +134,18 @@ fn a_conflict_is_final() {
     // The transaction that it conflicted with is gone, but the client may have been told of the conflict.
     checker.truncated(Seq(102));
     assert!(is_conflict(&judge(&mut checker, &asked)));
-    assert_eq!(judge(&mut checker, &Asked { commit_id: id(55), ..asked }), Verdict::Accept);
+    assert_eq!(judge(&mut checker, &Asked { commit_id: id(55), ..asked }), CommitCheck::Accept);
 }
 
 #[test]
 fn an_unknown_outcome_is_reported_as_such() {
-    let Verdict::Refused(why) = judge(&mut checker(), &ask(99, &[5])) else { panic!() };
+    let CommitCheck::Refused(why) = judge(&mut checker(), &ask(99, &[5])) else { panic!() };
     assert!(why.contains("outcome unknown"), "{why}");
-    let Verdict::Refused(why) = judge(&mut checker(), &ask(104, &[5])) else { panic!() };
+    let CommitCheck::Refused(why) = judge(&mut checker(), &ask(104, &[5])) else { panic!() };
     assert!(why.contains("the chain ends at 103"), "{why}");
     let mut jumped = checker();
     jumped.jumped(Seq(500));
-    assert!(matches!(judge(&mut jumped, &ask(103, &[5])), Verdict::Refused(_)));
+    assert!(matches!(judge(&mut jumped, &ask(103, &[5])), CommitCheck::Refused(_)));
 }
 
 #[test]
@@ -156,16 +156,18 @@ fn the_window_of_changes_is_bounded_and_a_base_before_it_conflicts() {
         checker.noted(Seq(seq), id(seq), &many);
     }
     let quiet = |base| Asked { touched: Some(set(&[5])), ..ask(base, &[5]) };
-    assert_eq!(judge(&mut checker, &quiet(2)), Verdict::Accept);
+    assert_eq!(judge(&mut checker, &quiet(2)), CommitCheck::Accept);
     assert!(is_conflict(&judge(&mut checker, &quiet(1))));
     let own = Asked { commit_id: id(1), ..quiet(0) };
-    assert_eq!(judge(&mut checker, &own), Verdict::AlreadyCommitted(Seq(1)));
+    assert_eq!(judge(&mut checker, &own), CommitCheck::AlreadyCommitted(Seq(1)));
 }
 
 #[test]
 fn oids_of_other_sessions_and_unknown_oids_are_refused() {
     for (oid, why) in [(21, "held by another session"), (22, "never given out")] {
-        let Verdict::Refused(said) = judge(&mut checker(), &ask(103, &[5, oid])) else { panic!() };
+        let CommitCheck::Refused(said) = judge(&mut checker(), &ask(103, &[5, oid])) else {
+            panic!()
+        };
         assert!(said.contains(why), "{said}");
     }
 }
@@ -173,11 +175,11 @@ fn oids_of_other_sessions_and_unknown_oids_are_refused() {
 #[test]
 fn the_master_checks_records_itself() {
     let mut twice = ask(103, &[5, 5]);
-    assert!(matches!(judge(&mut checker(), &twice), Verdict::Refused(_)));
+    assert!(matches!(judge(&mut checker(), &twice), CommitCheck::Refused(_)));
     twice.records = vec![(Oid(5), record(6, 0, &[]).1)];
-    assert!(matches!(judge(&mut checker(), &twice), Verdict::Refused(_)));
+    assert!(matches!(judge(&mut checker(), &twice), CommitCheck::Refused(_)));
     twice.records = vec![];
-    assert!(matches!(judge(&mut checker(), &twice), Verdict::Refused(_)));
+    assert!(matches!(judge(&mut checker(), &twice), CommitCheck::Refused(_)));
 }
 
 #[test]
@@ -199,12 +201,12 @@ fn removed_objects_cannot_be_used_again() {
     let during = Ground { dead: Some(&dead), ..ground };
     let refers = |base, oids: &[u64]| Asked { records: vec![record(5, 0, oids)], ..ask(base, &[]) };
     let gone = |verdict| match verdict {
-        Verdict::Conflict { dead, .. } => dead.iter().map(|oid| oid.0).collect::<Vec<_>>(),
+        CommitCheck::Conflict { dead, .. } => dead.iter().map(|oid| oid.0).collect::<Vec<_>>(),
         other => panic!("{other:?}"),
     };
     assert_eq!(gone(judge_on(&mut checker(), &refers(103, &[1, 7, 4]), &during)), [4, 7]);
     assert_eq!(gone(judge_on(&mut checker(), &ask(103, &[7]), &during)), [7]);
-    assert_eq!(judge_on(&mut checker(), &refers(103, &[1, 2]), &during), Verdict::Accept);
+    assert_eq!(judge_on(&mut checker(), &refers(103, &[1, 2]), &during), CommitCheck::Accept);
     // After the pack. 6 and 7 exist again; the object of another session's oid does not exist yet.
     assert_eq!(
         gone(judge_on(&mut checker(), &refers(102, &[1, 10, 13, 6, 12]), &ground)),
@@ -218,9 +220,9 @@ fn removed_objects_cannot_be_used_again() {
     // (stock Durus accepts these).
     let mut both = refers(103, &[12]);
     both.records.push(record(12, 0, &[12, 5]));
-    assert_eq!(judge_on(&mut checker(), &both, &ground), Verdict::Accept);
-    assert_eq!(judge_on(&mut checker(), &refers(103, &[12, 35, 99]), &ground), Verdict::Accept);
-    assert!(matches!(judge_on(&mut checker(), &ask(103, &[35]), &ground), Verdict::Refused(_)));
+    assert_eq!(judge_on(&mut checker(), &both, &ground), CommitCheck::Accept);
+    assert_eq!(judge_on(&mut checker(), &refers(103, &[12, 35, 99]), &ground), CommitCheck::Accept);
+    assert!(matches!(judge_on(&mut checker(), &ask(103, &[35]), &ground), CommitCheck::Refused(_)));
 }
 
 /// Found by the simulator (seed 7001896): until its restart, the master knew what the last pack had dropped, but
@@ -244,7 +246,7 @@ fn an_old_reference_to_a_missing_object_is_accepted() {
     };
     let refers =
         |oid: u64, to: &[u64]| Asked { records: vec![record(oid, 1, to)], ..ask(103, &[]) };
-    assert_eq!(judge_on(&mut checker(), &refers(5, &[10, 1]), &ground), Verdict::Accept);
+    assert_eq!(judge_on(&mut checker(), &refers(5, &[10, 1]), &ground), CommitCheck::Accept);
     assert!(is_conflict(&judge_on(&mut checker(), &refers(5, &[10, 11]), &ground)));
     assert!(is_conflict(&judge_on(&mut checker(), &refers(6, &[10]), &ground)));
     // If the offset map could not be read, each object is looked up.
@@ -253,7 +255,7 @@ fn an_old_reference_to_a_missing_object_is_accepted() {
         Oid(12),
     );
     let ground = Ground { pool: &pool, ..ground };
-    assert_eq!(judge_on(&mut checker(), &refers(6, &[1, 9]), &ground), Verdict::Accept);
+    assert_eq!(judge_on(&mut checker(), &refers(6, &[1, 9]), &ground), CommitCheck::Accept);
     assert!(is_conflict(&judge_on(&mut checker(), &refers(6, &[10]), &ground)));
 }
 
@@ -404,20 +406,20 @@ impl Bank {
                     stored: &stored,
                 };
                 match self.checker.check(&request, &ground).unwrap() {
-                    Verdict::Accept => {
+                    CommitCheck::Accept => {
                         let oids: Vec<Oid> = records.iter().map(|(oid, _)| *oid).collect();
                         self.chain.push((commit_id, records.to_vec()));
                         self.checker.noted(Seq(self.chain.len() as u64), commit_id, &oids);
                         // The answer is lost: the request is sent again.
                     }
-                    Verdict::InFlight(seq) | Verdict::AlreadyCommitted(seq) => {
+                    CommitCheck::InFlight(seq) | CommitCheck::AlreadyCommitted(seq) => {
                         asking.sessions.committed(id, seq, now, &shown, &mut out);
                     }
-                    Verdict::Conflict { dead, changed_by, .. } => {
+                    CommitCheck::Conflict { dead, changed_by, .. } => {
                         asking.sessions.conflict(id, &dead, changed_by, now, &shown, &mut out);
                     }
-                    Verdict::SendTouched => asking.sessions.send_touched(id, &mut out),
-                    Verdict::Refused(why) => panic!("{why}"),
+                    CommitCheck::SendTouched => asking.sessions.send_touched(id, &mut out),
+                    CommitCheck::Refused(why) => panic!("{why}"),
                 }
             }
             // Granted at once: delaying the commits of others does not change which commits are accepted.

@@ -19,7 +19,7 @@ use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Generation, Now, Oid, Seq};
 
 /// Greatest number of invalid oids that a client is sent in one share of work: 512 KiB. Tests use less.
-pub const TOLD_AT_ONCE: usize = 64 << 10;
+pub const INVALIDATIONS_AT_ONCE: usize = 64 << 10;
 
 impl Sessions {
     /// A transaction became visible on this node. Must be called for each one, in order, before [`Sessions::wake`] and
@@ -119,7 +119,7 @@ impl Sessions {
         ahead: Option<Ahead>,
         out: &mut Vec<SessionAction>,
     ) {
-        let at_once = self.told_at_once();
+        let at_once = self.invalidations_at_once();
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         let before = session.invalid.generation();
         let mut told = match session.invalid.missed_all() {
@@ -158,10 +158,10 @@ impl Sessions {
         }
     }
 
-    fn told_at_once(&self) -> usize {
+    fn invalidations_at_once(&self) -> usize {
         match mutants::broken(Mutant::ToldAllAtOnce) {
             true => usize::MAX,
-            false => self.told_at_once,
+            false => self.invalidations_at_once,
         }
     }
 
@@ -173,7 +173,7 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        let at_once = self.told_at_once();
+        let at_once = self.invalidations_at_once();
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.send(conn, wire::more_oids(&mut rest, at_once), out);
         // If this answers `C`, the client has the complete answer only now.

@@ -50,9 +50,9 @@ mod session_tests;
 mod testing;
 
 pub use close::{COMMAND_MAX, CloseReason, Limits, Malformed, TRANSACTION_BYTES_MOST, WAIT_MAX};
-pub use commit::{CommitChecker, CommitRequest, Ground, Verdict};
+pub use commit::{CommitCheck, CommitChecker, CommitRequest, Ground};
 pub use first_root::FirstRoot;
-pub use invalidating::TOLD_AT_ONCE;
+pub use invalidating::INVALIDATIONS_AT_ONCE;
 pub use node::{Ahead, SessionAction, Unread, View};
 pub use oids::{Allocation, BaseOids, Exists, OidPool, OidUse, SessionKey};
 pub use requests::{Answer, Ask, CommitAsk};

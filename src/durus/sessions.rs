@@ -59,7 +59,7 @@ pub(super) enum Waiter {
 /// All client connections of one node.
 pub struct Sessions {
     pub(super) limits: Limits,
-    pub(super) told_at_once: usize,
+    pub(super) invalidations_at_once: usize,
     boot: BootId,
     pub(super) sessions: BTreeMap<ConnId, Session>,
     /// Number of open connections.
@@ -94,15 +94,15 @@ pub struct Sessions {
 
 impl Sessions {
     /// Sets how many invalid oids a client is sent in one share of work.
-    pub fn telling(self, told_at_once: usize) -> Sessions {
-        Sessions { told_at_once, ..self }
+    pub fn telling(self, invalidations_at_once: usize) -> Sessions {
+        Sessions { invalidations_at_once, ..self }
     }
 
     /// For a node that shows its file of `generation` as of `applied`.
     pub fn new(limits: Limits, boot: BootId, applied: Seq, generation: Generation) -> Sessions {
         Sessions {
             limits,
-            told_at_once: super::TOLD_AT_ONCE,
+            invalidations_at_once: super::INVALIDATIONS_AT_ONCE,
             boot,
             sessions: BTreeMap::new(),
             live: 0,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::election::{self, Report, Verdict};
+use super::election::{self, ElectionOutcome, Report};
 use super::health::FailureVotes;
 use super::packs::Packs;
 pub use super::packs::preflight;
@@ -26,7 +26,7 @@ use crate::types::{Epoch, Generation, NodeId, Now, PackId};
 
 /// What the caller must do.
 #[derive(Debug, PartialEq)]
-pub enum Decision {
+pub enum ControllerAction {
     Propose(Kind),
     AskFence {
         voter: NodeId,
@@ -99,22 +99,22 @@ impl Controller {
     }
 
     /// The last promote that this leader was asked for, for its heartbeats.
-    pub fn promote_told(&self) -> Option<PromoteProgress> {
-        self.promote.as_ref().map(Promoting::told)
+    pub fn promote_progress(&self) -> Option<PromoteProgress> {
+        self.promote.as_ref().map(Promoting::progress)
     }
 
     /// Why no master can be elected, for this leader's heartbeats.
-    pub fn blocked_told(&self) -> Option<&str> {
+    pub fn blocked_reason(&self) -> Option<&str> {
         self.blocked.as_deref()
     }
 
-    /// A voter has answered `Decision::AskFence`. Its newest report counts.
+    /// A voter has answered `ControllerAction::AskFence`. Its newest report counts.
     pub fn on_report(&mut self, from: NodeId, report: Report) {
         self.reports.insert(from, report);
     }
 
     /// Returns what must be done now. To be called often: some decisions depend only on the time.
-    pub fn decide(&mut self, view: &View<'_>) -> Vec<Decision> {
+    pub fn decide(&mut self, view: &View<'_>) -> Vec<ControllerAction> {
         let mut out = Vec::new();
         if view.state.fencing().is_none() {
             self.blocked = None;
@@ -133,7 +133,7 @@ impl Controller {
         out
     }
 
-    fn bootstrap(&mut self, view: &View<'_>, out: &mut Vec<Decision>) {
+    fn bootstrap(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
         let everybody = view
             .state
             .members()
@@ -145,7 +145,7 @@ impl Controller {
 
     // ---- fenced: collect reports, elect ----
 
-    fn fencing(&mut self, view: &View<'_>, out: &mut Vec<Decision>) {
+    fn fencing(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
         let Some(fence) = view.state.fencing() else { return };
         let epoch = fence.epoch;
         if self.fence.map(|(of, _)| of) != Some(epoch) {
@@ -175,7 +175,7 @@ impl Controller {
         for &voter in &voters {
             let counts = self.reports.get(&voter).is_some_and(|report| report.counts(view.state));
             if !counts && self.asked.entry(voter).or_default().take(FENCE_AGAIN_MS, view.now) {
-                out.push(Decision::AskFence { voter, epoch });
+                out.push(ControllerAction::AskFence { voter, epoch });
             }
         }
         let waited_ms = view.now.since_ms(since);
@@ -187,17 +187,17 @@ impl Controller {
         let all_in = !awaits || waited_ms >= view.timing.open_timeout_ms;
         let verdict = election::judge(view.state, fence, &self.reports, all_in);
         self.blocked = match &verdict {
-            Verdict::Blocked(why) => Some(why.clone()),
+            ElectionOutcome::Blocked(why) => Some(why.clone()),
             _ => None,
         };
         match verdict {
-            Verdict::Wait => {}
+            ElectionOutcome::Wait => {}
             // A running node has not reported yet.
-            Verdict::Blocked(_) if awaits => {}
-            Verdict::Blocked(why) | Verdict::Alarm(why) => self.alarm(why, out),
-            Verdict::Elect(elect) => self.propose(view, Kind::Elect(elect), out),
+            ElectionOutcome::Blocked(_) if awaits => {}
+            ElectionOutcome::Blocked(why) | ElectionOutcome::Alarm(why) => self.alarm(why, out),
+            ElectionOutcome::Elect(elect) => self.propose(view, Kind::Elect(elect), out),
             // The file's epochs were not known when this epoch was fenced.
-            Verdict::BelowItsFile(why) => {
+            ElectionOutcome::BelowItsFile(why) => {
                 self.fence_now(view, Reason::Bootstrap, None, "automatic", &why, out);
             }
         }
@@ -205,7 +205,7 @@ impl Controller {
 
     // ---- elected: wait until the master opens ----
 
-    fn opening(&mut self, view: &View<'_>, out: &mut Vec<Decision>) {
+    fn opening(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
         let epoch = view.state.epoch();
         if self.election.as_ref().is_none_or(|election| election.epoch != epoch) {
             self.election = Some(Opening::new(epoch, view.now));
@@ -224,7 +224,7 @@ impl Controller {
             return;
         }
         let restarted = beat.is_some_and(|beat| beat.boot != boot.0);
-        let opinions = self.opinions(view, master);
+        let opinions = self.failure_votes(view, master);
         let dead = opinions.refused >= majority(view.state.voters().len());
         let election = self.election.as_mut().expect("just set");
         let stuck = election.stuck(view, master);
@@ -240,7 +240,7 @@ impl Controller {
 
     // ---- open: watch the master, do what was asked ----
 
-    fn watching(&mut self, view: &View<'_>, out: &mut Vec<Decision>) {
+    fn watching(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
         let epoch = view.state.epoch();
         if self.opened.map(|(of, _)| of) != Some(epoch) {
             self.opened = Some((epoch, view.now));
@@ -272,7 +272,12 @@ impl Controller {
     }
 
     /// Fences for a promote when its target lacks little. Until then the present master continues.
-    fn go_on_with_promote(&mut self, view: &View<'_>, master: NodeId, out: &mut Vec<Decision>) {
+    fn go_on_with_promote(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) {
         let Some(mut promote) = self.promote.take() else { return };
         if promote.asked.target == master {
             return;
@@ -280,11 +285,14 @@ impl Controller {
         match promote.step(view, master) {
             PromoteStep::Waits | PromoteStep::Over => {}
             PromoteStep::BeginsToWait { lacks_bytes } => {
-                out.push(Decision::PromoteWaits { target: promote.asked.target, lacks_bytes });
+                out.push(ControllerAction::PromoteWaits {
+                    target: promote.asked.target,
+                    lacks_bytes,
+                });
             }
             PromoteStep::Cancelled { why } => {
                 let PromoteAsked { target, asked_by, .. } = promote.asked.clone();
-                out.push(Decision::PromoteCancelled { target, asked_by, why });
+                out.push(ControllerAction::PromoteCancelled { target, asked_by, why });
             }
             PromoteStep::Fence => {
                 let PromoteAsked { target, asked_by, why } = promote.asked.clone();
@@ -302,7 +310,7 @@ impl Controller {
         &mut self,
         view: &View<'_>,
         master: NodeId,
-        out: &mut Vec<Decision>,
+        out: &mut Vec<ControllerAction>,
     ) -> bool {
         let epoch = view.state.epoch();
         let Some(why) = self.broken_epoch(view, master) else {
@@ -348,10 +356,15 @@ impl Controller {
     }
 
     /// Replaces a master that is dead or silent, and one that reports a failure. Returns true if it made a decision.
-    fn judge_master(&mut self, view: &View<'_>, master: NodeId, out: &mut Vec<Decision>) -> bool {
+    fn judge_master(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
         let voters = view.state.voters();
         let enough = majority(voters.len());
-        let opinions = self.opinions(view, master);
+        let opinions = self.failure_votes(view, master);
         let who = name(view, master);
         let (reason, why) = if opinions.refused >= enough {
             let why = format!(
@@ -378,7 +391,12 @@ impl Controller {
 
     /// Lets a master that reports a failure hand over, if another node is in step and can take over. If no node can,
     /// for example because all disks are full, the master continues. Returns true if it made a decision.
-    fn relieve(&mut self, view: &View<'_>, master: NodeId, out: &mut Vec<Decision>) -> bool {
+    fn relieve(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
         let Some(beat) = view.beat(master).filter(|beat| !beat.failing.is_empty()) else {
             return false;
         };
@@ -391,7 +409,7 @@ impl Controller {
         true
     }
 
-    fn opinions(&self, view: &View<'_>, whom: NodeId) -> FailureVotes {
+    fn failure_votes(&self, view: &View<'_>, whom: NodeId) -> FailureVotes {
         let voters = view.state.voters();
         view.health.count(view.me, whom, &voters, view.timing.silence_ms, view.now)
     }
@@ -405,7 +423,7 @@ impl Controller {
         target: Option<NodeId>,
         asked_by: &str,
         why: &str,
-        out: &mut Vec<Decision>,
+        out: &mut Vec<ControllerAction>,
     ) {
         let fence = FenceCommand {
             reason: reason.into(),
@@ -418,7 +436,12 @@ impl Controller {
     }
 
     /// Fills in the epoch and the pack.
-    pub(super) fn fence(&mut self, view: &View<'_>, fence: FenceCommand, out: &mut Vec<Decision>) {
+    pub(super) fn fence(
+        &mut self,
+        view: &View<'_>,
+        fence: FenceCommand,
+        out: &mut Vec<ControllerAction>,
+    ) {
         let present = view.state.epoch().0;
         let known = |beat: &Beat| beat.promised.max(epoch_of_file(beat));
         let beats = || view.state.members().filter_map(|member| view.beat(member.id));
@@ -432,14 +455,14 @@ impl Controller {
         self.propose(view, Kind::Fence(fence), out);
     }
 
-    pub(super) fn propose(&mut self, view: &View<'_>, kind: Kind, out: &mut Vec<Decision>) {
+    pub(super) fn propose(&mut self, view: &View<'_>, kind: Kind, out: &mut Vec<ControllerAction>) {
         let again = self.proposed.as_ref().is_some_and(|(last, sent)| {
             std::mem::discriminant(last) == std::mem::discriminant(&kind)
                 && !sent.is_due(PROPOSE_AGAIN_MS, view.now)
         });
         if !again {
             self.proposed = Some((kind.clone(), Retry::since(view.now)));
-            out.push(Decision::Propose(kind));
+            out.push(ControllerAction::Propose(kind));
         }
     }
 
@@ -448,10 +471,10 @@ impl Controller {
         self.proposed = None;
     }
 
-    fn alarm(&mut self, why: String, out: &mut Vec<Decision>) {
+    fn alarm(&mut self, why: String, out: &mut Vec<ControllerAction>) {
         if self.alarmed.as_ref() != Some(&why) {
             self.alarmed = Some(why.clone());
-            out.push(Decision::Alarm(why));
+            out.push(ControllerAction::Alarm(why));
         }
     }
 }

@@ -40,9 +40,9 @@ fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
     fixture.controller.on_report(NodeId(1), report(2, 1, false));
     fixture.controller.on_report(NodeId(2), report(2, 2, false));
     fixture.later(1_000_000);
-    let asked = |decisions: &[Decision]| -> Vec<u64> {
+    let asked = |decisions: &[ControllerAction]| -> Vec<u64> {
         let asked = decisions.iter().map(|decision| match decision {
-            Decision::AskFence { voter, .. } => voter.0,
+            ControllerAction::AskFence { voter, .. } => voter.0,
             other => panic!("{other:?}"),
         });
         asked.collect()
@@ -55,7 +55,7 @@ fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
     fixture.controller.on_report(NodeId(2), report(2, 20, true));
     fixture.later(1_000_000);
     let elected = fixture.decide().into_iter().find_map(|decision| match decision {
-        Decision::Propose(Kind::Elect(elect)) => Some((elect.master, elect.boot)),
+        ControllerAction::Propose(Kind::Elect(elect)) => Some((elect.master, elect.boot)),
         _ => None,
     });
     assert_eq!(elected, Some((2, 20)));

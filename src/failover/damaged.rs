@@ -111,7 +111,7 @@ pub(super) fn blocked(
     };
     let voters = state.voters();
     let each: Vec<String> =
-        voters.iter().map(|id| said_by(state, *id, reports.get(id), counted)).collect();
+        voters.iter().map(|id| reported_by(state, *id, reports.get(id), counted)).collect();
     Some(format!(
         "{missing}: {}. Start every member, especially one with an undamaged disk. Or, on a node with a damaged file: \
          stop it, replace the file that current.durus points to with an intact copy (the damaged one is in orphans/), \
@@ -120,7 +120,12 @@ pub(super) fn blocked(
     ))
 }
 
-fn said_by(state: &State, id: NodeId, report: Option<&Report>, counted: &Counted<'_>) -> String {
+fn reported_by(
+    state: &State,
+    id: NodeId,
+    report: Option<&Report>,
+    counted: &Counted<'_>,
+) -> String {
     let name = name(state, id);
     let at = |tip: &Tip| format!("seq {} of epoch {}", tip.seq, tip.epoch);
     match report {

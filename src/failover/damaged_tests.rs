@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::{Report, Verdict, judge};
+use super::super::{ElectionOutcome, Report, judge};
 use crate::control::{Applied, State, command};
-use crate::failover::controller::Decision;
+use crate::failover::controller::ControllerAction;
 use crate::failover::fixture::{Fixture, NIGHT_US, bytes20};
 use crate::proto::control as pb;
 use crate::proto::control::command::Kind;
@@ -52,7 +52,7 @@ fn fenced(nodes: u64) -> State {
     fixture.state
 }
 
-fn verdict(reports: &[(u64, Report)]) -> Verdict {
+fn verdict(reports: &[(u64, Report)]) -> ElectionOutcome {
     let state = fenced(3);
     let reports: BTreeMap<NodeId, Report> =
         reports.iter().map(|(id, report)| (NodeId(*id), report.clone())).collect();
@@ -61,14 +61,14 @@ fn verdict(reports: &[(u64, Report)]) -> Verdict {
 
 fn elected(reports: &[(u64, Report)]) -> Elect {
     match verdict(reports) {
-        Verdict::Elect(elect) => elect,
+        ElectionOutcome::Elect(elect) => elect,
         other => panic!("{other:?}"),
     }
 }
 
 fn blocked(reports: &[(u64, Report)]) -> String {
     match verdict(reports) {
-        Verdict::Blocked(why) => why,
+        ElectionOutcome::Blocked(why) => why,
         other => panic!("{other:?}"),
     }
 }
@@ -117,7 +117,7 @@ fn the_report_of_the_last_elected_process_is_enough_while_it_runs() {
     let position = at(0, 9);
     blocked(&both(Report { position, ..lives.clone() }));
     // No node would ever acknowledge anything.
-    assert_eq!(verdict(&[(1, lives.clone())]), Verdict::Wait);
+    assert_eq!(verdict(&[(1, lives.clone())]), ElectionOutcome::Wait);
     let forgotten = Report { quarantined: Some("its Raft log is gone".into()), ..clean(9) };
     blocked(&[(1, lives), (2, forgotten)]);
 }
@@ -126,7 +126,7 @@ fn the_report_of_the_last_elected_process_is_enough_while_it_runs() {
 fn nodes_that_can_still_report_are_waited_for() {
     let state = fenced(3);
     let reports = BTreeMap::from([(NodeId(1), clean(9)), (NodeId(2), damaged(Some(9)))]);
-    assert_eq!(judge(&state, state.fencing().unwrap(), &reports, false), Verdict::Wait);
+    assert_eq!(judge(&state, state.fencing().unwrap(), &reports, false), ElectionOutcome::Wait);
 }
 
 #[test]
@@ -158,8 +158,8 @@ fn the_state_refuses_an_election_by_too_few() {
 /// While the master is healthy, nothing else would start a new epoch, and the node would recover forever.
 #[test]
 fn an_epoch_ends_for_a_node_that_counts_from_the_next_on() {
-    let fence = |decisions: Vec<Decision>| match &decisions[..] {
-        [Decision::Propose(Kind::Fence(fence))] => Some((fence.reason(), fence.target)),
+    let fence = |decisions: Vec<ControllerAction>| match &decisions[..] {
+        [ControllerAction::Propose(Kind::Fence(fence))] => Some((fence.reason(), fence.target)),
         [] => None,
         other => panic!("{other:?}"),
     };

@@ -73,7 +73,7 @@ impl Report {
 
 /// What `judge` concludes from the reports that are there.
 #[derive(Debug, PartialEq)]
-pub enum Verdict {
+pub enum ElectionOutcome {
     /// There are not enough reports.
     Wait,
     /// There are not enough reports, and no missing report can help, since those nodes have lost the data in question.
@@ -98,7 +98,7 @@ pub fn judge(
     fence: &Fencing,
     reports: &BTreeMap<NodeId, Report>,
     all_in: bool,
-) -> Verdict {
+) -> ElectionOutcome {
     let voters = state.voters();
     let counted: BTreeMap<NodeId, &Report> = reports
         .iter()
@@ -112,17 +112,18 @@ pub fn judge(
     let clean = counted.len() >= majority(voters.len()) || alone;
     let enough = match clean {
         true => Some(Enough { bounded: Vec::new(), lives: None }),
-        false if !all_in => return Verdict::Wait,
+        false if !all_in => return ElectionOutcome::Wait,
         false => damaged::enough(state, reports, &counted),
     };
     let Some(Enough { bounded, lives }) = enough else {
-        return damaged::blocked(state, reports, &counted).map_or(Verdict::Wait, Verdict::Blocked);
+        return damaged::blocked(state, reports, &counted)
+            .map_or(ElectionOutcome::Wait, ElectionOutcome::Blocked);
     };
     if let Some(why) = two_histories(state, &counted) {
-        return Verdict::Alarm(why);
+        return ElectionOutcome::Alarm(why);
     }
     let Some((counted, holder)) = without_rot(counted, voters.len()) else {
-        return Verdict::Wait;
+        return ElectionOutcome::Wait;
     };
     let (greatest_of, greatest) = counted
         .iter()
@@ -152,8 +153,10 @@ pub fn judge(
         // A node that is shutting down may become master after its restart.
         let stopping = |id: &NodeId| is_meant_to_lead(state, *id);
         return match counted.keys().any(stopping) {
-            true => Verdict::Wait,
-            false => Verdict::Alarm("none of the voters that reported may be master".into()),
+            true => ElectionOutcome::Wait,
+            false => {
+                ElectionOutcome::Alarm("none of the voters that reported may be master".into())
+            }
         };
     };
     let current = || state.generation().map(record_message);
@@ -173,7 +176,7 @@ pub fn judge(
     if lives.is_some() {
         elect.why.push_str("; the last elected process still runs and has everything");
     }
-    Verdict::Elect(elect)
+    ElectionOutcome::Elect(elect)
 }
 
 /// The data voters of the new epoch.
@@ -235,9 +238,13 @@ fn candidate(state: &State, node: NodeId, report: &Report) -> Candidate {
 }
 
 /// The first election. All members must report, because an imported file counts even if only one node has it.
-fn judge_first(state: &State, fence: &Fencing, counted: &BTreeMap<NodeId, &Report>) -> Verdict {
+fn judge_first(
+    state: &State,
+    fence: &Fencing,
+    counted: &BTreeMap<NodeId, &Report>,
+) -> ElectionOutcome {
     if counted.len() < state.members().count() {
-        return Verdict::Wait;
+        return ElectionOutcome::Wait;
     }
     let brought: Vec<_> = counted.iter().filter(|(_, report)| !report.blank).collect();
     let different =
@@ -247,7 +254,7 @@ fn judge_first(state: &State, fence: &Fencing, counted: &BTreeMap<NodeId, &Repor
             .iter()
             .map(|(id, report)| format!("{} has {}", name(state, **id), report.position.base_hash))
             .collect();
-        return Verdict::Alarm(format!(
+        return ElectionOutcome::Alarm(format!(
             "the nodes were started with different files ({}): keep one of them and empty the data directories of the \
              other nodes",
             files.join(", ")
@@ -259,19 +266,21 @@ fn judge_first(state: &State, fence: &Fencing, counted: &BTreeMap<NodeId, &Repor
         .filter(|(id, report)| may_lead(state, **id, report))
         .max_by_key(|(id, report)| candidate(state, **id, report));
     let Some((winner, report)) = best else {
-        return Verdict::Alarm("none of the nodes that have the first file may be master".into());
+        return ElectionOutcome::Alarm(
+            "none of the nodes that have the first file may be master".into(),
+        );
     };
     let epoch = report.position.tip.epoch;
     if epoch >= fence.epoch && !mutants::broken(Mutant::FirstEpochBelowFile) {
         let name = name(state, *winner);
         if epoch.0 - state.epoch().0 > EPOCH_AHEAD_MAX {
-            return Verdict::Alarm(format!(
+            return ElectionOutcome::Alarm(format!(
                 "{name}'s file goes up to epoch {epoch}, far above this election's epoch {}: let every node import a \
                  copy of it",
                 fence.epoch
             ));
         }
-        return Verdict::BelowItsFile(format!("{name}'s file goes up to epoch {epoch}"));
+        return ElectionOutcome::BelowItsFile(format!("{name}'s file goes up to epoch {epoch}"));
     }
     let generation = GenerationRecord {
         number: report.position.generation.0,
@@ -279,7 +288,9 @@ fn judge_first(state: &State, fence: &Fencing, counted: &BTreeMap<NodeId, &Repor
         ..GenerationRecord::default()
     };
     let floor = report.position;
-    Verdict::Elect(elect(state, fence, *winner, report, generation, *winner, &floor, counted))
+    ElectionOutcome::Elect(elect(
+        state, fence, *winner, report, generation, *winner, &floor, counted,
+    ))
 }
 
 /// Equal positions in one generation must have equal chains.

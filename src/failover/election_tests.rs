@@ -40,12 +40,12 @@ fn elected(reports: &[(u64, u64, Option<u64>)]) -> Option<(u64, u64, u64)> {
         .map(|(node, seq, bad)| (NodeId(*node), report(&state, *seq, *bad)))
         .collect();
     match judge(&state, &fence, &reports, true) {
-        Verdict::Elect(elect) => {
+        ElectionOutcome::Elect(elect) => {
             let floor = elect.floor.and_then(|floor| floor.tip).map_or(0, |tip| tip.seq);
             Some((elect.master, floor, elect.floor_holder))
         }
-        Verdict::Wait | Verdict::Blocked(_) => None,
-        Verdict::BelowItsFile(why) | Verdict::Alarm(why) => panic!("{why}"),
+        ElectionOutcome::Wait | ElectionOutcome::Blocked(_) => None,
+        ElectionOutcome::BelowItsFile(why) | ElectionOutcome::Alarm(why) => panic!("{why}"),
     }
 }
 
@@ -95,11 +95,15 @@ fn the_first_epoch_is_above_all_epochs_of_the_file() {
         ])
     };
     let judged = judge(&state, &low, &reports(1, 7), true);
-    assert_eq!(judged, Verdict::BelowItsFile("n2's file goes up to epoch 7".into()));
+    assert_eq!(judged, ElectionOutcome::BelowItsFile("n2's file goes up to epoch 7".into()));
     let far = EPOCH_AHEAD_MAX + 2;
-    let Verdict::Alarm(why) = judge(&state, &low, &reports(1, far), true) else { panic!("far") };
+    let ElectionOutcome::Alarm(why) = judge(&state, &low, &reports(1, far), true) else {
+        panic!("far")
+    };
     assert!(why.contains("let every node import a copy"), "{why}");
     let high = fence(&mut state, 2, 8);
-    let Verdict::Elect(elect) = judge(&state, &high, &reports(8, 7), true) else { panic!("high") };
+    let ElectionOutcome::Elect(elect) = judge(&state, &high, &reports(8, 7), true) else {
+        panic!("high")
+    };
     assert_eq!((elect.epoch, elect.master), (8, 2));
 }

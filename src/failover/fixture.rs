@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::controller::{Controller, Decision, Timing, View};
+use super::controller::{Controller, ControllerAction, Timing, View};
 use super::health::Health;
 use crate::control::legacy::decided_on;
 use crate::control::{Applied, Member, Role, State, command};
@@ -128,7 +128,7 @@ impl Fixture {
         look(&mut self.controller, &view)
     }
 
-    pub(super) fn decide(&mut self) -> Vec<Decision> {
+    pub(super) fn decide(&mut self) -> Vec<ControllerAction> {
         self.view(|controller, view| controller.decide(view))
     }
 }

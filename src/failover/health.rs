@@ -119,7 +119,7 @@ impl Health {
     }
 
     /// How the peer looks to this node.
-    pub fn look(&self, id: NodeId, silence_ms: u64, now: Now) -> PeerStatus {
+    pub fn peer_status(&self, id: NodeId, silence_ms: u64, now: Now) -> PeerStatus {
         match self.peers.get(&id) {
             Some(peer) if peer.refused.is_some() => PeerStatus::Refused,
             Some(peer) if now.since_ms(peer.heard) >= silence_ms => {
@@ -144,7 +144,7 @@ impl Health {
     }
 
     /// How `whom` looks to `observer`, by the observer's last heartbeat; `None` if that is too old.
-    fn look_of(
+    fn status_of(
         &self,
         observer: NodeId,
         whom: NodeId,
@@ -175,11 +175,11 @@ impl Health {
         now: Now,
     ) -> bool {
         let votes = |id: NodeId| {
-            self.look(id, silence_ms, now) == PeerStatus::Alive
+            self.peer_status(id, silence_ms, now) == PeerStatus::Alive
                 && self.beat(id).is_some_and(|beat| beat.takes_part)
         };
         let hears = |id: NodeId, of: NodeId| {
-            self.look_of(id, of, silence_ms, now) == Some(PeerStatus::Alive)
+            self.status_of(id, of, silence_ms, now) == Some(PeerStatus::Alive)
         };
         let voters: Vec<NodeId> = others.iter().copied().filter(|id| votes(*id)).collect();
         let heard = |id: NodeId| voters.iter().filter(|of| **of != id && hears(id, **of)).count();
@@ -199,8 +199,8 @@ impl Health {
         let mut opinions = FailureVotes::default();
         for &voter in voters.iter().filter(|voter| **voter != whom) {
             let look = match voter == me {
-                true => Some(self.look(whom, silence_ms, now)),
-                false => self.look_of(voter, whom, silence_ms, now),
+                true => Some(self.peer_status(whom, silence_ms, now)),
+                false => self.status_of(voter, whom, silence_ms, now),
             };
             match look {
                 Some(PeerStatus::Refused) => opinions.refused += 1,
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn opinions_are_counted_and_old_ones_are_not() {
+    fn failure_votes_are_counted_and_old_ones_are_not() {
         let mut health = Health::new([NodeId(2), NodeId(3)], at(0));
         health.on_up(NodeId(3));
         assert!(health.on_down(NodeId(3), true, at(0)));
@@ -279,6 +279,6 @@ mod tests {
         let opinions = health.count(NodeId(1), NodeId(3), &IDS, 500, at(700));
         assert_eq!((opinions.silent, opinions.silent_ms), (2, 700));
         health.on_heard(NodeId(3), at(701));
-        assert_eq!(health.look(NodeId(3), 500, at(702)), PeerStatus::Alive);
+        assert_eq!(health.peer_status(NodeId(3), 500, at(702)), PeerStatus::Alive);
     }
 }

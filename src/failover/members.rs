@@ -3,7 +3,7 @@
 //! The leader computes the next step from the state alone. So if it dies, or the master does, the next leader continues with the same
 //! step.
 
-use super::controller::{Controller, Decision, View, name};
+use super::controller::{Controller, ControllerAction, View, name};
 use crate::control::{Member, Role};
 use crate::proto::control::command::Kind;
 use crate::proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
@@ -15,7 +15,7 @@ impl Controller {
         &mut self,
         view: &View<'_>,
         master: NodeId,
-        out: &mut Vec<Decision>,
+        out: &mut Vec<ControllerAction>,
     ) -> bool {
         // An election would cancel a pack.
         if view.state.pack().is_some() {
@@ -39,7 +39,7 @@ impl Controller {
         view: &View<'_>,
         member: &Member,
         master: NodeId,
-        out: &mut Vec<Decision>,
+        out: &mut Vec<ControllerAction>,
     ) {
         let (state, id) = (view.state, member.id);
         let (counts, votes) = (state.voters().contains(&id), state.raft_voters().contains(&id));
@@ -67,7 +67,7 @@ impl Controller {
         view: &View<'_>,
         member: &Member,
         master: NodeId,
-        out: &mut Vec<Decision>,
+        out: &mut Vec<ControllerAction>,
     ) {
         let (state, id) = (view.state, member.id);
         if state.voters().contains(&id) {
@@ -85,14 +85,17 @@ impl Controller {
         } else if state.raft_voters().contains(&id) {
             let others = state.raft_voters().into_iter().filter(|other| *other != id);
             match id == view.me {
-                true => out
-                    .extend(others.filter(|id| view.is_alive(*id)).map(Decision::LeadRaft).next()),
+                true => out.extend(
+                    others.filter(|id| view.is_alive(*id)).map(ControllerAction::LeadRaft).next(),
+                ),
                 false => self.step(view, id, MemberRole::RaftLearner, out),
             }
         } else if id == view.me {
             // It was elected once more before it learned that it no longer counts.
             let voters = state.raft_voters().into_iter();
-            out.extend(voters.filter(|id| view.is_alive(*id)).map(Decision::LeadRaft).next());
+            out.extend(
+                voters.filter(|id| view.is_alive(*id)).map(ControllerAction::LeadRaft).next(),
+            );
         } else if state.is_leaving(id) {
             // It ends when it has learned that it is removed.
             let knows =
@@ -103,7 +106,13 @@ impl Controller {
         }
     }
 
-    fn step(&mut self, view: &View<'_>, node: NodeId, role: MemberRole, out: &mut Vec<Decision>) {
+    fn step(
+        &mut self,
+        view: &View<'_>,
+        node: NodeId,
+        role: MemberRole,
+        out: &mut Vec<ControllerAction>,
+    ) {
         let after = view.state.members_changed();
         let step = MemberStep { node: node.0, role: role.into(), after };
         self.propose(view, Kind::MemberStep(step), out);
@@ -116,7 +125,7 @@ impl Controller {
         voters: Vec<NodeId>,
         master: NodeId,
         why: String,
-        out: &mut Vec<Decision>,
+        out: &mut Vec<ControllerAction>,
     ) {
         let fence = FenceCommand {
             reason: Reason::Members.into(),

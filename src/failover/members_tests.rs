@@ -1,4 +1,4 @@
-use crate::failover::controller::Decision;
+use crate::failover::controller::ControllerAction;
 use crate::failover::fixture::{Fixture, bytes20};
 use crate::proto::control as pb;
 use crate::proto::control::command::Kind;
@@ -12,8 +12,8 @@ fn settle(fixture: &mut Fixture) -> Vec<String> {
     loop {
         fixture.later(1_000_000);
         let proposed = fixture.decide().into_iter().find_map(|decision| match decision {
-            Decision::Propose(kind) => Some(kind),
-            Decision::LeadRaft(to) => {
+            ControllerAction::Propose(kind) => Some(kind),
+            ControllerAction::LeadRaft(to) => {
                 steps.push(format!("{to} leads Raft"));
                 None
             }

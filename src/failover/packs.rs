@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use super::controller::{Controller, Decision, View, name};
+use super::controller::{Controller, ControllerAction, View, name};
 use crate::control::{Pack, Phase, Refusal, Rested, Settings};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, Retry};
 use crate::policy::disk_space;
@@ -85,7 +85,7 @@ impl Running {
 }
 
 impl Controller {
-    pub(super) fn packing(&mut self, view: &View<'_>, out: &mut Vec<Decision>) {
+    pub(super) fn packing(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
         let rested = view.state.rested();
         if self.packs.rested.is_none_or(|(known, _)| known != rested) {
             self.packs.rested = Some((rested, view.now));
@@ -113,7 +113,7 @@ impl Controller {
     // ---- a pack in progress ----
 
     /// Cancels a pack that cannot succeed. Returns true if it did.
-    fn given_up(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<Decision>) -> bool {
+    fn given_up(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) -> bool {
         let why = too_many_failed(view, pack)
             .or_else(|| all_differ(view, pack))
             .or_else(|| self.no_heir(view, pack))
@@ -176,7 +176,7 @@ impl Controller {
     /// Starts the election of the new generation when a majority is ready, the master is ready or can hand over, and
     /// the slow nodes had their time. A node that still makes progress is waited for. Returns true if the election is
     /// due.
-    fn switching(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<Decision>) -> bool {
+    fn switching(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) -> bool {
         let (master, _) = view.state.master().expect("a master is open");
         let voters = view.state.voters();
         let is_ready = |id: &NodeId| pack.ready.contains(id);
@@ -217,7 +217,7 @@ impl Controller {
             let running = &mut self.packs.running;
             running.hands_over.get_or_insert(view.now);
             if running.hold_told.take(PACK_TURN_AGAIN_MS, view.now) {
-                out.push(Decision::PackTurn {
+                out.push(ControllerAction::PackTurn {
                     node: master,
                     pack: pack.id,
                     generation: pack.generation,
@@ -238,7 +238,7 @@ impl Controller {
 
     /// Lets as many slaves build at the same time as the setting allows, and the master when no other slave makes
     /// progress.
-    fn give_turns(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<Decision>) {
+    fn give_turns(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) {
         let hands_over = self.packs.running.majority_ready.is_some()
             && self.packs.running.heir(view, pack).is_some();
         let builders = Settings::of(view.state).builders;
@@ -265,7 +265,7 @@ impl Controller {
         view: &View<'_>,
         pack: &Pack,
         node: NodeId,
-        out: &mut Vec<Decision>,
+        out: &mut Vec<ControllerAction>,
     ) -> bool {
         let now = view.now;
         let turn = self.packs.running.turns.entry(node).or_insert_with(|| Turn {
@@ -275,7 +275,7 @@ impl Controller {
         });
         if turn.told.take(PACK_TURN_AGAIN_MS, now) {
             let (pack, generation) = (pack.id, pack.generation);
-            out.push(Decision::PackTurn { node, pack, generation, heir: None });
+            out.push(ControllerAction::PackTurn { node, pack, generation, heir: None });
         }
         self.packs.running.goes_on(view, node)
     }
@@ -283,7 +283,7 @@ impl Controller {
     // ---- the next pack ----
 
     /// Starts a pack again that an election cancelled. An automatic one only starts again within its hours.
-    fn pack_again(&mut self, view: &View<'_>, asked_by: &str, out: &mut Vec<Decision>) {
+    fn pack_again(&mut self, view: &View<'_>, asked_by: &str, out: &mut Vec<ControllerAction>) {
         let hours = Settings::of(view.state).hours;
         let out_of_hours = asked_by.starts_with(AUTOMATIC) && !hours.contain(view.now.wall_us);
         if self.has_settled(view) && !out_of_hours && preflight(view).is_ok() {
@@ -291,7 +291,7 @@ impl Controller {
         }
     }
 
-    fn automatic_pack(&mut self, view: &View<'_>, out: &mut Vec<Decision>) {
+    fn automatic_pack(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
         let settings = Settings::of(view.state);
         let Some(cause) = self.cause(view, &settings) else {
             self.packs.waits.clear();
@@ -306,7 +306,7 @@ impl Controller {
             Ok(()) => self.start_pack(view, format!("{AUTOMATIC}, {cause}"), out),
             Err(Refusal(why)) if self.packs.waits != why => {
                 self.packs.waits.clone_from(&why);
-                out.push(Decision::PackWaits { cause, why });
+                out.push(ControllerAction::PackWaits { cause, why });
             }
             Err(_) => {}
         }
@@ -340,7 +340,7 @@ impl Controller {
         rested_ms >= Settings::of(view.state).min_distance_ms.max(failed_ms)
     }
 
-    fn start_pack(&mut self, view: &View<'_>, asked_by: String, out: &mut Vec<Decision>) {
+    fn start_pack(&mut self, view: &View<'_>, asked_by: String, out: &mut Vec<ControllerAction>) {
         let generation = view.state.generation().map_or(1, |current| current.number.next().0);
         let after = view.state.packs_changed();
         self.propose(view, Kind::PackStart(PackStart { generation, asked_by, after }), out);
@@ -383,19 +383,20 @@ fn all_differ(view: &View<'_>, pack: &Pack) -> Option<String> {
 }
 
 /// What the node reported about this pack.
-fn said<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a PackProgress> {
+fn reported_progress<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a PackProgress> {
     view.beat(id)?.pack.as_ref().filter(|said| said.pack == pack.id.0)
 }
 
 /// The failure that the node reported for this pack.
 fn failure<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
-    let phase = said(view, pack, id)?.phase.as_str();
+    let phase = reported_progress(view, pack, id)?.phase.as_str();
     Some(phase).filter(|phase| phase.starts_with("failed"))
 }
 
 /// The phase that the node has reached, and how many bytes of it are done.
 fn progress(view: &View<'_>, pack: &Pack, id: NodeId) -> (String, u64) {
-    said(view, pack, id).map_or(Default::default(), |said| (said.phase.clone(), said.done_bytes))
+    reported_progress(view, pack, id)
+        .map_or(Default::default(), |said| (said.phase.clone(), said.done_bytes))
 }
 
 /// Whether the node can be reached and still has to build. A node that has built another base than the agreed one waits

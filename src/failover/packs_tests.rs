@@ -11,7 +11,7 @@ impl Fixture {
     fn started(&mut self) -> Option<String> {
         self.controller.on_state_changed();
         self.decide().into_iter().find_map(|decision| match decision {
-            Decision::Propose(Kind::PackStart(start)) => Some(start.asked_by),
+            ControllerAction::Propose(Kind::PackStart(start)) => Some(start.asked_by),
             _ => None,
         })
     }
@@ -20,7 +20,7 @@ impl Fixture {
     fn turns(&mut self) -> Vec<u64> {
         let decisions = self.decide().into_iter();
         let turn = decisions.filter_map(|decision| match decision {
-            Decision::PackTurn { node, .. } => Some(node.0),
+            ControllerAction::PackTurn { node, .. } => Some(node.0),
             _ => None,
         });
         turn.collect()
@@ -54,7 +54,7 @@ impl Fixture {
 }
 
 /// Progress in the first pack of a fixture.
-fn said(fixture: &Fixture, phase: &str, done_bytes: u64) -> Option<pb::PackProgress> {
+fn reported_progress(fixture: &Fixture, phase: &str, done_bytes: u64) -> Option<pb::PackProgress> {
     let pack = fixture.state.pack().unwrap().id.0;
     let phase = phase.into();
     Some(pb::PackProgress { generation: 2, pack, phase, done_bytes, ..Default::default() })
@@ -62,11 +62,11 @@ fn said(fixture: &Fixture, phase: &str, done_bytes: u64) -> Option<pb::PackProgr
 
 impl Fixture {
     fn fails(&mut self, node: u64, phase: &str) {
-        self.beat(node).pack = said(self, phase, 0);
+        self.beat(node).pack = reported_progress(self, phase, 0);
     }
 
     fn builds(&mut self, node: u64, done_bytes: u64) {
-        self.beat(node).pack = said(self, "build", done_bytes);
+        self.beat(node).pack = reported_progress(self, "build", done_bytes);
     }
 }
 
@@ -107,8 +107,10 @@ fn no_automatic_pack_outside_its_hours_while_paused_or_after_an_election() {
     assert_eq!(fixture.started(), None, "it is three");
     fixture.set("pack.hours", "3-4");
     fixture.ok(Kind::Pause(pb::Pause { paused: true, asked_by: "ann".into(), after: 0 }));
-    let waits: Vec<Decision> = fixture.decide();
-    assert!(matches!(&waits[..], [Decision::PackWaits { why, .. }] if why.contains("ctl resume")));
+    let waits: Vec<ControllerAction> = fixture.decide();
+    assert!(
+        matches!(&waits[..], [ControllerAction::PackWaits { why, .. }] if why.contains("ctl resume"))
+    );
     assert_eq!(fixture.decide(), [], "said once");
     fixture.ok(Kind::Pause(pb::Pause { paused: false, asked_by: "ann".into(), after: 0 }));
     assert!(fixture.started().is_some());
@@ -202,7 +204,7 @@ fn slaves_build_one_by_one_and_the_master_last() {
     fixture.ready(1);
     let decisions = fixture.decide();
     assert!(
-        matches!(&decisions[..], [Decision::Propose(Kind::Fence(fence))]
+        matches!(&decisions[..], [ControllerAction::Propose(Kind::Fence(fence))]
             if fence.reason() == Reason::GenerationSwitch && fence.target == 1),
         "{decisions:?}"
     );
@@ -245,7 +247,7 @@ fn a_pack_that_cannot_succeed_is_cancelled() {
     assert_eq!(fixture.turns(), [2], "a majority is left");
     fixture.fails(1, "failed: another base");
     let decisions = fixture.decide();
-    let [Decision::Propose(Kind::PackCancel(cancel))] = &decisions[..] else {
+    let [ControllerAction::Propose(Kind::PackCancel(cancel))] = &decisions[..] else {
         panic!("{decisions:?}");
     };
     let why = "2 of 3 nodes could not build the new generation \
@@ -285,7 +287,7 @@ fn a_pack_that_no_remaining_node_can_build_is_cancelled() {
 /// The reason, if the pack is cancelled.
 fn cancelled(fixture: &mut Fixture) -> Option<String> {
     fixture.decide().into_iter().find_map(|decision| match decision {
-        Decision::Propose(Kind::PackCancel(cancel)) => Some(cancel.why),
+        ControllerAction::Propose(Kind::PackCancel(cancel)) => Some(cancel.why),
         _ => None,
     })
 }
@@ -334,13 +336,13 @@ fn a_master_that_does_not_build_hands_over() {
     let generation = crate::types::Generation(2);
     let heir = Some(NodeId(2));
     let pack = fixture.state.pack().unwrap().id;
-    let hold = Decision::PackTurn { node: NodeId(1), pack, generation, heir };
+    let hold = ControllerAction::PackTurn { node: NodeId(1), pack, generation, heir };
     assert_eq!(fixture.decide(), [hold]);
     fixture.fails(1, "wait");
     fixture.beat(1).drained_for = 2;
     fixture.later(10_000);
-    let fences: Vec<Decision> = fixture.decide();
-    let [Decision::Propose(Kind::Fence(fence))] = &fences[..] else { panic!("{fences:?}") };
+    let fences: Vec<ControllerAction> = fixture.decide();
+    let [ControllerAction::Propose(Kind::Fence(fence))] = &fences[..] else { panic!("{fences:?}") };
     assert_eq!((fence.reason(), fence.target), (Reason::GenerationSwitch, 2));
     assert!(fence.why.ends_with("n1 hands over to n2"), "{}", fence.why);
 }
@@ -355,8 +357,8 @@ fn without_an_heir_the_master_builds_itself() {
     assert_eq!(fixture.turns(), [1], "told to hold");
     fixture.later(31_000_000);
     let told = fixture.decide();
-    let turn = |told: &Decision| match told {
-        Decision::PackTurn { node, heir: None, .. } => Some(node.0),
+    let turn = |told: &ControllerAction| match told {
+        ControllerAction::PackTurn { node, heir: None, .. } => Some(node.0),
         _ => None,
     };
     assert_eq!(told.iter().filter_map(turn).collect::<Vec<_>>(), [1], "{told:?}");
@@ -377,7 +379,8 @@ fn three_of_five_are_ready() -> Fixture {
 
 fn is_told_to_hold(fixture: &mut Fixture) -> bool {
     let decisions = fixture.decide();
-    let hold = |told: &Decision| matches!(told, Decision::PackTurn { heir: Some(_), .. });
+    let hold =
+        |told: &ControllerAction| matches!(told, ControllerAction::PackTurn { heir: Some(_), .. });
     decisions.iter().any(hold)
 }
 
@@ -430,7 +433,9 @@ fn the_master_builds_to_settle_a_disagreement_even_if_it_should_hand_over() {
     }
     fixture.fails(2, "failed: outvoted");
     let decisions = fixture.decide();
-    let [Decision::Propose(Kind::Fence(fence))] = &decisions[..] else { panic!("{decisions:?}") };
+    let [ControllerAction::Propose(Kind::Fence(fence))] = &decisions[..] else {
+        panic!("{decisions:?}")
+    };
     assert_eq!((fence.reason(), fence.target), (Reason::GenerationSwitch, 1));
     assert_eq!(fence.pack, fixture.state.pack().unwrap().id.0);
 }
@@ -446,8 +451,8 @@ fn a_master_whose_base_is_outvoted_hands_over() {
     fixture.ready(3);
     fixture.fails(1, "failed: outvoted");
     let decisions = fixture.decide();
-    let hold = |told: &Decision| match told {
-        Decision::PackTurn { node: NodeId(1), heir, .. } => *heir,
+    let hold = |told: &ControllerAction| match told {
+        ControllerAction::PackTurn { node: NodeId(1), heir, .. } => *heir,
         _ => None,
     };
     assert_eq!(decisions.iter().find_map(hold), Some(NodeId(2)), "{decisions:?}");

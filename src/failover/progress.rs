@@ -149,7 +149,7 @@ impl Promoting {
         Promoting { asked, epoch, since: now, near: None, lacks_bytes: 0, called_off: None }
     }
 
-    pub(super) fn told(&self) -> PromoteProgress {
+    pub(super) fn progress(&self) -> PromoteProgress {
         PromoteProgress {
             id: self.since.mono_us,
             target: self.asked.target.0,

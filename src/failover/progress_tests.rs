@@ -1,6 +1,6 @@
 //! Tests of slow elections and promotes, as the leader (node 1) decides about them.
 
-use super::super::controller::Decision;
+use super::super::controller::ControllerAction;
 use super::super::fixture::{Fixture, bytes20};
 use super::*;
 use crate::proto::control as pb;
@@ -44,9 +44,11 @@ fn elected() -> Fixture {
     fixture
 }
 
-fn fence(decisions: Vec<Decision>) -> Option<(i32, u64, String)> {
+fn fence(decisions: Vec<ControllerAction>) -> Option<(i32, u64, String)> {
     match decisions.into_iter().next()? {
-        Decision::Propose(Kind::Fence(fence)) => Some((fence.reason, fence.epoch, fence.why)),
+        ControllerAction::Propose(Kind::Fence(fence)) => {
+            Some((fence.reason, fence.epoch, fence.why))
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -219,14 +221,17 @@ fn a_target_that_lacks_much_catches_up_first() {
     fixture.beat(2).position = position(8, 10 << 20);
     ask(&mut fixture, 2);
     let lacks_bytes = 40 << 20;
-    assert_eq!(fixture.decide(), [Decision::PromoteWaits { target: NodeId(2), lacks_bytes }]);
+    assert_eq!(
+        fixture.decide(),
+        [ControllerAction::PromoteWaits { target: NodeId(2), lacks_bytes }]
+    );
     // All but the last bytes arrive in pieces, which are not on the target's disk yet.
     for _ in 0..38 {
         fixture.later(4_000_000);
         fixture.beat(2).incoming_bytes += 1 << 20;
         assert_eq!(fixture.decide(), []);
     }
-    let told = fixture.controller.promote_told().unwrap();
+    let told = fixture.controller.promote_progress().unwrap();
     assert_eq!((told.target, told.lacks_bytes, &told.called_off[..]), (2, 40 << 20, ""));
     (fixture.beat(2).position, fixture.beat(2).incoming_bytes) = (position(9, 50 << 20), 0);
     assert_eq!(fence(fixture.decide()).unwrap().0, i32::from(Reason::Promote));
@@ -240,12 +245,13 @@ fn a_promote_without_progress_is_cancelled_and_the_master_continues() {
     fixture.decide();
     fixture.later(5_000_000);
     let decided = fixture.decide();
-    let [Decision::PromoteCancelled { target: NodeId(2), asked_by, why }] = &decided[..] else {
+    let [ControllerAction::PromoteCancelled { target: NodeId(2), asked_by, why }] = &decided[..]
+    else {
         panic!("{decided:?}")
     };
     assert_eq!(asked_by, "ann");
     assert!(why.starts_with("n2 lacks 41943040 bytes of the master's file"), "{why}");
-    assert_eq!(&fixture.controller.promote_told().unwrap().called_off, why);
+    assert_eq!(&fixture.controller.promote_progress().unwrap().called_off, why);
     // It stays cancelled, even when the target has everything at last.
     fixture.beat(2).position = position(9, 50 << 20);
     fixture.later(5_000_000);
@@ -266,5 +272,5 @@ fn a_promote_ends_with_its_epoch() {
     let decided = fixture.decide();
     let why = "there was another election (epoch 2)".to_string();
     let (target, asked_by) = (NodeId(2), "ann".to_string());
-    assert_eq!(decided, [Decision::PromoteCancelled { target, asked_by, why }]);
+    assert_eq!(decided, [ControllerAction::PromoteCancelled { target, asked_by, why }]);
 }

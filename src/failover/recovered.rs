@@ -5,7 +5,7 @@
 //! epoch, and the node would recover forever. So the leader starts one when the node has everything that the master has
 //! announced. It prefers the same master, clients wait as in any election, and it happens at most once a minute.
 
-use super::controller::{Controller, Decision, View, name};
+use super::controller::{Controller, ControllerAction, View, name};
 use crate::delays::RECOVER_ELECTION_EVERY_MS;
 use crate::proto::control::Reason;
 use crate::types::NodeId;
@@ -16,7 +16,7 @@ impl Controller {
         &mut self,
         view: &View<'_>,
         master: NodeId,
-        out: &mut Vec<Decision>,
+        out: &mut Vec<ControllerAction>,
     ) -> bool {
         let epoch = view.state.epoch().0;
         let awaits = |id: &NodeId| {

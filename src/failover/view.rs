@@ -23,16 +23,16 @@ impl View<'_> {
         if id == self.me { Some(self.own_beat) } else { self.health.beat(id) }
     }
 
-    pub(super) fn look(&self, id: NodeId) -> PeerStatus {
+    pub(super) fn peer_status(&self, id: NodeId) -> PeerStatus {
         match id == self.me {
             true => PeerStatus::Alive,
-            false => self.health.look(id, self.timing.silence_ms, self.now),
+            false => self.health.peer_status(id, self.timing.silence_ms, self.now),
         }
     }
 
     /// Whether the node answers at present, and has sent a heartbeat.
     pub fn is_alive(&self, id: NodeId) -> bool {
-        self.look(id) == PeerStatus::Alive && self.beat(id).is_some()
+        self.peer_status(id) == PeerStatus::Alive && self.beat(id).is_some()
     }
 
     /// The heir, which takes over from a master that continues until then: the best of the voters that are in step

@@ -20,7 +20,7 @@ use crate::security::{DAY, Files, KeysInUse, SecurityError, Stamp};
 
 /// Changed files are read when they have stayed the same from one look to the next, since several of them are copied one
 /// after the other.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_EVERY: Duration = Duration::from_secs(2);
 
 pub struct CertificateWatch {
     keys: Arc<KeysInUse>,
@@ -59,7 +59,7 @@ impl CertificateWatch {
         to_core.put(Input::Certificate(self.report()));
         loop {
             let is_asked = tokio::select! {
-                () = sleep(LOOK_EVERY) => false,
+                () = sleep(POLL_EVERY) => false,
                 () = hung_up.notified() => true,
             };
             // A network file system may hang.

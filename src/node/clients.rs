@@ -343,7 +343,12 @@ impl Source for Hearing {
         self.stream.as_fd()
     }
 
-    fn hear(&mut self, scratch: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
+    fn read_inputs(
+        &mut self,
+        scratch: &mut [u8],
+        ending: bool,
+        out: &mut Vec<Input>,
+    ) -> ReadStatus {
         if self.unread.load(Ordering::Relaxed) {
             return ReadStatus::Enough;
         }

@@ -16,7 +16,7 @@ use super::agreed::{self, timing};
 use super::book;
 use super::certificate::CertificateWatch;
 use super::core::{Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Setup, StartError, start};
-use super::disk_space::{NeedsRoom, when_there_is_room};
+use super::disk_space::{NeedsSpace, when_there_is_space};
 use super::hello::Me;
 use super::identity::{self, IdentityError, mark_born, new_boot};
 use super::limits::{self, Limits};
@@ -32,7 +32,7 @@ use super::tokens::Tokens;
 use super::whereabouts;
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
 use crate::delays::FOUND_AFTER_MS;
-use crate::durus::TOLD_AT_ONCE;
+use crate::durus::INVALIDATIONS_AT_ONCE;
 use crate::node::core::io::{Action, Input, SMALL_COMMIT_BYTES_MAX};
 use crate::proto::control;
 use crate::proto::control::{OddityKind, RaftRecord};
@@ -137,12 +137,12 @@ fn start_again(has_passed: bool) -> ExitCode {
     ExitCode::FAILURE
 }
 
-impl NeedsRoom for NodeError {
-    fn needs_room(&self) -> Option<u64> {
+impl NeedsSpace for NodeError {
+    fn space_needed(&self) -> Option<u64> {
         match self {
-            NodeError::Prepare(error) => error.needs_room(),
-            NodeError::Identity(IdentityError::Disk(error)) => error.needs_room(),
-            NodeError::Start(error) => error.needs_room(),
+            NodeError::Prepare(error) => error.space_needed(),
+            NodeError::Identity(IdentityError::Disk(error)) => error.space_needed(),
+            NodeError::Start(error) => error.space_needed(),
             _ => None,
         }
     }
@@ -212,7 +212,7 @@ fn run_node(
     let times = Arc::new(StepTimes::default());
     let told_times = times.clone();
     let begin = || begin(&config, &process, clock, log);
-    let begun = when_there_is_room(&config, exit_with_stdin, log, begin)?;
+    let begun = when_there_is_space(&config, exit_with_stdin, log, begin)?;
     let Begun { prepared, boot, mut core, raft_log } = begun;
 
     let others = config.members.iter().map(|member| member.id).filter(|id| *id != config.node);
@@ -324,7 +324,7 @@ fn setup(
         fetch_bytes: FETCH_BYTES_MAX,
         sent_again_bytes_max: SENT_AGAIN_BYTES_MAX,
         follow_bytes: FOLLOW_BYTES,
-        told_at_once: TOLD_AT_ONCE,
+        invalidations_at_once: INVALIDATIONS_AT_ONCE,
         fetch_bytes_per_s_max: Some(config.limits.fetch_bytes_per_s_max).filter(|max| *max > 0),
         pacing: Pacing::default(),
         // `mark_born` writes this before the node runs.

@@ -24,18 +24,18 @@ use crate::config::Config;
 use crate::disk::posix::PosixDisk;
 use crate::storage::{Disk, disk_space};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 const TRY_EVERY_MAX: Duration = Duration::from_secs(60);
 
 /// An error that may be caused by a full disk.
-pub trait NeedsRoom: std::fmt::Display {
+pub trait NeedsSpace: std::fmt::Display {
     /// How many bytes must be free before another attempt makes sense; None if the error has another reason.
-    fn needs_room(&self) -> Option<u64>;
+    fn space_needed(&self) -> Option<u64>;
 }
 
 /// Runs `begin` until it no longer fails because of a full disk. With `ends_with_stdin` the process ends when standard
 /// input ends.
-pub fn when_there_is_room<T, E: NeedsRoom>(
+pub fn when_there_is_space<T, E: NeedsSpace>(
     config: &Config,
     ends_with_stdin: bool,
     log: &Logger,
@@ -46,7 +46,7 @@ pub fn when_there_is_room<T, E: NeedsRoom>(
     let free = || disk.free_bytes().unwrap_or(u64::MAX);
     let (mut needed, mut why) =
         (disk_space::needed(&disk), "the previous process stopped for this reason".to_owned());
-    let (mut pause, mut tried) = (LOOK_EVERY, None::<Instant>);
+    let (mut pause, mut tried) = (POLL_EVERY, None::<Instant>);
     let mut waiting: Option<Waiting> = None;
     loop {
         if free() >= needed && tried.is_none_or(|at| at.elapsed() >= pause) {
@@ -56,10 +56,10 @@ pub fn when_there_is_room<T, E: NeedsRoom>(
             // The waiting pages use the node's own port, so they must close first.
             let was_waiting = waiting.take().is_some();
             let error = match begin() {
-                Err(error) if error.needs_room().is_some() => error,
+                Err(error) if error.space_needed().is_some() => error,
                 result => return result,
             };
-            needed = error.needs_room().unwrap_or(0);
+            needed = error.space_needed().unwrap_or(0);
             why = error.to_string();
             pause = if was_waiting { (2 * pause).min(TRY_EVERY_MAX) } else { pause };
             tried = Some(Instant::now());
@@ -73,7 +73,7 @@ pub fn when_there_is_room<T, E: NeedsRoom>(
             warn!(log, "{}", word; "why" => &why);
             waiting = Some(Waiting::begin(config, ends_with_stdin, word, log));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_EVERY);
     }
 }
 
@@ -101,7 +101,7 @@ impl Drop for Waiting {
         self.goes_on.store(true, Ordering::Release);
         if let Some(pages) = self.pages.take() {
             // The listener is closed when this returns.
-            pages.shutdown_timeout(LOOK_EVERY);
+            pages.shutdown_timeout(POLL_EVERY);
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::telemetry::testing::Lines;
 
 #[derive(Debug)]
 enum Fails {
-    NoRoom(u64),
+    NoSpace(u64),
     Otherwise,
 }
 
@@ -18,10 +18,10 @@ impl std::fmt::Display for Fails {
     }
 }
 
-impl NeedsRoom for Fails {
-    fn needs_room(&self) -> Option<u64> {
+impl NeedsSpace for Fails {
+    fn space_needed(&self) -> Option<u64> {
         match self {
-            Fails::NoRoom(needed) => Some(*needed),
+            Fails::NoSpace(needed) => Some(*needed),
             Fails::Otherwise => None,
         }
     }
@@ -43,12 +43,12 @@ fn only_a_full_disk_makes_the_start_wait() {
     let begin = || {
         tries.set(tries.get() + 1);
         match tries.get() {
-            1 => Err(Fails::NoRoom(1)),
+            1 => Err(Fails::NoSpace(1)),
             2 => Err(Fails::Otherwise),
             _ => Ok(()),
         }
     };
-    let failed = when_there_is_room(&config, false, &lines.logger(), begin);
+    let failed = when_there_is_space(&config, false, &lines.logger(), begin);
     assert!(matches!(failed, Err(Fails::Otherwise)));
     assert_eq!(tries.get(), 2);
     let text = lines.text();
@@ -69,7 +69,7 @@ fn the_start_waits_for_the_recorded_space() {
     // The call never returns, as expected, so it runs in another thread.
     let lines = Lines::default();
     let log = lines.logger();
-    std::thread::spawn(move || when_there_is_room(&config, false, &log, || Ok::<_, Fails>(())));
+    std::thread::spawn(move || when_there_is_space(&config, false, &log, || Ok::<_, Fails>(())));
     std::thread::sleep(Duration::from_millis(1500));
     let text = lines.text();
     assert!(

@@ -21,7 +21,7 @@ use crate::storage::{Disk, DiskError, whole};
 use crate::types::{BootId, NodeId};
 
 pub(super) const NAME: &str = "identity.toml";
-const FORMAT: u32 = 1;
+const IDENTITY_FORMAT: u32 = 1;
 /// Marks the copy at the end of the file. After it follow the checksum and the text, with tabs instead of newlines.
 const COPY: &str = "# not to be edited: ";
 /// An identity is never longer.
@@ -123,7 +123,7 @@ fn write(disk: &dyn Disk, cluster: &str, node: NodeId, known: Known) -> Result<(
 
 fn text_of(cluster: &str, node: NodeId, known: Known) -> String {
     let identity = Identity {
-        format: FORMAT,
+        format: IDENTITY_FORMAT,
         cluster: cluster.to_string(),
         node: node.0,
         disk_uuid: format!("{:032x}", u128::from_be_bytes(known.disk_uuid)),
@@ -166,8 +166,8 @@ fn parsed(disk: &dyn Disk) -> Result<(Identity, bool), IdentityError> {
         text.split_inclusive('\n').filter(|line| !line.contains('\t')).collect()
     });
     let identity: Identity = toml::from_str(&text).map_err(|error| damaged(error.message()))?;
-    if identity.format != FORMAT {
-        return Err(damaged(&format!("format {}, not {FORMAT}", identity.format)));
+    if identity.format != IDENTITY_FORMAT {
+        return Err(damaged(&format!("format {}, not {IDENTITY_FORMAT}", identity.format)));
     }
     Ok((identity, mended))
 }

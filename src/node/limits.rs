@@ -38,10 +38,10 @@ struct Limit {
 
 /// Allows one line in the log per second, however often something happens.
 #[derive(Default)]
-pub struct Seldom(Mutex<Said>);
+pub struct Seldom(Mutex<LastLogged>);
 
 #[derive(Default)]
-struct Said {
+struct LastLogged {
     at: Option<Instant>,
     /// How often it has happened since the last line.
     left_out: u64,

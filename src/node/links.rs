@@ -202,7 +202,7 @@ impl Links {
     }
 
     /// What this node tells the others from now on: the greatest id that a member ever had, and whether this node has moved.
-    pub fn set_told(&self, last_node: u64, moved: bool) {
+    pub fn set_hello_fields(&self, last_node: u64, moved: bool) {
         self.wiring.me.last_node.store(last_node, Ordering::Release);
         self.wiring.me.moved.store(moved, Ordering::Release);
     }

@@ -433,7 +433,12 @@ impl Source for Hearing {
         self.stream.as_fd()
     }
 
-    fn hear(&mut self, scratch: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
+    fn read_inputs(
+        &mut self,
+        scratch: &mut [u8],
+        ending: bool,
+        out: &mut Vec<Input>,
+    ) -> ReadStatus {
         let end = match self.read(scratch, out) {
             Ok(None) => return ReadStatus::Enough,
             Ok(Some(0)) => Ok(()),

@@ -90,18 +90,18 @@ async fn messages_that_came_with_the_end_of_the_handshake_are_heard() {
     let (to_core, mut reactor) = InputSender::channel().unwrap();
     let (says_end, mut end_said) = oneshot::channel();
     let _attached = to_core.attach(Box::new(Hearing::new(frames, from, says_end).unwrap()));
-    let mut hear = |wanted: usize| {
+    let mut receive = |wanted: usize| {
         let (mut inputs, began) = (Vec::new(), Instant::now());
         while inputs.len() < wanted {
             assert!(began.elapsed() < SOON, "only heard {:?}", heard(&inputs));
-            assert!(reactor.hear(SOON, &mut inputs));
+            assert!(reactor.poll_inputs(SOON, &mut inputs));
         }
         heard(&inputs)
     };
-    assert_eq!(hear(3), [1, 40_000, 3]);
+    assert_eq!(receive(3), [1, 40_000, 3]);
     tls.writer().write_all(&later).unwrap();
     write_once(&mut stream, &mut tls);
-    assert_eq!(hear(1), [1000]);
+    assert_eq!(receive(1), [1000]);
 
     // After much data the sender changes its key. The answer to that is never sent, and nobody waits for it.
     for len in [5, 6, 7] {
@@ -110,13 +110,13 @@ async fn messages_that_came_with_the_end_of_the_handshake_are_heard() {
         frame::encode(&beat("z".repeat(len)), &mut plain);
         tls.writer().write_all(&plain).unwrap();
         write_once(&mut stream, &mut tls);
-        assert_eq!(hear(1), [len]);
+        assert_eq!(receive(1), [len]);
     }
 
     // A record that nobody with the key has written ends the connection.
     stream.write_all(b"\x17\x03\x03\x00\x20 these bytes are not encrypted..").unwrap();
     let ended = loop {
-        reactor.hear(SOON, &mut Vec::new());
+        reactor.poll_inputs(SOON, &mut Vec::new());
         if let Ok(ended) = end_said.try_recv() {
             break ended;
         }

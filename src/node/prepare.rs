@@ -56,12 +56,12 @@ pub enum PrepareError {
 
 impl PrepareError {
     /// How many bytes must be free before another attempt makes sense; None if the error has another reason.
-    pub fn needs_room(&self) -> Option<u64> {
+    pub fn space_needed(&self) -> Option<u64> {
         match self {
             PrepareError::Disk(error)
             | PrepareError::Identity(IdentityError::Disk(error))
             | PrepareError::Rescue(RescueError::Disk(error))
-            | PrepareError::ImportShelf(ShelfError::Io(error)) => error.needs_room(),
+            | PrepareError::ImportShelf(ShelfError::Io(error)) => error.space_needed(),
             PrepareError::Make { source, .. } => {
                 let full = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
                 full.contains(&source.kind()).then_some(disk_space::START_BYTES)

@@ -31,7 +31,8 @@ pub trait Source: Send {
 
     /// Reads once, into `scratch`. `ending` says that the other side has closed; only reading until the end confirms
     /// it.
-    fn hear(&mut self, scratch: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus;
+    fn read_inputs(&mut self, scratch: &mut [u8], ending: bool, out: &mut Vec<Input>)
+    -> ReadStatus;
 }
 
 /// What to do next with a source.
@@ -188,7 +189,7 @@ impl Reactor {
     }
 
     /// Waits for inputs, but not longer than `wait`, and appends them to `out`. Returns false if no sender is left.
-    pub fn hear(&mut self, wait: Duration, out: &mut Vec<Input>) -> bool {
+    pub fn poll_inputs(&mut self, wait: Duration, out: &mut Vec<Input>) -> bool {
         let took_some = self.take_queued(out);
         let idle = out.is_empty() && self.ready.is_empty();
         if idle && !took_some {
@@ -312,7 +313,7 @@ impl Reactor {
             }
             let id = self.ready.pop_front().expect("counted");
             let Some(attendance) = self.sources.get_mut(&id) else { continue };
-            match attendance.source.hear(&mut self.scratch, attendance.ending, out) {
+            match attendance.source.read_inputs(&mut self.scratch, attendance.ending, out) {
                 ReadStatus::More => self.ready.push_back(id),
                 ReadStatus::Enough => attendance.ready = false,
                 ReadStatus::Ended => self.detach(id),
@@ -349,7 +350,12 @@ mod tests {
             self.0.as_fd()
         }
 
-        fn hear(&mut self, scratch: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
+        fn read_inputs(
+            &mut self,
+            scratch: &mut [u8],
+            ending: bool,
+            out: &mut Vec<Input>,
+        ) -> ReadStatus {
             match read(self.0.as_fd(), &mut scratch[..4]).unwrap() {
                 None => ReadStatus::Enough,
                 Some(0) => ReadStatus::Ended,
@@ -368,7 +374,7 @@ mod tests {
         (theirs, to_core.attach(Box::new(Lines(ours))))
     }
 
-    fn said(inputs: &[Input]) -> Vec<u8> {
+    fn received_bytes(inputs: &[Input]) -> Vec<u8> {
         let bytes = inputs.iter().filter_map(|input| match input {
             Input::ClientData { bytes, .. } => Some(bytes.to_vec()),
             _ => None,
@@ -377,14 +383,14 @@ mod tests {
     }
 
     /// Reads until this many bytes have arrived.
-    fn hear(reactor: &mut Reactor, wanted: usize) -> Vec<u8> {
+    fn receive(reactor: &mut Reactor, wanted: usize) -> Vec<u8> {
         let mut out = Vec::new();
         let until = Instant::now() + LONG;
-        while said(&out).len() < wanted {
-            assert!(Instant::now() < until, "heard {:?}", said(&out));
-            assert!(reactor.hear(LONG, &mut out));
+        while received_bytes(&out).len() < wanted {
+            assert!(Instant::now() < until, "heard {:?}", received_bytes(&out));
+            assert!(reactor.poll_inputs(LONG, &mut out));
         }
-        said(&out)
+        received_bytes(&out)
     }
 
     #[test]
@@ -392,7 +398,7 @@ mod tests {
         let (to_core, mut reactor) = InputSender::channel().unwrap();
         let (mut client, attached) = pair(&to_core);
         client.write_all(b"early").unwrap();
-        assert_eq!(hear(&mut reactor, 5), b"early");
+        assert_eq!(receive(&mut reactor, 5), b"early");
         // First the socket wakes the thread, then the queue.
         let late = std::thread::spawn(move || {
             std::thread::sleep(SHORT);
@@ -401,10 +407,10 @@ mod tests {
             to_core.put(Input::Stop);
             (client, to_core)
         });
-        assert_eq!(hear(&mut reactor, 10), b"0123456789");
+        assert_eq!(receive(&mut reactor, 10), b"0123456789");
         let mut out = Vec::new();
         while out.is_empty() {
-            assert!(reactor.hear(LONG, &mut out));
+            assert!(reactor.poll_inputs(LONG, &mut out));
         }
         assert!(matches!(out[..], [Input::Stop]));
         let (mut client, to_core) = late.join().unwrap();
@@ -413,11 +419,11 @@ mod tests {
         client.write_all(b"lost").unwrap();
         to_core.put(Input::Stop);
         let mut out = Vec::new();
-        reactor.hear(SHORT, &mut out);
-        reactor.hear(SHORT, &mut out);
+        reactor.poll_inputs(SHORT, &mut out);
+        reactor.poll_inputs(SHORT, &mut out);
         assert!(matches!(out[..], [Input::Stop]));
         drop(to_core);
-        assert!(!reactor.hear(SHORT, &mut Vec::new()) && reactor.sources.is_empty());
+        assert!(!reactor.poll_inputs(SHORT, &mut Vec::new()) && reactor.sources.is_empty());
     }
 
     /// While the thread polls, nothing needs to wake it.
@@ -439,8 +445,8 @@ mod tests {
         let (mut heard, mut stops) = (Vec::new(), 0);
         while stops < 3 {
             let mut out = Vec::new();
-            assert!(reactor.hear(2 * LONG, &mut out));
-            heard.extend(said(&out));
+            assert!(reactor.poll_inputs(2 * LONG, &mut out));
+            heard.extend(received_bytes(&out));
             stops += out.iter().filter(|input| matches!(input, Input::Stop)).count();
         }
         assert_eq!(heard, b"0123456789".repeat(3));
@@ -475,9 +481,9 @@ mod tests {
         let (mut client, _attached) = pair(&to_core);
         client.write_all(b"by").unwrap();
         drop(client);
-        assert_eq!(hear(&mut reactor, 2), b"by");
+        assert_eq!(receive(&mut reactor, 2), b"by");
         let mut out = Vec::new();
-        reactor.hear(SHORT, &mut out);
+        reactor.poll_inputs(SHORT, &mut out);
         assert!(reactor.sources.is_empty());
     }
 
@@ -489,7 +495,7 @@ mod tests {
         loud.write_all(&[b'x'; 4000]).unwrap();
         quiet.write_all(b"hi").unwrap();
         let mut out = Vec::new();
-        reactor.hear(LONG, &mut out);
-        assert!(said(&out).ends_with(b"hi"), "{:?}", said(&out).len());
+        reactor.poll_inputs(LONG, &mut out);
+        assert!(received_bytes(&out).ends_with(b"hi"), "{:?}", received_bytes(&out).len());
     }
 }

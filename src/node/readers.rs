@@ -30,7 +30,7 @@ const QUIET: Duration = Duration::from_millis(20);
 const WAIT_MAX: Duration = Duration::from_millis(5);
 /// How often a reader checks whether the sync has ended. So the disk's thread need not wake anyone, and a reader
 /// without a processor cannot delay it.
-const LOOK_EVERY: Duration = Duration::from_micros(50);
+const POLL_EVERY: Duration = Duration::from_micros(50);
 
 /// What the data disk's thread tells the readers.
 pub struct Syncs {
@@ -71,7 +71,7 @@ impl Syncs {
     fn wait(&self) -> usize {
         let began = Instant::now();
         while self.under_way.load(Ordering::Relaxed) && began.elapsed() < WAIT_MAX {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_EVERY);
         }
         if self.is_quiet() { READS_ALONE } else { READS_BESIDE_COMMITS }
     }

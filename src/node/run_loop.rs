@@ -84,13 +84,13 @@ pub fn run<M: Machine, E>(
     loop {
         let deadline = machine.deadline();
         let wait = Duration::from_micros(deadline.saturating_sub(clock.now().mono_us));
-        if !reactor.hear(wait, &mut inputs) {
+        if !reactor.poll_inputs(wait, &mut inputs) {
             return None;
         }
         let overdue = Duration::from_micros(clock.now().mono_us.saturating_sub(deadline));
         if overdue > AWAY {
             std::thread::sleep(CATCH_UP);
-            reactor.hear(Duration::ZERO, &mut inputs);
+            reactor.poll_inputs(Duration::ZERO, &mut inputs);
         }
         for input in inputs.drain(..) {
             step(machine, clock, input, &mut out, times, log);

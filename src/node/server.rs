@@ -351,7 +351,7 @@ impl Outlet<Exit> for Outlets {
                 self.book.update(members, &self.config);
                 self.links.connect(&self.book);
                 // After the members: a new one must not be told that it was removed.
-                self.links.set_told(last_node, moved);
+                self.links.set_hello_fields(last_node, moved);
             }
             Action::ClientSend { conn, bytes } => self.clients.send(conn, bytes),
             Action::ClientRead { conn, on } => self.clients.read(conn, on),

@@ -37,10 +37,10 @@ pub struct Build {
     read: u64,
     /// False for a plain file of stock Durus.
     has_seal: bool,
-    stage: Stage,
+    stage: BuildStage,
 }
 
-enum Stage {
+enum BuildStage {
     /// For a file to which nothing is written: opens it, and then reads all of it.
     Start(String),
     Read(Box<History>),
@@ -85,7 +85,7 @@ struct Base {
 impl Build {
     /// Builds the base from `file`, which must contain all transactions up to `f`.
     pub fn new(file: String, generation: Generation, p: Seq, f: Seq, to: String) -> Build {
-        let stage = Stage::Mark(Mark::between(file, p, f));
+        let stage = BuildStage::Mark(Mark::between(file, p, f));
         Build { generation, to, block_bytes: None, read: 0, has_seal: true, stage }
     }
 
@@ -103,7 +103,7 @@ impl Build {
             block_bytes: None,
             read: 0,
             has_seal: true,
-            stage: Stage::Start(file),
+            stage: BuildStage::Start(file),
         }
     }
 
@@ -115,13 +115,13 @@ impl Build {
     /// Bytes read and written so far.
     pub(super) fn moved(&self) -> u64 {
         match &self.stage {
-            Stage::Start(_) | Stage::Over => 0,
-            Stage::Read(history) => history.position().0,
-            Stage::Mark(mark) => mark.moved(),
-            Stage::Walk(base, _) | Stage::Rest(base, _) | Stage::Map { base, .. } => {
-                self.read + base.moved()
-            }
-            Stage::Hash { base, at, .. } => self.read + base.moved() + at,
+            BuildStage::Start(_) | BuildStage::Over => 0,
+            BuildStage::Read(history) => history.position().0,
+            BuildStage::Mark(mark) => mark.moved(),
+            BuildStage::Walk(base, _)
+            | BuildStage::Rest(base, _)
+            | BuildStage::Map { base, .. } => self.read + base.moved(),
+            BuildStage::Hash { base, at, .. } => self.read + base.moved() + at,
         }
     }
 
@@ -130,23 +130,23 @@ impl Build {
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
-        let permille = match std::mem::replace(&mut self.stage, Stage::Over) {
-            Stage::Start(file) => {
-                self.stage = Stage::Read(Box::new(History::new(disk, &file, None)?));
+        let permille = match std::mem::replace(&mut self.stage, BuildStage::Over) {
+            BuildStage::Start(file) => {
+                self.stage = BuildStage::Read(Box::new(History::new(disk, &file, None)?));
                 0
             }
-            Stage::Read(history) => self.read(history, disk)?,
-            Stage::Mark(mark) => self.mark(mark, disk)?,
-            Stage::Walk(base, walk) => self.walk(base, walk)?,
-            Stage::Rest(base, rest) => self.rest(base, rest)?,
-            Stage::Map { base, stitch, shape, slot } => self.map(base, stitch, shape, slot)?,
-            Stage::Hash { base, hash, reader, at } => {
+            BuildStage::Read(history) => self.read(history, disk)?,
+            BuildStage::Mark(mark) => self.mark(mark, disk)?,
+            BuildStage::Walk(base, walk) => self.walk(base, walk)?,
+            BuildStage::Rest(base, rest) => self.rest(base, rest)?,
+            BuildStage::Map { base, stitch, shape, slot } => self.map(base, stitch, shape, slot)?,
+            BuildStage::Hash { base, hash, reader, at } => {
                 match self.hash(base, hash, reader, at, disk)? {
                     Ok(built) => return Ok(Step::Done(JobOutcome::Built(built))),
                     Err(permille) => permille,
                 }
             }
-            Stage::Over => panic!("a build that is over was stepped again"),
+            BuildStage::Over => panic!("a build that is over was stepped again"),
         };
         Ok(Step::More { permille })
     }
@@ -154,7 +154,7 @@ impl Build {
     fn read(&mut self, mut history: Box<History>, disk: &dyn Disk) -> Result<u32, JobError> {
         if !history.step()? {
             let (part, whole) = history.position();
-            self.stage = Stage::Read(history);
+            self.stage = BuildStage::Read(history);
             return Ok(between(0, 500, part, whole));
         }
         if !history.index.contains(Oid::ROOT) {
@@ -172,7 +172,7 @@ impl Build {
     fn begin_walk(&mut self, base: Base) {
         let mut walk = Walk::default();
         walk.add(Oid::ROOT, &base.history.index);
-        self.stage = Stage::Walk(Box::new(base), walk);
+        self.stage = BuildStage::Walk(Box::new(base), walk);
     }
 
     fn mark(&mut self, mut mark: Mark, disk: &dyn Disk) -> Result<u32, JobError> {
@@ -184,7 +184,7 @@ impl Build {
                 Ok(500)
             }
             Step::More { permille } => {
-                self.stage = Stage::Mark(mark);
+                self.stage = BuildStage::Mark(mark);
                 Ok(permille / 2)
             }
             Step::Done(_) => panic!("a mark had another result"),
@@ -197,7 +197,7 @@ impl Build {
             let next = walk.next(&base.history.index, &mut base.records)?;
             let Some((oid, raw)) = next else {
                 let rest = base.rest_after(&walk.seen);
-                self.stage = Stage::Rest(base, Box::new(rest.into_iter()));
+                self.stage = BuildStage::Rest(base, Box::new(rest.into_iter()));
                 return Ok(800);
             };
             base.index.insert(oid, base.out.end());
@@ -206,7 +206,7 @@ impl Build {
             bytes += raw.len() as u64;
         }
         let permille = base.progress();
-        self.stage = Stage::Walk(base, walk);
+        self.stage = BuildStage::Walk(base, walk);
         Ok(permille)
     }
 
@@ -229,7 +229,7 @@ impl Build {
             bytes += raw.len() as u64;
         }
         let permille = base.progress();
-        self.stage = Stage::Rest(base, rest);
+        self.stage = BuildStage::Rest(base, rest);
         Ok(permille)
     }
 
@@ -242,7 +242,7 @@ impl Build {
             return Err(JobError::MapTooLarge { name, oid: last.unwrap_or_default() });
         };
         base.out.push(&shape.head())?;
-        self.stage = Stage::Map { base, stitch: Stitch::new(shape), shape, slot: 0 };
+        self.stage = BuildStage::Map { base, stitch: Stitch::new(shape), shape, slot: 0 };
         Ok(())
     }
 
@@ -259,7 +259,7 @@ impl Build {
             slot += 1;
         }
         if slot < shape.slots {
-            self.stage = Stage::Map { base, stitch, shape, slot };
+            self.stage = BuildStage::Map { base, stitch, shape, slot };
             return Ok(between(800, 900, slot, shape.slots));
         }
         base.out.flush()?;
@@ -268,7 +268,7 @@ impl Build {
         base.out.file.write_at(LENGTH_AT, &length.to_be_bytes())?;
         let reader = Reader::new(base.out.file.clone(), shape.end());
         let hash = Hashes { whole: Sha1::new(), blocks: self.block_bytes.map(Lister::new) };
-        self.stage = Stage::Hash { base, hash, reader, at: 0 };
+        self.stage = BuildStage::Hash { base, hash, reader, at: 0 };
         Ok(900)
     }
 
@@ -290,7 +290,7 @@ impl Build {
         let at = at + piece;
         if at < reader.end() {
             let permille = between(900, 1000, at, reader.end());
-            self.stage = Stage::Hash { base, hash, reader, at };
+            self.stage = BuildStage::Hash { base, hash, reader, at };
             return Ok(Err(permille));
         }
         let before = Chain(hash.whole.finalize().into());

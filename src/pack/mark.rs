@@ -39,10 +39,10 @@ pub struct Mark {
     skipped: u64,
     walked: u64,
     moved: u64,
-    stage: Stage,
+    stage: MarkStage,
 }
 
-enum Stage {
+enum MarkStage {
     Start,
     /// Reads the file up to P.
     Read(Box<History>),
@@ -58,16 +58,16 @@ enum Stage {
 impl Mark {
     /// A mark with P = F.
     pub fn new(file: String, p: Seq) -> Mark {
-        Mark::begin(file, p, p, Stage::Start)
+        Mark::begin(file, p, p, MarkStage::Start)
     }
 
     /// A mark at (P, F).
     pub fn between(file: String, p: Seq, f: Seq) -> Mark {
         assert!(p <= f, "a mark from {p} to {f}");
-        Mark::begin(file, p, f, Stage::Start)
+        Mark::begin(file, p, f, MarkStage::Start)
     }
 
-    fn begin(file: String, p: Seq, f: Seq, stage: Stage) -> Mark {
+    fn begin(file: String, p: Seq, f: Seq, stage: MarkStage) -> Mark {
         let (reached_bytes, touched_bytes, skipped, walked, moved) = (0, 0, 0, 0, 0);
         Mark { file, p, f, reached_bytes, touched_bytes, skipped, walked, moved, stage }
     }
@@ -76,7 +76,7 @@ impl Mark {
     pub fn extend(file: String, marked: Marked, f: Seq) -> Mark {
         assert!(marked.f <= f, "a mark at {} cannot be extended to {f}", marked.f);
         let (reached_bytes, skipped) = (marked.reached_bytes, marked.history.position().0);
-        let stage = Stage::ReadOn(marked.history, marked.reached);
+        let stage = MarkStage::ReadOn(marked.history, marked.reached);
         Mark { reached_bytes, skipped, ..Mark::begin(file, marked.p, f, stage) }
     }
 
@@ -85,22 +85,22 @@ impl Mark {
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
-        let permille = match std::mem::replace(&mut self.stage, Stage::Over) {
-            Stage::Start => {
+        let permille = match std::mem::replace(&mut self.stage, MarkStage::Over) {
+            MarkStage::Start => {
                 let history = History::new(disk, &self.file, Some(self.p))?;
-                self.stage = Stage::Read(Box::new(history));
+                self.stage = MarkStage::Read(Box::new(history));
                 0
             }
-            Stage::Read(history) => self.read(history)?,
-            Stage::Reach(history, walk, records) => self.reach(history, walk, records)?,
-            Stage::ReadOn(history, reached) => self.read_on(history, reached)?,
-            Stage::Close(history, reached, walk, records) => {
+            MarkStage::Read(history) => self.read(history)?,
+            MarkStage::Reach(history, walk, records) => self.reach(history, walk, records)?,
+            MarkStage::ReadOn(history, reached) => self.read_on(history, reached)?,
+            MarkStage::Close(history, reached, walk, records) => {
                 match self.close(history, reached, walk, records)? {
                     Some(marked) => return Ok(Step::Done(JobOutcome::Marked(marked))),
                     None => 950,
                 }
             }
-            Stage::Over => panic!("a mark that is over was stepped again"),
+            MarkStage::Over => panic!("a mark that is over was stepped again"),
         };
         Ok(Step::More { permille })
     }
@@ -110,7 +110,7 @@ impl Mark {
         let (part, whole) = history.position();
         self.moved = part;
         if !reached {
-            self.stage = Stage::Read(history);
+            self.stage = MarkStage::Read(history);
             return Ok(between(0, 400, part, whole));
         }
         if !history.index.contains(Oid::ROOT) {
@@ -119,7 +119,7 @@ impl Mark {
         let mut walk = Walk::default();
         walk.add(Oid::ROOT, &history.index);
         let records = history.records();
-        self.stage = Stage::Reach(history, walk, records);
+        self.stage = MarkStage::Reach(history, walk, records);
         Ok(400)
     }
 
@@ -133,11 +133,11 @@ impl Mark {
         self.count(&history, &records);
         if over {
             self.walked += records.read;
-            self.stage = Stage::ReadOn(history, walk.seen);
+            self.stage = MarkStage::ReadOn(history, walk.seen);
             return Ok(800);
         }
         let (part, whole) = walk.progress(&history.index);
-        self.stage = Stage::Reach(history, walk, records);
+        self.stage = MarkStage::Reach(history, walk, records);
         Ok(between(400, 800, part, whole))
     }
 
@@ -148,7 +148,7 @@ impl Mark {
     ) -> Result<u32, JobError> {
         history.aim(self.f)?;
         if !history.step()? {
-            self.stage = Stage::ReadOn(history, reached);
+            self.stage = MarkStage::ReadOn(history, reached);
             return Ok(850);
         }
         let mut walk = Walk::beyond(reached.clone());
@@ -156,7 +156,7 @@ impl Mark {
             walk.add(Oid(oid), &history.index);
         }
         let records = history.records();
-        self.stage = Stage::Close(history, reached, walk, records);
+        self.stage = MarkStage::Close(history, reached, walk, records);
         Ok(900)
     }
 
@@ -170,7 +170,7 @@ impl Mark {
         let over = walk_some(&history, &mut walk, &mut records, &mut self.touched_bytes)?;
         self.count(&history, &records);
         if !over {
-            self.stage = Stage::Close(history, reached, walk, records);
+            self.stage = MarkStage::Close(history, reached, walk, records);
             return Ok(None);
         }
         let kept = walk.seen;

@@ -122,14 +122,14 @@ pub enum ReplicaError {
 }
 
 /// The error of a source that was read through the trait `DiskFile`.
-fn said(error: &DiskError) -> Option<SourceError> {
+fn source_error(error: &DiskError) -> Option<SourceError> {
     let DiskError::Io { source, .. } = error else { return None };
     source.get_ref()?.downcast_ref::<SourceError>().cloned()
 }
 
 impl From<DiskError> for ReplicaError {
     fn from(error: DiskError) -> ReplicaError {
-        said(&error).map_or(ReplicaError::Disk(error), ReplicaError::Source)
+        source_error(&error).map_or(ReplicaError::Disk(error), ReplicaError::Source)
     }
 }
 

@@ -59,7 +59,7 @@ pub enum Brings {
 
 /// A slave's reply to an append that it took. All positions in it are in the master's file as well.
 #[derive(Clone, Copy, Debug)]
-pub struct Said {
+pub struct AppendAck {
     /// The slave has everything up to here durably.
     pub durable: Tip,
     /// The slave has written everything up to here.
@@ -201,7 +201,7 @@ impl Follower {
     }
 
     /// Whether the slave has not been told yet that this much is committed.
-    pub fn has_news(&self, committed: Seq) -> bool {
+    pub fn has_update(&self, committed: Seq) -> bool {
         committed > self.commit_sent
     }
 
@@ -265,7 +265,7 @@ impl Follower {
     }
 
     /// The slave has taken an append.
-    pub fn matched(&mut self, said: Said, now: Now) {
+    pub fn matched(&mut self, said: AppendAck, now: Now) {
         self.moved.is_at(said.durable.offset + said.written.offset + said.incoming);
         // Ignores a number that was never used.
         let number = if said.number > self.number { 0 } else { said.number };
@@ -286,7 +286,7 @@ impl Follower {
         self.judge_pieces(&said, number);
     }
 
-    fn begin_streaming(&mut self, said: &Said, now: Now) {
+    fn begin_streaming(&mut self, said: &AppendAck, now: Now) {
         self.state = State::Streaming;
         self.sent = said.written;
         self.commit_sent = Seq(0);
@@ -313,7 +313,7 @@ impl Follower {
     }
 
     /// Checks that the slave has as much of the transaction in pieces as it should.
-    fn judge_pieces(&mut self, said: &Said, number: u64) {
+    fn judge_pieces(&mut self, said: &AppendAck, number: u64) {
         if let Some((last, seq)) = self.finished
             && number >= last
         {

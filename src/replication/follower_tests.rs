@@ -29,8 +29,8 @@ fn plan(slave: &mut Follower, tip: Tip, committed: u64, ms: u64) -> Option<Plan>
     slave.plan(tip, Seq(committed), end_of, at(ms))
 }
 
-fn said(durable: u64, written: u64, number: u64) -> Said {
-    Said { durable: tip(durable), written: tip(written), number, incoming: 0 }
+fn said(durable: u64, written: u64, number: u64) -> AppendAck {
+    AppendAck { durable: tip(durable), written: tip(written), number, incoming: 0 }
 }
 
 fn whole_bytes(plan: &Plan) -> u64 {
@@ -120,8 +120,8 @@ fn pieces(slave: &mut Follower, tip: Tip, ms: u64) -> Vec<(u64, u64)> {
     sent
 }
 
-fn has(incoming: u64, number: u64) -> Said {
-    Said { incoming, ..said(5, 5, number) }
+fn has(incoming: u64, number: u64) -> AppendAck {
+    AppendAck { incoming, ..said(5, 5, number) }
 }
 
 fn with_pieces() -> Follower {
@@ -196,10 +196,10 @@ fn the_last_piece_is_followed_by_what_comes_next() {
     let next = slave.plan(seventh, Seq(5), end_of, at(1)).unwrap();
     assert_eq!((next.prev, whole_bytes(&next)), (long_tip(6), 999));
     slave.sent(seventh, 100, Seq(5), at(1));
-    let written = Said { durable: tip(5), written: long_tip(6), number: 2, incoming: 0 };
+    let written = AppendAck { durable: tip(5), written: long_tip(6), number: 2, incoming: 0 };
     slave.matched(written, at(2));
     assert!(!slave.is_sent_pieces() && slave.is_streaming());
-    let all = Said { durable: seventh, written: seventh, number: 3, incoming: 0 };
+    let all = AppendAck { durable: seventh, written: seventh, number: 3, incoming: 0 };
     slave.matched(all, at(3));
     assert_eq!((slave.acked(), slave.in_flight_bytes), (seventh, 0));
 }

@@ -75,7 +75,7 @@ impl Doubtful for DiskError {
             DiskError::Io { .. }
             | DiskError::Missing { .. }
             | DiskError::NotCached { .. }
-            | DiskError::NoRoom { .. } => Vec::new(),
+            | DiskError::NoSpace { .. } => Vec::new(),
         }
     }
 
@@ -87,7 +87,7 @@ impl Doubtful for DiskError {
             DiskError::Io { .. }
             | DiskError::Missing { .. }
             | DiskError::NotCached { .. }
-            | DiskError::NoRoom { .. } => None,
+            | DiskError::NoSpace { .. } => None,
         }
     }
 }

@@ -37,7 +37,7 @@ pub fn needed(disk: &dyn Disk) -> u64 {
 pub fn missed(disk: &dyn Disk, error: DiskError, bytes: u64) -> DiskError {
     let DiskError::Io { verb, name, source } = error else { return error };
     let error = DiskError::Io { verb, name, source };
-    if !error.is_no_room() {
+    if !error.is_no_space() {
         return error;
     }
     let needed = bytes.saturating_add(START_BYTES);
@@ -49,7 +49,7 @@ pub fn missed(disk: &dyn Disk, error: DiskError, bytes: u64) -> DiskError {
     });
     let unnoted = noted.err().map(|error| format!(" (and this cannot be recorded: {error})"));
     let what = format!("{error}{}", unnoted.unwrap_or_default());
-    DiskError::NoRoom { what, needed, free }
+    DiskError::NoSpace { what, needed, free }
 }
 
 fn encode(needed: u64) -> Vec<u8> {
@@ -79,11 +79,11 @@ mod tests {
         assert_eq!(needed(&disk), 0);
         begin(&disk).unwrap();
         let other = missed(&disk, io(std::io::ErrorKind::InvalidInput), 100);
-        assert!(!other.is_no_room());
+        assert!(!other.is_no_space());
         assert_eq!(needed(&disk), 0);
         for kind in [std::io::ErrorKind::StorageFull, std::io::ErrorKind::QuotaExceeded] {
             let error = missed(&disk, io(kind), 100);
-            assert!(error.is_no_room(), "{error}");
+            assert!(error.is_no_space(), "{error}");
             assert_eq!(needed(&disk), START_BYTES + 100);
             begin(&disk).unwrap();
             assert_eq!(needed(&disk), 0);

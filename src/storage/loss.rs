@@ -26,7 +26,7 @@ const LEN: usize = 56 + Chain::LEN + SUM;
 
 /// What a damaged data file may have contained at most. This node may have acknowledged all of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Loss {
+pub struct LossBound {
     /// The promised epoch when the loss was found. Nothing was acknowledged in later ones.
     pub epoch: Epoch,
     pub generation: Generation,
@@ -36,7 +36,7 @@ pub struct Loss {
     pub bound: Option<Tip>,
 }
 
-impl Loss {
+impl LossBound {
     /// Whether everything is restored that may have been acknowledged. `epoch` and `generation` are those of the
     /// present master, and `durable` is the durable tip of the file. `announced`: the file has all that the master
     /// calls committed. `has`: whether the durable file contains a position, compared by its chain.
@@ -57,7 +57,7 @@ impl Loss {
 }
 
 /// The loss that is not restored yet. If the file is unreadable, anything may have been lost up to now.
-pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<Loss>, DiskError> {
+pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<LossBound>, DiskError> {
     if !disk.exists(RECOVERING)? {
         return Ok(None);
     }
@@ -65,23 +65,23 @@ pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<Loss>, DiskError>
     let mut bytes = vec![0; (file.len()? as usize).min(LEN)];
     file.read_at(0, &mut bytes)?;
     let (generation, end) = (Generation(u64::MAX), u64::MAX);
-    let unknown = Loss { epoch: promised, generation, end, bound: None };
+    let unknown = LossBound { epoch: promised, generation, end, bound: None };
     Ok(Some(decode(&bytes).unwrap_or(unknown)))
 }
 
 /// Makes `loss` durable, and combines it with an earlier one. While an earlier loss is not restored, nothing is
 /// acknowledged. So new damage does not increase what this node may have acknowledged: the earlier bound stays, even if
 /// it is unknown.
-pub fn write(disk: &dyn Disk, loss: Loss) -> Result<(), DiskError> {
+pub fn write(disk: &dyn Disk, loss: LossBound) -> Result<(), DiskError> {
     let earlier = read(disk, loss.epoch)?;
     let same = earlier.filter(|it| (it.epoch, it.generation) == (loss.epoch, loss.generation));
     let end = same.map_or(loss.end, |it| it.end.max(loss.end));
     let bound = earlier.map_or(loss.bound, |it| it.bound);
-    whole::write(disk, RECOVERING, &encode(Loss { end, bound, ..loss }))
+    whole::write(disk, RECOVERING, &encode(LossBound { end, bound, ..loss }))
 }
 
-fn encode(loss: Loss) -> Vec<u8> {
-    let Loss { epoch, generation, end, bound } = loss;
+fn encode(loss: LossBound) -> Vec<u8> {
+    let LossBound { epoch, generation, end, bound } = loss;
     let known = u64::from(bound.is_some());
     let bound = bound.unwrap_or_default();
     let mut bytes = Vec::with_capacity(LEN);
@@ -93,7 +93,7 @@ fn encode(loss: Loss) -> Vec<u8> {
     bytes
 }
 
-fn decode(bytes: &[u8]) -> Option<Loss> {
+fn decode(bytes: &[u8]) -> Option<LossBound> {
     let (fields, sum) = bytes.split_at_checked(bytes.len().checked_sub(SUM)?)?;
     let whole = [OLD_LEN, LEN].contains(&bytes.len());
     if !whole || u32::from_be_bytes(sum.try_into().ok()?) != crc32c::crc32c(fields) {
@@ -105,7 +105,7 @@ fn decode(bytes: &[u8]) -> Option<Loss> {
         Some(Tip { epoch, seq, offset: number(48)?, chain: Chain::from_slice(&fields[56..])? })
     });
     let (epoch, generation) = (Epoch(number(0)?), Generation(number(8)?));
-    Some(Loss { epoch, generation, end: number(16)?, bound: bound.flatten() })
+    Some(LossBound { epoch, generation, end: number(16)?, bound: bound.flatten() })
 }
 
 #[cfg(test)]
@@ -113,7 +113,8 @@ mod tests {
     use super::*;
     use crate::storage::mem::MemDisk;
 
-    const LOSS: Loss = Loss { epoch: Epoch(3), generation: Generation(1), end: 900, bound: None };
+    const LOSS: LossBound =
+        LossBound { epoch: Epoch(3), generation: Generation(1), end: 900, bound: None };
     const BOUND: Tip = Tip { epoch: Epoch(2), seq: Seq(70), offset: 900, chain: Chain([7; 20]) };
 
     fn nothing(_: &Tip) -> bool {
@@ -129,9 +130,9 @@ mod tests {
         let disk = MemDisk::default();
         assert_eq!(read(&disk, Epoch(3)).unwrap(), None);
         write(&disk, LOSS).unwrap();
-        write(&disk, Loss { end: 500, ..LOSS }).unwrap();
+        write(&disk, LossBound { end: 500, ..LOSS }).unwrap();
         assert_eq!(read(&disk, Epoch(9)).unwrap(), Some(LOSS), "damaged again while it recovered");
-        let later = Loss { epoch: Epoch(4), end: 500, ..LOSS };
+        let later = LossBound { epoch: Epoch(4), end: 500, ..LOSS };
         write(&disk, later).unwrap();
         assert_eq!(read(&disk, Epoch(9)).unwrap(), Some(later));
         assert_eq!(disk.list().unwrap(), [RECOVERING]);
@@ -141,10 +142,10 @@ mod tests {
     fn the_first_bound_is_kept() {
         for bound in [Some(BOUND), None] {
             let disk = MemDisk::default();
-            write(&disk, Loss { bound, ..LOSS }).unwrap();
-            assert_eq!(read(&disk, Epoch(3)).unwrap(), Some(Loss { bound, ..LOSS }));
+            write(&disk, LossBound { bound, ..LOSS }).unwrap();
+            assert_eq!(read(&disk, Epoch(3)).unwrap(), Some(LossBound { bound, ..LOSS }));
             let again = Tip { seq: Seq(10), ..BOUND };
-            write(&disk, Loss { epoch: Epoch(4), bound: Some(again), ..LOSS }).unwrap();
+            write(&disk, LossBound { epoch: Epoch(4), bound: Some(again), ..LOSS }).unwrap();
             assert_eq!(read(&disk, Epoch(9)).unwrap().unwrap().bound, bound, "it was recovering");
         }
     }
@@ -160,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_restored_bound_makes_the_loss_good() {
-        let loss = Loss { end: u64::MAX, bound: Some(BOUND), ..LOSS };
+        let loss = LossBound { end: u64::MAX, bound: Some(BOUND), ..LOSS };
         assert!(!loss.is_made_good(Epoch(3), Generation(1), at(2000), true, nothing));
         assert!(loss.is_made_good(Epoch(3), Generation(1), at(2000), false, |tip| *tip == BOUND));
     }

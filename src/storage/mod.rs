@@ -63,7 +63,7 @@ pub enum DiskError {
         "no space on its disk: it needs {needed} bytes and {free} are free ({what}). Free space on the file system of the data \
          directory: the node continues by itself"
     )]
-    NoRoom { what: String, needed: u64, free: u64 },
+    NoSpace { what: String, needed: u64, free: u64 },
 }
 
 impl DiskError {
@@ -74,18 +74,18 @@ impl DiskError {
 
     /// The bytes that must be free before another attempt can succeed; None if the error has another reason than a full
     /// disk.
-    pub fn needs_room(&self) -> Option<u64> {
+    pub fn space_needed(&self) -> Option<u64> {
         match self {
-            DiskError::NoRoom { needed, .. } => Some(*needed),
-            _ => self.is_no_room().then_some(disk_space::START_BYTES),
+            DiskError::NoSpace { needed, .. } => Some(*needed),
+            _ => self.is_no_space().then_some(disk_space::START_BYTES),
         }
     }
 
     /// Whether the disk is full, or this user's quota of it.
-    pub fn is_no_room(&self) -> bool {
+    pub fn is_no_space(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         match self {
-            DiskError::NoRoom { .. } => true,
+            DiskError::NoSpace { .. } => true,
             DiskError::Io { source, .. } => matches!(source.kind(), StorageFull | QuotaExceeded),
             _ => false,
         }

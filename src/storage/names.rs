@@ -24,7 +24,7 @@
 
 use std::sync::Arc;
 
-use super::loss::{self, Loss};
+use super::loss::{self, LossBound};
 use super::task::{CURRENT, RECOVERING};
 use super::{Disk, DiskError, DiskFile, promise, synced, whole};
 use crate::types::{Epoch, Generation};
@@ -47,7 +47,7 @@ pub struct Expected {
     /// None: this disk has lost its promise.
     pub promised: Option<Epoch>,
     /// What this disk has lost and not restored yet.
-    pub loss: Option<Loss>,
+    pub loss: Option<LossBound>,
     /// Empty files that say something by their names.
     pub marks: Vec<&'static str>,
     pub kept: Arc<[Kept]>,

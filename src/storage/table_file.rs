@@ -64,7 +64,7 @@ pub struct BadBlocks {
 }
 
 /// Greatest number of offsets in a message.
-const TOLD_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 
 impl fmt::Display for BadBlocks {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -75,10 +75,10 @@ impl fmt::Display for BadBlocks {
             "{count} blocks of 4 KiB, according to the table of generation {generation} with base {base_hash}"
         )?;
         write!(out, ", which covers the bytes below {}", self.known_to)?;
-        for offset in self.offsets.iter().take(TOLD_MAX) {
+        for offset in self.offsets.iter().take(LISTED_MAX) {
             write!(out, " {offset}")?;
         }
-        if count > TOLD_MAX { write!(out, " and more") } else { Ok(()) }
+        if count > LISTED_MAX { write!(out, " and more") } else { Ok(()) }
     }
 }
 

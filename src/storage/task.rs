@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::loss::{self, Loss};
+use super::loss::{self, LossBound};
 use super::mend::{self, Mend, Mended};
 use super::{Disk, DiskError, DiskFile};
 use super::{disk_space, names, promise, synced, whole};
@@ -64,7 +64,7 @@ pub enum DiskTask {
     /// Writes verified bytes over damaged blocks, and saves the old ones.
     Mend(Mend),
     /// Records what this disk has lost, before it is cut off; see `loss`.
-    NoteLoss(Loss),
+    NoteLoss(LossBound),
     /// Records how far the file of `generation` is durable; see `synced`.
     NoteSynced {
         generation: Generation,

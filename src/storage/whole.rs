@@ -117,7 +117,7 @@ mod tests {
 
     use super::testing::RemovedDisk;
     use super::*;
-    use crate::storage::loss::{self, Loss};
+    use crate::storage::loss::{self, LossBound};
     use crate::storage::task::{CURRENT, DiskTask, perform};
     use crate::storage::{promise, synced};
     use crate::types::{Epoch, Generation};
@@ -125,8 +125,8 @@ mod tests {
     /// Each of these tasks once ended a node whose directory was emptied at the same time.
     #[test]
     fn writes_succeed_although_the_files_are_removed_in_the_meantime() {
-        let loss = Loss { epoch: Epoch(3), generation: Generation(1), end: 9, bound: None };
-        let tasks: [fn(Loss) -> DiskTask; 4] = [
+        let loss = LossBound { epoch: Epoch(3), generation: Generation(1), end: 9, bound: None };
+        let tasks: [fn(LossBound) -> DiskTask; 4] = [
             |_| DiskTask::Promise { epoch: Epoch(4) },
             |_| DiskTask::NoteSynced { generation: Generation(2), offset: 77 },
             DiskTask::NoteLoss,

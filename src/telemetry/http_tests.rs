@@ -5,7 +5,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::admin::status_reply;
-use crate::admin::view::{ClusterView, Heard};
+use crate::admin::view::{ClusterView, LastBeat};
 use crate::proto::control::{Beat, Elect, Member, NodeReport};
 use crate::types::NodeId;
 
@@ -30,8 +30,8 @@ fn view(own: u64) -> ClusterView {
     let mut master = beat(1);
     master.committed_seq = 5;
     view.heard = [
-        (NodeId(1), Heard { beat: master, age_ms: 1 }),
-        (NodeId(2), Heard { beat: beat(2), age_ms: 20 }),
+        (NodeId(1), LastBeat { beat: master, age_ms: 1 }),
+        (NodeId(2), LastBeat { beat: beat(2), age_ms: 20 }),
     ]
     .into();
     view

@@ -29,7 +29,7 @@ use nodes::{Node, Plan};
 /// Interval between checks of the processes.
 const TICK: Duration = Duration::from_millis(50);
 /// Interval between status requests.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 /// Time limit for one status request, including all nodes that are tried.
 const ASK_MAX: Duration = Duration::from_secs(5);
 /// While the cluster is not open, a message repeats at this interval.
@@ -195,14 +195,14 @@ fn observe(mut peers: Vec<String>, stop: Stop) -> Receiver<Option<Status>> {
         while !stop.asked() {
             let asked = Instant::now();
             let status = Client::new(peers.clone(), ASK_MAX).status().ok();
-            if asked.elapsed() > LOOK {
+            if asked.elapsed() > POLL_EVERY {
                 // The first node answers slowly, so the next request begins with another one.
                 peers.rotate_left(1);
             }
             if tell.send(status).is_err() {
                 return;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_EVERY);
         }
     });
     told

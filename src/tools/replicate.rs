@@ -37,7 +37,7 @@ const DIVERGED: u8 = 5;
 /// Shortest time between two updates. Changes in between are copied together.
 const ROUNDS_APART: Duration = Duration::from_millis(50);
 /// The source is checked at least this often, even without a notification about changes.
-const LOOK_AT_LEAST: Duration = Duration::from_secs(1);
+const POLL_AT_LEAST: Duration = Duration::from_secs(1);
 /// Shortest and longest pause between attempts to reach a lost source.
 const AGAIN_AFTER: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 /// How often a following replica adds new data to the archive.
@@ -323,7 +323,7 @@ fn follow(args: &Args, mut replica: Replica) -> Result<(), ReplicaError> {
             noted = Instant::now();
         }
         sleep(ROUNDS_APART.saturating_sub(began.elapsed()));
-        let waited = source.as_ref().map(|source| locked(source).wait(LOOK_AT_LEAST));
+        let waited = source.as_ref().map(|source| locked(source).wait(POLL_AT_LEAST));
         if let Some(Err(_)) = waited {
             // The next attempt reports the reason.
             source = None;

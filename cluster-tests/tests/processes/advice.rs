@@ -198,13 +198,13 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         Advice::SetAddress { .. } => Ok("members.rs, a_node_moves_while_clients_commit"),
         Advice::AddMember { .. } => Ok("members.rs, three_nodes_become_five_and_three_others_stay"),
         Advice::PutDirectoryBack { .. } | Advice::Watch { .. } => Ok("advice_restores_lost_files"),
-        Advice::LookAtDisk { .. } | Advice::MakeRoomToStart { .. } => {
+        Advice::LookAtDisk { .. } | Advice::FreeSpaceToStart { .. } => {
             Ok("real_faults.rs, full_disk")
         }
         Advice::KeepRunning { .. } | Advice::LookAtDirectory { .. } => {
             Err("no test fills a disk so that a removed file cannot be restored")
         }
-        Advice::MakeRoomToPack { .. } => Err("the same command as for a full disk"),
+        Advice::FreeSpaceToPack { .. } => Err("the same command as for a full disk"),
         Advice::CancelPack => Err("no test makes one node fail during a pack that continues"),
         Advice::VerifyFile { .. } => Err("no test makes a sound disk build a wrong base"),
         Advice::RenewCertificate { .. } => {
@@ -223,7 +223,7 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         || At { name: "n3".into(), host: "host3".into(), peer: "host3:3972".into(), process: None };
     let why = || "why".to_string();
     let all = [
-        Advice::MakeRoomToStart { at: at(), why: why() },
+        Advice::FreeSpaceToStart { at: at(), why: why() },
         Advice::Start { at: at() },
         Advice::Restart { at: at() },
         Advice::AskIt { at: at() },
@@ -239,7 +239,7 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::LookAtKernelLog { at: at(), why: why() },
         Advice::RenewCertificate { at: at(), directory: "/etc/packmaster/tls".into(), why: why() },
         Advice::CheckConfiguration { at: at(), why: why() },
-        Advice::MakeRoomToPack { at: at(), why: why() },
+        Advice::FreeSpaceToPack { at: at(), why: why() },
         Advice::GoOnWithMajority { away: "n3".into() },
         Advice::ReadHistory,
         Advice::Resume,

@@ -283,7 +283,7 @@ impl Context {
     /// The task is never repeated: after a failed sync it is unknown what the disk has. The next start reads and
     /// verifies it.
     pub(super) fn on_disk_failed(&mut self, error: &DiskError) {
-        if error.is_no_room() {
+        if error.is_no_space() {
             let when = rfc3339(self.now.wall_us).unwrap_or_default();
             self.own.stopped = format!("{error}; it stopped at {when}");
         }
@@ -309,7 +309,8 @@ impl Context {
 
     /// Whether the peer was heard from recently, and its port does not refuse connections.
     pub fn is_heard(&self, peer: NodeId) -> bool {
-        self.peers.health.look(peer, self.setup.timing.silence_ms, self.now) == PeerStatus::Alive
+        self.peers.health.peer_status(peer, self.setup.timing.silence_ms, self.now)
+            == PeerStatus::Alive
     }
 
     /// Whether this node's file has the generation and the base that were elected last.

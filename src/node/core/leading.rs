@@ -1,7 +1,7 @@
 //! The decisions of this node while it is the Raft leader: elections, promotes and packs (`failover::controller`).
 
 use crate::delays::CONTROLLER_EVERY_US;
-use crate::failover::controller::{Controller, Decision, PromoteAsked, preflight};
+use crate::failover::controller::{Controller, ControllerAction, PromoteAsked, preflight};
 use crate::failover::election::Report;
 use crate::node::core::context::Context;
 use crate::proto::control::peer_message::Kind;
@@ -57,39 +57,39 @@ impl Leading {
     }
 
     pub(super) fn put_report(&self, report: &mut NodeReport) {
-        report.promote = self.controller.promote_told();
+        report.promote = self.controller.promote_progress();
     }
 
     pub(super) fn put_beat(&self, beat: &mut Beat) {
-        beat.no_election = self.controller.blocked_told().unwrap_or_default().into();
+        beat.no_election = self.controller.blocked_reason().unwrap_or_default().into();
     }
 }
 
 impl Context {
-    fn carry_out(&mut self, decision: Decision) {
+    fn carry_out(&mut self, decision: ControllerAction) {
         match decision {
-            Decision::Propose(kind) => self.propose(kind),
-            Decision::AskFence { voter, epoch } => {
+            ControllerAction::Propose(kind) => self.propose(kind),
+            ControllerAction::AskFence { voter, epoch } => {
                 self.send(voter, Kind::FenceRequest(FenceRequest { epoch: epoch.0 }));
             }
-            Decision::PackTurn { node, pack, generation, heir } => {
+            ControllerAction::PackTurn { node, pack, generation, heir } => {
                 let hold_for = heir.map_or(0, |id| id.0);
                 let turn = PackTurn { generation: generation.0, hold_for, pack: pack.0 };
                 self.send(node, Kind::PackTurn(turn));
             }
-            Decision::PackWaits { cause, why } => {
+            ControllerAction::PackWaits { cause, why } => {
                 slog::warn!(self.log, "a pack is due and can't begin"; "cause" => cause, "why" => why);
             }
-            Decision::PromoteWaits { target, lacks_bytes } => {
+            ControllerAction::PromoteWaits { target, lacks_bytes } => {
                 slog::info!(self.log, "promote: the target catches up first"; "target" => target.0,
                     "lacks_bytes" => lacks_bytes);
             }
-            Decision::PromoteCancelled { target, asked_by, why } => {
+            ControllerAction::PromoteCancelled { target, asked_by, why } => {
                 slog::warn!(self.log, "promote: cancelled; the present master continues"; "target" => target.0,
                     "asked_by" => asked_by, "why" => why);
             }
-            Decision::LeadRaft(heir) => self.raft.driver.transfer_leader(heir),
-            Decision::Alarm(why) => {
+            ControllerAction::LeadRaft(heir) => self.raft.driver.transfer_leader(heir),
+            ControllerAction::Alarm(why) => {
                 slog::crit!(self.log, "election stopped: a person must look"; "why" => &why);
             }
         }

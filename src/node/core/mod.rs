@@ -101,7 +101,7 @@ pub struct Setup {
     /// Bytes of transactions that are re-chained for the next generation's file in one step.
     pub follow_bytes: u64,
     /// How many changed objects a client is told of in one share of its session's work.
-    pub told_at_once: usize,
+    pub invalidations_at_once: usize,
     /// Greatest rate at which a base is fetched, in bytes per second. None: no limit.
     pub fetch_bytes_per_s_max: Option<u64>,
     /// How transactions are divided and paced on their way to slaves.

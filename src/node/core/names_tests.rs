@@ -67,7 +67,7 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
 #[test]
 fn a_mark_that_is_being_removed_is_not_restored() {
     let (mut core, _) = node();
-    let loss = crate::storage::loss::Loss {
+    let loss = crate::storage::loss::LossBound {
         epoch: crate::types::Epoch(1),
         generation: Generation(1),
         end: 9,

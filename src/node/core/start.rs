@@ -66,7 +66,7 @@ use crate::node::core::{Core, REMEDY, Setup, generations, mend, names, scrub};
 use crate::proto::control::{Quarantine, QuarantineCause};
 use crate::raft::{Driver, DriverError, RaftLog, RaftLogError, Recovered};
 use crate::shelf::{self, Shelf, ShelfError};
-use crate::storage::loss::{self, Loss};
+use crate::storage::loss::{self, LossBound};
 use crate::storage::promise::{self, PromiseError};
 use crate::storage::synced::{self, Note};
 use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING};
@@ -127,12 +127,12 @@ impl StartError {
     }
 
     /// How many bytes must be free before another attempt is useful. None if lack of space is not the reason.
-    pub fn needs_room(&self) -> Option<u64> {
+    pub fn space_needed(&self) -> Option<u64> {
         match self {
             StartError::Disk(error)
             | StartError::RaftLog(RaftLogError::Disk(error))
             | StartError::Promise(PromiseError::Disk(error))
-            | StartError::Shelf { error: ShelfError::Io(error), .. } => error.needs_room(),
+            | StartError::Shelf { error: ShelfError::Io(error), .. } => error.space_needed(),
             _ => None,
         }
     }
@@ -369,8 +369,8 @@ fn find_lost(disk: &dyn Disk, born: bool) -> Result<Lost, DiskError> {
 fn still_lost(
     disk: &dyn Disk,
     shelf: &Shelf,
-    loss: Option<Loss>,
-) -> Result<Option<Loss>, StartError> {
+    loss: Option<LossBound>,
+) -> Result<Option<LossBound>, StartError> {
     let Some(bound) = loss.and_then(|loss| loss.bound) else { return Ok(loss) };
     if !at(shelf.name(), shelf.find(&bound))? {
         return Ok(loss);

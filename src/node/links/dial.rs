@@ -30,7 +30,7 @@ const _: () = assert!(BACKOFF_MAX.as_millis() + 100 < FOUND_AFTER_MS as u128);
 /// (`Bells::heard`).
 const TURNED_AWAY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// A refusal is logged only after this time: until both sides have connected once, both are refused (`tokens`).
-const TURNED_AWAY_TOLD: Duration = Duration::from_secs(1);
+const TURNED_AWAY_LOG_AFTER: Duration = Duration::from_secs(1);
 /// A dying process closes its listening socket and its connections one after the other. A connection made in between is
 /// reset, and another attempt a moment later shows whether the port refuses.
 const RESETS_MAX: u32 = 3;
@@ -127,7 +127,7 @@ impl Dialler {
         };
         let is_news = match failure {
             Failure::TurnedAway(_) => {
-                self.turned_away.get_or_insert_with(Instant::now).elapsed() >= TURNED_AWAY_TOLD
+                self.turned_away.get_or_insert_with(Instant::now).elapsed() >= TURNED_AWAY_LOG_AFTER
             }
             _ => true,
         };

@@ -13,7 +13,7 @@ use super::client::{RECORD_BYTES_MAX, Socket, broken, commit_data};
 /// How long a client waits for an answer. Longer than any pause of a cluster.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 /// How often `stop` is checked while no answers arrive.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 256 << 10;
 
 /// The next request of a client.
@@ -240,7 +240,7 @@ pub fn drive(
     }
     let mut heard = Instant::now();
     while busy > 0 {
-        poll.poll(&mut events, Some(LOOK_EVERY)).or_else(|error| match error.kind() {
+        poll.poll(&mut events, Some(POLL_EVERY)).or_else(|error| match error.kind() {
             ErrorKind::Interrupted => Ok(()),
             _ => Err(error),
         })?;

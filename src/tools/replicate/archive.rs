@@ -34,7 +34,7 @@ const OBJECT_BYTES: u64 = 64 << 20;
 /// For reads shorter than this, only the requested part of an object is fetched.
 const PEEK_BYTES: u64 = 64 << 10;
 /// How often an archive is checked for new objects.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_EVERY: Duration = Duration::from_secs(5);
 
 /// See the module.
 pub struct Archive {
@@ -345,7 +345,7 @@ impl Source for Archive {
     }
 
     fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
-        sleep(LOOK_EVERY.min(within));
+        sleep(POLL_EVERY.min(within));
         Ok(())
     }
 }

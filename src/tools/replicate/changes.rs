@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
 
 /// How often a file is checked if the system does not report changes.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// Notices changes of a file, of the file that it links to, and new files in their place.
 pub struct Changes {
@@ -40,7 +40,7 @@ impl Changes {
 
     /// Returns after a change, or after `within`.
     pub fn wait(&self, within: Duration) {
-        let Some((_, told)) = &self.heard else { return sleep(within.min(LOOK_EVERY)) };
+        let Some((_, told)) = &self.heard else { return sleep(within.min(POLL_EVERY)) };
         let names = names(&self.path);
         let until = Instant::now() + within;
         while let Ok(name) = told.recv_timeout(until.saturating_duration_since(Instant::now())) {

@@ -27,7 +27,7 @@ pub const READ_BYTES: u32 = 1 << 20;
 /// Bytes that are requested in advance.
 const AHEAD_BYTES: u64 = 8 << 20;
 /// How often a node is asked whether it has new data.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A node that does not greet within this time counts as unreachable.
 const GREETING_MAX: Duration = Duration::from_secs(10);
 /// A node that has not answered after this time will not answer.
@@ -298,7 +298,7 @@ impl Source for Remote {
 
     fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
         match &self.line {
-            Line::Node(_) => sleep(LOOK_EVERY.min(within)),
+            Line::Node(_) => sleep(POLL_EVERY.min(within)),
             Line::Ssh(_) => {
                 let within_ms = within.as_millis().min(u32::MAX.into()) as u32;
                 self.ask(Verb::WaitFiles(WaitFiles { within_ms }))?;

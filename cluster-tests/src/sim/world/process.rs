@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use packmaster::delays::FOUND_AFTER_MS;
-use packmaster::durus::{Limits, TOLD_AT_ONCE};
+use packmaster::durus::{INVALIDATIONS_AT_ONCE, Limits};
 use packmaster::node::core::{Setup, Timing, start};
 use packmaster::node::identity;
 use packmaster::pack::Rates;
@@ -95,7 +95,7 @@ impl World {
             // In proportion to the rates of the lines.
             sent_again_bytes_max: if self.short_pieces { 0 } else { 2 << 10 },
             follow_bytes: self.block_bytes,
-            told_at_once: TOLD_AT_ONCE / SCALE as usize,
+            invalidations_at_once: INVALIDATIONS_AT_ONCE / SCALE as usize,
             fetch_bytes_per_s_max: None,
             pacing: SIM_PACING,
             kept: Arc::new([]),

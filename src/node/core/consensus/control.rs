@@ -88,8 +88,9 @@ impl Context {
             return;
         }
         let silence_ms = self.setup.timing.silence_ms;
-        let is_dead =
-            |id: &NodeId| self.peers.health.look(*id, silence_ms, self.now) == PeerStatus::Refused;
+        let is_dead = |id: &NodeId| {
+            self.peers.health.peer_status(*id, silence_ms, self.now) == PeerStatus::Refused
+        };
         if self.raft.driver.leader().filter(is_dead).is_some() {
             self.raft.driver.forget_leader();
             // If the candidate's log is too old, this node must campaign itself.
@@ -199,8 +200,9 @@ impl Context {
     /// Plans a campaign, at least `steps_min` steps from now. Living nodes with lower ids campaign first.
     fn plan_campaign(&mut self, steps_min: u64) {
         let (me, silence_ms) = (self.setup.id, self.setup.timing.silence_ms);
-        let alive =
-            |id: &NodeId| self.peers.health.look(*id, silence_ms, self.now) == PeerStatus::Alive;
+        let alive = |id: &NodeId| {
+            self.peers.health.peer_status(*id, silence_ms, self.now) == PeerStatus::Alive
+        };
         let others = self.control.raft_voters().into_iter();
         let rank = others.filter(|id| *id < me).filter(alive).count() as u64;
         let wait_us = rank.max(steps_min) * CAMPAIGN_STEP_MS * 1000;
@@ -217,7 +219,7 @@ impl Context {
         let silence_ms = self.setup.timing.silence_ms;
         let fine = |id: &NodeId| {
             let says = self.peers.health.beat(*id);
-            self.peers.health.look(*id, silence_ms, self.now) == PeerStatus::Alive
+            self.peers.health.peer_status(*id, silence_ms, self.now) == PeerStatus::Alive
                 && says.is_some_and(|beat| beat.failing.is_empty() && beat.takes_part)
         };
         let others = self.control.raft_voters().into_iter();
@@ -358,7 +360,7 @@ impl Context {
         // The command is decided here and now, so the leader's time counts: a time far ahead would stay in the state.
         // No administrator waits for its result.
         (command.at_wall_us, command.by, command.asked) = (self.now.wall_us, from.0, None);
-        command.format = control::FORMAT;
+        command.format = control::COMMAND_FORMAT;
         self.consider(command);
         Ok(())
     }

@@ -152,7 +152,8 @@ impl Mending {
     fn next_peer(&self, cx: &Context) -> Option<NodeId> {
         let case = self.case.as_ref()?;
         let is_there = |id: &NodeId| {
-            cx.peers.health.look(*id, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Alive
+            cx.peers.health.peer_status(*id, cx.setup.timing.silence_ms, cx.now)
+                == PeerStatus::Alive
         };
         let me = cx.setup.id;
         let others = cx.control.members().map(|member| member.id).filter(|id| *id != me);

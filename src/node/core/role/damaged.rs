@@ -5,7 +5,7 @@ use crate::node::core::context::Context;
 use crate::node::core::local_file::tasks::Purpose;
 use crate::node::core::role::Role;
 use crate::storage::CHECK_BLOCK;
-use crate::storage::loss::Loss;
+use crate::storage::loss::LossBound;
 use crate::storage::task::DiskTask;
 
 impl Role {
@@ -45,7 +45,7 @@ impl Role {
         // A node that recovers already has acknowledged nothing since the first loss.
         let bound = cx.voter.recovering.map_or(Some(tip), |loss| loss.bound);
         let end = cx.voter.recovering.map_or(end, |loss| loss.end.max(end));
-        let loss = Loss { epoch, generation, end, bound };
+        let loss = LossBound { epoch, generation, end, bound };
         slog::crit!(cx.log, "the end of the file is damaged and differs from the master's: it is kept aside and fetched \
             again. Until then this node neither votes nor acknowledges"; "from" => %point);
         cx.voter.recovering = Some(loss);

@@ -19,7 +19,7 @@ use crate::node::core::role::serve::{Asker, Registered, WantedOids};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::replication as pb;
 use crate::replication::confirm::Confirm;
-use crate::replication::follower::{Brings, Follower, Plan, Said};
+use crate::replication::follower::{AppendAck, Brings, Follower, Plan};
 use crate::replication::points::newest_match;
 use crate::replication::quorum::Quorum;
 use crate::replication::transfer::Moved;
@@ -290,7 +290,7 @@ impl Role {
         master
             .followers
             .get(&id)
-            .is_some_and(|it| it.is_streaming() && it.has_news(cx.file.committed))
+            .is_some_and(|it| it.is_streaming() && it.has_update(cx.file.committed))
     }
 
     /// Returns how many bytes of transactions were sent.
@@ -543,7 +543,7 @@ impl Role {
         let (now, number) = (cx.now, said.number);
         let Some(master) = self.master() else { return Ok(()) };
         if let Some(follower) = master.followers.get_mut(&from) {
-            follower.matched(Said { durable, written, number, incoming }, now);
+            follower.matched(AppendAck { durable, written, number, incoming }, now);
         }
         let epoch = master.epoch;
         let counts = !recovering || mutants::broken(Mutant::RecoveringCounts);

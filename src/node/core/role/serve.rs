@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::delays::{ASK_AGAIN_MS, REGISTER_MS, Retry};
 use crate::durus::{
-    Allocation, Answer, Ask, CommitAsk, CommitRequest, Ground, Reservation, SessionKey, Verdict,
+    Allocation, Answer, Ask, CommitAsk, CommitCheck, CommitRequest, Ground, Reservation, SessionKey,
 };
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
@@ -384,30 +384,30 @@ impl Role {
             touched: commit.touched.as_ref(),
         };
         let verdict = self.judge_commit(&asker, &request, cx)?;
-        if verdict != Verdict::SendTouched {
+        if verdict != CommitCheck::SendTouched {
             self.release(session);
         }
         let answer = match verdict {
-            Verdict::Accept => {
+            CommitCheck::Accept => {
                 match made.is_none() && cx.is_large(&commit) {
                     true => self.prepare(asker, commit, cx),
                     false => self.append_commit(asker, &request, made, cx),
                 }
                 return Ok(());
             }
-            Verdict::InFlight(seq) => {
+            CommitCheck::InFlight(seq) => {
                 if let Some(master) = self.master() {
                     master.in_flight.insert(seq, asker);
                 }
                 return Ok(());
             }
-            Verdict::AlreadyCommitted(seq) => Answer::Committed(seq),
-            Verdict::SendTouched => Answer::SendTouched,
-            Verdict::Conflict { why, dead, changed_by } => {
+            CommitCheck::AlreadyCommitted(seq) => Answer::Committed(seq),
+            CommitCheck::SendTouched => Answer::SendTouched,
+            CommitCheck::Conflict { why, dead, changed_by } => {
                 slog::debug!(cx.log, "conflict"; "node" => asker.node.0, "why" => &why);
                 Answer::Conflict { why, dead, changed_by }
             }
-            Verdict::Refused(why) => Answer::Refused(why),
+            CommitCheck::Refused(why) => Answer::Refused(why),
         };
         if let (Answer::Conflict { .. } | Answer::Refused(_), Some(master)) =
             (&answer, self.master())
@@ -426,7 +426,7 @@ impl Role {
         asker: &Asker,
         request: &CommitRequest<'_>,
         cx: &mut Context,
-    ) -> Handled<Verdict> {
+    ) -> Handled<CommitCheck> {
         let acknowledged = cx.told_to(asker);
         let shelf = &cx.file.shelf;
         let exists = |oid| shelf.contains(oid);

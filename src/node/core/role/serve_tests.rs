@@ -53,7 +53,7 @@ fn a_node_that_stops_for_lack_of_disk_space_tells_the_others_first() {
         core.step(at(1), Input::DiskDone { task, result: Err(error) }, &mut out);
         out
     };
-    let error = DiskError::NoRoom { what: "write g".into(), needed: 4_194_399, free: 12 };
+    let error = DiskError::NoSpace { what: "write g".into(), needed: 4_194_399, free: 12 };
     let out = stops(error);
     let words = out.iter().filter_map(|action| match action {
         Action::Send { to, message } => match &message.kind {

@@ -14,7 +14,7 @@ use crate::proto::control::peer_message::Kind;
 use crate::proto::replication as pb;
 use crate::replication::{points, wire};
 use crate::shelf;
-use crate::storage::loss::Loss;
+use crate::storage::loss::LossBound;
 use crate::storage::task::{DiskTask, RECOVERING};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, Seq, Tip};
 use crate::work;
@@ -277,7 +277,8 @@ impl Role {
             (slave.epoch, cx.file.shelf.generation(), cx.file.durable);
         let known = !cx.is_remembered_beyond(epoch, durable.seq);
         let has = |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf.find(tip).unwrap_or(false);
-        let is_good = |loss: Loss| loss.is_made_good(epoch, generation, durable, all_back, has);
+        let is_good =
+            |loss: LossBound| loss.is_made_good(epoch, generation, durable, all_back, has);
         let recovered = known && cx.voter.recovering.is_some_and(is_good);
         let awaits_epoch = known && all_back && cx.voter.recovering.is_some() && !recovered;
         let awaits_epoch = awaits_epoch.then_some(epoch);

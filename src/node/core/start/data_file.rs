@@ -7,7 +7,7 @@ use crate::mutants::{self, Mutant};
 use crate::node::core::generations::generation_of;
 use crate::node::core::links;
 use crate::shelf::{self, Opened, Shelf, ShelfError};
-use crate::storage::loss::{self, Loss};
+use crate::storage::loss::{self, LossBound};
 use crate::storage::synced;
 use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskFile};
@@ -100,7 +100,7 @@ pub(super) fn open_current(
         let end = torn.as_ref().map_or(shelf.tip().offset, |torn| torn.offset + torn.len);
         let generation = shelf.generation();
         let (end, bound) = how_far(&name, &*shelf.file(), end, noted)?;
-        loss::write(&**disk, Loss { epoch: promised, generation, end, bound })?;
+        loss::write(&**disk, LossBound { epoch: promised, generation, end, bound })?;
     }
     let Some(torn) = torn else { return Ok(shelf) };
     drop(shelf);
@@ -177,7 +177,7 @@ fn begin_anew(
             how_far(name, &*file, file.len()?, noted)?
         }
     };
-    loss::write(disk, Loss { epoch: promised, generation: Generation(u64::MAX), end, bound })?;
+    loss::write(disk, LossBound { epoch: promised, generation: Generation(u64::MAX), end, bound })?;
     if disk.exists(synced::SYNCED)? {
         synced::forget(disk)?;
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::admin::view::{ClusterView, Heard};
+use crate::admin::view::{ClusterView, LastBeat};
 use crate::admin::{
     config, data_reply, done_reply, generations, history_reply, refusal, status_reply,
 };
@@ -280,7 +280,7 @@ impl Context {
 
     fn cluster_view(&self, own: &Beat) -> ClusterView {
         let me = self.setup.id;
-        let mut heard = BTreeMap::from([(me, Heard { beat: own.clone(), age_ms: 0 })]);
+        let mut heard = BTreeMap::from([(me, LastBeat { beat: own.clone(), age_ms: 0 })]);
         let mut view = ClusterView {
             cluster: self.setup.cluster.clone(),
             own: me,
@@ -294,9 +294,9 @@ impl Context {
         for id in self.control.members().map(|member| member.id).filter(|id| *id != me) {
             if let Some((beat, at)) = self.peers.health.peer(id).and_then(|peer| peer.beat.as_ref())
             {
-                heard.insert(id, Heard { beat: beat.clone(), age_ms: self.now.since_ms(*at) });
+                heard.insert(id, LastBeat { beat: beat.clone(), age_ms: self.now.since_ms(*at) });
             }
-            if self.peers.health.look(id, self.setup.timing.silence_ms, self.now)
+            if self.peers.health.peer_status(id, self.setup.timing.silence_ms, self.now)
                 == PeerStatus::Refused
             {
                 view.refused.insert(id);

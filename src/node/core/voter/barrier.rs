@@ -19,7 +19,7 @@ use crate::node::core::role::Role;
 use crate::node::core::voter::LostPromise;
 use crate::proto::control::Barrier;
 use crate::proto::control::command::Kind as CommandKind;
-use crate::storage::loss::Loss;
+use crate::storage::loss::LossBound;
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, Generation};
 
@@ -62,8 +62,9 @@ impl Role {
         slog::warn!(cx.log, "this disk had lost its promise, and Raft shows which epoch it can have been for; until the next one \
             this node neither votes nor acknowledges"; "epoch" => epoch.0);
         // Only an epoch after this one shows that the file has everything that this node has acknowledged.
-        let unknown = Loss { epoch, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
-        let loss = cx.voter.recovering.map_or(unknown, |loss| Loss { epoch, ..loss });
+        let unknown =
+            LossBound { epoch, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
+        let loss = cx.voter.recovering.map_or(unknown, |loss| LossBound { epoch, ..loss });
         cx.voter.recovering = Some(loss);
         cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
         self.promise(epoch, cx);

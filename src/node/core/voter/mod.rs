@@ -10,7 +10,7 @@ pub mod rejoin;
 use crate::delays::Retry;
 use crate::node::core::voter::amnesia_check::AmnesiaCheck;
 use crate::proto::control::{Quarantine, QuarantineCause};
-use crate::storage::loss::Loss;
+use crate::storage::loss::LossBound;
 use crate::types::{Epoch, NodeId};
 
 /// What this node has promised, and the reasons why it may not vote or acknowledge at present.
@@ -42,7 +42,7 @@ pub struct Voter {
     pub amnesia_check: Option<AmnesiaCheck>,
     /// This disk has lost data that this node may have acknowledged. Until all of it is restored, nothing that this
     /// node acknowledges counts.
-    pub recovering: Option<Loss>,
+    pub recovering: Option<LossBound>,
     /// While recovering: this node has everything that the master of this epoch has announced. Only a later epoch
     /// proves that nothing is missing.
     pub awaits_epoch: Option<Epoch>,

@@ -48,8 +48,9 @@ impl Mending {
             }
         }
         let health = &cx.peers.health;
-        let is_there =
-            |id: &&NodeId| !not.contains(id) && health.look(**id, timing, now) == PeerStatus::Alive;
+        let is_there = |id: &&NodeId| {
+            !not.contains(id) && health.peer_status(**id, timing, now) == PeerStatus::Alive
+        };
         let Some(peer) = others.iter().find(is_there).copied() else {
             case.without_list = true;
             return self.judge_ours(cx);
