@@ -163,7 +163,8 @@ pub struct Loser {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub name: String,
-    /// `master`, `slave`, `learner`, `joining` or `leaving`. The last one also means that a voter becomes a learner.
+    /// `master`, `slave`, `learner`, `joining`, `becoming-learner` (its vote still counts) or `leaving` (it is being
+    /// removed).
     pub role: String,
     /// For people: what the node is doing, or in short what is wrong with it.
     pub state: String,

@@ -263,8 +263,8 @@ fn role(view: &ClusterView, member: &Member) -> String {
     match member.role.as_str() {
         _ if elected => "master".to_owned(),
         _ if view.state.leaving.contains(&member.id) => "leaving".to_owned(),
-        // It becomes a learner, and still counts.
-        "learner" if counts(view, member.id) => "leaving".to_owned(),
+        // Its vote still counts.
+        "learner" if counts(view, member.id) => "becoming-learner".to_owned(),
         "voter" if !view.voters().contains(&NodeId(member.id)) => "joining".to_owned(),
         "voter" => "slave".to_owned(),
         other => other.to_owned(),
