@@ -7,6 +7,7 @@ use std::str::FromStr;
 /// Longest name of a Unix socket in bytes. The address has one more byte: the zero at the end of a path, or the one
 /// that marks an abstract name.
 const UNIX_NAME_BYTES_MAX: usize = 107;
+const TCP_FORM: &str = "HOST:PORT, such as 10.0.0.1:2972 or [fd00::1]:2972";
 
 /// An address for Durus clients.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -19,24 +20,36 @@ pub enum DurusAddress {
     Abstract(String),
 }
 
-impl FromStr for DurusAddress {
-    type Err = String;
+/// Why a text is not an address. Each variant has the text.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AddressError {
+    #[error("{0:?} is not {TCP_FORM}")]
+    NotTcp(String),
+    #[error(
+        "{0:?} is not {TCP_FORM}, nor the path of a Unix socket (/run/durus.sock), nor the name of an abstract one \
+         (@durus)"
+    )]
+    UnknownForm(String),
+    #[error(
+        "{0:?} cannot be a Unix socket: its name must be 1 to {UNIX_NAME_BYTES_MAX} bytes without a zero"
+    )]
+    UnixName(String),
+}
 
-    fn from_str(text: &str) -> Result<DurusAddress, String> {
+impl FromStr for DurusAddress {
+    type Err = AddressError;
+
+    fn from_str(text: &str) -> Result<DurusAddress, AddressError> {
         let name = match text.strip_prefix('@') {
             Some(name) => name,
             None if text.starts_with('/') => text,
             None => {
-                check_tcp(text).map_err(|why| {
-                    format!("{why}, nor the path of a Unix socket (/run/durus.sock), nor the name of an abstract one \
-                             (@durus)")
-                })?;
+                check_tcp(text).map_err(|_| AddressError::UnknownForm(text.to_owned()))?;
                 return Ok(DurusAddress::Tcp(text.to_string()));
             }
         };
         if name.is_empty() || name.len() > UNIX_NAME_BYTES_MAX || name.contains('\0') {
-            let why = format!("1 to {UNIX_NAME_BYTES_MAX} bytes without a zero");
-            return Err(format!("{text:?} cannot be a Unix socket: its name must be {why}"));
+            return Err(AddressError::UnixName(text.to_owned()));
         }
         Ok(match text.starts_with('@') {
             true => DurusAddress::Abstract(name.to_string()),
@@ -68,12 +81,10 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     host.filter(|host| !host.is_empty()).map(|host| (host, port))
 }
 
-pub(super) fn check_tcp(address: &str) -> Result<(), String> {
+pub(super) fn check_tcp(address: &str) -> Result<(), AddressError> {
     match host_and_port(address) {
         Some(_) => Ok(()),
-        None => {
-            Err(format!("{address:?} is not HOST:PORT, such as 10.0.0.1:2972 or [fd00::1]:2972"))
-        }
+        None => Err(AddressError::NotTcp(address.to_owned())),
     }
 }
 

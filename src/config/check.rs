@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use super::address::{check_tcp, host_and_port};
+use super::address::{AddressError, check_tcp, host_and_port};
 use super::units::Span;
 use super::{Allow, HostSocket, RawCtl};
 use super::{Config, ConfigError, DurusAddress, Limits, Listen, Log, LogFormat, Member, RawConfig};
@@ -394,11 +394,11 @@ fn check_name(key: &str, name: &str) -> Result<()> {
 }
 
 fn check_address(key: &str, address: &str) -> Result<()> {
-    check_tcp(address).map_err(|why| invalid(key, why))
+    check_tcp(address).map_err(|why| invalid(key, why.to_string()))
 }
 
 fn check_durus(key: &str, address: &str) -> Result<DurusAddress> {
-    address.parse().map_err(|why: String| invalid(key, why))
+    address.parse().map_err(|why: AddressError| invalid(key, why.to_string()))
 }
 
 fn invalid(key: impl Into<String>, why: impl Into<String>) -> ConfigError {

@@ -185,10 +185,9 @@ mod tests {
         single: Single,
     }
 
-    fn written(args: &[&str]) -> Result<Config, String> {
+    fn written(args: &[&str]) -> anyhow::Result<Config> {
         let cli = Cli::try_parse_from([&["x", "--file", "/srv/site.durus"], args].concat());
-        let text = write(&cli.map_err(|error| error.to_string())?.single);
-        let text = text.map_err(|error| error.to_string())?;
+        let text = write(&cli?.single)?;
         Ok(Config::parse(&text, "written", &[]).unwrap())
     }
 
@@ -214,7 +213,7 @@ mod tests {
 
     #[test]
     fn impossible_options_are_refused() {
-        let why = |args: &[&str]| written(args).unwrap_err();
+        let why = |args: &[&str]| written(args).unwrap_err().to_string();
         assert!(why(&["--port", "65000"]).contains("--peer"), "{}", why(&["--port", "65000"]));
         assert!(why(&["--address", "run/durus"]).contains("HOST:PORT"));
         assert!(why(&["--address", "/s", "--umask", "9"]).contains("octal"));

@@ -37,7 +37,42 @@ const OTHERS_MAX: Duration = Duration::from_millis(500);
 /// A node that greets but does not send its status within this time is skipped as well.
 const READING_MAX: Duration = Duration::from_secs(3);
 
-const NO_ANSWER: &str = "no answer in time";
+/// Why a message could not be exchanged. The text is written to follow the node's address.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConnectionError {
+    #[error("this user may not connect: use sudo, or see [ctl] in the node's configuration")]
+    NotPermitted,
+    #[error("no node listens there")]
+    NoListener,
+    #[error("no answer in time")]
+    TimedOut,
+    #[error("closed the connection")]
+    Closed,
+    #[error("uses protocol version {0}, but this ctl uses {PROTOCOL_VERSION}")]
+    Version(u32),
+    #[error("sent a message of {0} bytes: this is not a packmaster node")]
+    TooLong(usize),
+    #[error("sent invalid data: this is not a packmaster node")]
+    Undecodable,
+    /// With the explanation and the remedy.
+    #[error("{0}")]
+    Tls(String),
+    #[error(transparent)]
+    Io(std::io::Error),
+}
+
+impl From<std::io::Error> for ConnectionError {
+    fn from(error: std::io::Error) -> ConnectionError {
+        if let Some(why) = explain(&error) {
+            return ConnectionError::Tls(why);
+        }
+        match error.kind() {
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => ConnectionError::TimedOut,
+            ErrorKind::UnexpectedEof => ConnectionError::Closed,
+            _ => ConnectionError::Io(error),
+        }
+    }
+}
 /// The verdict of a node that considers commits impossible.
 const UNAVAILABLE: &str = "unavailable";
 
@@ -238,8 +273,9 @@ impl Client {
         let limits = stream.set_read_timeout(patience);
         limits.map_err(|error| Trouble::Before(error.to_string()))?;
         // From here on the node may have received the request.
-        send(&mut stream, &request).map_err(Trouble::After)?;
-        let reply: AdminReply = receive(&mut stream).map_err(Trouble::After)?;
+        send(&mut stream, &request).map_err(|error| Trouble::After(error.to_string()))?;
+        let reply: AdminReply =
+            receive(&mut stream).map_err(|error| Trouble::After(error.to_string()))?;
         match reply.id == request.id {
             true => Ok(reply),
             false => Err(Trouble::After(format!("answered request {} instead", reply.id))),
@@ -317,11 +353,11 @@ pub(crate) fn greet(
 ) -> Result<Stream, NoGreeting> {
     if node.starts_with('/') {
         let stream = connect_here(node, left(deadline).min(GREETING_MAX));
-        let mut stream = stream.map_err(NoGreeting::Unreachable)?;
+        let mut stream = stream.map_err(|error| NoGreeting::Unreachable(error.to_string()))?;
         return match hello(&mut stream) {
             Ok(accepted) if accepted.refused.is_empty() => Ok(stream),
             Ok(refused) => Err(NoGreeting::TurnedAway(shell::printable(&refused.refused))),
-            Err(why) => Err(NoGreeting::Unreachable(why)),
+            Err(error) => Err(NoGreeting::Unreachable(error.to_string())),
         };
     }
     let addresses = node.to_socket_addrs();
@@ -345,9 +381,9 @@ pub(crate) fn greet(
                 return Err(NoGreeting::TurnedAway(shell::printable(&turned_away.refused)));
             }
             // The node may have another address.
-            Err(mute) if mute == NO_ANSWER => why = mute,
+            Err(error @ ConnectionError::TimedOut) => why = error.to_string(),
             Err(why) => {
-                let why = other_port::recognise(node, &address).unwrap_or(why);
+                let why = other_port::recognise(node, &address).unwrap_or_else(|| why.to_string());
                 return Err(NoGreeting::Unreachable(why));
             }
         }
@@ -363,17 +399,14 @@ fn connect(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpStrea
     Ok(stream)
 }
 
-fn connect_here(path: &str, patience: Duration) -> Result<Stream, String> {
+fn connect_here(path: &str, patience: Duration) -> Result<Stream, ConnectionError> {
     let stream = UnixStream::connect(path).map_err(|error| match error.kind() {
-        ErrorKind::PermissionDenied => {
-            "this user may not connect: use sudo, or see [ctl] in the node's configuration"
-                .to_owned()
-        }
-        ErrorKind::ConnectionRefused | ErrorKind::NotFound => "no node listens there".to_owned(),
-        _ => error.to_string(),
+        ErrorKind::PermissionDenied => ConnectionError::NotPermitted,
+        ErrorKind::ConnectionRefused | ErrorKind::NotFound => ConnectionError::NoListener,
+        _ => ConnectionError::Io(error),
     })?;
     let limits = stream.set_read_timeout(Some(patience));
-    limits.and_then(|()| stream.set_write_timeout(Some(patience))).map_err(|it| it.to_string())?;
+    limits.and_then(|()| stream.set_write_timeout(Some(patience))).map_err(ConnectionError::Io)?;
     Ok(Stream::Unix(stream))
 }
 
@@ -381,14 +414,14 @@ fn introduce(
     stream: TcpStream,
     node: &str,
     credentials: &Credentials,
-) -> Result<(Stream, Hello), String> {
-    let mut stream = credentials.connect(node, stream).map_err(|error| words(&error))?;
+) -> Result<(Stream, Hello), ConnectionError> {
+    let mut stream = credentials.connect(node, stream)?;
     let theirs = hello(&mut stream)?;
     Ok((stream, theirs))
 }
 
 /// Exchanges hellos, and returns that of the other side.
-pub(crate) fn hello(stream: &mut (impl Read + Write)) -> Result<Hello, String> {
+pub(crate) fn hello(stream: &mut (impl Read + Write)) -> Result<Hello, ConnectionError> {
     let ours = Hello {
         protocol_version: PROTOCOL_VERSION,
         node: 0,
@@ -399,9 +432,7 @@ pub(crate) fn hello(stream: &mut (impl Read + Write)) -> Result<Hello, String> {
     let theirs: Hello = receive(stream)?;
     match theirs.protocol_version {
         PROTOCOL_VERSION => Ok(theirs),
-        other => {
-            Err(format!("uses protocol version {other}, but this ctl uses {PROTOCOL_VERSION}"))
-        }
+        other => Err(ConnectionError::Version(other)),
     }
 }
 
@@ -410,45 +441,34 @@ fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
 }
 
-pub(crate) fn send(stream: &mut impl Write, message: &impl Message) -> Result<(), String> {
+pub(crate) fn send(stream: &mut impl Write, message: &impl Message) -> Result<(), ConnectionError> {
     let body = message.encode_to_vec();
     let mut frame = (body.len() as u32).to_be_bytes().to_vec();
     frame.extend_from_slice(&body);
-    stream.write_all(&frame).map_err(|error| words(&error))
+    Ok(stream.write_all(&frame)?)
 }
 
-pub(crate) fn receive<M: Message + Default>(stream: &mut impl Read) -> Result<M, String> {
-    receive_next(stream)?.ok_or_else(|| "closed the connection".to_owned())
+pub(crate) fn receive<M: Message + Default>(stream: &mut impl Read) -> Result<M, ConnectionError> {
+    receive_next(stream)?.ok_or(ConnectionError::Closed)
 }
 
 /// The next message; None if the other side has closed the connection.
 pub(crate) fn receive_next<M: Message + Default>(
     stream: &mut impl Read,
-) -> Result<Option<M>, String> {
+) -> Result<Option<M>, ConnectionError> {
     let mut len = [0; 4];
-    match stream.read(&mut len[..1]).map_err(|error| words(&error))? {
+    match stream.read(&mut len[..1])? {
         0 => return Ok(None),
-        _ => stream.read_exact(&mut len[1..]).map_err(|error| words(&error))?,
+        _ => stream.read_exact(&mut len[1..])?,
     }
     let len = u32::from_be_bytes(len) as usize;
     if len > FRAME_LEN_MAX {
-        return Err(format!("sent a message of {len} bytes: this is not a packmaster node"));
+        return Err(ConnectionError::TooLong(len));
     }
     let mut body = vec![0; len];
-    stream.read_exact(&mut body).map_err(|error| words(&error))?;
+    stream.read_exact(&mut body)?;
     let message = M::decode(body.as_slice());
-    message.map(Some).map_err(|_| "sent invalid data: this is not a packmaster node".to_owned())
-}
-
-fn words(error: &std::io::Error) -> String {
-    if let Some(why) = explain(error) {
-        return why;
-    }
-    match error.kind() {
-        ErrorKind::WouldBlock | ErrorKind::TimedOut => NO_ANSWER.to_owned(),
-        ErrorKind::UnexpectedEof => "closed the connection".to_owned(),
-        _ => error.to_string(),
-    }
+    message.map(Some).map_err(|_| ConnectionError::Undecodable)
 }
 
 /// user@host, for the history.

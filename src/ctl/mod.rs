@@ -157,11 +157,11 @@ impl Failure {
 }
 
 /// An empty address counts as none, since PACKMASTER_NODES may be set but empty.
-fn peer_address(text: &str) -> Result<String, String> {
+fn peer_address(text: &str) -> anyhow::Result<String> {
     match text.trim() {
         "" => Ok(String::new()),
         text if text.starts_with('/') || host_and_port(text).is_some() => Ok(text.to_owned()),
-        _ => Err("not HOST:PORT, such as db1:3972 (`peer` in the node's configuration)".to_owned()),
+        _ => anyhow::bail!("not HOST:PORT, such as db1:3972 (`peer` in the node's configuration)"),
     }
 }
 

@@ -91,7 +91,7 @@ impl Waiting {
         }
         let pages = serve_word(&config.listen.http, word);
         let pages =
-            pages.inspect_err(|why| info!(log, "no pages while waiting"; "why" => why)).ok();
+            pages.inspect_err(|why| info!(log, "no pages while waiting"; "why" => %why)).ok();
         Waiting { pages, goes_on }
     }
 }
@@ -107,10 +107,10 @@ impl Drop for Waiting {
 }
 
 /// Every page returns the same text, with status 503.
-fn serve_word(address: &str, word: String) -> Result<Runtime, String> {
-    let runtime = runtime().map_err(|error| error.to_string())?;
+fn serve_word(address: &str, word: String) -> io::Result<Runtime> {
+    let runtime = runtime().map_err(io::Error::other)?;
     let listener = runtime.block_on(bind::tcp("listen.http", address));
-    let listener = listener.map_err(|error| error.to_string())?;
+    let listener = listener.map_err(io::Error::other)?;
     let answer = move || {
         let word = format!("{word}\n");
         async move { (StatusCode::SERVICE_UNAVAILABLE, word) }

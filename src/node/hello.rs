@@ -50,6 +50,36 @@ pub enum Visitor {
     Newcomer(control::Member),
 }
 
+/// Why the other side of a connection is refused. "It" in the texts is that side.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum HelloError {
+    #[error("it uses protocol version {0}, but this node uses {PROTOCOL_VERSION}")]
+    Version(u32),
+    #[error("it belongs to cluster {theirs:?}, but this node to {ours:?}")]
+    OtherCluster { theirs: String, ours: String },
+    #[error("it claims to be node {0}, which is this node")]
+    OwnId(NodeId),
+    #[error("it claims to be node {0}, which is not a member of this cluster")]
+    NotMember(NodeId),
+    #[error("there is no lane {0}")]
+    UnknownLane(i32),
+    #[error("its hello has no boot id")]
+    NoBootId,
+    #[error("its hello's disk uuid is not 16 bytes")]
+    DiskUuid,
+    #[error(
+        "node {found} answers at this address instead of {name} (node {expected}): check the members' addresses"
+    )]
+    OtherNode { found: NodeId, name: String, expected: NodeId },
+    #[error("its certificate is that of {shown}, not of node {name} of cluster {cluster}")]
+    NotThatNode { shown: Identity, name: String, cluster: String },
+    #[error(
+        "this certificate is that of {shown}, not of an administrator of cluster {cluster}. To make one: packmaster \
+         cert admin NAME --role ROLE"
+    )]
+    NotAdministrator { shown: Identity, cluster: String },
+}
+
 impl Me {
     pub fn hello(&self, lane: Lane) -> Hello {
         Hello {
@@ -70,8 +100,8 @@ impl Me {
         }
     }
 
-    /// Judges the hello of an accepted connection. The error says why it is refused.
-    pub fn admit(&self, hello: &Hello, book: &Book) -> Result<Visitor, String> {
+    /// Judges the hello of an accepted connection.
+    pub fn admit(&self, hello: &Hello, book: &Book) -> Result<Visitor, HelloError> {
         // A tool may leave the cluster's name empty, to accept any cluster.
         let tool = hello.node == 0;
         self.check_version_and_cluster(hello, tool)?;
@@ -80,53 +110,59 @@ impl Me {
         }
         let node = NodeId(hello.node);
         if node == self.node {
-            return Err(format!("it claims to be node {node}, which is this node"));
+            return Err(HelloError::OwnId(node));
         }
-        let lane =
-            Lane::try_from(hello.lane).map_err(|_| format!("there is no lane {}", hello.lane))?;
+        let lane = Lane::try_from(hello.lane).map_err(|_| HelloError::UnknownLane(hello.lane))?;
         if hello.boot == 0 {
-            return Err("its hello has no boot id".into());
+            return Err(HelloError::NoBootId);
         }
         let disk_uuid = hello.disk_uuid[..].try_into();
-        let disk_uuid =
-            disk_uuid.map_err(|_| "its hello's disk uuid is not 16 bytes".to_string())?;
+        let disk_uuid = disk_uuid.map_err(|_| HelloError::DiskUuid)?;
         if book.find(node).is_none() {
             let told = hello.member.clone().filter(|it| it.id == node.0);
             let told = told.filter(|it| host_and_port(&it.peer).is_some());
             let disk_uuid = hello.disk_uuid.clone();
             return match told {
                 Some(member) => Ok(Visitor::Newcomer(control::Member { disk_uuid, ..member })),
-                None => Err(format!(
-                    "it claims to be node {node}, which is not a member of this cluster"
-                )),
+                None => Err(HelloError::NotMember(node)),
             };
         }
         Ok(Visitor::Peer { node, lane, disk_uuid })
     }
 
     /// Checks that the answer at the peer's address comes from the peer.
-    pub fn check_answer(&self, hello: &Hello, peer: &Member) -> Result<(), String> {
+    pub fn check_answer(&self, hello: &Hello, peer: &Member) -> Result<(), HelloError> {
         self.check_version_and_cluster(hello, false)?;
         if NodeId(hello.node) != peer.id {
-            return Err(format!(
-                "node {} answers at this address instead of {} (node {}): check the members' addresses",
-                hello.node, peer.name, peer.id
-            ));
+            return Err(HelloError::OtherNode {
+                found: NodeId(hello.node),
+                name: peer.name.clone(),
+                expected: peer.id,
+            });
         }
         Ok(())
     }
 
     /// Checks that this certificate is that of the member with this name.
-    pub fn check_certificate(&self, shown: &Identity, name: &str) -> Result<(), String> {
+    pub fn check_certificate(&self, shown: &Identity, name: &str) -> Result<(), HelloError> {
         let cluster = &self.cluster;
         if (shown.role, &*shown.name, &shown.cluster) == (Role::Node, name, cluster) {
             return Ok(());
         }
-        Err(format!("its certificate is that of {shown}, not of node {name} of cluster {cluster}"))
+        Err(HelloError::NotThatNode {
+            shown: shown.clone(),
+            name: name.to_owned(),
+            cluster: cluster.clone(),
+        })
     }
 
     /// Checks that the certificate of an accepted connection allows what its hello claims.
-    pub fn certify(&self, visitor: &Visitor, shown: &Identity, book: &Book) -> Result<(), String> {
+    pub fn certify(
+        &self,
+        visitor: &Visitor,
+        shown: &Identity,
+        book: &Book,
+    ) -> Result<(), HelloError> {
         match visitor {
             Visitor::Peer { node, .. } => {
                 let name = book.find(*node).map(|member| member.name);
@@ -134,29 +170,27 @@ impl Me {
             }
             Visitor::Newcomer(member) => self.check_certificate(shown, &member.name),
             Visitor::Admin if shown.role == Role::Node || shown.cluster != self.cluster => {
-                Err(format!(
-                    "this certificate is that of {shown}, not of an administrator of cluster {}. To make one: packmaster \
-                     cert admin NAME --role ROLE",
-                    self.cluster
-                ))
+                Err(HelloError::NotAdministrator {
+                    shown: shown.clone(),
+                    cluster: self.cluster.clone(),
+                })
             }
             Visitor::Admin => Ok(()),
         }
     }
 
-    fn check_version_and_cluster(&self, hello: &Hello, may_be_empty: bool) -> Result<(), String> {
+    fn check_version_and_cluster(
+        &self,
+        hello: &Hello,
+        may_be_empty: bool,
+    ) -> Result<(), HelloError> {
         let version = hello.protocol_version;
         if version != PROTOCOL_VERSION {
-            return Err(format!(
-                "it uses protocol version {version}, but this node uses {PROTOCOL_VERSION}"
-            ));
+            return Err(HelloError::Version(version));
         }
         if hello.cluster != self.cluster && !(may_be_empty && hello.cluster.is_empty()) {
             let theirs: String = hello.cluster.chars().take(64).collect();
-            return Err(format!(
-                "it belongs to cluster {theirs:?}, but this node to {:?}",
-                self.cluster
-            ));
+            return Err(HelloError::OtherCluster { theirs, ours: self.cluster.clone() });
         }
         Ok(())
     }
@@ -240,13 +274,14 @@ mod tests {
             (Hello { disk_uuid: bytes::Bytes::new(), ..hello.clone() }, "not 16 bytes"),
         ];
         for (hello, wanted) in wrong {
-            let why = one.admit(&hello, &book).unwrap_err();
+            let why = one.admit(&hello, &book).unwrap_err().to_string();
             assert!(why.contains(wanted), "{why}");
         }
         let newcomer = one.admit(&me(9).hello(Lane::Control), &book);
         assert!(matches!(newcomer, Ok(Visitor::Newcomer(member)) if member.id == 9));
         two.check_answer(&one.hello(Lane::Live), &config.members[0]).unwrap();
-        let why = two.check_answer(&one.hello(Lane::Live), &config.members[2]).unwrap_err();
+        let why =
+            two.check_answer(&one.hello(Lane::Live), &config.members[2]).unwrap_err().to_string();
         assert!(why.contains("node 1 answers at this address instead of n3 (node 3)"), "{why}");
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::bind::{BindError, unix};
 use super::frame::{self, FrameReader, HELLO_BYTES_MAX};
-use super::hello::Visitor;
+use super::hello::{HelloError, Visitor};
 use super::listener::{ACCEPT_PAUSE, HELLO_WITHIN, PeerPort, ProtocolError, answer_admin, send};
 use super::strangers::{Place, Places};
 use super::unix_socket::{self, SocketFile};
@@ -111,32 +111,41 @@ async fn converse(
     let hello: Hello = frame::decode("hello", first)?;
     let shown = match port.me.admit(&hello, &port.book) {
         Ok(Visitor::Admin) => identify(user, rules, &port.me.cluster),
-        Ok(_) => Err("nodes connect to the peer port".to_owned()),
-        Err(why) => Err(why),
+        Ok(_) => Err(AccessError::Node),
+        Err(why) => Err(why.into()),
     };
-    let refused = shown.as_ref().err().cloned().unwrap_or_default();
+    let refused = shown.as_ref().err().map(ToString::to_string).unwrap_or_default();
     send(frames.stream(), &Hello { refused, ..port.me.hello(Lane::Control) }).await?;
-    let shown = shown.map_err(ProtocolError::Stranger)?;
+    let shown = shown.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
     tokio::select! {
         ended = answer_admin(port, frames, Some(Shown::User(shown))) => ended,
         _ = place => Err(ProtocolError::Crowded),
     }
 }
 
-/// The role of a user of this host. The error says who can change it.
-fn identify(user: u32, rules: &HostSocket, cluster: &str) -> Result<Identity, String> {
+/// Why a connection to this socket is refused.
+#[derive(Debug, thiserror::Error)]
+enum AccessError {
+    #[error(transparent)]
+    Hello(#[from] HelloError),
+    #[error("nodes connect to the peer port")]
+    Node,
+    #[error(
+        "{0} has no role on this host: use sudo, or name one of {0}'s groups in [ctl] in the node's configuration, \
+         such as viewers = [\"adm\"]"
+    )]
+    NoRole(String),
+}
+
+/// The role of a user of this host.
+fn identify(user: u32, rules: &HostSocket, cluster: &str) -> Result<Identity, AccessError> {
     let known = User::from_uid(Uid::from_raw(user)).ok().flatten();
     let name = known.as_ref().map_or_else(|| format!("user {user}"), |known| known.name.clone());
     let trusted = user == 0 || user == Uid::effective().as_raw();
     let role = if trusted { Some(Role::Admin) } else { known.and_then(|it| of_groups(&it, rules)) };
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let (cluster, at) = (cluster.to_owned(), format!("{name}@{}", host.trim()));
-    role.map(|role| Identity { cluster, role, name: at }).ok_or_else(|| {
-        format!(
-            "{name} has no role on this host: use sudo, or name one of {name}'s groups in [ctl] in the node's configuration, \
-             such as viewers = [\"adm\"]"
-        )
-    })
+    role.map(|role| Identity { cluster, role, name: at }).ok_or(AccessError::NoRole(name))
 }
 
 /// The greatest role that one of the user's groups has.
@@ -170,7 +179,7 @@ mod tests {
             return;
         };
         let user = daemon.uid.as_raw();
-        let why = identify(user, &rules(&[("root", Role::Admin)]), "shop").unwrap_err();
+        let why = identify(user, &rules(&[("root", Role::Admin)]), "shop").unwrap_err().to_string();
         assert!(why.contains("daemon has no role") && why.contains("[ctl]"), "{why}");
         let number = daemon.gid.as_raw().to_string();
         let both = rules(&[("daemon", Role::Operator), (&number, Role::Viewer)]);

@@ -217,10 +217,13 @@ async fn converse(
             return Err(ProtocolError::Stranger(why));
         }
     };
-    let admitted = port.me.admit(&hello, &port.book).map_err(ProtocolError::Stranger);
+    let admitted =
+        port.me.admit(&hello, &port.book).map_err(|why| ProtocolError::Stranger(why.to_string()));
     let admitted = admitted.and_then(|visitor| {
         let certified = shown.as_ref().map(|it| port.me.certify(&visitor, it, &port.book));
-        certified.unwrap_or(Ok(())).map_err(ProtocolError::WrongCertificate)?;
+        certified
+            .unwrap_or(Ok(()))
+            .map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
         Ok(visitor)
     });
     let refused = match &admitted {
@@ -300,7 +303,7 @@ fn identify(port: &PeerPort, socket: &Socket) -> Result<Option<Identity>, (Strin
             true,
         )),
         Ok(shown) => Ok(shown),
-        Err(why) => Err((why, false)),
+        Err(why) => Err((why.to_string(), false)),
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::{Identity, KeysInUse, Opener, Sealer, words};
+use super::{Identity, KeysInUse, Opener, Sealer, SecurityError, words};
 
 /// The first byte of every TLS connection. A frame begins with 0, the highest byte of its length.
 const TLS_BEGINS_WITH: u8 = 0x16;
@@ -128,12 +128,12 @@ impl Socket {
     }
 
     /// Whom the certificate of the other side names; None without TLS.
-    pub fn identity(&self) -> Result<Option<Identity>, String> {
+    pub fn identity(&self) -> Result<Option<Identity>, SecurityError> {
         let Socket::Tls(stream) = self else { return Ok(None) };
         let (_, connection) = stream.get_ref();
         let shown = connection.peer_certificates().and_then(|chain| chain.first());
-        let shown = shown.ok_or("it has shown no certificate")?;
-        Identity::of(shown).map(Some).map_err(|error| error.to_string())
+        let shown = shown.ok_or(SecurityError::NoCertificateShown)?;
+        Identity::of(shown).map(Some)
     }
 
     /// For the side that has accepted the connection and only reads from now on. Data that has already been decrypted

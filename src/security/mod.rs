@@ -40,6 +40,8 @@ use std::path::PathBuf;
 /// What is wrong with a certificate, a key or their files. The text says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
+    #[error("it has shown no certificate")]
+    NoCertificateShown,
     #[error("cannot read {}: {why}", path.display())]
     Read { path: PathBuf, why: String },
     #[error("cannot write {}: {source}", path.display())]

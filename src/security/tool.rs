@@ -1,5 +1,6 @@
 //! The side of tools that connect to a peer port, such as `ctl`.
 
+use std::convert::Infallible;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -21,7 +22,7 @@ pub struct TlsOption {
 }
 
 /// Also takes an empty text, since the variable may be set but empty.
-fn directory(text: &str) -> Result<PathBuf, String> {
+fn directory(text: &str) -> Result<PathBuf, Infallible> {
     Ok(text.into())
 }
 

@@ -71,7 +71,34 @@ struct Wanted {
 }
 
 /// `Ok` gives status 200 and `Err` 503. The text is for people.
-type Judgement = Result<String, String>;
+type Judgement = Result<&'static str, Unavailable>;
+
+/// Why a page has status 503.
+#[derive(Debug, thiserror::Error)]
+enum Unavailable {
+    #[error("the core of this node does not answer")]
+    NoAnswer,
+    /// The core has sent this message instead of a status.
+    #[error("{0}")]
+    Refused(String),
+    #[error("cannot read the status: {0}")]
+    Unreadable(serde_json::Error),
+    #[error("{0} is not a member")]
+    NotMember(String),
+    #[error("no master is open")]
+    NoMaster,
+    #[error("{0} is master")]
+    OtherMaster(String),
+    #[error("this is the master")]
+    IsMaster,
+    #[error("not in step: {0}")]
+    NotInStep(String),
+    #[error("{0} bytes behind")]
+    Behind(u64),
+    /// The node is quarantined or failing, and has this state.
+    #[error("{0}")]
+    Unsound(String),
+}
 
 async fn judge<A, F>(ask: A, judge: impl FnOnce(&Status) -> Judgement) -> Response
 where
@@ -83,38 +110,38 @@ where
         Err(why) => Err(why),
     };
     match judgement {
-        Ok(word) => (StatusCode::OK, word + "\n").into_response(),
+        Ok(word) => (StatusCode::OK, format!("{word}\n")).into_response(),
         Err(why) => unavailable(why),
     }
 }
 
-fn unavailable(why: String) -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, why + "\n").into_response()
+fn unavailable(why: Unavailable) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response()
 }
 
-fn own(status: &Status) -> Result<&NodeStatus, String> {
-    status.own().ok_or_else(|| format!("{} is not a member", status.answered_by))
+fn own(status: &Status) -> Result<&NodeStatus, Unavailable> {
+    status.own().ok_or_else(|| Unavailable::NotMember(status.answered_by.clone()))
 }
 
 fn is_master(status: &Status) -> Judgement {
     match &status.master {
-        Some(master) if *master == status.answered_by => Ok("open master".to_owned()),
-        Some(master) => Err(format!("{master} is master")),
-        None => Err("no master is open".to_owned()),
+        Some(master) if *master == status.answered_by => Ok("open master"),
+        Some(master) => Err(Unavailable::OtherMaster(master.clone())),
+        None => Err(Unavailable::NoMaster),
     }
 }
 
 fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     let own = own(status)?;
     if is_master(status).is_ok() {
-        return Err("this is the master".to_owned());
+        return Err(Unavailable::IsMaster);
     }
     if !own.in_step {
-        return Err(format!("not in step: {}", own.state));
+        return Err(Unavailable::NotInStep(own.state.clone()));
     }
     match lag_bytes {
-        Some(most) if own.lag.bytes > most => Err(format!("{} bytes behind", own.lag.bytes)),
-        _ => Ok("slave in step".to_owned()),
+        Some(most) if own.lag.bytes > most => Err(Unavailable::Behind(own.lag.bytes)),
+        _ => Ok("slave in step"),
     }
 }
 
@@ -122,9 +149,9 @@ fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
 fn is_ready(status: &Status) -> Judgement {
     let own = own(status)?;
     match (own.in_step, &status.master) {
-        (true, Some(_)) => Ok("ready".to_owned()),
-        (_, None) => Err("no master is open".to_owned()),
-        (false, _) => Err(format!("not in step: {}", own.state)),
+        (true, Some(_)) => Ok("ready"),
+        (_, None) => Err(Unavailable::NoMaster),
+        (false, _) => Err(Unavailable::NotInStep(own.state.clone())),
     }
 }
 
@@ -132,8 +159,8 @@ fn is_ready(status: &Status) -> Judgement {
 fn is_sound(status: &Status) -> Judgement {
     let own = own(status)?;
     match own.quarantined.as_ref().or(own.failing.as_ref()) {
-        Some(_) => Err(own.state.clone()),
-        None => Ok("sound".to_owned()),
+        Some(_) => Err(Unavailable::Unsound(own.state.clone())),
+        None => Ok("sound"),
     }
 }
 
@@ -162,16 +189,16 @@ where
     }
 }
 
-async fn status<A, F>(ask: A) -> Result<Status, String>
+async fn status<A, F>(ask: A) -> Result<Status, Unavailable>
 where
     A: Fn(AdminRequest) -> F,
     F: Future<Output = AdminReply>,
 {
     let json = reply(ask).await?.json;
-    serde_json::from_slice(&json).map_err(|error| format!("cannot read the status: {error}"))
+    serde_json::from_slice(&json).map_err(Unavailable::Unreadable)
 }
 
-async fn reply<A, F>(ask: A) -> Result<AdminReply, String>
+async fn reply<A, F>(ask: A) -> Result<AdminReply, Unavailable>
 where
     A: Fn(AdminRequest) -> F,
     F: Future<Output = AdminReply>,
@@ -179,9 +206,9 @@ where
     let verb = Some(Verb::Status(admin::Status {}));
     let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb };
     let in_time = tokio::time::timeout(ANSWER_MAX, ask(request)).await;
-    let reply = in_time.map_err(|_| "the core of this node does not answer".to_owned())?;
+    let reply = in_time.map_err(|_| Unavailable::NoAnswer)?;
     match reply.json.is_empty() {
-        true => Err(reply.message),
+        true => Err(Unavailable::Refused(reply.message)),
         false => Ok(reply),
     }
 }

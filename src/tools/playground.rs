@@ -78,13 +78,13 @@ enum Output {
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct RestartAfter(Option<Duration>);
 
-fn restart_after(text: &str) -> Result<RestartAfter, String> {
+fn restart_after(text: &str) -> anyhow::Result<RestartAfter> {
     if text == "never" {
         return Ok(RestartAfter(None));
     }
     let time = humantime::parse_duration(text);
     time.map(|time| RestartAfter(Some(time)))
-        .map_err(|_| "expected a time such as 5s, or never".to_owned())
+        .map_err(|_| anyhow::anyhow!("expected a time such as 5s, or never"))
 }
 
 /// Runs until a signal arrives. Exit status: 0 stopped as requested, 1 could not start.

@@ -111,7 +111,7 @@ pub fn run(args: Args) -> ExitCode {
     let told = match prepare(&args) {
         Ok(replica) if args.follow => follow(&args, replica),
         Ok(replica) => once(&args, replica),
-        Err(why) => Err(ReplicaError::Refused(why)),
+        Err(why) => Err(ReplicaError::Refused(why.to_string())),
     };
     match told {
         Ok(()) => ExitCode::SUCCESS,
@@ -153,35 +153,37 @@ fn again(args: &Args) -> String {
     command + " --rebase"
 }
 
-fn prepare(args: &Args) -> Result<Replica, String> {
+fn prepare(args: &Args) -> anyhow::Result<Replica> {
     let dest = args.dest.display();
-    let (dir, name) = place(&args.dest).map_err(|error| error.to_string())?;
+    let (dir, name) = place(&args.dest)?;
     if !dir.is_dir() {
-        return Err(format!("{} is not a directory: create it first", dir.display()));
+        anyhow::bail!("{} is not a directory: create it first", dir.display());
     }
     if args.dest.is_dir() {
-        return Err(format!(
+        anyhow::bail!(
             "{dest} is a directory: give the name of a file in it, such as {dest}/site.durus"
-        ));
+        );
     }
     if dir.join(CURRENT).exists() {
-        return Err(format!(
+        anyhow::bail!(
             "{} is the data directory of a node: choose another directory for the replica",
             dir.display()
-        ));
+        );
     }
     if args.at.moment().is_some() && (args.follow || args.dest.exists()) {
-        return Err("--at-time and --at-seq need a new replica and no --follow: give the name of a file that does not \
-                    exist".to_owned());
+        anyhow::bail!(
+            "--at-time and --at-seq need a new replica and no --follow: give the name of a file that does not \
+                    exist"
+        );
     }
     let is_local = args.host.is_none() && node(args).is_none() && archived(args).is_none();
     let real = args.dest.canonicalize().ok();
     if is_local && real.is_some() && real == Path::new(&args.source).canonicalize().ok() {
-        return Err(format!("{dest} is the source itself"));
+        anyhow::bail!("{dest} is the source itself");
     }
     let progress = match args.follow {
         true => Box::new(|_, _| {}),
-        false => progress().map_err(|error| error.to_string())?,
+        false => progress()?,
     };
     let Args { rebase, verify_all, .. } = *args;
     let options = Options { rebase, verify_all, until: args.at.moment() };
@@ -279,7 +281,7 @@ impl Archiving<'_> {
 fn follow(args: &Args, mut replica: Replica) -> Result<(), ReplicaError> {
     let lag = lag::Lag::default();
     if let Some(address) = &args.http {
-        lag.serve(address).map_err(ReplicaError::Refused)?;
+        lag.serve(address).map_err(|why| ReplicaError::Refused(why.to_string()))?;
     }
     let mut archiving = args.archive.as_deref().map(Archiving::of);
     let mut source = None;

@@ -140,7 +140,10 @@ fn check_hello(frame: &Bytes) {
         Ok(Visitor::Newcomer(member)) => {
             assert!(member.id == hello.node && member.id > 3 && member.disk_uuid.len() == 16);
         }
-        Err(why) => assert!(why.len() < 1000, "the error repeats long input of a stranger: {why}"),
+        Err(why) => assert!(
+            why.to_string().len() < 1000,
+            "the error repeats long input of a stranger: {why}"
+        ),
     }
     let answers = me.check_answer(&hello, &config.members[1]).is_ok();
     assert!(!answers || (hello.node == 2 && hello.cluster == me.cluster));

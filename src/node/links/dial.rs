@@ -232,9 +232,11 @@ impl Dialler {
         })??;
         let other = |why: frame::FrameError| Failure::Other(why.to_string());
         let hello: Hello = frame::decode("hello", answer).map_err(other)?;
-        self.me.check_answer(&hello, &self.peer).map_err(Failure::Other)?;
-        if let Some(shown) = socket.identity().map_err(Failure::Other)? {
-            self.me.check_certificate(&shown, &self.peer.name).map_err(Failure::Other)?;
+        self.me.check_answer(&hello, &self.peer).map_err(|why| Failure::Other(why.to_string()))?;
+        if let Some(shown) = socket.identity().map_err(|why| Failure::Other(why.to_string()))? {
+            self.me
+                .check_certificate(&shown, &self.peer.name)
+                .map_err(|why| Failure::Other(why.to_string()))?;
         } else if hello.needs_tls && self.guard.uses_tls() {
             self.is_plain.store(false, Ordering::Relaxed);
             return Err(Failure::Reset(hello.refused));

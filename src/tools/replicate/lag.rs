@@ -47,8 +47,8 @@ impl Lag {
     }
 
     /// Starts to serve /metrics at HOST:PORT.
-    pub fn serve(&self, address: &str) -> Result<(), String> {
-        let failed = |error: std::io::Error| format!("cannot listen on {address}: {error}");
+    pub fn serve(&self, address: &str) -> anyhow::Result<()> {
+        let failed = |error: std::io::Error| anyhow::anyhow!("cannot listen on {address}: {error}");
         let listener = TcpListener::bind(address).map_err(failed)?;
         listener.set_nonblocking(true).map_err(failed)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -138,7 +138,7 @@ impl Remote {
             .map_err(|error| SourceError::Refused(format!("cannot run {program}: {error}")))?;
         let mut line = Line::Ssh(child);
         if let Err(why) = client::hello(&mut line) {
-            return Err(no_greeting(&mut line, host, packmaster, &why));
+            return Err(no_greeting(&mut line, host, packmaster, &why.to_string()));
         }
         Ok(Remote::on(line, host))
     }
@@ -161,12 +161,13 @@ impl Remote {
     fn send(&mut self, verb: Verb) -> Result<u64, SourceError> {
         self.count += 1;
         let request = AdminRequest { id: self.count, verb: Some(verb), ..Default::default() };
-        client::send(&mut self.line, &request).map_err(|why| self.lost(&why))?;
+        client::send(&mut self.line, &request).map_err(|why| self.lost(&why.to_string()))?;
         Ok(self.count)
     }
 
     fn receive(&mut self, id: u64) -> Result<AdminReply, SourceError> {
-        let reply: AdminReply = client::receive(&mut self.line).map_err(|why| self.lost(&why))?;
+        let reply: AdminReply =
+            client::receive(&mut self.line).map_err(|why| self.lost(&why.to_string()))?;
         if reply.id != id {
             return Err(self.lost("answered another request"));
         }

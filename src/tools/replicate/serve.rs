@@ -39,11 +39,11 @@ fn serve(
     source: &mut dyn Source,
     mut input: impl Read,
     mut output: impl Write,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let _: Hello = client::receive(&mut input)?;
     let hello = Hello { protocol_version: client::PROTOCOL_VERSION, ..Hello::default() };
     client::send(&mut output, &hello)?;
-    output.flush().map_err(|error| error.to_string())?;
+    output.flush()?;
     while let Some(request) = client::receive_next::<AdminRequest>(&mut input)? {
         let id = request.id;
         let reply = answer(source, request).unwrap_or_else(|error| match error {
@@ -53,7 +53,7 @@ fn serve(
             }
         });
         client::send(&mut output, &reply)?;
-        output.flush().map_err(|error| error.to_string())?;
+        output.flush()?;
     }
     Ok(())
 }

@@ -48,7 +48,7 @@ impl At {
 }
 
 /// Microseconds since 1970-01-01 UTC.
-pub fn time_us(text: &str) -> Result<u64, String> {
+pub fn time_us(text: &str) -> Result<u64> {
     let now = OffsetDateTime::from(SystemTime::now());
     let minutes = format_description!("[year]-[month]-[day] [hour]:[minute]");
     let seconds = format_description!("[year]-[month]-[day] [hour]:[minute]:[second]");
@@ -62,7 +62,7 @@ pub fn time_us(text: &str) -> Result<u64, String> {
         .or_else(|| Some(now - humantime::parse_duration(text).ok()?));
     let time_us = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1000).ok());
     time_us.ok_or_else(|| {
-        "expected a time: 2026-12-19T14:00:00Z, \"2026-12-19 14:00\" (UTC), or a time ago such as 2h".to_owned()
+        anyhow::anyhow!("expected a time: 2026-12-19T14:00:00Z, \"2026-12-19 14:00\" (UTC), or a time ago such as 2h")
     })
 }
 
@@ -109,12 +109,12 @@ pub fn describe(objects: &Objects) -> String {
 }
 
 /// Reads an oid such as 12 or 0x0c.
-pub fn oid(text: &str) -> Result<u64, String> {
+pub fn oid(text: &str) -> Result<u64> {
     let parsed = match text.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16),
         None => text.parse(),
     };
-    parsed.map_err(|_| "expected an oid: a number such as 12 or 0x0c".to_owned())
+    parsed.map_err(|_| anyhow::anyhow!("expected an oid: a number such as 12 or 0x0c"))
 }
 
 /// The class in a record's first pickle, such as "durus.persistent_dict.PersistentDict".
@@ -134,10 +134,10 @@ mod tests {
 
     #[test]
     fn times_are_read_as_people_write_them() {
-        assert_eq!(time_us("1970-01-01T00:00:02Z"), Ok(2_000_000));
-        assert_eq!(time_us("1970-01-01T01:00:00+01:00"), Ok(0));
-        assert_eq!(time_us("1970-01-02 00:01"), Ok((86400 + 60) * 1_000_000));
-        assert_eq!(time_us("1970-01-02"), Ok(86400 * 1_000_000));
+        assert_eq!(time_us("1970-01-01T00:00:02Z").unwrap(), 2_000_000);
+        assert_eq!(time_us("1970-01-01T01:00:00+01:00").unwrap(), 0);
+        assert_eq!(time_us("1970-01-02 00:01").unwrap(), (86400 + 60) * 1_000_000);
+        assert_eq!(time_us("1970-01-02").unwrap(), 86400 * 1_000_000);
         let hour_ago = time_us("1h").unwrap();
         assert!(time_us("59m").unwrap() > hour_ago);
         assert!(time_us("yesterday").is_err());
