@@ -24,6 +24,7 @@ macro_rules! mutants {
             /// All rules, for the tests that break one after the other.
             pub const ALL: &'static [Mutant] = &[$(Mutant::$name),*];
 
+            /// The variant's name, as it is written in the source.
             pub fn name(self) -> &'static str {
                 match self { $(Mutant::$name => stringify!($name),)* }
             }

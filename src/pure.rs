@@ -3,11 +3,13 @@
 //! This is a crate of its own (`pure/Cargo.toml`), so that the build refuses tokio, mio and rustix here. The tests of
 //! `purity.rs` look for clocks, files and threads of the standard library. `ARCHITECTURE.md` describes each module.
 
+#![warn(missing_docs)]
+
 pub mod admin;
 pub mod control;
 pub mod delays;
 pub mod durus;
-pub mod failover;
+mod failover;
 pub mod mutants;
 pub mod node {
     //! The process around the core is in the other crate.
@@ -17,8 +19,8 @@ pub mod node {
 #[path = "node/core/mod.rs"]
 pub mod node_core;
 pub mod pack;
-pub mod plausible;
-pub mod policy;
+mod plausible;
+mod policy;
 pub mod proto;
 #[cfg(test)]
 mod purity;

@@ -1,5 +1,5 @@
 //! Reads the sources and checks that pure modules use no threads, sockets, files, clocks or randomness
-//! (ARCHITECTURE.md, "Modules"), and that their public types have comments.
+//! (ARCHITECTURE.md, "Modules").
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -113,47 +113,6 @@ fn the_table_names_what_each_module_uses() {
         checked += 1;
     }
     assert!(checked > 15, "{checked} modules");
-}
-
-/// A reader who does not know the code must not have to search for the uses of a type to learn what it is for.
-#[test]
-fn public_types_say_what_they_are_for() {
-    const ITEMS: [&str; 6] = ["struct ", "enum ", "trait ", "type ", "const ", "static "];
-    let src = src();
-    let mut files = Vec::new();
-    let modules = PURE.iter().chain(&["mutants.rs", "proto.rs", "work.rs"]);
-    modules.for_each(|module| sources(&src.join(module), &mut files));
-    let (mut documented, mut missing) = (0, Vec::new());
-    for file in files {
-        let name = file.strip_prefix(&src).expect("below src").display().to_string();
-        let text = fs::read_to_string(&file).expect("read a source");
-        let code = text.lines().take_while(|line| *line != "mod tests {");
-        let (mut in_macro, mut in_attribute, mut has_comment) = (false, false, false);
-        for (nth, line) in code.enumerate() {
-            in_macro |= line.starts_with("macro_rules!");
-            if in_macro {
-                in_macro = line != "}";
-                continue;
-            }
-            // Attributes stand between the comment and the item. A long one ends with a line of its own.
-            let line = line.trim_start();
-            if in_attribute || line.starts_with("#[") {
-                in_attribute = if in_attribute { line != ")]" } else { !line.ends_with(']') };
-                continue;
-            }
-            let item = line.strip_prefix("pub ").filter(|item| !item.starts_with("const fn "));
-            if item.is_some_and(|item| ITEMS.iter().any(|kind| item.starts_with(kind))) {
-                match has_comment {
-                    true => documented += 1,
-                    false => missing.push(format!("{name}:{}: {line}", nth + 1)),
-                }
-            }
-            has_comment = line.starts_with("///");
-        }
-        assert!(!in_macro && !in_attribute, "{name}: an end was not found");
-    }
-    assert!(documented > 300, "{documented} types and constants");
-    assert_eq!(missing, <[String; 0]>::default(), "public, and without a comment");
 }
 
 /// Only the router may use `Core`, since that gives access to all state machines (ARCHITECTURE.md, "The core").

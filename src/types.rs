@@ -128,6 +128,7 @@ impl CommitId {
     /// For transactions without a client: seals and epoch starts.
     pub const NONE: CommitId = CommitId([0; 16]);
 
+    /// The id of the commit that the process `boot` has given the number `count`.
     pub fn new(boot: BootId, count: u64) -> CommitId {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&boot.0.to_be_bytes());
@@ -155,9 +156,11 @@ impl fmt::Debug for CommitId {
 pub struct Tip {
     /// The epoch in which the transaction was written.
     pub epoch: Epoch,
+    /// The transaction's number, without gaps through all generations.
     pub seq: Seq,
     /// Offset of the end of the transaction in its generation's file, in bytes.
     pub offset: u64,
+    /// The hash that covers the file up to `offset`.
     pub chain: Chain,
 }
 

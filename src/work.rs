@@ -47,23 +47,23 @@ pub fn take() -> Work {
     DONE.take()
 }
 
-pub fn hashed(bytes: usize) {
+pub(crate) fn hashed(bytes: usize) {
     add(|work| work.hashed_bytes += bytes as u64);
 }
 
-pub fn copied(bytes: usize) {
+pub(crate) fn copied(bytes: usize) {
     add(|work| work.copied_bytes += bytes as u64);
 }
 
-pub fn records(count: usize) {
+pub(crate) fn records(count: usize) {
     add(|work| work.records += count as u64);
 }
 
-pub fn told(oids: u64) {
+pub(crate) fn told(oids: u64) {
     add(|work| work.told_oids += oids);
 }
 
-pub fn read(bytes: usize) {
+pub(crate) fn read(bytes: usize) {
     add(|work| {
         work.reads += 1;
         work.read_bytes += bytes as u64;

@@ -17,6 +17,7 @@ use crate::types::NodeId;
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]
 pub struct At {
+    /// The member's name, as `ctl` commands take it.
     pub name: String,
     /// The host of its peer address.
     pub host: String,
@@ -30,41 +31,119 @@ pub struct At {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Advice {
     /// Its process stopped because its disk was full, and waits for free space.
-    FreeSpaceToStart { at: At, why: String },
+    FreeSpaceToStart {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Its port refuses connections, so no process runs there.
-    Start { at: At },
+    Start {
+        /// The node that this is about.
+        at: At,
+    },
     /// It does not answer, and its port does not refuse connections: it hangs, or its host or the network is down.
-    Restart { at: At },
+    Restart {
+        /// The node that this is about.
+        at: At,
+    },
     /// It does not answer, and nothing is known about its process.
-    AskIt { at: At },
+    AskIt {
+        /// The node that this is about.
+        at: At,
+    },
     /// It recovers automatically.
-    Watch { at: At },
+    Watch {
+        /// The node that this is about.
+        at: At,
+    },
     /// Its Raft log, its promise or its whole disk is lost or older than it was.
-    PutDirectoryBack { at: At },
+    PutDirectoryBack {
+        /// The node that this is about.
+        at: At,
+    },
     /// It runs on another disk than the cluster knows.
-    ReplaceDisk { at: At },
+    ReplaceDisk {
+        /// The node that this is about.
+        at: At,
+    },
     /// It does not answer, and a process at this address reports that the node has moved there.
-    SetAddress { at: At, peer: String },
+    SetAddress {
+        /// The node that this is about.
+        at: At,
+        /// The new peer address, HOST:PORT.
+        peer: String,
+    },
     /// A node asks to join.
-    AddMember { name: String, peer: String },
+    AddMember {
+        /// The name that it gives itself.
+        name: String,
+        /// Its peer address, HOST:PORT.
+        peer: String,
+    },
     /// A person must check its file.
-    VerifyFile { at: At, why: String },
+    VerifyFile {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Its data file was removed while it runs and cannot be restored. Only the process still has the file open.
-    KeepRunning { at: At, why: String },
+    KeepRunning {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Other files of its directory cannot be restored.
-    LookAtDirectory { at: At, why: String },
+    LookAtDirectory {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// It reports that its disk is slow, full or failing.
-    LookAtDisk { at: At, why: String },
+    LookAtDisk {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Its file is damaged, and no node can provide the data for the repair.
-    LookAtKernelLog { at: At, why: String },
+    LookAtKernelLog {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Its certificate expires soon, has expired or was revoked.
-    RenewCertificate { at: At, directory: String, why: String },
+    RenewCertificate {
+        /// The node that this is about.
+        at: At,
+        /// Where the node reads its certificate.
+        directory: String,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// It runs, but the changed files of its certificate cannot be used, or it and another node refuse each other.
-    CheckConfiguration { at: At, why: String },
+    CheckConfiguration {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Its disk has too little free space for a pack.
-    FreeSpaceToPack { at: At, why: String },
+    FreeSpaceToPack {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Commits wait for nodes that are down, since durability is `all`.
-    GoOnWithMajority { away: String },
+    GoOnWithMajority {
+        /// The names of those nodes, as one text.
+        away: String,
+    },
     /// Commits wait; the history shows the last decisions.
     ReadHistory,
     /// Elections are paused.
@@ -76,7 +155,12 @@ pub enum Advice {
     /// Older generations are kept for a member that is down or behind.
     ListGenerations,
     /// A node with a higher priority is in step.
-    PromoteBetter { name: String, priority: i64 },
+    PromoteBetter {
+        /// The node to promote.
+        name: String,
+        /// That node's priority.
+        priority: i64,
+    },
 }
 
 impl Advice {

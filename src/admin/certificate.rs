@@ -43,6 +43,7 @@ pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateS
 }
 
 impl CertificateStatus {
+    /// Whether fewer than [`EXPIRES_SOON_DAYS`] days are left.
     pub fn expires_soon(&self) -> bool {
         self.days_left < EXPIRES_SOON_DAYS
     }

@@ -10,6 +10,7 @@ use crate::proto::control::ControlState;
 pub struct Shown {
     /// Version of this layout: 1.
     pub version: u32,
+    /// The cluster's name.
     pub cluster: String,
     /// In the order of the table of settings.
     pub settings: Vec<Setting>,
@@ -18,15 +19,19 @@ pub struct Shown {
 /// One setting of the cluster, in the output of `ctl config show`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Setting {
+    /// As `ctl config set` takes it.
     pub name: String,
     /// The present value.
     pub value: String,
+    /// The value after a reset.
     pub default: String,
     /// The setting was never changed, or was reset.
     pub is_default: bool,
     /// `number`, `bytes`, `duration`, `hours` or `choice`.
     pub kind: String,
+    /// What the value counts, such as "percent"; may be empty.
     pub unit: String,
+    /// What the setting does, for people.
     pub help: String,
 }
 

@@ -33,11 +33,13 @@ pub struct DurabilityStatus {
 pub struct LossStatus {
     /// The master of that epoch, which had acknowledged them.
     pub node: String,
+    /// The epoch in which they were written.
     pub epoch: u64,
     /// Upper bound.
     pub transactions: u64,
-    /// The last transaction before the lost ones, and the last lost one.
+    /// The last transaction before the lost ones.
     pub after_seq: u64,
+    /// The last lost transaction.
     pub to_seq: u64,
     /// The file in the node's data directory that has them now.
     pub kept: String,

@@ -16,7 +16,9 @@ use crate::types::NodeId;
 pub struct Generations {
     /// Version of this layout: 1.
     pub version: u32,
+    /// The cluster's name.
     pub cluster: String,
+    /// The files of each member.
     pub nodes: Vec<NodeGenerations>,
     /// Members that do not have the current generation, or were not seen yet. The others keep what these may need.
     pub held_back_by: Vec<String>,
@@ -25,6 +27,7 @@ pub struct Generations {
 /// The data files on the disk of one node, in the output of `ctl generations`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeGenerations {
+    /// The member's name.
     pub name: String,
     /// False if the node does not answer. Then this is what it last reported.
     pub answering: bool,
@@ -35,6 +38,7 @@ pub struct NodeGenerations {
 /// The data file of one generation on a node's disk, and why it is there.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Kept {
+    /// The generation; each pack makes the next one.
     pub number: u64,
     /// 40 hex digits; `null` if the cluster no longer remembers this generation.
     pub base_hash: Option<String>,
@@ -42,6 +46,7 @@ pub struct Kept {
     pub cut_seq: Option<u64>,
     /// RFC 3339.
     pub since: Option<String>,
+    /// Length of the file.
     pub bytes: u64,
     /// `current`, the reason why it is kept, or `about to be removed`.
     pub why: String,
@@ -54,6 +59,7 @@ pub struct HeldBack {
     pub by: Vec<String>,
     /// Counted on the node that keeps the most.
     pub generations: u64,
+    /// Total length of those files.
     pub bytes: u64,
 }
 

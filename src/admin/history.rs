@@ -10,6 +10,7 @@ use crate::proto::control::{self, ControlState};
 pub struct History {
     /// Version of this layout: 1.
     pub version: u32,
+    /// The cluster's name.
     pub cluster: String,
     /// Oldest first.
     pub decisions: Vec<Decision>,
@@ -24,7 +25,9 @@ pub struct Decision {
     pub time: Option<String>,
     /// The epoch in which the decision was made, or that it began.
     pub epoch: u64,
+    /// The kind of decision: "fence", "elect", "opened", "pack start", ...
     pub what: String,
+    /// The reason, for people.
     pub why: String,
     /// `automatic`, or the person who asked.
     pub asked_by: String,
@@ -52,10 +55,19 @@ impl Decision {
 /// The history lacks the decision that was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoDecision {
+    /// The number is outside the range that the state keeps.
     #[error(
         "decision {number} is not in the history: `packmaster ctl history` shows {first} to {last}"
     )]
-    NotKept { number: u64, first: u64, last: u64 },
+    NotKept {
+        /// The decision that was asked for.
+        number: u64,
+        /// The oldest one that is kept.
+        first: u64,
+        /// The newest one.
+        last: u64,
+    },
+    /// The history is empty.
     #[error("there is no decision {0}: nothing was decided yet")]
     NoneYet(u64),
 }

@@ -12,39 +12,48 @@ use super::generations::HeldBack;
 pub struct Status {
     /// Version of this layout: 1.
     pub version: u32,
+    /// The cluster's name.
     pub cluster: String,
+    /// The overall health, for scripts and alerts.
     pub verdict: Verdict,
     /// One line that says whether the data is safe and how many more failures the cluster survives.
     pub summary: String,
     /// How many more nodes may fail, whichever they are, without stopping commits.
     pub survives_failures: u32,
+    /// The newest epoch in the replicated state.
     pub epoch: u64,
     /// `null` before the first master was elected.
     pub generation: Option<GenerationStatus>,
     /// The open master, which takes commits; `null` if there is none.
     pub master: Option<String>,
+    /// The member that leads Raft; `null` if the answering node knows of none.
     pub raft_leader: Option<String>,
     /// `majority`, `all` or `local`.
     pub durability: String,
+    /// How that setting affects commits at present.
     #[serde(default)]
     pub durability_now: DurabilityStatus,
     /// No automatic elections until `ctl resume`.
     pub paused: bool,
+    /// `null` unless a pack is in progress.
     pub pack: Option<PackStatus>,
     /// Who asked for a pack that an election cancelled and that starts again automatically.
     pub pack_again: Option<String>,
     /// The last promote that the Raft leader was asked for, while its target catches up or after it was cancelled.
     #[serde(default)]
     pub promote: Option<PromoteStatus>,
+    /// What an election would decide now.
     pub if_master_died: IfMasterDied,
     /// Older generations that are kept only because a member is behind; `null` if there are none.
     #[serde(default)]
     pub held_back: Option<HeldBack>,
+    /// All members, also those that do not answer.
     pub nodes: Vec<NodeStatus>,
     /// Suggested commands, the most urgent first.
     pub next: Vec<String>,
     /// The node that answered.
     pub answered_by: String,
+    /// How far the newest election has come.
     pub phase: Phase,
     /// Number of decisions ever made, which is the number of the newest one in the history.
     pub decisions: u64,
@@ -72,12 +81,14 @@ pub enum Phase {
     Fencing,
     /// A master is elected, but its epoch start is not committed yet.
     Elected,
+    /// The master's epoch start is committed, so it may take commits.
     Open,
 }
 
 /// The current generation: which base it has, and since when.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GenerationStatus {
+    /// Each pack makes the next number.
     pub number: u64,
     /// 40 hex digits.
     pub base_hash: String,
@@ -96,20 +107,26 @@ pub struct PackStatus {
     pub phase: String,
     /// RFC 3339.
     pub since: Option<String>,
+    /// Who started it.
     pub asked_by: String,
     /// P, F and the number of dead objects; `null` while the master marks.
     pub pack_seq: Option<u64>,
+    /// F, the transaction up to which the new base has the objects.
     pub cut_seq: Option<u64>,
+    /// How many objects the pack removes.
     pub dead_objects: Option<u64>,
     /// 40 hex digits; `null` until a node has built the base.
     pub base_hash: Option<String>,
+    /// Length of the new base; `null` until a node has built it.
     pub base_bytes: Option<u64>,
+    /// The progress of each node.
     pub nodes: Vec<PackNode>,
 }
 
 /// How far one node has come with the pack in progress.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PackNode {
+    /// The member's name.
     pub name: String,
     /// `waiting`, `mark`, `build`, `verify`, `rechain`, `ready`, `differs: ...`, `failed: ...` or `unknown`.
     pub phase: String,
@@ -121,6 +138,7 @@ pub struct PackNode {
     /// An estimate; `null` if unknown.
     #[serde(default)]
     pub total_bytes: Option<u64>,
+    /// The average rate of this phase; 0 if unknown.
     #[serde(default)]
     pub bytes_per_s: u64,
     /// At the present rate; `null` if unknown.
@@ -133,7 +151,9 @@ pub struct PackNode {
 pub struct PromoteStatus {
     /// Distinguishes the promotes of one Raft leader.
     pub id: u64,
+    /// The member that is to become master.
     pub node: String,
+    /// The administrator, as the history names them.
     pub asked_by: String,
     /// Bytes that the target lacks of the master's file. The promote begins when this is little.
     pub lacks_bytes: u64,
@@ -155,13 +175,16 @@ pub struct IfMasterDied {
 /// A node that would not be elected if the master failed now.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Loser {
+    /// The member's name.
     pub name: String,
+    /// What excludes it or ranks it lower, for people.
     pub why: String,
 }
 
 /// One member: what it last reported about itself, and how it looks to the answering node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {
+    /// The member's name, as `ctl` commands take it.
     pub name: String,
     /// `master`, `slave`, `learner`, `joining`, `becoming-learner` (its vote still counts) or `leaving` (it is being
     /// removed).
@@ -170,40 +193,55 @@ pub struct NodeStatus {
     pub state: String,
     /// The epoch that it has durably promised.
     pub epoch: u64,
+    /// The generation of its current data file.
     pub generation: u64,
     /// `seq`, `offset` and `chain` are the end of its newest durable transaction.
     pub seq: u64,
+    /// In bytes from the start of the file.
     pub offset: u64,
     /// 40 hex digits.
     pub chain: String,
     /// The epoch in which that transaction was written. Of two nodes, the one with the greater (`tip_epoch`, `seq`) has more.
     #[serde(default)]
     pub tip_epoch: u64,
+    /// The same as `seq`.
     pub durable_seq: u64,
+    /// The newest transaction that it knows to be committed.
     pub committed_seq: u64,
+    /// How far it is behind.
     pub lag: Lag,
     /// Up to which transaction the file was read and verified by its chain, and when; `null`: never.
     pub verified: Option<Verified>,
     /// The regular verification of its file; `null` if the node does not report it.
     #[serde(default)]
     pub scrub: Option<ScrubStatus>,
+    /// It may become master now.
     pub eligible: bool,
+    /// Why it is not eligible; `null` if it is.
     pub why_not: Option<String>,
     /// `leader`, `follower`, `candidate` or `down`.
     pub raft: String,
+    /// Open connections of Durus clients; 0 if it does not answer.
     pub clients: u64,
+    /// The size of its file, and its free space.
     pub disk: DiskStatus,
     /// `null` if the answering node has not received anything from it since it started.
     pub seen_ms_ago: Option<u64>,
+    /// The version of packmaster that it runs.
     pub version: String,
+    /// Where clients and other nodes reach it.
     pub addresses: Addresses,
     /// It was seen recently enough to count.
     pub answering: bool,
     /// It is the open master, or follows it with a matching position.
     pub in_step: bool,
+    /// The newest transaction in its file, which may not be synced yet.
     pub written_seq: u64,
+    /// Between candidates with equal data, the greater priority is elected.
     pub priority: i64,
+    /// Why it neither votes nor acknowledges; `null` if it is not quarantined.
     pub quarantined: Option<String>,
+    /// Why it cannot make progress; `null` if it can.
     pub failing: Option<String>,
     /// The reason why its process stopped, and when. The process starts again automatically.
     #[serde(default)]
@@ -212,6 +250,7 @@ pub struct NodeStatus {
     pub fetched_bytes: u64,
     /// The method of the last rebase; `null` if there was none.
     pub rebase: Option<String>,
+    /// Statistics of its rebases, and the one in progress.
     #[serde(default)]
     pub rebases: RebaseStatus,
     /// Its newest base differs from that of two other nodes: which base, and what to do; `null` if not.
@@ -282,9 +321,11 @@ pub struct RotStatus {
 /// first one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Unrepaired {
+    /// The generation of the damaged file.
     pub generation: u64,
     /// Offset of the first of these blocks, in bytes.
     pub offset: u64,
+    /// How many blocks of 4 KiB are damaged.
     pub blocks: u64,
     /// The reason why it is not repaired yet.
     pub why: String,
@@ -316,6 +357,7 @@ impl Unrepaired {
 /// Something unusual about a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Disbelieved {
+    /// The member that has noticed it.
     pub seen_by: String,
     /// `number`: a message in its name has an implausible number; `stranger`: another process claims to be this node;
     /// `configuration`: its configuration differs from that of `seen_by` where both should be equal; `unprotected`:
@@ -324,6 +366,7 @@ pub struct Disbelieved {
     pub kind: String,
     /// The newest case, such as "term 461 (ours 7)".
     pub what: String,
+    /// The age of the newest case.
     pub seconds_ago: f64,
     /// Number of cases since the process of `seen_by` started.
     pub times: u64,
@@ -333,8 +376,11 @@ pub struct Disbelieved {
 /// first fetched what its file lacked, then built; `base`: fetched the packed file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RebaseStatus {
+    /// Rebases that built the base from the node's own file.
     pub local: RebaseMethodStatus,
+    /// Rebases that fetched missing transactions, and then built the base.
     pub tail: RebaseMethodStatus,
+    /// Rebases that fetched the base.
     pub base: RebaseMethodStatus,
     /// Bytes of bases that were already on its disk, from a fetch that a restart had interrupted.
     pub reused_bytes: u64,
@@ -361,33 +407,43 @@ pub struct RebaseMethodStatus {
 /// The last rebase that a node has completed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LastRebase {
+    /// `local`, `tail` or `base`; see [`RebaseStatus`].
     pub method: String,
+    /// The generation that it has reached.
     pub generation: u64,
+    /// Bytes fetched from other nodes.
     pub wire_bytes: u64,
+    /// How long it took.
     pub seconds: f64,
 }
 
 /// A rebase in progress on a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RebaseNow {
+    /// `local`, `tail` or `base`; see [`RebaseStatus`].
     pub method: String,
     /// The new generation.
     pub generation: u64,
     /// `build`, `fetch`, `check` (comparing an unfinished earlier fetch) or `verify`.
     pub doing: String,
+    /// How much of `total_bytes` is done.
     pub bytes: u64,
     /// `null` if unknown, like the next three fields.
     pub total_bytes: Option<u64>,
     /// Progress of what it is doing, from 0 to 1.
     pub share: Option<f64>,
+    /// The present rate.
     pub bytes_per_second: Option<u64>,
+    /// An estimate, at that rate.
     pub seconds_left: Option<f64>,
 }
 
 /// Distance to the newest known commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Lag {
+    /// How many committed transactions the node lacks.
     pub transactions: u64,
+    /// How much file data it lacks.
     pub bytes: u64,
     /// Difference between the times of the newest transactions on both nodes.
     pub seconds: f64,
@@ -396,6 +452,7 @@ pub struct Lag {
 /// How far a node has verified its data file by the chain, and when.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Verified {
+    /// The last transaction that was verified.
     pub seq: u64,
     /// RFC 3339.
     pub at: Option<String>,
@@ -409,6 +466,7 @@ pub struct Verified {
 pub struct ScrubStatus {
     /// True also if a verification was requested and is about to begin.
     pub running: bool,
+    /// Progress of the running verification, from 0 to 100.
     pub percent: f64,
     /// What the last complete verification of the current file found; `null` if nothing was wrong.
     pub found: Option<String>,
@@ -417,11 +475,14 @@ pub struct ScrubStatus {
 /// The length of a node's data file, and the space on its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DiskStatus {
+    /// Length of the current generation's file.
     pub file_bytes: u64,
+    /// Free space on the file system of the data directory.
     pub free_bytes: u64,
-    /// The estimated garbage in the file, and the free space that a pack needs.
+    /// The estimated garbage in the file.
     #[serde(default)]
     pub garbage_bytes: u64,
+    /// The free space that a pack needs, by that estimate.
     #[serde(default)]
     pub pack_needs_bytes: u64,
 }
@@ -429,18 +490,22 @@ pub struct DiskStatus {
 /// Where a node listens for Durus clients, for other nodes and `ctl`, and for HTTP, each as HOST:PORT.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Addresses {
+    /// For Durus clients.
     pub durus: String,
+    /// For other nodes and `ctl`.
     pub peer: String,
+    /// For the status pages and metrics.
     pub http: String,
 }
 
 impl DiskStatus {
-    pub fn garbage_percent(&self) -> u64 {
+    pub(crate) fn garbage_percent(&self) -> u64 {
         crate::policy::disk_space::garbage_percent(self.file_bytes, self.garbage_bytes)
     }
 }
 
 impl Status {
+    /// None if no member has this name.
     pub fn node(&self, name: &str) -> Option<&NodeStatus> {
         self.nodes.iter().find(|node| node.name == name)
     }
@@ -452,6 +517,7 @@ impl Status {
 }
 
 impl Verdict {
+    /// The same word as in JSON.
     pub fn as_str(self) -> &'static str {
         match self {
             Verdict::Healthy => "healthy",

@@ -8,11 +8,13 @@ use crate::types::NodeId;
 /// Everything that a status is made of: plain data, filled in by the core.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterView {
+    /// The cluster's name.
     pub cluster: String,
     /// The node that answers.
     pub own: NodeId,
     /// `majority`, `all` or `local`.
     pub durability: String,
+    /// The replicated state, as far as this node has applied it.
     pub state: ControlState,
     /// The newest heartbeat of each member that was ever received; this node's own has age 0.
     pub heard: BTreeMap<NodeId, LastBeat>,
@@ -24,6 +26,7 @@ pub struct ClusterView {
     pub newcomers: Vec<Member>,
     /// Members that report from this other address that they have moved there, and wait for an administrator.
     pub moved: BTreeMap<NodeId, String>,
+    /// None if this node knows of no leader.
     pub raft_leader: Option<NodeId>,
     /// A member that was not heard from for longer than this does not count, in milliseconds.
     pub silence_ms: u64,
@@ -34,11 +37,14 @@ pub struct ClusterView {
 /// The newest heartbeat of a member, and how long ago it arrived.
 #[derive(Clone, Debug, Default)]
 pub struct LastBeat {
+    /// What the member has reported about itself.
     pub beat: Beat,
+    /// By the answering node's monotonic clock.
     pub age_ms: u64,
 }
 
 impl ClusterView {
+    /// None if the replicated state has no such member.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.state.members.iter().find(|member| member.id == id.0)
     }
@@ -105,7 +111,7 @@ impl ClusterView {
         })
     }
 
-    pub fn in_step_voters(&self) -> Vec<NodeId> {
+    pub(crate) fn in_step_voters(&self) -> Vec<NodeId> {
         self.voters().into_iter().filter(|&id| self.in_step(id)).collect()
     }
 }

@@ -12,7 +12,7 @@ use super::{RawLimits, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix}
 use super::{Tls, UnixSockets};
 use crate::control::MEMBERS_MAX;
 use crate::durus;
-use crate::failover::controller::Timing;
+use crate::node::core::Timing;
 use crate::security::{Files, Role};
 use crate::types::NodeId;
 

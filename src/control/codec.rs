@@ -23,10 +23,13 @@ const STATE_FORMAT: u32 = 1;
 /// Why an encoded state cannot be used.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
+    /// The bytes are not a valid protobuf message.
     #[error("read the control state: {0}")]
     Decode(String),
+    /// The state has this format number, which this build does not know.
     #[error("read the control state: unknown format {0}, written by a newer version")]
     Format(u32),
+    /// The message was decoded, but its content is impossible.
     #[error("read the control state: {0}")]
     Invalid(FieldError),
 }

@@ -39,23 +39,23 @@
 
 mod apply;
 mod codec;
-pub mod legacy;
+pub(crate) mod legacy;
 mod losses;
 mod member_set;
 mod members;
 mod packs;
 mod refusal;
 mod rescue;
-pub mod settings;
+pub(crate) mod settings;
 mod state;
 
-pub use apply::{Applied, COMMAND_FORMAT, EPOCH_MAX, command};
-pub use codec::{FieldError, StateError};
+pub use apply::command;
+pub(crate) use apply::{Applied, COMMAND_FORMAT, EPOCH_MAX};
+pub use codec::StateError;
 pub use members::MEMBERS_MAX;
 pub use refusal::Refusal;
-pub use settings::Settings;
+pub(crate) use settings::Settings;
+pub(crate) use state::{BuiltBase, Fencing, Pack, Rested, Seal};
 pub use state::{
-    BuiltBase, Configured, Fencing, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry,
-    LostTail, Mastership, Member, OddBuild, Pack, PackAgain, Phase, Reason, Rested, Role, Seal,
-    State, VOTES_MIN,
+    Configured, GenerationRecord, Mastership, Member, Phase, Reason, Role, State, VOTES_MIN,
 };

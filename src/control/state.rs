@@ -14,12 +14,16 @@ pub const GENERATIONS_MAX: usize = 64;
 /// What a member does. Only voters can become master.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
+    /// Has all data, and its acknowledgements count for commits.
     Voter,
+    /// Has all data and serves clients, but never votes.
     Learner,
+    /// Reserved for a member without data. `ctl member set` refuses it.
     Witness,
 }
 
 impl Role {
+    /// The word in configurations and messages, such as "voter".
     pub fn name(self) -> &'static str {
         match self {
             Role::Voter => "voter",
@@ -28,6 +32,7 @@ impl Role {
         }
     }
 
+    /// The reverse of [`Role::name`]; None for any other text.
     pub fn from_name(name: &str) -> Option<Role> {
         let roles = [Role::Voter, Role::Learner, Role::Witness];
         roles.into_iter().find(|role| role.name() == name)
@@ -37,17 +42,23 @@ impl Role {
 /// A node that belongs to the cluster. Apart from id and role, it reports all of this itself when it starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
+    /// Identifies it in Raft and in messages.
     pub id: NodeId,
+    /// Identifies it for people and in its certificate.
     pub name: String,
     /// None until the member has started once. Then it never changes.
     pub disk_uuid: Option<[u8; 16]>,
     /// The three addresses are HOST:PORT.
     pub durus: String,
+    /// The address for other nodes and `ctl`.
     pub peer: String,
+    /// The address of the status pages and metrics.
     pub http: String,
+    /// Whether it is meant to vote. A change takes effect in steps (`failover::members`).
     pub role: Role,
     /// Between candidates with equal data, the greater priority is elected.
     pub priority: i64,
+    /// If false, elections pass it over.
     pub may_be_master: bool,
     /// Its peer address has changed since it joined. The one in other nodes' configurations may be out of date.
     pub moved: bool,
@@ -58,10 +69,15 @@ pub struct Member {
 /// The part of a member's configuration that administrators can change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Configured {
+    /// The address for Durus clients.
     pub durus: String,
+    /// The address for other nodes and `ctl`.
     pub peer: String,
+    /// The address of the status pages and metrics.
     pub http: String,
+    /// Between candidates with equal data, the greater priority is elected.
     pub priority: i64,
+    /// If false, elections pass it over.
     pub may_be_master: bool,
 }
 
@@ -82,8 +98,11 @@ pub struct Fencing {
 /// The newest election. While a newer epoch is fenced, this is the past master.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Mastership {
+    /// The epoch that this election began.
     pub epoch: Epoch,
+    /// The elected node.
     pub master: NodeId,
+    /// The elected process. After a restart the node needs a new election.
     pub boot: BootId,
     /// The data voters of the epoch, ascending.
     pub voters: Vec<NodeId>,
@@ -92,7 +111,9 @@ pub struct Mastership {
     /// The greatest reported position. The master must have it before it opens. Its chains have 20 bytes, and its tip
     /// is present.
     pub floor: replication::Position,
+    /// The voter that reported `floor`, from which the master can fetch it.
     pub floor_holder: NodeId,
+    /// Why this node was chosen, for people.
     pub why: String,
     /// The members whose reports were counted, ascending. Each has promised this epoch durably.
     pub reported: Vec<NodeId>,
@@ -101,7 +122,9 @@ pub struct Mastership {
 /// What the cluster has agreed about one generation: its base, and where the pack took the objects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GenerationRecord {
+    /// Each pack makes the next number.
     pub number: Generation,
+    /// The chain of the seal, which covers the whole base.
     pub base_hash: Chain,
     /// P, the transaction at which the pack marked; 0 for the first generation.
     pub pack_seq: Seq,
@@ -109,6 +132,7 @@ pub struct GenerationRecord {
     pub cut_seq: Seq,
     /// Chain of the previous generation at F; zeros for the first generation.
     pub cut_chain: Chain,
+    /// When it became current, in microseconds since 1970-01-01 UTC.
     pub since_wall_us: u64,
     /// Root of the base's block hashes. None if it was never agreed, as for the first generation.
     pub block_root: Option<BlockRoot>,
@@ -287,10 +311,14 @@ pub struct LostTail {
 pub enum Phase {
     /// There has been no fence and no master yet.
     None,
+    /// Voters are asked for their promises and positions.
     Fencing {
+        /// The epoch that they must promise.
         epoch: Epoch,
     },
+    /// The newest epoch has a master.
     Elected {
+        /// Its epoch start is committed.
         opened: bool,
     },
 }
@@ -357,7 +385,7 @@ impl State {
         State { members, raft_voters, last_node, ..State::default() }
     }
 
-    pub fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         match (&self.fencing, &self.mastership) {
             (Some(fencing), _) => Phase::Fencing { epoch: fencing.epoch },
             (None, Some(_)) => Phase::Elected { opened: self.opened.is_some() },
@@ -370,7 +398,7 @@ impl State {
         self.epoch
     }
 
-    pub fn fencing(&self) -> Option<&Fencing> {
+    pub(crate) fn fencing(&self) -> Option<&Fencing> {
         self.fencing.as_ref()
     }
 
@@ -430,7 +458,7 @@ impl State {
         self.generations.iter()
     }
 
-    pub fn pack(&self) -> Option<&Pack> {
+    pub(crate) fn pack(&self) -> Option<&Pack> {
         self.pack.as_ref()
     }
 
@@ -476,11 +504,12 @@ impl State {
         self.garbage_permille
     }
 
+    /// None if the node never was a member, or was removed.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.members.get(&id)
     }
 
-    pub fn member_by_name(&self, name: &str) -> Option<&Member> {
+    pub(crate) fn member_by_name(&self, name: &str) -> Option<&Member> {
         self.members.values().find(|member| member.name == name)
     }
 

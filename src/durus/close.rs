@@ -96,42 +96,75 @@ pub const WAIT_MAX: &str = "wait_max";
 /// Why this node closes a client's connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
+    /// The client has sent the command to disconnect.
     #[error("client said goodbye")]
     Goodbye,
+    /// The client's input has ended, and nothing remains to be answered.
     #[error("client has closed its sending side, and all its commands are answered")]
     Finished,
+    /// This byte begins no Durus command.
     #[error("unknown command byte {0:#04x}")]
     UnknownCommand(u8),
+    /// The client has announced this unsupported protocol version.
     #[error("client speaks protocol version {0}, we speak 1")]
     Version(u32),
+    /// The client has sent `Q`, and `limits.allow_quit` is off.
     #[error("client asked the server to quit, which is not allowed here (limits.allow_quit)")]
     QuitNotAllowed,
+    /// The client has exceeded one of the [`Limits`].
     #[error("limits.{name} = {limit} exceeded: {what}")]
-    Limit { name: &'static str, limit: u64, what: String },
+    Limit {
+        /// The key in the section `limits` of the configuration.
+        name: &'static str,
+        /// Its value.
+        limit: u64,
+        /// What the client did.
+        what: String,
+    },
+    /// A commit's data cannot be parsed. Nothing of it is stored.
     #[error("malformed commit: {0}")]
     Malformed(Malformed),
+    /// The master did not answer in time. The request may still have taken effect.
     #[error(
         "no answer from the master for {waited_ms} ms (limits.wait_max); outcome of {what} unknown"
     )]
-    Unanswered { what: &'static str, waited_ms: u64 },
+    Unanswered {
+        /// The kind of request.
+        what: &'static str,
+        /// How long the client has waited.
+        waited_ms: u64,
+    },
+    /// A load needs a damaged block that was not repaired in time.
     #[error(
         "the requested data is damaged on this node's disk and was not repaired for {waited_ms} ms (limits.wait_max); \
          see packmaster ctl status"
     )]
-    Damaged { waited_ms: u64 },
+    Damaged {
+        /// How long the client has waited.
+        waited_ms: u64,
+    },
+    /// The client left a command incomplete for this many milliseconds.
     #[error("client stalled inside a command for {0} ms (limits.command_max)")]
     Stalled(u64),
+    /// The master has refused a request for this reason.
     #[error("refused by the master: {0}")]
     Refused(String),
+    /// The client may have seen transactions that were lost under durability `local`.
     #[error(
         "transactions after seq {after} that were acknowledged here are lost: mastership moved before a majority had them, which \
          durability local permits; this client may have seen them"
     )]
-    Lost { after: Seq },
+    Lost {
+        /// The last transaction before the lost ones.
+        after: Seq,
+    },
+    /// The session holds an oid that belongs to another session now.
     #[error("an oid of this session was given to another session while its node was disconnected")]
     Revoked,
+    /// The data file could not be read.
     #[error("read of the data file failed: {0}")]
     Read(String),
+    /// The master's answer is invalid or does not fit the request.
     #[error("invalid answer from the master: {0}")]
     Answer(String),
 }

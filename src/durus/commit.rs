@@ -186,6 +186,7 @@ impl CommitChecker {
     }
 
     /// The newest known transaction.
+    #[cfg(test)]
     pub fn last(&self) -> Seq {
         self.last
     }

@@ -1,8 +1,8 @@
 //! The Durus protocol: sessions, invalidations, commits and oids, as stock Durus clients expect them.
 //!
-//! On every node, [`Sessions`] holds the client connections. It parses their commands (`wire`), keeps what each client
+//! On every node, `Sessions` holds the client connections. It parses their commands (`wire`), keeps what each client
 //! has not been told of (`invalidations`, `invalidating`), answers loads from the node's committed state, and asks the
-//! master for everything else. On the master, [`OidPool`] knows which session holds which oid, and [`CommitChecker`]
+//! master for everything else. On the master, `OidPool` knows which session holds which oid, and `CommitChecker`
 //! decides whether a commit may be stored.
 //!
 //! Clients get the same guarantee as from stock Durus: between two syncs a client sees one state, or a conflict. To
@@ -49,12 +49,12 @@ mod session_tests;
 #[cfg(test)]
 mod testing;
 
-pub use close::{COMMAND_MAX, CloseReason, Limits, Malformed, TRANSACTION_BYTES_MOST, WAIT_MAX};
-pub use commit::{CommitCheck, CommitChecker, CommitRequest, Ground};
-pub use first_root::FirstRoot;
+pub use close::{COMMAND_MAX, CloseReason, Limits, TRANSACTION_BYTES_MOST, WAIT_MAX};
+pub(crate) use commit::{CommitCheck, CommitChecker, CommitRequest, Ground};
+pub(crate) use first_root::FirstRoot;
 pub use invalidating::INVALIDATIONS_AT_ONCE;
-pub use node::{Ahead, SessionAction, Unread, View};
-pub use oids::{Allocation, BaseOids, Exists, OidPool, OidUse, SessionKey};
-pub use requests::{Answer, Ask, CommitAsk};
-pub use reservations::{Reservation, Reservations};
-pub use sessions::Sessions;
+pub(crate) use node::{Ahead, SessionAction, Unread, View};
+pub(crate) use oids::{Allocation, BaseOids, OidPool, SessionKey};
+pub(crate) use requests::{Answer, Ask, CommitAsk};
+pub(crate) use reservations::{Reservation, Reservations};
+pub(crate) use sessions::Sessions;

@@ -392,7 +392,8 @@ impl OidPool {
         }
     }
 
-    /// The session that holds an oid, for assertions and status.
+    /// The session that holds an oid.
+    #[cfg(test)]
     pub fn owner(&self, oid: Oid) -> Option<SessionKey> {
         self.owners.get(&oid).copied()
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::config::{Config, RawTiming};
-use crate::failover::controller::Timing;
+use crate::node::core::Timing;
 
 /// One line `KEY = VALUE` for each setting. The members are left out: Raft has agreed on them.
 pub fn of(config: &Config) -> Vec<String> {

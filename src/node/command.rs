@@ -385,7 +385,7 @@ impl Machine for Core {
 mod tests {
     use super::*;
     use crate::config::EXAMPLE;
-    use crate::failover::controller::Timing;
+    use crate::node::core::Timing;
 
     #[test]
     fn the_example_shows_the_core_s_own_timing() {

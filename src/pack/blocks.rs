@@ -46,18 +46,20 @@ impl Blocks {
         BlockRoot(sha.finalize().into())
     }
 
-    pub fn base_len(&self) -> u64 {
+    pub(crate) fn base_len(&self) -> u64 {
         self.base_len
     }
 
-    pub fn block_bytes(&self) -> u64 {
+    pub(crate) fn block_bytes(&self) -> u64 {
         self.block_bytes
     }
 
+    /// The number of blocks. The last one may be short.
     pub fn count(&self) -> u64 {
         self.hashes.len() as u64
     }
 
+    /// Where a block begins in the base, in bytes. Blocks count from 0.
     pub fn offset(&self, block: u64) -> u64 {
         block * self.block_bytes
     }
@@ -105,11 +107,13 @@ pub struct Lister {
 }
 
 impl Lister {
+    /// Begins at the start of a base. Panics if `block_bytes` is 0.
     pub fn new(block_bytes: u64) -> Lister {
         assert!(block_bytes > 0, "blocks without bytes");
         Lister { block_bytes, done: 0, sha: Sha1::new(), hashes: Vec::new() }
     }
 
+    /// Hashes the next bytes, which need not end at a block's boundary.
     pub fn push(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let room = self.block_bytes - self.done % self.block_bytes;
@@ -123,6 +127,7 @@ impl Lister {
         }
     }
 
+    /// Ends the list. Remaining bytes become a short last block.
     pub fn finish(mut self) -> Blocks {
         if !self.done.is_multiple_of(self.block_bytes) {
             self.hashes.push(self.sha.finalize().into());
@@ -134,7 +139,7 @@ impl Lister {
 
 /// Why a part of a list was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PartError {
+pub(crate) enum PartError {
     #[error("{base_len} bytes in blocks of {block_bytes}")]
     Count { base_len: u64, block_bytes: u64 },
     #[error("{bytes} bytes of hashes from block {first} on")]
@@ -143,7 +148,7 @@ pub enum PartError {
 
 /// A list that arrives from another node in parts. Memory is used only for hashes that have arrived, not for the
 /// announced number.
-pub struct Parts {
+pub(crate) struct Parts {
     base_len: u64,
     block_bytes: u64,
     count: u64,
@@ -193,7 +198,7 @@ pub struct List {
 }
 
 impl List {
-    pub fn new(name: String, base_len: u64, block_bytes: u64) -> List {
+    pub(crate) fn new(name: String, base_len: u64, block_bytes: u64) -> List {
         List { name, base_len, file: None, lister: Lister::new(block_bytes) }
     }
 
@@ -212,6 +217,7 @@ impl List {
 
 /// The result of checking an unfinished copy.
 pub struct Checked {
+    /// The copy, open so that the fetch can continue.
     pub file: Arc<dyn DiskFile>,
     /// For each block, whether it is valid.
     pub have: Vec<bool>,
@@ -227,6 +233,7 @@ pub struct Check {
 }
 
 impl Check {
+    /// Prepares to compare the file `name` with the hashes in `blocks`.
     pub fn new(name: String, blocks: Arc<Blocks>) -> Check {
         Check { name, blocks, file: None, have: Vec::new() }
     }
@@ -260,9 +267,9 @@ impl Check {
 
 /// Reads bytes for another node.
 pub struct Read {
-    pub name: String,
-    pub offset: u64,
-    pub len: u64,
+    pub(crate) name: String,
+    pub(crate) offset: u64,
+    pub(crate) len: u64,
 }
 
 impl Read {

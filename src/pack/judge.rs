@@ -98,6 +98,7 @@ impl Proof {
 /// The result of a check.
 #[derive(Clone, Default, Debug)]
 pub struct Judged {
+    /// The bytes in question were proved to be correct.
     pub right: bool,
     /// Offsets of other blocks that were read and have a wrong checksum.
     pub rot: BTreeSet<u64>,

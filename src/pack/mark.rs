@@ -13,7 +13,9 @@ use crate::types::{Oid, Seq};
 
 /// The result of a mark at (`p`, `f`).
 pub struct Marked {
+    /// The transaction as of which the walk from the root began.
     pub p: Seq,
+    /// The cut: the transaction up to which the mark was extended.
     pub f: Seq,
     /// All kept objects that exist as of F.
     pub kept: RoaringTreemap,

@@ -60,8 +60,13 @@ pub enum Job {
     Check(blocks::Check),
     /// Reads bytes for another node.
     Read(blocks::Read),
-    /// Verifies a file that is in use. `paced`: at the rate of scrubs.
-    Verify { verify: Box<Verify>, paced: bool },
+    /// Verifies a file that is in use.
+    Verify {
+        /// The file, and how far it is verified.
+        verify: Box<Verify>,
+        /// Keep to the rate of scrubs.
+        paced: bool,
+    },
     /// Checks bytes against agreed hashes.
     Judge(Box<Judge>),
 }
@@ -79,26 +84,37 @@ pub struct Rates {
 pub enum Step {
     /// The job is not done. `permille` is an estimate for people.
     More {
+        /// From 0 to 1000.
         permille: u32,
     },
+    /// The job has ended, and needs no further step.
     Done(JobOutcome),
 }
 
 /// The result of a job.
 pub enum JobOutcome {
+    /// Of [`Job::Mark`].
     Marked(Marked),
+    /// Of [`Job::Build`].
     Built(Built),
+    /// Of [`Job::Open`].
     Opened(Box<Opened>),
+    /// Of [`Job::List`].
     Listed(Blocks),
+    /// Of [`Job::Check`].
     Checked(blocks::Checked),
+    /// Of [`Job::Read`].
     Read(Bytes),
+    /// Of [`Job::Verify`].
     Verified(Verified),
+    /// Of [`Job::Judge`].
     Judged(Judged),
 }
 
 /// A new base, complete and durable under its temporary name.
 #[derive(Clone, Debug)]
 pub struct Built {
+    /// The generation that begins with this base.
     pub generation: Generation,
     /// Chain of the seal.
     pub base_hash: Chain,
@@ -135,23 +151,49 @@ impl Doubtful for JobError {
 /// Why a job has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
+    /// The database has no root object, so there is nothing to mark from.
     #[error(
         "there is no root object as of seq {p}: nothing can be packed before a client has committed one"
     )]
-    NoRoot { p: Seq },
+    NoRoot {
+        /// The transaction at which the root was looked up.
+        p: Seq,
+    },
+    /// The file lacks a transaction that the job needs.
     #[error("{name} has no seq {wanted}")]
-    NoSuchSeq { name: String, wanted: Seq },
+    NoSuchSeq {
+        /// The file that the job reads.
+        name: String,
+        /// That transaction.
+        wanted: Seq,
+    },
+    /// A record has other bytes than when the file was verified.
     #[error(
         "the record of oid {oid} at offset {offset} of {name} has changed since the file was verified"
     )]
-    Changed { name: String, oid: Oid, offset: u64 },
+    Changed {
+        /// The file that the job reads.
+        name: String,
+        /// The record's object.
+        oid: Oid,
+        /// Its place in the file, in bytes.
+        offset: u64,
+    },
+    /// The oids are too sparse for an offset map.
     #[error(
         "the offset map of {name} would need a slot for every oid up to {oid}; \
          renumber the objects with stock Durus (db_renumber.py) first"
     )]
-    MapTooLarge { name: String, oid: Oid },
+    MapTooLarge {
+        /// The file that the job reads.
+        name: String,
+        /// The oid up to which slots would be needed.
+        oid: Oid,
+    },
+    /// The file is not a valid shelf.
     #[error(transparent)]
     Shelf(#[from] ShelfError),
+    /// Reading or writing has failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
 }

@@ -14,16 +14,32 @@ const NUMBER_MAX: u64 = 1 << 62;
 /// What is wrong with a message from a peer.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum MessageError {
+    /// The type is unknown, or not one that peers exchange.
     #[error("peers may not send messages of type {0}")]
     Type(u32),
+    /// The entries follow this index, for which the message gives no term.
     #[error("there are entries after index {0}, which has no term")]
     NoTerm(u64),
+    /// An entry does not follow the one before it.
     #[error("entry {index} of term {term} is out of order")]
-    Order { index: u64, term: u64 },
+    Order {
+        /// Its position in the log.
+        index: u64,
+        /// The term that it claims.
+        term: u64,
+    },
+    /// The entry at this index is a configuration change of raft-rs, which packmaster never proposes.
     #[error("entry {0} would change the members")]
     Members(u64),
+    /// A snapshot does not fit the message that carries it.
     #[error("it has a snapshot at index {index} of term {term}")]
-    Snapshot { index: u64, term: u64 },
+    Snapshot {
+        /// Its position in the log.
+        index: u64,
+        /// The term that it claims.
+        term: u64,
+    },
+    /// A snapshot has an unacceptable set of members.
     #[error("it has a snapshot of other members: {0:?}")]
     OtherMembers(Option<eraftpb::ConfState>),
     /// Its parts contradict each other, or packmaster never sends them.
@@ -49,7 +65,7 @@ fn peer_type(number: u32) -> Result<MessageType, MessageError> {
     found.ok_or(MessageError::Type(number))
 }
 
-pub fn entry_to_raft(entry: &RaftEntry) -> eraftpb::Entry {
+pub(crate) fn entry_to_raft(entry: &RaftEntry) -> eraftpb::Entry {
     eraftpb::Entry {
         entry_type: EntryType::EntryNormal,
         term: entry.term,
@@ -60,7 +76,7 @@ pub fn entry_to_raft(entry: &RaftEntry) -> eraftpb::Entry {
     }
 }
 
-pub fn entry_from_raft(entry: &eraftpb::Entry) -> RaftEntry {
+pub(crate) fn entry_from_raft(entry: &eraftpb::Entry) -> RaftEntry {
     RaftEntry {
         entry_type: entry.entry_type as u32,
         term: entry.term,
@@ -70,7 +86,7 @@ pub fn entry_from_raft(entry: &eraftpb::Entry) -> RaftEntry {
     }
 }
 
-pub fn hard_state_to_raft(state: &RaftHardState) -> eraftpb::HardState {
+pub(crate) fn hard_state_to_raft(state: &RaftHardState) -> eraftpb::HardState {
     eraftpb::HardState {
         term: state.term,
         vote: state.vote,
@@ -79,7 +95,7 @@ pub fn hard_state_to_raft(state: &RaftHardState) -> eraftpb::HardState {
     }
 }
 
-pub fn hard_state_from_raft(state: &eraftpb::HardState) -> RaftHardState {
+pub(crate) fn hard_state_from_raft(state: &eraftpb::HardState) -> RaftHardState {
     RaftHardState { term: state.term, vote: state.vote, commit: state.commit }
 }
 
@@ -107,7 +123,7 @@ pub fn plain_members(state: &RaftConfState) -> Option<eraftpb::ConfState> {
     is_plain.then(|| conf_state(&ids(voters), &ids(learners)))
 }
 
-pub fn snapshot_to_raft(snapshot: &RaftSnapshot) -> eraftpb::Snapshot {
+pub(crate) fn snapshot_to_raft(snapshot: &RaftSnapshot) -> eraftpb::Snapshot {
     let metadata = eraftpb::SnapshotMetadata {
         conf_state: snapshot.conf_state.as_ref().and_then(plain_members).into(),
         index: snapshot.index,
@@ -121,7 +137,7 @@ pub fn snapshot_to_raft(snapshot: &RaftSnapshot) -> eraftpb::Snapshot {
     }
 }
 
-pub fn snapshot_from_raft(snapshot: &eraftpb::Snapshot) -> RaftSnapshot {
+pub(crate) fn snapshot_from_raft(snapshot: &eraftpb::Snapshot) -> RaftSnapshot {
     let metadata = snapshot.get_metadata();
     RaftSnapshot {
         data: snapshot.data.clone(),
@@ -135,6 +151,7 @@ pub fn snapshot_from_raft(snapshot: &eraftpb::Snapshot) -> RaftSnapshot {
     }
 }
 
+/// Converts a peer's message for raft-rs. Fails if its type, numbers or snapshot are impossible.
 pub fn message_to_raft(message: &RaftMessage) -> Result<eraftpb::Message, MessageError> {
     let msg_type = peer_type(message.msg_type)?;
     check_numbers(message)?;
@@ -221,6 +238,7 @@ fn check_snapshot(snapshot: &RaftSnapshot, message: &RaftMessage) -> Result<(), 
     }
 }
 
+/// Converts a message of raft-rs for sending. An empty snapshot is left out.
 pub fn message_from_raft(message: &eraftpb::Message) -> RaftMessage {
     let snapshot = message.snapshot.as_ref().filter(|snapshot| !snapshot.is_empty());
     RaftMessage {

@@ -299,7 +299,7 @@ impl Driver {
         self.node.propose(Vec::new(), command).map_err(|_| DriverError::Dropped)
     }
 
-    pub fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
@@ -308,7 +308,7 @@ impl Driver {
         Some(NodeId(self.node.raft.leader_id)).filter(|leader| leader.0 != 0)
     }
 
-    pub fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.node.raft.term
     }
 

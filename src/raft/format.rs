@@ -40,7 +40,7 @@ pub struct Damage {
     pub why: &'static str,
 }
 
-pub fn file_header(generation: u64) -> Vec<u8> {
+pub(crate) fn file_header(generation: u64) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend(generation.to_be_bytes());
     let crc = crc32c::crc32c(&bytes);

@@ -38,14 +38,22 @@ const LOOKS_PER_READ: u32 = 1200;
 /// Why the Raft log cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftLogError {
+    /// Reading, writing or syncing has failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
+    /// The log cannot be recovered from its two copies.
     #[error(
         "the Raft log (raft-a.log, raft-b.log) is damaged at byte {offset}: {why}. Keep both files. If you have an \
          exact copy of either from when this node last ran, restore it and start the node again; with an older copy \
          the node could vote twice"
     )]
-    Corrupt { offset: u64, why: String },
+    Corrupt {
+        /// Where the damage begins, in bytes.
+        offset: u64,
+        /// What is wrong there.
+        why: String,
+    },
+    /// An earlier write has failed, so the log takes no more records.
     #[error("append to the Raft log: refused after an earlier disk error")]
     Failed,
 }
@@ -59,9 +67,11 @@ impl From<Damage> for RaftLogError {
 /// The content of the log when it was opened.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recovered {
+    /// The newest term, vote and commit index.
     pub hard_state: RaftHardState,
     /// Without gaps. The first entry follows the snapshot, or has index 1.
     pub entries: Vec<RaftEntry>,
+    /// The state that replaces all earlier entries, if there is one.
     pub snapshot: Option<RaftSnapshot>,
     /// There were no files. Other files of the data directory show whether it is new or has lost them.
     pub fresh: bool,

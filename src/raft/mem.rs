@@ -24,7 +24,7 @@ impl MemLog {
         MemLog { hard_state, conf_state, snapshot, entries }
     }
 
-    pub fn snapshot_index(&self) -> u64 {
+    pub(crate) fn snapshot_index(&self) -> u64 {
         self.snapshot.get_metadata().index
     }
 

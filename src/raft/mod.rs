@@ -34,7 +34,8 @@ mod log;
 mod mem;
 
 #[cfg(test)]
-pub mod test_disk;
+pub(crate) mod test_disk;
 
-pub use driver::{Driver, DriverError, HEARTBEAT, Polled};
+pub use driver::Driver;
+pub(crate) use driver::{DriverError, HEARTBEAT};
 pub use log::{RaftLog, RaftLogError, Recovered};

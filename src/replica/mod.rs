@@ -106,17 +106,22 @@ pub enum SourceError {
 /// Why a round has failed. The replica is unchanged, or closer to its source than before.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
+    /// The source cannot be reached or read.
     #[error(transparent)]
     Source(#[from] SourceError),
     /// The two files cannot be verified to be the same database.
     #[error("{0}")]
     Diverged(String),
+    /// The request cannot be carried out. The text says why.
     #[error("{0}")]
     Refused(String),
+    /// A file is not a valid shelf.
     #[error(transparent)]
     Shelf(ShelfError),
+    /// The replica's disk has failed.
     #[error(transparent)]
     Disk(DiskError),
+    /// Building the packed file has failed.
     #[error(transparent)]
     Job(JobError),
 }

@@ -40,16 +40,20 @@ pub struct Options {
 /// How a round has brought the replica up to date.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Way {
+    /// The replica already had everything.
     #[default]
     InStep,
     /// The source ends before the replica, and is equal up to there.
     Ahead,
+    /// There was no replica, and it was created.
     Begun,
+    /// New transactions were added at its end.
     Appended,
     /// The source was packed since the last round.
     Rebased,
     /// Replaced on request. The old replica has this name now.
     Replaced {
+        /// A name in the replica's directory.
         kept: String,
     },
 }
@@ -57,6 +61,7 @@ pub enum Way {
 /// The result of a round.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
+    /// What had to be done.
     pub way: Way,
     /// Number of appended transactions.
     pub transactions: u64,

@@ -8,12 +8,12 @@
 //!
 //! Nothing here touches a disk or a socket, or knows what a client is.
 
-pub mod confirm;
-pub mod follower;
-pub mod points;
+pub(crate) mod confirm;
+pub(crate) mod follower;
+pub(crate) mod points;
 pub mod quorum;
-pub mod requests;
-pub mod sources;
+pub(crate) mod requests;
+pub(crate) mod sources;
 pub mod transfer;
-pub mod window;
+pub(crate) mod window;
 pub mod wire;

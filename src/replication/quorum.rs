@@ -28,7 +28,9 @@ use crate::types::{NodeId, Seq};
 /// The cluster setting `durability`: which voters must have a transaction before its client gets the answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
+    /// More than half of the epoch's voters have it durably.
     Majority,
+    /// Every voter has it durably, so commits wait while one is down.
     All,
     /// Asynchronous replication: the master's own disk is enough. Transactions that only the master has can be lost.
     Local,
@@ -38,6 +40,7 @@ pub enum Durability {
 pub const DURABILITIES: [&str; 3] = ["majority", "all", "local"];
 
 impl Durability {
+    /// The reverse of [`Durability::name`]; None for any other text.
     pub fn from_name(name: &str) -> Option<Durability> {
         match name {
             "majority" => Some(Durability::Majority),
@@ -47,6 +50,7 @@ impl Durability {
         }
     }
 
+    /// The setting's value: `majority`, `all` or `local`.
     pub fn name(self) -> &'static str {
         match self {
             Durability::Majority => "majority",
@@ -78,7 +82,7 @@ pub fn majority(voters: usize) -> usize {
 
 /// What each voter of one epoch has durably.
 #[derive(Debug)]
-pub struct Quorum {
+pub(crate) struct Quorum {
     acked: BTreeMap<NodeId, Option<Seq>>,
     /// The epoch start. Nothing commits before it.
     start: Seq,

@@ -34,7 +34,7 @@ pub struct Reply {
     pub answer: Answer,
 }
 
-pub fn put_request(request: Request) -> pb::ClientRequest {
+pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
     let Request { epoch, boot, id, ask } = request;
     let ask = match ask {
         Ask::Sync => PbAsk::Sync(pb::Sync {}),
@@ -126,7 +126,7 @@ fn get_commit(commit: pb::Commit) -> Result<CommitAsk, WireError> {
     })
 }
 
-pub fn put_reply(reply: Reply) -> pb::ClientReply {
+pub(crate) fn put_reply(reply: Reply) -> pb::ClientReply {
     let Reply { epoch, boot, id, answer } = reply;
     let numbers = |oids: Vec<Oid>| oids.into_iter().map(|oid| oid.0).collect();
     let answer = match answer {

@@ -93,7 +93,7 @@ impl Sources {
         asked
     }
 
-    pub fn on_probe_reply(&mut self, from: NodeId, has: bool, now: Now) {
+    pub(crate) fn on_probe_reply(&mut self, from: NodeId, has: bool, now: Now) {
         if let Some(source) = self.peers.get_mut(&from) {
             source.has = Some(has);
             source.heard = Some(now);

@@ -22,11 +22,14 @@ pub struct Pacing {
     /// Bytes that may be on their way to one slave without an acknowledgement: at the start, at least and at most.
     /// `window` adapts the number to the connection.
     pub window_start: u64,
+    /// The window never shrinks below this many bytes.
     pub window_min: u64,
+    /// The window never grows beyond this many bytes.
     pub window_max: u64,
     /// Bytes in a piece of a long transaction. A transaction that is longer than `piece_max` or the window is sent in
     /// pieces.
     pub piece_min: u64,
+    /// Bytes in a piece, at most.
     pub piece_max: u64,
     /// Bytes per second. A slower connection counts as broken.
     pub rate_min: u64,
@@ -47,7 +50,7 @@ impl Default for Pacing {
 
 /// Identifies one transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Key {
+pub(crate) struct Key {
     pub generation: Generation,
     pub base_hash: Chain,
     /// The end of the transaction before it.
@@ -70,7 +73,7 @@ impl Key {
 
 /// Why a piece was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PieceError {
+pub(crate) enum PieceError {
     #[error("there is no transaction from {prev} to {end}")]
     NoTransaction { prev: Tip, end: Tip },
     #[error("a piece of {bytes} bytes at {offset} does not fit into a transaction of {len} bytes")]
@@ -79,7 +82,7 @@ pub enum PieceError {
 
 /// The beginning of one transaction.
 #[derive(Default)]
-pub struct Incoming {
+pub(crate) struct Incoming {
     held: Option<Held>,
 }
 
@@ -173,7 +176,7 @@ impl Incoming {
 
 /// Counts transferred bytes by the greatest position reached. Data that is transferred twice counts once.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Moved {
+pub(crate) struct Moved {
     best: Option<u64>,
     bytes: u64,
 }

@@ -50,7 +50,7 @@ impl Window {
         self.bytes
     }
 
-    pub fn pacing(&self) -> &Pacing {
+    pub(crate) fn pacing(&self) -> &Pacing {
         &self.pacing
     }
 

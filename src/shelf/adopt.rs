@@ -15,6 +15,7 @@ use std::sync::Arc;
 /// The result of `adopt`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Adopted {
+    /// The generation that the new seal names.
     pub generation: Generation,
     /// The end of the seal, which is the new end of the file.
     pub tip: Tip,

@@ -73,7 +73,7 @@ impl Index {
     }
 
     #[cfg(test)]
-    pub fn forget_undo(&mut self) {
+    pub(crate) fn forget_undo(&mut self) {
         self.undo = Undo::forgotten();
     }
 

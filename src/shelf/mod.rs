@@ -46,52 +46,105 @@ use crate::storage::DiskError;
 use crate::types::Seq;
 
 pub use adopt::{Adopted, adopt};
-pub use doubts::{Doubtful, Span, blocks_of};
+pub(crate) use doubts::blocks_of;
+pub use doubts::{Doubtful, Span};
 pub use end_tip::end_tip;
 pub use moment::Moment;
 pub use offset_map::MAP_HEAD;
 pub use offset_map::{MapShape, OffsetMap, Stitch};
-pub use oid_map::OidMap;
-pub use open::Opening;
+pub(crate) use oid_map::OidMap;
+pub(crate) use open::Opening;
 pub use prefetch::{Prefetch, Prefetched};
 pub use reader::Reader;
-pub use reader::hash_before;
+pub(crate) use reader::hash_before;
 pub use repair::{Repaired, repair, turned_bit};
 pub use scan::{End, Found, PREFIX, Progress, Reached, Scan, trailing_zeros};
 pub use scan::{Hashing, Torn};
-pub use store::{Applied, Opened, OutOfOrder, Shelf};
+pub use store::{Opened, Shelf};
+pub(crate) use transaction::RecordError;
+pub use transaction::check_chain;
+pub(crate) use transaction::u64_at;
+pub(crate) use transaction::verify_made;
 pub use transaction::{
-    Building, BuiltTx, ChainSoFar, Kind, PREAMBLE, ParsedTx, RecordAt, RecordError, SealInfo,
-    TxError, TxMeta, announced_len, build, check_record, parse, rechain, refs, split_transactions,
-    verify, verify_made,
+    Building, BuiltTx, ChainSoFar, Kind, PREAMBLE, ParsedTx, RecordAt, SealInfo, TxMeta,
+    announced_len, build, check_record, parse, rechain, refs, split_transactions, verify,
 };
-pub use transaction::{check_chain, u64_at};
-pub use verify::{Verified, Verify};
+pub(crate) use verify::Verified;
+pub use verify::Verify;
 
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ShelfError {
+    /// The file does not have the format SHELF-1.
     #[error("{name} {what}")]
-    NotShelf { name: String, what: &'static str },
+    NotShelf {
+        /// The file's name.
+        name: String,
+        /// What it is instead, as the rest of a sentence.
+        what: &'static str,
+    },
+    /// The file has no seal, and must be adopted first.
     #[error("{name} is a plain Durus file without chains; next: packmaster shelf adopt {name}")]
-    Plain { name: String },
+    Plain {
+        /// The file's name.
+        name: String,
+    },
+    /// Transactions without a chain follow the chained ones.
     #[error(
         "stock Durus has appended to {name} from offset {offset} on; next: packmaster shelf adopt {name}"
     )]
-    ForeignTail { name: String, offset: u64 },
+    ForeignTail {
+        /// The file's name.
+        name: String,
+        /// The place in the file, in bytes.
+        offset: u64,
+    },
+    /// The last transaction is incomplete.
     #[error(
         "{name} ends inside its last transaction: {len} bytes from offset {offset} on; \
          next: packmaster shelf adopt --cut-torn {name}"
     )]
-    Torn { name: String, offset: u64, len: u64 },
+    Torn {
+        /// The file's name.
+        name: String,
+        /// Where it begins, in bytes.
+        offset: u64,
+        /// How many of its bytes are there.
+        len: u64,
+    },
+    /// The file's structure or chain is wrong.
     #[error("{name} is corrupt at offset {offset}, where seq {seq} should be: {why}")]
-    Corrupt { name: String, offset: u64, seq: Seq, why: String },
+    Corrupt {
+        /// The file's name.
+        name: String,
+        /// The place in the file, in bytes.
+        offset: u64,
+        /// The transaction that was expected there.
+        seq: Seq,
+        /// What was found.
+        why: String,
+    },
+    /// The file needs no adoption.
     #[error("{name} has its chain already")]
-    AlreadyChained { name: String },
+    AlreadyChained {
+        /// The file's name.
+        name: String,
+    },
+    /// A new file would overwrite this one.
     #[error("{name} exists already")]
-    Exists { name: String },
+    Exists {
+        /// The file's name.
+        name: String,
+    },
+    /// An offset was given that is not the end of a transaction.
     #[error("no transaction of {name} ends at offset {offset}")]
-    NotBoundary { name: String, offset: u64 },
+    NotBoundary {
+        /// The file's name.
+        name: String,
+        /// The place in the file, in bytes.
+        offset: u64,
+    },
+    /// Reading or writing has failed.
     #[error(transparent)]
     Io(#[from] DiskError),
 }

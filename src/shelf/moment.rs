@@ -6,6 +6,7 @@ use crate::types::Seq;
 /// The state after the last transaction up to this seq, or up to this time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
+    /// Up to and including this transaction.
     Seq(Seq),
     /// Microseconds since 1970-01-01 UTC.
     Time(u64),

@@ -145,6 +145,7 @@ pub struct Stitch {
 }
 
 impl Stitch {
+    /// Begins at the first slot of a map with this shape.
     pub fn new(shape: MapShape) -> Stitch {
         Stitch { shape, last_hole: shape.slots.saturating_sub(1) }
     }
@@ -200,7 +201,7 @@ impl OffsetMap {
         OffsetMap { file: file.clone(), shape, sums: sums.finish() }
     }
 
-    pub fn shape(&self) -> MapShape {
+    pub(crate) fn shape(&self) -> MapShape {
         self.shape
     }
 
@@ -209,6 +210,7 @@ impl OffsetMap {
         self.shape.slots
     }
 
+    /// Whether the map has no slots, not even holes.
     pub fn is_empty(&self) -> bool {
         self.shape.slots == 0
     }

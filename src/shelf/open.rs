@@ -140,7 +140,7 @@ impl Opening {
         (part as f64 / whole.max(1) as f64 * 1000.0) as u32
     }
 
-    pub fn read_bytes(&self) -> u64 {
+    pub(crate) fn read_bytes(&self) -> u64 {
         self.scan.position().0
     }
 

@@ -26,6 +26,7 @@ impl Reader {
         Reader { file, end, buf: Vec::new(), start: 0 }
     }
 
+    /// The offset at which reading stops.
     pub fn end(&self) -> u64 {
         self.end
     }

@@ -32,13 +32,43 @@ pub(super) const BASE_START: u64 = 16;
 /// What a scan shows to its visitor.
 pub enum Found<'a> {
     /// A record of the base transaction. `offset` is that of its length field.
-    Base { oid: Oid, offset: u64 },
+    Base {
+        /// The record's object.
+        oid: Oid,
+        /// Where it begins in the file, in bytes.
+        offset: u64,
+    },
     /// A complete transaction of stock Durus, `bytes` long. A later seal may cover it.
-    Plain { offset: u64, bytes: u64, records: &'a [RecordAt] },
+    Plain {
+        /// Where it begins in the file, in bytes.
+        offset: u64,
+        /// Its length.
+        bytes: u64,
+        /// Its object records.
+        records: &'a [RecordAt],
+    },
     /// A seal whose chain matches everything before it.
-    Seal { offset: u64, meta: TxMeta, tip: Tip },
+    Seal {
+        /// Where it begins in the file, in bytes.
+        offset: u64,
+        /// The fields of its chain record.
+        meta: TxMeta,
+        /// The position at its end.
+        tip: Tip,
+    },
     /// A transaction with a correct chain; `bytes` begin at `offset`.
-    Chained { offset: u64, bytes: &'a [u8], records: &'a [RecordAt], meta: TxMeta, tip: Tip },
+    Chained {
+        /// Where it begins in the file, in bytes.
+        offset: u64,
+        /// The whole transaction.
+        bytes: &'a [u8],
+        /// Its object records.
+        records: &'a [RecordAt],
+        /// The fields of its chain record.
+        meta: TxMeta,
+        /// The position at its end.
+        tip: Tip,
+    },
 }
 
 /// The state of a scan, from which another one can continue.
@@ -63,9 +93,11 @@ impl Reached {
 
 /// The result of a step.
 pub enum Progress {
+    /// The scan needs another step.
     More,
     /// The scan has reached `stop_after`.
     Stopped,
+    /// The scan has reached the end of the file.
     End(End),
 }
 
@@ -78,6 +110,7 @@ enum Phase {
 
 /// Computes a SHA-1 of consecutive bytes, at once or on another thread.
 pub trait Hashing: Send {
+    /// Adds the next bytes of the file to the hash.
     fn update(&mut self, bytes: &[u8]);
     /// The hash of all bytes so far.
     fn hash(&mut self) -> Chain;
@@ -245,6 +278,7 @@ impl Scan {
         (self.at, self.reader.end())
     }
 
+    /// A shared handle of the file that is being scanned.
     pub fn file(&self) -> Arc<dyn DiskFile> {
         self.file.clone()
     }
@@ -255,7 +289,7 @@ impl Scan {
         Some(OffsetMap::proved(&self.file, *shape, sums))
     }
 
-    pub fn base_records(&self) -> u64 {
+    pub(crate) fn base_records(&self) -> u64 {
         self.base_records
     }
 

@@ -126,6 +126,7 @@ pub(super) struct Parts {
 
 /// The result of `Shelf::open`.
 pub struct Opened {
+    /// The file with its index, up to its last complete transaction.
     pub shelf: Shelf,
     /// The file ends inside its last transaction. Call `Shelf::cut_torn` before anything is appended.
     pub torn: Option<Torn>,
@@ -172,14 +173,17 @@ impl Shelf {
         self.name = name.to_owned();
     }
 
+    /// The file's name on its disk.
     pub fn name(&self) -> &str {
         &self.name
     }
 
+    /// A shared handle of the file, for disk tasks and jobs.
     pub fn file(&self) -> Arc<dyn DiskFile> {
         self.file.clone()
     }
 
+    /// The generation that the seal names.
     pub fn generation(&self) -> Generation {
         self.seal.generation
     }
@@ -194,6 +198,7 @@ impl Shelf {
         self.seal.cut
     }
 
+    /// What the seal says about the base.
     pub fn seal(&self) -> SealInfo {
         self.seal
     }

@@ -52,6 +52,7 @@ pub fn plain_file(base: Objects<'_>, transactions: &[Objects<'_>]) -> Vec<u8> {
     bytes
 }
 
+/// A transaction as stock Durus writes it, without a chain record.
 pub fn plain_transaction(objects: Objects<'_>) -> Vec<u8> {
     let mut bytes = vec![0; 8];
     push_records(&mut bytes, objects);
@@ -60,10 +61,12 @@ pub fn plain_transaction(objects: Objects<'_>) -> Vec<u8> {
     bytes
 }
 
+/// Creates or replaces a file with these bytes.
 pub fn put(disk: &MemDisk, name: &str, bytes: &[u8]) {
     disk.create(name).unwrap().write_at(0, bytes).unwrap();
 }
 
+/// All bytes of a file. Panics if it is missing.
 pub fn get(disk: &MemDisk, name: &str) -> Vec<u8> {
     let file = disk.open(name).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];

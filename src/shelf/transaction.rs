@@ -37,6 +37,7 @@ pub const SEAL_RECORD_LEN: usize = RECORD_HEAD + PREAMBLE.len() + SEAL_META_LEN 
 /// The additional fields of a seal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SealInfo {
+    /// The generation that begins with this seal.
     pub generation: Generation,
     /// The seq at which the base was taken from the previous generation.
     pub cut: Seq,
@@ -58,24 +59,31 @@ pub enum Kind {
 /// The fields of a chain record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TxMeta {
+    /// Whether it is a commit, an epoch start or a seal.
     pub kind: Kind,
+    /// The epoch of the master that wrote it.
     pub epoch: Epoch,
+    /// The transaction's number, without gaps through all generations.
     pub seq: Seq,
     /// Microseconds since 1970-01-01 UTC, never decreasing along the chain. For people only, not for decisions.
     pub time_us: u64,
+    /// Lets a master recognise a repeated commit. [`CommitId::NONE`] without a client.
     pub commit_id: CommitId,
 }
 
 /// A complete transaction, to be appended in one write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BuiltTx {
+    /// As in the file, with the length field and the chain record.
     pub bytes: Bytes,
+    /// The hash that the next transaction continues.
     pub chain: Chain,
 }
 
 /// The place of an object record in its transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordAt {
+    /// The object whose state the record has.
     pub oid: Oid,
     /// Bytes from the beginning of the transaction to the record's length field.
     pub offset: u64,
@@ -94,7 +102,9 @@ impl RecordAt {
 /// A transaction with a correct structure. Only `verify` checks the chain.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ParsedTx {
+    /// The fields of its chain record.
     pub meta: TxMeta,
+    /// The hash that its chain record claims.
     pub chain: Chain,
     /// Length of the whole transaction, with its length field.
     pub len: u64,

@@ -44,6 +44,7 @@ impl BlockSums {
         self.end
     }
 
+    /// Whether no bytes were summed.
     pub fn is_empty(&self) -> bool {
         self.start == self.end
     }

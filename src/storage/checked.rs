@@ -66,6 +66,7 @@ struct Counts {
 }
 
 impl CheckedDisk {
+    /// Wraps `disk`. No checksums are known yet.
     pub fn new(disk: Arc<dyn Disk>) -> CheckedDisk {
         CheckedDisk {
             disk,

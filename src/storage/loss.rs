@@ -29,6 +29,7 @@ const LEN: usize = 56 + Chain::LEN + SUM;
 pub struct LossBound {
     /// The promised epoch when the loss was found. Nothing was acknowledged in later ones.
     pub epoch: Epoch,
+    /// The generation of the damaged file.
     pub generation: Generation,
     /// Length of the file, with the damaged part.
     pub end: u64,

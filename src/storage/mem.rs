@@ -46,6 +46,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl MemDisk {
+    /// A disk without files.
     pub fn new() -> MemDisk {
         MemDisk::default()
     }

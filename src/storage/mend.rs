@@ -13,23 +13,27 @@ use super::{CHECK_BLOCK, Disk, DiskError, DiskFile, whole};
 
 /// Verified bytes for damaged blocks.
 pub struct Mend {
+    /// The damaged file.
     pub file: Arc<dyn DiskFile>,
     /// Bytes by offset. Each entry begins at the start of a block and is at most a block long. If it is shorter, the
     /// file must not have grown in this block since the bytes were verified.
     pub blocks: Vec<(u64, Bytes)>,
     /// A new file for the old bytes: `header`, and then the old blocks in order.
     pub keep_as: String,
+    /// Text that tells a person what the saved blocks are.
     pub header: String,
 }
 
 /// The result of a repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mended {
+    /// The blocks were written, and read back correctly.
     Done,
     /// The file has grown in one of the blocks, so its last bytes are not verified. Nothing was written.
     Grown,
     /// The written bytes could not be read back: the medium does not keep them.
     NotKept {
+        /// The place of the failure in the file, in bytes.
         offset: u64,
     },
 }

@@ -17,7 +17,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-pub mod again;
+pub(crate) mod again;
 mod block_table;
 pub mod checked;
 pub mod disk_space;
@@ -25,7 +25,7 @@ pub mod loss;
 pub mod mem;
 pub mod mend;
 #[cfg(test)]
-pub mod mirror;
+pub(crate) mod mirror;
 pub mod names;
 pub mod promise;
 pub mod synced;
@@ -40,30 +40,76 @@ use table_file::{BadBlocks, Identity};
 /// Why a disk operation has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
+    /// A system call has failed.
     #[error("{verb} {name}: {source}")]
-    Io { verb: &'static str, name: String, source: std::io::Error },
+    Io {
+        /// The operation, such as "read".
+        verb: &'static str,
+        /// The file's name on the disk.
+        name: String,
+        /// The error of the operating system.
+        source: std::io::Error,
+    },
+    /// No file has this name.
     #[error("{verb} {name}: no such file")]
-    Missing { verb: &'static str, name: String },
+    Missing {
+        /// The operation, such as "read".
+        verb: &'static str,
+        /// The file's name on the disk.
+        name: String,
+    },
+    /// A read goes beyond the end of the file.
     #[error("read {name} at {offset}: file ends before {wanted} bytes")]
-    Short { name: String, offset: u64, wanted: u64 },
+    Short {
+        /// The file's name on the disk.
+        name: String,
+        /// The place in the file, in bytes.
+        offset: u64,
+        /// How many bytes were to be read.
+        wanted: u64,
+    },
+    /// The bytes differ from those that were there when the file was verified.
     #[error(
         "read {name} at {offset}: the disk returns other bytes than when the file was verified; check the disk, and restart \
          this node to have the file verified and repaired"
     )]
-    Changed { name: String, offset: u64 },
+    Changed {
+        /// The file's name on the disk.
+        name: String,
+        /// The place in the file, in bytes.
+        offset: u64,
+    },
     /// The block at `offset` has other bytes than were written or verified there.
     #[error(
         "read {name} at {offset}: the disk returns other bytes than were written there (checksum of the 4 KiB block)"
     )]
-    Rot { name: String, offset: u64 },
+    Rot {
+        /// The file's name on the disk.
+        name: String,
+        /// The place in the file, in bytes.
+        offset: u64,
+    },
     /// The answer of `read_cached` if the bytes are not in memory.
     #[error("read {name} at {offset}: not in the page cache")]
-    NotCached { name: String, offset: u64 },
+    NotCached {
+        /// The file's name on the disk.
+        name: String,
+        /// The place in the file, in bytes.
+        offset: u64,
+    },
+    /// The disk is full.
     #[error(
         "no space on its disk: it needs {needed} bytes and {free} are free ({what}). Free space on the file system of the data \
          directory: the node continues by itself"
     )]
-    NoSpace { what: String, needed: u64, free: u64 },
+    NoSpace {
+        /// The operation that has failed.
+        what: String,
+        /// Bytes that must be free before the node continues.
+        needed: u64,
+        /// Bytes that are free.
+        free: u64,
+    },
 }
 
 impl DiskError {
@@ -106,6 +152,7 @@ pub trait DiskFile: Send + Sync {
     fn lead_to(&self, name: &str) -> Result<(), DiskError>;
     /// Present length of the file in bytes.
     fn len(&self) -> Result<u64, DiskError>;
+    /// Whether the length is 0.
     fn is_empty(&self) -> Result<bool, DiskError> {
         Ok(self.len()? == 0)
     }
@@ -173,9 +220,11 @@ pub trait Disk: Send + Sync {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError>;
     /// Creates an empty file, or empties an existing one. The name is not durable before `sync_dir`.
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError>;
+    /// A missing file is `Ok(false)`, not an error.
     fn exists(&self, name: &str) -> Result<bool, DiskError>;
     /// Replaces `to` atomically. Not durable before `sync_dir`.
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
+    /// Fails if there is no such file. Not durable before `sync_dir`.
     fn remove(&self, name: &str) -> Result<(), DiskError>;
     /// All names, sorted.
     fn list(&self) -> Result<Vec<String>, DiskError>;

@@ -41,6 +41,7 @@ pub type Kept = (String, Vec<u8>);
 pub struct Expected {
     /// The current data file, and its name in the directory.
     pub file: Arc<dyn DiskFile>,
+    /// The name of `file` in the directory.
     pub name: String,
     /// The generation of this file, and the offset up to which it is durable. None while a cut will lower it.
     pub synced: Option<(Generation, u64)>,
@@ -50,6 +51,7 @@ pub struct Expected {
     pub loss: Option<LossBound>,
     /// Empty files that say something by their names.
     pub marks: Vec<&'static str>,
+    /// Small files that never change, with their contents.
     pub kept: Arc<[Kept]>,
     /// A unique suffix for files that are moved aside.
     pub aside: String,

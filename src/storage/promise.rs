@@ -21,8 +21,10 @@ const COPY_LEN: usize = 4096;
 /// Why a promise cannot be read. Without it, a node must not vote.
 #[derive(Debug, thiserror::Error)]
 pub enum PromiseError {
+    /// The file is missing, or the disk has failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
+    /// Neither of the two copies in the file is valid.
     #[error(
         "the file \"promise\" is damaged in both copies: this node cannot know what it has promised"
     )]

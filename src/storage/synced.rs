@@ -36,6 +36,7 @@ const CLEAN: u64 = 1;
 /// The contents of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Note {
+    /// The record says nothing about files of other generations.
     pub generation: Generation,
     /// The file of `generation` is durable up to this offset.
     pub offset: u64,

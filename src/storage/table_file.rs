@@ -49,13 +49,16 @@ pub fn is_table(name: &str) -> bool {
 /// The data file to which a table belongs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
+    /// The generation that the file's seal names.
     pub generation: Generation,
+    /// The chain of that seal.
     pub base_hash: Chain,
 }
 
 /// Blocks of a data file that have changed since its table was saved.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BadBlocks {
+    /// The file for which the table was saved.
     pub of: Identity,
     /// The table contains nothing about bytes from this offset on.
     pub known_to: u64,

@@ -46,19 +46,27 @@ pub enum DiskTask {
     /// Writes `bytes` at `offset` and syncs. Adjacent tasks share one sync. The bytes are verified: the core has
     /// checked or built their chain, or compared them with an agreed hash.
     Append {
+        /// A data file, or a base that is being fetched.
         file: Arc<dyn DiskFile>,
+        /// In bytes from the start of the file.
         offset: u64,
+        /// Written as they are.
         bytes: Bytes,
     },
     /// Stores the promise not to take appends of epochs below `epoch`.
     Promise {
+        /// The oldest epoch whose appends are still taken.
         epoch: Epoch,
     },
     /// Saves everything from `offset` on in the file `keep_as`, after `header`, and then cuts the file there.
     CutBack {
+        /// The data file to shorten.
         file: Arc<dyn DiskFile>,
+        /// Its new length in bytes.
         offset: u64,
+        /// The name of a new file for the removed bytes.
         keep_as: String,
+        /// Text that tells a person what these bytes are.
         header: String,
     },
     /// Writes verified bytes over damaged blocks, and saves the old ones.
@@ -67,7 +75,9 @@ pub enum DiskTask {
     NoteLoss(LossBound),
     /// Records how far the file of `generation` is durable; see `synced`.
     NoteSynced {
+        /// Says which data file is meant.
         generation: Generation,
+        /// All bytes before this one are synced.
         offset: u64,
     },
     /// Restores files that have lost their names under this process; see `names`. Never fails: the result says what
@@ -75,18 +85,24 @@ pub enum DiskTask {
     LookAtNames(names::Expected),
     /// Makes `target` the current file.
     Flip {
+        /// The name of a data file.
         target: String,
     },
     /// Creates an empty file, or empties an existing one. The name is durable, too.
     Create {
+        /// Relative to the data directory.
         name: String,
     },
+    /// Gives a file another name, atomically and durably.
     Rename {
+        /// The present name.
         from: String,
+        /// The new name. A file that has it is replaced.
         to: String,
     },
     /// Removes files, if they exist.
     Remove {
+        /// Relative to the data directory.
         names: Vec<String>,
     },
 }
@@ -94,9 +110,13 @@ pub enum DiskTask {
 /// The result of a task.
 #[derive(Clone)]
 pub enum TaskDone {
+    /// The task has no result other than being durable.
     Nothing,
+    /// Of [`DiskTask::Create`]: the empty file, open.
     Created(Arc<dyn DiskFile>),
+    /// Of [`DiskTask::Mend`].
     Mended(Mended),
+    /// Of [`DiskTask::LookAtNames`].
     Looked(names::Looked),
 }
 

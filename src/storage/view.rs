@@ -83,8 +83,11 @@ impl View for Beginning {
 
 /// A disk with one additional file for reading, so that a job can read in one place and write in another.
 pub struct WithFile<'a> {
+    /// Has all other files, and takes the writes.
     pub disk: &'a dyn Disk,
+    /// The name under which `file` appears.
     pub name: &'a str,
+    /// The additional file, which may be on another disk.
     pub file: Arc<dyn DiskFile>,
 }
 

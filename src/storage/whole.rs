@@ -41,7 +41,7 @@ fn put(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
 }
 
 #[cfg(test)]
-pub mod testing {
+pub(crate) mod testing {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering};
 

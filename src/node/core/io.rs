@@ -19,97 +19,135 @@ pub enum Input {
     Tick,
     /// A message. `from_disk` is the disk's uuid from the hello of the connection that the message came by.
     Peer {
+        /// The member that sent it.
         from: NodeId,
+        /// Shows whether the sender still has the disk that the cluster knows.
         from_disk: [u8; 16],
+        /// Decoded, but its content is not checked yet.
         message: PeerMessage,
     },
     /// This node's control connection to the peer is open.
     PeerUp {
+        /// The member at the other end.
         peer: NodeId,
     },
-    /// The connection was closed, or could not be opened again. `refused`: the peer's port refuses connections, so its
-    /// process is gone.
+    /// The connection was closed, or could not be opened again.
     PeerDown {
+        /// The member at the other end.
         peer: NodeId,
+        /// The peer's port refuses connections, so its process is gone.
         refused: bool,
     },
     /// Something unusual about a peer that administrators should know. If the text is empty, it is over.
     PeerOdd {
+        /// The member that this is about.
         peer: NodeId,
+        /// The category under which the status shows it.
         kind: OddityKind,
+        /// The description, for people.
         what: String,
     },
     /// The certificate that this node shows to others.
     Certificate(CertificateReport),
     /// A node that is not a member wants to connect, and describes itself.
     Newcomer {
+        /// Its id, name and addresses, from its hello.
         member: Member,
         /// The greatest id that a member ever had, as that node knows; 0 if it has no state of a cluster.
         last_node: u64,
     },
     /// A process wants to connect as a member, and reports that this member has moved. Its connection was refused.
     Moved {
+        /// The member that it claims to be.
         node: NodeId,
+        /// The disk's uuid from its hello.
         disk: [u8; 16],
         /// Its new address, HOST:PORT.
         peer: String,
         /// Its certificate proves that it is this member.
         certified: bool,
     },
-    /// The members that a peer knows, and the greatest id that one ever had; 0 if it has no state of a cluster.
+    /// The members that a peer knows.
     MembersTold {
+        /// With their addresses.
         members: Vec<Member>,
+        /// The greatest id that a member ever had; 0 if the peer has no state of a cluster.
         last_node: u64,
     },
+    /// A Durus client has connected.
     ClientOpened {
+        /// The shell's number for the connection, which all further inputs and actions use.
         conn: ConnId,
     },
+    /// Bytes have arrived from a client.
     ClientData {
+        /// The connection, from `ClientOpened`.
         conn: ConnId,
+        /// Any part of the stream: it may begin and end inside a command.
         bytes: Bytes,
     },
     /// Answers `Action::ClientDrain`.
     ClientDrained {
+        /// The connection, from `ClientOpened`.
         conn: ConnId,
     },
     /// The client has closed its sending side. It may still read, or be gone; that shows when something is sent to it.
     ClientFinished {
+        /// The connection, from `ClientOpened`.
         conn: ConnId,
     },
+    /// A client's connection is gone.
     ClientClosed {
+        /// The connection, from `ClientOpened`.
         conn: ConnId,
     },
     /// Answers `Action::Prefetch`.
     Prefetched {
+        /// The client that waits for the objects.
         conn: ConnId,
+        /// What the other thread has read.
         read: Prefetched,
     },
     /// `request` is the shell's number for the answer.
     Admin {
+        /// Comes back in `Action::AdminReply`.
         request: u64,
+        /// What is asked, and by whom.
         message: AdminRequest,
     },
+    /// Answers `Action::Disk`.
     DiskDone {
+        /// The number from the action.
         task: u64,
+        /// `Ok` means that the change is durable.
         result: Result<TaskDone, DiskError>,
     },
+    /// Answers `Action::RaftPersist`.
     RaftDone {
+        /// The number from the action.
         number: u64,
+        /// `Ok` means that the record is durable.
         result: Result<(), DiskError>,
     },
     /// Answers `Action::RaftLook`: whether the Raft log had to be restored.
     RaftLooked {
+        /// True if it was restored.
         result: Result<bool, DiskError>,
     },
+    /// A job has done some steps and continues.
     JobProgress {
+        /// The number from the action.
         job: u64,
         /// An estimate, for the status.
         permille: u32,
         /// Bytes read and written so far.
         moved: u64,
     },
+    /// Answers `Action::Job`.
     JobDone {
+        /// The number from the action.
         job: u64,
+        /// A job that has failed has removed what it wrote.
         result: Result<pack::JobOutcome, pack::JobError>,
     },
     /// Hand over the mastership if this node is master, and then exit.
@@ -118,53 +156,75 @@ pub enum Input {
 
 /// Something that the shell must do.
 pub enum Action {
+    /// Send a message to a peer. It may be lost.
     Send {
+        /// The member that gets it.
         to: NodeId,
+        /// Its content decides which connection carries it ([`lane`]).
         message: PeerMessage,
     },
     /// From now on, keep connections to these members, and accept theirs.
     Connect {
+        /// With their addresses.
         members: Vec<Member>,
         /// The greatest id that a member ever had; 0 while this node has no state of the cluster.
         last_node: u64,
     },
+    /// Write to a client, after everything that was sent to it before.
     ClientSend {
+        /// The connection, from `ClientOpened`.
         conn: ConnId,
+        /// Answers in the Durus protocol, or a part of one.
         bytes: Bytes,
     },
     /// Whether to read more from the client. Data that was already read may still arrive.
     ClientRead {
+        /// The connection, from `ClientOpened`.
         conn: ConnId,
+        /// False pauses reading, true resumes it.
         on: bool,
     },
     /// Answer with `ClientDrained` as soon as everything is written that was sent to the client before this, unless it
     /// disconnects.
     ClientDrain {
+        /// The connection, from `ClientOpened`.
         conn: ConnId,
     },
+    /// End a client's connection.
     ClientClose {
+        /// The connection, from `ClientOpened`.
         conn: ConnId,
+        /// For the log.
         reason: String,
         /// The key of the limit that was exceeded, if this is the reason.
         limit: Option<&'static str>,
     },
     /// Read objects from the disk that a client needs. Any thread may do this, in any order. Answered by `Prefetched`.
     Prefetch {
+        /// The client that waits for the objects.
         conn: ConnId,
+        /// Which records to read, and from which file.
         read: Prefetch,
     },
+    /// Answers `Input::Admin`.
     AdminReply {
+        /// The number from the input.
         request: u64,
+        /// To be sent to the administrator as it is.
         reply: AdminReply,
     },
     /// One thread does these, in this order. Answered by `DiskDone`.
     Disk {
+        /// The core's number for it, which the answer repeats.
         task: u64,
+        /// The change to make durable.
         work: DiskTask,
     },
     /// Another thread does these, in this order. Answered by `RaftDone`.
     RaftPersist {
+        /// The core's number for it, which the answer repeats.
         number: u64,
+        /// To be appended to the Raft log and synced.
         record: RaftRecord,
     },
     /// Check that the Raft log still exists under its names. The same thread does this. Answered by `RaftLooked`.
@@ -172,21 +232,28 @@ pub enum Action {
     /// Run the job on a thread of its own. Answered by `JobDone`, unless it is cancelled. A job that fails or is
     /// cancelled removes what it has written.
     Job {
+        /// The core's number for it, which the answer repeats.
         job: u64,
+        /// To be called in steps until it is done.
         work: pack::Job,
     },
+    /// Stop a job whose result is no longer needed.
     CancelJob {
+        /// The number from `Action::Job`.
         job: u64,
     },
     /// From now on, all jobs keep to these rates for reading and writing (`pack::Pace`).
     JobRates(pack::Rates),
-    /// End the process, and log the reason. `failed`: with exit status 1.
+    /// End the process, and log the reason.
     Exit {
+        /// For the log.
         reason: String,
+        /// The exit status is 1 instead of 0.
         failed: bool,
     },
     /// The same, but then start the node again.
     StartAgain {
+        /// For the log.
         reason: String,
     },
 }

@@ -70,12 +70,15 @@ const REMEDY: &str = "Stop this node, put its data directory back as it was when
 
 /// What a node needs to start.
 pub struct Setup {
+    /// Identifies this node in Raft and in messages.
     pub id: NodeId,
     /// Identifies this process: a random number, never 0.
     pub boot: BootId,
+    /// Identifies the data directory, so that the others notice if it is replaced.
     pub disk_uuid: [u8; 16],
     /// All files of a node were durable on this disk once. So a file that is missing now was lost.
     pub born: bool,
+    /// The cluster's name.
     pub cluster: String,
     /// The program's version, for status.
     pub version: String,
@@ -85,7 +88,9 @@ pub struct Setup {
     pub members: Vec<Member>,
     /// What the configuration says about this node.
     pub me: Member,
+    /// The time limits of failure detection and elections.
     pub timing: Timing,
+    /// What a Durus client may ask for, and how long it may wait.
     pub limits: durus::Limits,
     /// A node with a new disk first listens for this long for members of an existing cluster, in milliseconds.
     pub found_after_ms: u64,
@@ -108,6 +113,8 @@ pub struct Setup {
     pub pacing: Pacing,
     /// Small files that never change, and are restored if they are removed.
     pub kept: Arc<[Kept]>,
+    /// The data directory.
     pub disk: Arc<dyn Disk>,
+    /// Gets all log records of the core.
     pub log: Logger,
 }

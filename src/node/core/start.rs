@@ -91,26 +91,39 @@ mod data_file;
 /// Why a node cannot start with its data directory or its configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    /// The data directory cannot be read or written.
     #[error(transparent)]
     Disk(#[from] DiskError),
+    /// The Raft log cannot be opened.
     #[error("the Raft log: {0}")]
     RaftLog(#[from] RaftLogError),
+    /// Raft cannot start with its log and members.
     #[error("Raft: {0}")]
     Raft(#[from] DriverError),
+    /// The file with the promise cannot be read.
     #[error("the promise: {0}")]
     Promise(#[from] PromiseError),
+    /// The data file cannot be used.
     #[error("{name}: {error}")]
-    Shelf { name: String, error: ShelfError },
+    Shelf {
+        /// Its name in the data directory.
+        name: String,
+        /// What is wrong with it.
+        error: ShelfError,
+    },
+    /// This file is missing, although the directory has had data.
     #[error(
         "{0} is missing, and other files show that there was data here. Put the data directory back as it was, or its \
          file {CURRENT} from a backup. With an empty directory, the node begins an empty database"
     )]
     DataLost(String),
+    /// The link to the current file is a plain file. The text is the name that this file should have.
     #[error(
         "{CURRENT} in the data directory is not a link, as after a copy that followed links, and no other file there is \
          equal to it. If it is the newest one: mv {CURRENT} {0} && ln -s {0} {CURRENT}"
     )]
     Copied(String),
+    /// The [`Setup`] is inconsistent, or does not fit the data directory.
     #[error("the configuration: {0}")]
     Setup(String),
 }

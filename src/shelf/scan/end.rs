@@ -25,13 +25,16 @@ pub(super) const SECTOR: u64 = 512;
 /// An incomplete transaction at the end of a file: `len` bytes from `offset`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Torn {
+    /// Where it begins, which is the end of the complete transactions.
     pub offset: u64,
+    /// Bytes from there to the end of the file.
     pub len: u64,
 }
 
 /// The result of a scan without an error.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct End {
+    /// None if the file ends with a complete transaction.
     pub torn: Option<Torn>,
     /// Stock Durus has appended transactions from this offset on, and no later seal covers them.
     pub foreign: Option<u64>,
