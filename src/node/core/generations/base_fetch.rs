@@ -43,10 +43,10 @@ pub struct BaseFetch {
     id: u64,
     record: GenerationRecord,
     sources: Sources,
-    stage: Stage,
+    stage: BaseFetchStage,
 }
 
-enum Stage {
+enum BaseFetchStage {
     Listing(Listing),
     /// Finding out which blocks an earlier fetch has left on the disk.
     Checking {
@@ -138,7 +138,7 @@ impl Generations {
         };
         sources.begin_again();
         let id = cx.next_job();
-        let stage = Stage::Listing(Listing::default());
+        let stage = BaseFetchStage::Listing(Listing::default());
         self.base_fetch = Some(BaseFetch { id, record, sources, stage });
         self.past_fetches.tidied = false;
         self.rebase = Some(Rebase::Fetching);
@@ -168,7 +168,7 @@ impl Generations {
     /// for that.
     pub fn fetch_deadline_us(&self) -> Option<u64> {
         match &self.base_fetch.as_ref()?.stage {
-            Stage::Fetching(fetching) => fetching.plan.due_us(),
+            BaseFetchStage::Fetching(fetching) => fetching.plan.due_us(),
             _ => None,
         }
     }
@@ -188,13 +188,13 @@ impl Generations {
         }
         let Some(fetch) = &self.base_fetch else { return };
         match &fetch.stage {
-            Stage::Checking { .. } | Stage::Creating(_) => {}
-            Stage::Listing(_) if fetch.sources.is_hopeless() => self.on_fetch_failed(cx),
-            Stage::Listing(_) => self.poll_listing(cx),
+            BaseFetchStage::Checking { .. } | BaseFetchStage::Creating(_) => {}
+            BaseFetchStage::Listing(_) if fetch.sources.is_hopeless() => self.on_fetch_failed(cx),
+            BaseFetchStage::Listing(_) => self.poll_listing(cx),
             // If a part of the base is here, the node waits for silent peers. If it began again, it would have to check
             // that part again.
-            Stage::Fetching(_) if fetch.sources.all_lack_it() => self.on_fetch_failed(cx),
-            Stage::Fetching(_) => self.poll_blocks(cx),
+            BaseFetchStage::Fetching(_) if fetch.sources.all_lack_it() => self.on_fetch_failed(cx),
+            BaseFetchStage::Fetching(_) => self.poll_blocks(cx),
         }
     }
 
@@ -220,10 +220,10 @@ impl Generations {
         let Some(fetch) = &mut self.base_fetch else { return };
         fetch.sources.on_connection(peer, up);
         match &mut fetch.stage {
-            Stage::Listing(listing) => {
+            BaseFetchStage::Listing(listing) => {
                 listing.asked = listing.asked.filter(|(asked, _)| *asked != peer);
             }
-            Stage::Fetching(fetching) => fetching.plan.give_back_all_of(peer, !up),
+            BaseFetchStage::Fetching(fetching) => fetching.plan.give_back_all_of(peer, !up),
             _ => {}
         }
     }
@@ -233,7 +233,7 @@ impl Generations {
     fn poll_listing(&mut self, cx: &mut Context) {
         let now = cx.now;
         let Some(fetch) = &mut self.base_fetch else { return };
-        let Stage::Listing(listing) = &mut fetch.stage else { return };
+        let BaseFetchStage::Listing(listing) = &mut fetch.stage else { return };
         if let Some((peer, at)) = listing.asked {
             if now.since_ms(at) < LIST_PATIENCE_MS {
                 return;
@@ -288,7 +288,7 @@ impl Generations {
         if there.is_ok_and(|len| len > 0 && len <= base_len) {
             let job = cx.start_job(Job::Check(Check::new(name, list.blocks.clone())));
             self.rebase_stats.at("check", 0, base_len, now);
-            self.set_stage(Stage::Checking { job, list });
+            self.set_stage(BaseFetchStage::Checking { job, list });
         } else {
             self.create_partial(list, cx);
         }
@@ -298,11 +298,11 @@ impl Generations {
         let Some(fetch) = &mut self.base_fetch else { return };
         let name = partial_name(fetch.record.number, fetch.record.base_hash);
         let id = fetch.id;
-        self.set_stage(Stage::Creating(list));
+        self.set_stage(BaseFetchStage::Creating(list));
         cx.disk(Purpose::BaseFile { fetch: id }, DiskTask::Create { name });
     }
 
-    fn set_stage(&mut self, stage: Stage) {
+    fn set_stage(&mut self, stage: BaseFetchStage) {
         if let Some(fetch) = &mut self.base_fetch {
             fetch.stage = stage;
         }
@@ -320,14 +320,15 @@ impl Generations {
     /// Whether the job compares an unfinished base with its list.
     pub fn is_fetch_job(&self, job: u64) -> bool {
         self.base_fetch.as_ref().is_some_and(
-            |fetch| matches!(&fetch.stage, Stage::Checking { job: its, .. } if *its == job),
+            |fetch| matches!(&fetch.stage, BaseFetchStage::Checking { job: its, .. } if *its == job),
         )
     }
 
     pub fn on_fetch_job(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {
         let Some(fetch) = &mut self.base_fetch else { return };
-        let stage = std::mem::replace(&mut fetch.stage, Stage::Listing(Listing::default()));
-        let Stage::Checking { list, .. } = stage else { return fetch.stage = stage };
+        let stage =
+            std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(Listing::default()));
+        let BaseFetchStage::Checking { list, .. } = stage else { return fetch.stage = stage };
         match result {
             Ok(JobOutcome::Checked(Checked { file, have })) => {
                 self.go_on(list, file, have, cx);
@@ -346,9 +347,10 @@ impl Generations {
         let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
             return;
         };
-        let stage = std::mem::replace(&mut fetch.stage, Stage::Listing(Listing::default()));
+        let stage =
+            std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(Listing::default()));
         match (stage, done) {
-            (Stage::Creating(list), TaskDone::Created(file)) => {
+            (BaseFetchStage::Creating(list), TaskDone::Created(file)) => {
                 let none = vec![false; list.blocks.count() as usize];
                 self.go_on(list, file, none, cx);
                 self.poll_fetch(cx);
@@ -375,7 +377,7 @@ impl Generations {
         self.past_fetches.begun = true;
         let plan = Plan::new(have, cx.setup.fetch_bytes_per_s_max);
         self.rebase_stats.at("fetch", done, blocks.base_len(), cx.now);
-        self.set_stage(Stage::Fetching(Box::new(Fetching { list, file, plan, done })));
+        self.set_stage(BaseFetchStage::Fetching(Box::new(Fetching { list, file, plan, done })));
         cx.beat_soon();
     }
 
@@ -384,7 +386,7 @@ impl Generations {
     fn poll_blocks(&mut self, cx: &mut Context) {
         let now = cx.now;
         let Some(fetch) = &mut self.base_fetch else { return };
-        let Stage::Fetching(fetching) = &mut fetch.stage else { return };
+        let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
         for peer in fetching.plan.expire(&mut fetch.sources, now) {
             slog::info!(cx.log, "fetch: a source does not answer"; "peer" => peer.0);
         }
@@ -431,7 +433,7 @@ impl Generations {
         cx.file.fetched_bytes += len;
         self.rebase_stats.took(len);
         let Some(fetch) = &mut self.base_fetch else { return };
-        let Stage::Fetching(fetching) = &mut fetch.stage else { return };
+        let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
         let (sources, plan) = (&mut fetch.sources, &mut fetching.plan);
         let blocks = &fetching.list.blocks;
         let block = offset / blocks.block_bytes();
@@ -463,7 +465,7 @@ impl Generations {
         let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
             return;
         };
-        let Stage::Fetching(fetching) = &mut fetch.stage else { return };
+        let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
         fetching.plan.written(block);
         fetching.done += fetching.list.blocks.len(block);
         self.poll_fetch(cx);
@@ -471,7 +473,8 @@ impl Generations {
 
     /// The complete base is durable. Before it counts, it is read back and verified like any file.
     fn on_base_whole(&mut self, cx: &mut Context) {
-        let Some(BaseFetch { stage: Stage::Fetching(fetching), .. }) = &self.base_fetch else {
+        let Some(BaseFetch { stage: BaseFetchStage::Fetching(fetching), .. }) = &self.base_fetch
+        else {
             return;
         };
         let (blocks, lister) = (fetching.list.blocks.clone(), fetching.list.from);
@@ -512,7 +515,7 @@ impl Generations {
     ) -> Handled {
         let (now, block_bytes) = (cx.now, cx.setup.block_bytes);
         let Some(fetch) = &mut self.base_fetch else { return Ok(()) };
-        let Stage::Listing(listing) = &mut fetch.stage else { return Ok(()) };
+        let BaseFetchStage::Listing(listing) = &mut fetch.stage else { return Ok(()) };
         if fetch.id != answer.id || listing.asked.is_none_or(|(peer, _)| peer != from) {
             return Ok(());
         }

@@ -44,7 +44,7 @@ pub enum Goal {
     OldTail { until: Seq, chain: Chain },
 }
 
-enum Stage {
+enum TailFetchStage {
     /// Asking for the common point, or whether the peer has the file.
     Probing {
         asked: Option<Now>,
@@ -73,7 +73,7 @@ pub struct TailFetch {
     failed: Vec<NodeId>,
     /// When the source first said that it is opening the file.
     opening: Option<Now>,
-    stage: Stage,
+    stage: TailFetchStage,
     /// The length of the source's file in bytes, according to the source.
     file_len: u64,
     /// The transaction that is being fetched.
@@ -93,7 +93,7 @@ pub struct Late {
 impl TailFetch {
     /// How long to wait for an answer. If it is late, it still arrives before the answer to the next question.
     fn patience_ms(&self, rate_min: u64) -> u64 {
-        let Stage::Fetching { .. } = self.stage else { return TAIL_FETCH_PATIENCE_MS };
+        let TailFetchStage::Fetching { .. } = self.stage else { return TAIL_FETCH_PATIENCE_MS };
         let expected_ms = self.took_ms.map_or(self.ask_bytes * 1000 / rate_min.max(1), |ms| 4 * ms);
         TAIL_FETCH_PATIENCE_MS + expected_ms
     }
@@ -142,7 +142,7 @@ impl Generations {
             source,
             failed: Vec::new(),
             opening: None,
-            stage: Stage::Probing { asked: None, points: Vec::new() },
+            stage: TailFetchStage::Probing { asked: None, points: Vec::new() },
             file_len: 0,
             next: None,
             ask_bytes: cx.setup.pacing.rate_min.min(u64::from(cx.setup.fetch_bytes)),
@@ -189,11 +189,11 @@ impl Generations {
         let now = cx.now;
         let Some(fetch) = &mut self.tail_fetch else { return };
         let asked = match &fetch.stage {
-            Stage::Probing { asked, .. } | Stage::Fetching { asked } => *asked,
-            Stage::Writing => return,
-            Stage::Resting { since, ms } if now.since_ms(*since) < *ms => return,
-            Stage::Resting { .. } => {
-                fetch.stage = Stage::Probing { asked: None, points: Vec::new() };
+            TailFetchStage::Probing { asked, .. } | TailFetchStage::Fetching { asked } => *asked,
+            TailFetchStage::Writing => return,
+            TailFetchStage::Resting { since, ms } if now.since_ms(*since) < *ms => return,
+            TailFetchStage::Resting { .. } => {
+                fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
                 None
             }
         };
@@ -220,10 +220,10 @@ impl Generations {
     /// Continues after the disk has finished a task.
     pub fn go_on_with_tail(&mut self, cx: &mut Context) {
         if let Some(fetch) = &mut self.tail_fetch
-            && matches!(fetch.stage, Stage::Writing)
+            && matches!(fetch.stage, TailFetchStage::Writing)
             && cx.file.durable.seq == cx.file.shelf.tip().seq
         {
-            fetch.stage = Stage::Probing { asked: None, points: Vec::new() };
+            fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
             self.poll_tail_fetch(cx);
         }
     }
@@ -236,7 +236,7 @@ impl Generations {
         let base_hash = wire::put_chain(fetch.base_hash);
         let (id, source, generation) = (fetch.id, fetch.source, fetch.generation.0);
         let question = match &mut fetch.stage {
-            Stage::Probing { asked, points } => {
+            TailFetchStage::Probing { asked, points } => {
                 *asked = Some(now);
                 if points.is_empty() {
                     *points = coarse;
@@ -244,14 +244,14 @@ impl Generations {
                 let points = wire::put_tips(points);
                 Kind::Probe(pb::Probe { id, generation, base_hash, points })
             }
-            Stage::Fetching { asked } => {
+            TailFetchStage::Fetching { asked } => {
                 *asked = Some(now);
                 let here = fetch.next.as_ref().map_or(0, |next| cx.file.incoming.has(next));
                 let offset = tip.offset + here;
                 let len = fetch.ask_bytes as u32;
                 Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len })
             }
-            Stage::Writing | Stage::Resting { .. } => return,
+            TailFetchStage::Writing | TailFetchStage::Resting { .. } => return,
         };
         cx.send(source, question);
     }
@@ -265,14 +265,14 @@ impl Generations {
         let Some(fetch) = &mut self.tail_fetch else { return };
         if let Goal::Floor(_) = fetch.goal {
             // Only this node is known to have the floor. If it is dead, the election ends by its own timeout.
-            fetch.stage = Stage::Resting { since: now, ms: ASK_HOLDER_AGAIN_MS };
+            fetch.stage = TailFetchStage::Resting { since: now, ms: ASK_HOLDER_AGAIN_MS };
             return;
         }
         fetch.failed.push(fetch.source);
         match others.iter().find(|id| !fetch.failed.contains(id)) {
             Some(next) => {
                 (fetch.source, fetch.opening) = (*next, None);
-                fetch.stage = Stage::Probing { asked: None, points: Vec::new() };
+                fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
                 self.ask_source(cx);
             }
             None => {
@@ -288,7 +288,7 @@ impl Generations {
         let now = cx.now;
         let Some(fetch) = &mut self.tail_fetch else { return };
         if opening && now.since_ms(*fetch.opening.get_or_insert(now)) < OPENING_PATIENCE_MS {
-            fetch.stage = Stage::Resting { since: now, ms: ASK_OPENING_AGAIN_MS };
+            fetch.stage = TailFetchStage::Resting { since: now, ms: ASK_OPENING_AGAIN_MS };
         } else {
             self.next_source(cx);
         }
@@ -314,7 +314,7 @@ impl Generations {
             return Ok(());
         };
         let wanted = next.prev.offset + cx.file.incoming.has(&next);
-        let Stage::Fetching { asked } = &mut fetch.stage else {
+        let TailFetchStage::Fetching { asked } = &mut fetch.stage else {
             // This node has stopped waiting for this answer.
             return cx.keep_fetched(&next, &reply);
         };
@@ -368,7 +368,7 @@ impl Generations {
         let len = next.bytes().filter(|_| end.offset <= fetch.file_len);
         let len = len.ok_or_else(|| format!("node {from} has {end} after {point}"))?;
         fetch.next = Some(next);
-        fetch.stage = Stage::Fetching { asked: None };
+        fetch.stage = TailFetchStage::Fetching { asked: None };
         // All of the transaction may have arrived in other ways.
         match cx.file.incoming.has(&next) == len {
             true => {
@@ -414,7 +414,7 @@ impl Generations {
             return Ok(());
         }
         if let Some(fetch) = &mut self.tail_fetch {
-            fetch.stage = Stage::Writing;
+            fetch.stage = TailFetchStage::Writing;
         }
         cx.write_appended(offset, data.slice(..len));
         Ok(())
@@ -438,7 +438,7 @@ impl Generations {
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
         if fetch.id != reply.id
             || fetch.source != from
-            || !matches!(fetch.stage, Stage::Probing { .. })
+            || !matches!(fetch.stage, TailFetchStage::Probing { .. })
         {
             return Ok(());
         }
@@ -475,12 +475,12 @@ impl Generations {
         } else if mismatch > point.seq.next() {
             let points = cx.tips_at(&points::fine(point.seq, mismatch));
             if let Some(fetch) = &mut self.tail_fetch {
-                fetch.stage = Stage::Probing { asked: None, points };
+                fetch.stage = TailFetchStage::Probing { asked: None, points };
             }
             self.poll_tail_fetch(cx);
         } else if !cx.file.cutting {
             if let Some(fetch) = &mut self.tail_fetch {
-                fetch.stage = Stage::Writing;
+                fetch.stage = TailFetchStage::Writing;
             }
             cx.cut_back(point, &format!("what node {from} has, at {}", now.wall_us));
         }

@@ -58,10 +58,10 @@ pub(super) struct Case {
     widened: bool,
     /// No peer sends the list of blocks, so the base is checked as a whole.
     without_list: bool,
-    stage: Stage,
+    stage: RepairStage,
 }
 
-enum Stage {
+enum RepairStage {
     /// The list of the base's blocks is needed first.
     Listing {
         asked: Option<Asked>,
@@ -101,7 +101,8 @@ impl Case {
     }
 
     pub(super) fn due_us(&self) -> Option<u64> {
-        let (Stage::Listing { asked, .. } | Stage::Asking { asked, .. }) = &self.stage else {
+        let (RepairStage::Listing { asked, .. } | RepairStage::Asking { asked, .. }) = &self.stage
+        else {
             return None;
         };
         Some(asked.as_ref().map_or(0, |asked| {
@@ -111,7 +112,8 @@ impl Case {
 
     /// The connection to the peer was lost, and perhaps the question on it.
     pub(super) fn lost(&mut self, peer: NodeId) {
-        if let Stage::Listing { asked, .. } | Stage::Asking { asked, .. } = &mut self.stage
+        if let RepairStage::Listing { asked, .. } | RepairStage::Asking { asked, .. } =
+            &mut self.stage
             && asked.as_ref().is_some_and(|it| it.of == peer)
         {
             *asked = None;
@@ -134,7 +136,7 @@ impl Case {
 }
 
 impl Mending {
-    fn set_case_stage(&mut self, stage: Stage) {
+    fn set_case_stage(&mut self, stage: RepairStage) {
         if let Some(case) = &mut self.case {
             case.stage = stage;
         }
@@ -142,7 +144,9 @@ impl Mending {
 
     pub fn is_mend_job(&self, job: u64) -> bool {
         let of_case = match self.case.as_ref().map(|case| &case.stage) {
-            Some(Stage::Ours { job: its } | Stage::Theirs { job: its, .. }) => *its == job,
+            Some(RepairStage::Ours { job: its } | RepairStage::Theirs { job: its, .. }) => {
+                *its == job
+            }
             _ => false,
         };
         of_case || self.lending.is_job(job)
@@ -165,7 +169,7 @@ impl Mending {
         let now = cx.now;
         let Some(case) = &mut self.case else { return };
         let wanted = case.next_wanted();
-        let Stage::Asking { from: Some(peer), asked } = &mut case.stage else { return };
+        let RepairStage::Asking { from: Some(peer), asked } = &mut case.stage else { return };
         let peer = *peer;
         let Some((offset, len)) = wanted else {
             let patches = std::mem::take(&mut case.got);
@@ -192,7 +196,7 @@ impl Mending {
         case.got.clone_from(&patches);
         let judge = Judge::of_theirs(case.name.clone(), case.proof.clone(), patches);
         let job = cx.start_job(Job::Judge(Box::new(judge)));
-        case.stage = Stage::Theirs { job, from };
+        case.stage = RepairStage::Theirs { job, from };
     }
 
     // ---- writing ----
@@ -219,7 +223,7 @@ impl Mending {
         );
         let work = DiskTask::Mend(Mend { file: case.file.clone(), blocks, keep_as, header });
         let task = cx.disk(Purpose::Mend, work);
-        self.set_case_stage(Stage::Writing { task, from });
+        self.set_case_stage(RepairStage::Writing { task, from });
     }
 
     fn end_case(&mut self, why: Why, cx: &mut Context) {
@@ -253,7 +257,7 @@ impl Mending {
     /// The disk has written the blocks of the case, or could not.
     pub fn on_mended(&mut self, done: u64, result: TaskDone, cx: &mut Context) {
         let Some(case) = &self.case else { return };
-        let (Stage::Writing { task, from }, TaskDone::Mended(mended)) = (&case.stage, result)
+        let (RepairStage::Writing { task, from }, TaskDone::Mended(mended)) = (&case.stage, result)
         else {
             return;
         };
@@ -326,12 +330,12 @@ impl Mending {
     pub(super) fn judge_ours(&mut self, cx: &mut Context) {
         if self.wants_list(cx) {
             let (asked, parts, not) = (None, None, BTreeSet::new());
-            return self.set_case_stage(Stage::Listing { asked, parts, not });
+            return self.set_case_stage(RepairStage::Listing { asked, parts, not });
         }
         let Some(case) = &mut self.case else { return };
         let judge = Judge::of_ours(case.name.clone(), case.proof.clone(), case.blocks.clone());
         let job = cx.start_job(Job::Judge(Box::new(judge)));
-        case.stage = Stage::Ours { job };
+        case.stage = RepairStage::Ours { job };
     }
 
     pub fn on_mend_job(
@@ -355,14 +359,14 @@ impl Mending {
         cx.doubt_more(generation, &judged.rot);
         let Some(case) = &self.case else { return };
         match &case.stage {
-            Stage::Ours { .. } if judged.right => self.on_ours_right(judged, cx),
-            Stage::Ours { .. } => {
+            RepairStage::Ours { .. } if judged.right => self.on_ours_right(judged, cx),
+            RepairStage::Ours { .. } => {
                 let is_all = judged.rot.is_empty();
                 if is_all || self.replan(judged.rot, cx) {
                     self.ask_anew(cx);
                 }
             }
-            Stage::Theirs { from, .. } => {
+            RepairStage::Theirs { from, .. } => {
                 let from = *from;
                 self.on_theirs_judged(from, judged, cx);
             }
@@ -385,7 +389,7 @@ impl Mending {
             return cx.after_repair();
         }
         case.got.clear();
-        case.stage = Stage::Asking { from: None, asked: None };
+        case.stage = RepairStage::Asking { from: None, asked: None };
         self.poll_case(cx);
     }
 
@@ -396,16 +400,17 @@ impl Mending {
             && !cx.file.old.contains_key(&case.generation)
         {
             // Its file was closed.
-            if let Stage::Ours { job } | Stage::Theirs { job, .. } = case.stage {
+            if let RepairStage::Ours { job } | RepairStage::Theirs { job, .. } = case.stage {
                 cx.cancel_job(job);
             }
             self.case = None;
             return;
         }
         match &mut case.stage {
-            Stage::Ours { .. } | Stage::Theirs { .. } | Stage::Writing { .. } => {}
-            Stage::Listing { .. } => self.poll_list(cx),
-            Stage::Asking { asked: Some(asked), .. } => {
+            RepairStage::Ours { .. } | RepairStage::Theirs { .. } | RepairStage::Writing { .. } => {
+            }
+            RepairStage::Listing { .. } => self.poll_list(cx),
+            RepairStage::Asking { asked: Some(asked), .. } => {
                 let waited_ms = now.since_ms(asked.at);
                 if asked.rests && waited_ms >= LENDER_BUSY_MS {
                     self.ask(cx);
@@ -414,10 +419,10 @@ impl Mending {
                     self.next_lender(of, why, cx);
                 }
             }
-            Stage::Asking { from: Some(_), asked: None } => self.ask(cx),
-            Stage::Asking { from: None, asked: None } => match self.next_peer(cx) {
+            RepairStage::Asking { from: Some(_), asked: None } => self.ask(cx),
+            RepairStage::Asking { from: None, asked: None } => match self.next_peer(cx) {
                 Some(peer) => {
-                    self.set_case_stage(Stage::Asking { from: Some(peer), asked: None });
+                    self.set_case_stage(RepairStage::Asking { from: Some(peer), asked: None });
                     self.ask(cx);
                 }
                 None => {
@@ -437,7 +442,7 @@ impl Mending {
     ) -> Handled {
         let now = cx.now;
         let Some(case) = &mut self.case else { return Ok(()) };
-        let Stage::Asking { asked: Some(asked), .. } = &mut case.stage else { return Ok(()) };
+        let RepairStage::Asking { asked: Some(asked), .. } = &mut case.stage else { return Ok(()) };
         // The answer is late, or was not asked for.
         if (reply.id, reply.offset, from) != (case.id, asked.offset, asked.of) || asked.rests {
             return Ok(());
@@ -465,7 +470,7 @@ impl Mending {
             case.got.insert(at, reply.data.slice(begin..end));
         }
         cx.file.fetched_bytes += len;
-        self.set_case_stage(Stage::Asking { from: Some(from), asked: None });
+        self.set_case_stage(RepairStage::Asking { from: Some(from), asked: None });
         self.ask(cx);
         Ok(())
     }
@@ -475,7 +480,7 @@ impl Mending {
         let Some(case) = &mut self.case else { return };
         case.tried.insert(peer, why);
         case.got.clear();
-        case.stage = Stage::Asking { from: None, asked: None };
+        case.stage = RepairStage::Asking { from: None, asked: None };
         self.poll_case(cx);
     }
 
@@ -485,7 +490,7 @@ impl Mending {
             let patches = std::mem::take(&mut case.got);
             return self.write(patches.into_iter().collect(), Some(from), cx);
         }
-        case.stage = Stage::Asking { from: Some(from), asked: None };
+        case.stage = RepairStage::Asking { from: Some(from), asked: None };
         if !judged.rot.is_empty() {
             if self.replan(judged.rot, cx) {
                 self.ask(cx);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Asked, BUSY_MAX, Stage};
+use super::{Asked, BUSY_MAX, RepairStage};
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerStatus;
 use crate::node::core::context::Context;
@@ -32,7 +32,7 @@ impl Mending {
         let others: Vec<NodeId> =
             cx.control.members().map(|member| member.id).filter(|id| *id != me).collect();
         let Some(case) = &mut self.case else { return };
-        let Stage::Listing { asked, parts, not } = &mut case.stage else { return };
+        let RepairStage::Listing { asked, parts, not } = &mut case.stage else { return };
         let mut busy = 0;
         if let Some(it) = asked {
             let waited_ms = now.since_ms(it.at);
@@ -76,7 +76,7 @@ impl Mending {
         let Some(case) = self.case.as_mut().filter(|case| case.id == answer.id) else {
             return false;
         };
-        let Stage::Listing { asked, parts, not } = &mut case.stage else { return true };
+        let RepairStage::Listing { asked, parts, not } = &mut case.stage else { return true };
         let next = parts.as_ref().map_or(0, Parts::next);
         let Some(it) = asked.as_mut().filter(|it| it.of == from && !it.rests) else { return true };
         if answer.counting {

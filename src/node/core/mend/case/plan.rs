@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Case, Stage};
+use super::{Case, RepairStage};
 use crate::node::core::context::Context;
 use crate::pack::{Blocks, Proof};
 use crate::shelf::Shelf;
@@ -84,7 +84,7 @@ impl Context {
             tried: BTreeMap::new(),
             widened: false,
             without_list: false,
-            stage: Stage::Ours { job },
+            stage: RepairStage::Ours { job },
         })
     }
 
