@@ -17,6 +17,7 @@ use crate::types::NodeId;
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]
 pub struct At {
+    /// The member's name, as `ctl` commands take it.
     pub name: String,
     /// The host of its peer address.
     pub host: String,
@@ -30,41 +31,119 @@ pub struct At {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Advice {
     /// Its process stopped because its disk was full, and waits for free space.
-    MakeRoomToStart { at: At, why: String },
+    FreeSpaceToStart {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Its port refuses connections, so no process runs there.
-    Start { at: At },
+    Start {
+        /// The node that this is about.
+        at: At,
+    },
     /// It does not answer, and its port does not refuse connections: it hangs, or its host or the network is down.
-    Restart { at: At },
+    Restart {
+        /// The node that this is about.
+        at: At,
+    },
     /// It does not answer, and nothing is known about its process.
-    AskIt { at: At },
+    AskIt {
+        /// The node that this is about.
+        at: At,
+    },
     /// It recovers automatically.
-    Watch { at: At },
+    Watch {
+        /// The node that this is about.
+        at: At,
+    },
     /// Its Raft log, its promise or its whole disk is lost or older than it was.
-    PutDirectoryBack { at: At },
+    PutDirectoryBack {
+        /// The node that this is about.
+        at: At,
+    },
     /// It runs on another disk than the cluster knows.
-    ReplaceDisk { at: At },
+    ReplaceDisk {
+        /// The node that this is about.
+        at: At,
+    },
     /// It does not answer, and a process at this address reports that the node has moved there.
-    SetAddress { at: At, peer: String },
+    SetAddress {
+        /// The node that this is about.
+        at: At,
+        /// The new peer address, HOST:PORT.
+        peer: String,
+    },
     /// A node asks to join.
-    AddMember { name: String, peer: String },
+    AddMember {
+        /// The name that it gives itself.
+        name: String,
+        /// Its peer address, HOST:PORT.
+        peer: String,
+    },
     /// A person must check its file.
-    VerifyFile { at: At, why: String },
+    VerifyFile {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Its data file was removed while it runs and cannot be restored. Only the process still has the file open.
-    KeepRunning { at: At, why: String },
+    KeepRunning {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Other files of its directory cannot be restored.
-    LookAtDirectory { at: At, why: String },
+    LookAtDirectory {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// It reports that its disk is slow, full or failing.
-    LookAtDisk { at: At, why: String },
+    LookAtDisk {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Its file is damaged, and no node can provide the data for the repair.
-    LookAtKernelLog { at: At, why: String },
+    LookAtKernelLog {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Its certificate expires soon, has expired or was revoked.
-    RenewCertificate { at: At, directory: String, why: String },
+    RenewCertificate {
+        /// The node that this is about.
+        at: At,
+        /// Where the node reads its certificate.
+        directory: String,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// It runs, but the changed files of its certificate cannot be used, or it and another node refuse each other.
-    CheckConfiguration { at: At, why: String },
+    CheckConfiguration {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Its disk has too little free space for a pack.
-    MakeRoomToPack { at: At, why: String },
+    FreeSpaceToPack {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
     /// Commits wait for nodes that are down, since durability is `all`.
-    GoOnWithMajority { away: String },
+    GoOnWithMajority {
+        /// The names of those nodes, as one text.
+        away: String,
+    },
     /// Commits wait; the history shows the last decisions.
     ReadHistory,
     /// Elections are paused.
@@ -76,7 +155,12 @@ pub enum Advice {
     /// Older generations are kept for a member that is down or behind.
     ListGenerations,
     /// A node with a higher priority is in step.
-    PromoteBetter { name: String, priority: i64 },
+    PromoteBetter {
+        /// The node to promote.
+        name: String,
+        /// That node's priority.
+        priority: i64,
+    },
 }
 
 impl Advice {
@@ -84,9 +168,9 @@ impl Advice {
     /// Certificates are made where the authority's directory is.
     pub fn command(&self) -> String {
         match self {
-            Advice::MakeRoomToStart { at, .. }
+            Advice::FreeSpaceToStart { at, .. }
             | Advice::LookAtDisk { at, .. }
-            | Advice::MakeRoomToPack { at, .. } => match at.data_dir() {
+            | Advice::FreeSpaceToPack { at, .. } => match at.data_dir() {
                 Some(dir) => format!("df -h {dir}"),
                 None => "df -h".to_owned(),
             },
@@ -134,7 +218,7 @@ impl Advice {
     /// The reason, and what else to do.
     pub fn why(&self) -> String {
         match self {
-            Advice::MakeRoomToStart { at, why } => {
+            Advice::FreeSpaceToStart { at, why } => {
                 format!(
                     "{at} has stopped: {why}; it starts again automatically when there is free space"
                 )
@@ -180,7 +264,7 @@ impl Advice {
                 at.name, at.host
             ),
             Advice::CheckConfiguration { at, why } => format!("{at}: {why}"),
-            Advice::MakeRoomToPack { at, why } => format!("{at} {why}"),
+            Advice::FreeSpaceToPack { at, why } => format!("{at} {why}"),
             Advice::GoOnWithMajority { away } => format!("commits continue without {away}"),
             Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),
@@ -324,7 +408,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
 fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Advice> {
     let at = At::new(view, member);
     if let Some(why) = node.stopped.clone() {
-        return Some(Advice::MakeRoomToStart { at, why });
+        return Some(Advice::FreeSpaceToStart { at, why });
     }
     match view.other_disks.get(&NodeId(member.id)) {
         Some(true) => return Some(Advice::ReplaceDisk { at }),
@@ -398,7 +482,7 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
     // Both are 0 if the node has not reported them.
     let told = (disk.free_bytes, disk.file_bytes) != (0, 0);
     let short = disk_space::enough(disk.free_bytes, disk.pack_needs_bytes).err().filter(|_| told);
-    short.map(|why| Advice::MakeRoomToPack { at, why: why.to_string() })
+    short.map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
 }
 
 fn certificate_advice(at: At, it: &CertificateStatus) -> Advice {

@@ -24,18 +24,18 @@ use crate::config::Config;
 use crate::disk::posix::PosixDisk;
 use crate::storage::{Disk, disk_space};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 const TRY_EVERY_MAX: Duration = Duration::from_secs(60);
 
 /// An error that may be caused by a full disk.
-pub trait NeedsRoom: std::fmt::Display {
+pub trait NeedsSpace: std::fmt::Display {
     /// How many bytes must be free before another attempt makes sense; None if the error has another reason.
-    fn needs_room(&self) -> Option<u64>;
+    fn space_needed(&self) -> Option<u64>;
 }
 
 /// Runs `begin` until it no longer fails because of a full disk. With `ends_with_stdin` the process ends when standard
 /// input ends.
-pub fn when_there_is_room<T, E: NeedsRoom>(
+pub fn when_there_is_space<T, E: NeedsSpace>(
     config: &Config,
     ends_with_stdin: bool,
     log: &Logger,
@@ -46,7 +46,7 @@ pub fn when_there_is_room<T, E: NeedsRoom>(
     let free = || disk.free_bytes().unwrap_or(u64::MAX);
     let (mut needed, mut why) =
         (disk_space::needed(&disk), "the previous process stopped for this reason".to_owned());
-    let (mut pause, mut tried) = (LOOK_EVERY, None::<Instant>);
+    let (mut pause, mut tried) = (POLL_EVERY, None::<Instant>);
     let mut waiting: Option<Waiting> = None;
     loop {
         if free() >= needed && tried.is_none_or(|at| at.elapsed() >= pause) {
@@ -56,10 +56,10 @@ pub fn when_there_is_room<T, E: NeedsRoom>(
             // The waiting pages use the node's own port, so they must close first.
             let was_waiting = waiting.take().is_some();
             let error = match begin() {
-                Err(error) if error.needs_room().is_some() => error,
+                Err(error) if error.space_needed().is_some() => error,
                 result => return result,
             };
-            needed = error.needs_room().unwrap_or(0);
+            needed = error.space_needed().unwrap_or(0);
             why = error.to_string();
             pause = if was_waiting { (2 * pause).min(TRY_EVERY_MAX) } else { pause };
             tried = Some(Instant::now());
@@ -73,7 +73,7 @@ pub fn when_there_is_room<T, E: NeedsRoom>(
             warn!(log, "{}", word; "why" => &why);
             waiting = Some(Waiting::begin(config, ends_with_stdin, word, log));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_EVERY);
     }
 }
 
@@ -91,7 +91,7 @@ impl Waiting {
         }
         let pages = serve_word(&config.listen.http, word);
         let pages =
-            pages.inspect_err(|why| info!(log, "no pages while waiting"; "why" => why)).ok();
+            pages.inspect_err(|why| info!(log, "no pages while waiting"; "why" => %why)).ok();
         Waiting { pages, goes_on }
     }
 }
@@ -101,16 +101,16 @@ impl Drop for Waiting {
         self.goes_on.store(true, Ordering::Release);
         if let Some(pages) = self.pages.take() {
             // The listener is closed when this returns.
-            pages.shutdown_timeout(LOOK_EVERY);
+            pages.shutdown_timeout(POLL_EVERY);
         }
     }
 }
 
 /// Every page returns the same text, with status 503.
-fn serve_word(address: &str, word: String) -> Result<Runtime, String> {
-    let runtime = runtime().map_err(|error| error.to_string())?;
+fn serve_word(address: &str, word: String) -> io::Result<Runtime> {
+    let runtime = runtime().map_err(io::Error::other)?;
     let listener = runtime.block_on(bind::tcp("listen.http", address));
-    let listener = listener.map_err(|error| error.to_string())?;
+    let listener = listener.map_err(io::Error::other)?;
     let answer = move || {
         let word = format!("{word}\n");
         async move { (StatusCode::SERVICE_UNAVAILABLE, word) }

@@ -24,7 +24,7 @@
 
 use std::sync::Arc;
 
-use super::loss::{self, Loss};
+use super::loss::{self, LossBound};
 use super::task::{CURRENT, RECOVERING};
 use super::{Disk, DiskError, DiskFile, promise, synced, whole};
 use crate::types::{Epoch, Generation};
@@ -41,15 +41,17 @@ pub type Kept = (String, Vec<u8>);
 pub struct Expected {
     /// The current data file, and its name in the directory.
     pub file: Arc<dyn DiskFile>,
+    /// The name of `file` in the directory.
     pub name: String,
     /// The generation of this file, and the offset up to which it is durable. None while a cut will lower it.
     pub synced: Option<(Generation, u64)>,
     /// None: this disk has lost its promise.
     pub promised: Option<Epoch>,
     /// What this disk has lost and not restored yet.
-    pub loss: Option<Loss>,
+    pub loss: Option<LossBound>,
     /// Empty files that say something by their names.
     pub marks: Vec<&'static str>,
+    /// Small files that never change, with their contents.
     pub kept: Arc<[Kept]>,
     /// A unique suffix for files that are moved aside.
     pub aside: String,

@@ -49,13 +49,16 @@ pub fn is_table(name: &str) -> bool {
 /// The data file to which a table belongs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
+    /// The generation that the file's seal names.
     pub generation: Generation,
+    /// The chain of that seal.
     pub base_hash: Chain,
 }
 
 /// Blocks of a data file that have changed since its table was saved.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BadBlocks {
+    /// The file for which the table was saved.
     pub of: Identity,
     /// The table contains nothing about bytes from this offset on.
     pub known_to: u64,
@@ -64,7 +67,7 @@ pub struct BadBlocks {
 }
 
 /// Greatest number of offsets in a message.
-const TOLD_MAX: usize = 20;
+const LISTED_MAX: usize = 20;
 
 impl fmt::Display for BadBlocks {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -75,10 +78,10 @@ impl fmt::Display for BadBlocks {
             "{count} blocks of 4 KiB, according to the table of generation {generation} with base {base_hash}"
         )?;
         write!(out, ", which covers the bytes below {}", self.known_to)?;
-        for offset in self.offsets.iter().take(TOLD_MAX) {
+        for offset in self.offsets.iter().take(LISTED_MAX) {
             write!(out, " {offset}")?;
         }
-        if count > TOLD_MAX { write!(out, " and more") } else { Ok(()) }
+        if count > LISTED_MAX { write!(out, " and more") } else { Ok(()) }
     }
 }
 

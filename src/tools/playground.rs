@@ -29,7 +29,7 @@ use nodes::{Node, Plan};
 /// Interval between checks of the processes.
 const TICK: Duration = Duration::from_millis(50);
 /// Interval between status requests.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_EVERY: Duration = Duration::from_millis(200);
 /// Time limit for one status request, including all nodes that are tried.
 const ASK_MAX: Duration = Duration::from_secs(5);
 /// While the cluster is not open, a message repeats at this interval.
@@ -78,13 +78,13 @@ enum Output {
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct RestartAfter(Option<Duration>);
 
-fn restart_after(text: &str) -> Result<RestartAfter, String> {
+fn restart_after(text: &str) -> anyhow::Result<RestartAfter> {
     if text == "never" {
         return Ok(RestartAfter(None));
     }
     let time = humantime::parse_duration(text);
     time.map(|time| RestartAfter(Some(time)))
-        .map_err(|_| "expected a time such as 5s, or never".to_owned())
+        .map_err(|_| anyhow::anyhow!("expected a time such as 5s, or never"))
 }
 
 /// Runs until a signal arrives. Exit status: 0 stopped as requested, 1 could not start.
@@ -195,14 +195,14 @@ fn observe(mut peers: Vec<String>, stop: Stop) -> Receiver<Option<Status>> {
         while !stop.asked() {
             let asked = Instant::now();
             let status = Client::new(peers.clone(), ASK_MAX).status().ok();
-            if asked.elapsed() > LOOK {
+            if asked.elapsed() > POLL_EVERY {
                 // The first node answers slowly, so the next request begins with another one.
                 peers.rotate_left(1);
             }
             if tell.send(status).is_err() {
                 return;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_EVERY);
         }
     });
     told

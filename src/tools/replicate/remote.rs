@@ -27,7 +27,7 @@ pub const READ_BYTES: u32 = 1 << 20;
 /// Bytes that are requested in advance.
 const AHEAD_BYTES: u64 = 8 << 20;
 /// How often a node is asked whether it has new data.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A node that does not greet within this time counts as unreachable.
 const GREETING_MAX: Duration = Duration::from_secs(10);
 /// A node that has not answered after this time will not answer.
@@ -138,7 +138,7 @@ impl Remote {
             .map_err(|error| SourceError::Refused(format!("cannot run {program}: {error}")))?;
         let mut line = Line::Ssh(child);
         if let Err(why) = client::hello(&mut line) {
-            return Err(no_greeting(&mut line, host, packmaster, &why));
+            return Err(no_greeting(&mut line, host, packmaster, &why.to_string()));
         }
         Ok(Remote::on(line, host))
     }
@@ -161,12 +161,13 @@ impl Remote {
     fn send(&mut self, verb: Verb) -> Result<u64, SourceError> {
         self.count += 1;
         let request = AdminRequest { id: self.count, verb: Some(verb), ..Default::default() };
-        client::send(&mut self.line, &request).map_err(|why| self.lost(&why))?;
+        client::send(&mut self.line, &request).map_err(|why| self.lost(&why.to_string()))?;
         Ok(self.count)
     }
 
     fn receive(&mut self, id: u64) -> Result<AdminReply, SourceError> {
-        let reply: AdminReply = client::receive(&mut self.line).map_err(|why| self.lost(&why))?;
+        let reply: AdminReply =
+            client::receive(&mut self.line).map_err(|why| self.lost(&why.to_string()))?;
         if reply.id != id {
             return Err(self.lost("answered another request"));
         }
@@ -298,7 +299,7 @@ impl Source for Remote {
 
     fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
         match &self.line {
-            Line::Node(_) => sleep(LOOK_EVERY.min(within)),
+            Line::Node(_) => sleep(POLL_EVERY.min(within)),
             Line::Ssh(_) => {
                 let within_ms = within.as_millis().min(u32::MAX.into()) as u32;
                 self.ask(Verb::WaitFiles(WaitFiles { within_ms }))?;

@@ -21,7 +21,7 @@ use crate::node::core::role::serve::{Asker, Registered, WantedOids};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::replication as pb;
 use crate::replication::confirm::Confirm;
-use crate::replication::follower::{Follower, Said};
+use crate::replication::follower::{AppendAck, Follower};
 use crate::replication::points::newest_match;
 use crate::replication::quorum::Quorum;
 use crate::replication::transfer::Moved;
@@ -395,7 +395,7 @@ impl Role {
         let (now, number) = (cx.now, said.number);
         let Some(master) = self.master() else { return Ok(()) };
         if let Some(follower) = master.followers.get_mut(&from) {
-            follower.matched(Said { durable, written, number, incoming }, now);
+            follower.matched(AppendAck { durable, written, number, incoming }, now);
         }
         let epoch = master.epoch;
         let counts = !recovering || mutants::broken(Mutant::RecoveringCounts);

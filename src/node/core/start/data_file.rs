@@ -6,7 +6,7 @@ use super::{StartError, at, links};
 use crate::mutants::{self, Mutant};
 use crate::node::core::local_file::FIRST;
 use crate::shelf::{self, Opened, Shelf, ShelfError};
-use crate::storage::loss::{self, Loss};
+use crate::storage::loss::{self, LossBound};
 use crate::storage::synced;
 use crate::storage::task::{CURRENT, generation_of};
 use crate::storage::{Disk, DiskFile};
@@ -99,7 +99,7 @@ pub(super) fn open_current(
         let end = torn.as_ref().map_or(shelf.tip().offset, |torn| torn.offset + torn.len);
         let generation = shelf.generation();
         let (end, bound) = how_far(&name, &*shelf.file(), end, noted)?;
-        loss::write(&**disk, Loss { epoch: promised, generation, end, bound })?;
+        loss::write(&**disk, LossBound { epoch: promised, generation, end, bound })?;
     }
     let Some(torn) = torn else { return Ok(shelf) };
     drop(shelf);
@@ -176,7 +176,7 @@ fn begin_anew(
             how_far(name, &*file, file.len()?, noted)?
         }
     };
-    loss::write(disk, Loss { epoch: promised, generation: Generation(u64::MAX), end, bound })?;
+    loss::write(disk, LossBound { epoch: promised, generation: Generation(u64::MAX), end, bound })?;
     if disk.exists(synced::SYNCED)? {
         synced::forget(disk)?;
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::admin::view::{ClusterView, Heard};
+use crate::admin::view::{ClusterView, LastBeat};
 use crate::admin::{
     config, data_reply, done_reply, generations, history_reply, refusal, status_reply,
 };
@@ -279,7 +279,7 @@ fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<Admin
 
 fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     let me = cx.setup.id;
-    let mut heard = BTreeMap::from([(me, Heard { beat: own.clone(), age_ms: 0 })]);
+    let mut heard = BTreeMap::from([(me, LastBeat { beat: own.clone(), age_ms: 0 })]);
     let mut view = ClusterView {
         cluster: cx.setup.cluster.clone(),
         own: me,
@@ -292,9 +292,11 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     };
     for id in cx.control.members().map(|member| member.id).filter(|id| *id != me) {
         if let Some((beat, at)) = cx.peers.health.peer(id).and_then(|peer| peer.beat.as_ref()) {
-            heard.insert(id, Heard { beat: beat.clone(), age_ms: cx.now.since_ms(*at) });
+            heard.insert(id, LastBeat { beat: beat.clone(), age_ms: cx.now.since_ms(*at) });
         }
-        if cx.peers.health.look(id, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Refused {
+        if cx.peers.health.peer_status(id, cx.setup.timing.silence_ms, cx.now)
+            == PeerStatus::Refused
+        {
             view.refused.insert(id);
         }
     }

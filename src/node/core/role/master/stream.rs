@@ -47,7 +47,7 @@ impl Role {
         master
             .followers
             .get(&id)
-            .is_some_and(|it| it.is_streaming() && it.has_news(cx.file.committed))
+            .is_some_and(|it| it.is_streaming() && it.has_update(cx.file.committed))
     }
 
     /// Returns how many bytes of transactions were sent.
