@@ -156,8 +156,9 @@ impl Generations {
         step: impl FnOnce(NewBase, &mut Context) -> Advanced,
         cx: &mut Context,
     ) {
-        let Building::Making { base, proposed } = std::mem::take(&mut self.pack.building) else {
-            return;
+        let (base, proposed) = match std::mem::take(&mut self.pack.building) {
+            Building::Making { base, proposed } => (base, proposed),
+            other => return self.pack.building = other,
         };
         let was_building = matches!(base, NewBase::Building { .. });
         self.pack.building = match step(base, cx) {

@@ -66,6 +66,14 @@ fn a_promise_re_chains_only_a_bounded_part_if_the_node_was_not_ready() {
     assert!(core.cx.next_complete().is_none());
 }
 
+/// (There was a bug: the node forgot how far it had come, and built the base again.)
+#[test]
+fn a_late_rename_of_another_base_changes_nothing() {
+    let mut core = re_chaining();
+    core.generations.on_base_named(99, &mut core.cx);
+    assert!(matches!(core.generations.pack.building, Building::Following { .. }));
+}
+
 /// The switch began because enough nodes had reported that they are ready. So none of them may report otherwise.
 #[test]
 fn a_node_that_has_reported_ready_is_complete_when_it_promises() {
