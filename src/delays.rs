@@ -61,6 +61,10 @@ pub const FENCE_AGAIN_MS: u64 = 100;
 pub const VIEW_VALID_MS: u64 = 1000;
 /// Elections that are held only so that a recovered node counts again are at least this far apart.
 pub const RECOVER_ELECTION_EVERY_MS: u64 = 60_000;
+/// A master calls a slave absent that has lacked its durable data for this long without any progress.
+pub const SLAVE_STALLED_MS: u64 = 1000;
+/// One process becomes a data voter at most once in this time. Otherwise a line that fails again and again would stop commits each time.
+pub const VOTER_AGAIN_MS: u64 = 30_000;
 /// A node that was asked to stop hands over first, and stops after this long in any case.
 pub const STOP_PATIENCE_MS: u64 = 5000;
 /// Decisions older than this are not logged: a node that starts reads old ones again.

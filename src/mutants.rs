@@ -216,6 +216,9 @@ mutants! {
     CutIdsKept: "the ids of commits that were cut off are forgotten", "SERVER-55305";
     AmnesiaForgotten: "the next process also knows that the disk has lost something", "openraft PR 2002";
     LeavesUnknown: "a removed node stays until one that remains knows of it", "raft-rs PR 584";
+    OpenedNotAwaited: "a master with new voters commits nothing before Raft has its opening", "Neon RFC 035";
+    SettledAtElection: "new voters count for elections only when their master has opened", "pg_auto_failover PR 535";
+    DroppedStillCounts: "a voter that was dropped counts for no election", "pg_auto_failover 997";
     LossForgotten: "the next process also recovers what was lost", "KIP-966";
     GoneStillReported: "a new process is asked again for its report", "packmaster: no master after two stops";
     CarriedSentAgain: "a commit that an earlier master left in the history is found there, and not sent again",

@@ -69,6 +69,9 @@ impl Hunt {
         use Mutant as M;
         let usual = Options::default();
         let options = match mutant {
+            M::OpenedNotAwaited | M::SettledAtElection | M::DroppedStillCounts => {
+                Options { every_us: Some(300_000), ..Options::with_witness() }
+            }
             M::LeavesUnknown => Options { spares: 2, siege_permille: 0, ..usual },
             M::RemovedNotRefused
             | M::MarkNotRechecked

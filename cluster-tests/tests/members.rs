@@ -180,7 +180,7 @@ fn add(cluster: &mut Cluster, i: usize) {
 
 fn remove(cluster: &mut Cluster, i: usize) {
     let name = cluster.nodes[i].name.clone();
-    cluster.ctl(&["member", "remove", &name, "--force"]).done();
+    cluster.ctl(&["member", "remove", &name, "--force", "--reason", "test"]).done();
     assert!(cluster.wait_ended(i, BACK_WITHIN_S).success(), "a removed node ends without an error");
 }
 
@@ -253,10 +253,10 @@ fn one_node_grows_loses_its_disk_and_stays_alone_again() {
 
     // A node that was down while it was removed learns of it when it starts.
     cluster.kill(2);
-    cluster.ctl(&["member", "remove", "n3", "--force", "--wait"]).done();
+    cluster.ctl(&["member", "remove", "n3", "--force", "--reason", "test", "--wait"]).done();
     cluster.launch(2);
     assert!(cluster.wait_ended(2, 30).success());
-    cluster.ctl(&["member", "remove", "n2", "--force", "--wait"]).done();
+    cluster.ctl(&["member", "remove", "n2", "--force", "--reason", "test", "--wait"]).done();
     assert!(cluster.wait_ended(1, 30).success());
     commit(&cluster, 0, b"alone again");
     wait_members(&cluster, &["n1"]);
@@ -363,7 +363,10 @@ fn a_master_becomes_a_learner_and_a_voter_again() {
     let learner = ["member", "set", &name, "--role", "learner"];
     let refused = fixture.cluster.ctl(&learner);
     assert!(refused.stderr.contains("or use --force"), "{refused:?}");
-    fixture.cluster.ctl(&[&learner[..], &["--force", "--wait"]].concat()).done();
+    fixture
+        .cluster
+        .ctl(&[&learner[..], &["--force", "--reason", "test", "--wait"]].concat())
+        .done();
     fixture.wait_for_commits("commits with a learner", 20);
     fixture.harm(master);
     fixture.cluster.kill(master);

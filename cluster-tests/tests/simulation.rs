@@ -75,6 +75,7 @@ const SEEDS: u64 = 300;
 const LONG_SEEDS: u64 = 3000;
 const ROT_SEEDS: u64 = 100;
 const MEMBER_SEEDS: u64 = 70;
+const WITNESS_SEEDS: u64 = 40;
 
 /// Rare branches of the nodes, each of which must be reached in some seed.
 const SOMETIMES: [&str; 108] = [
@@ -277,7 +278,7 @@ impl Total {
 }
 
 /// Runs the seeds on all cores, and stops at the first failure.
-fn run_seeds(seeds: std::ops::Range<u64>) -> Total {
+fn run_seeds(seeds: std::ops::Range<u64>, options: impl Fn(u64) -> Options + Sync) -> Total {
     let next = AtomicU64::new(seeds.start);
     let go_on = std::env::var("SIM_GO_ON").is_ok();
     let failed: Mutex<Option<Report>> = Mutex::new(None);
@@ -292,7 +293,7 @@ fn run_seeds(seeds: std::ops::Range<u64>) -> Total {
                     if seed >= seeds.end || failed.lock().unwrap().is_some() {
                         return;
                     }
-                    let report = run(seed, &Options::of_seed(seed));
+                    let report = run(seed, &options(seed));
                     if let Some(violation) = &report.violation {
                         println!("FAILED {seed}: {violation}");
                         if !go_on {
@@ -314,7 +315,7 @@ fn run_seeds(seeds: std::ops::Range<u64>) -> Total {
 fn run_from_first(count: u64) -> Total {
     let began = Instant::now();
     let first = number("SIM_FIRST").unwrap_or(0);
-    let total = run_seeds(first..first + count);
+    let total = run_seeds(first..first + count, Options::of_seed);
     println!("{count} seeds in {:.1} s: {total:#?}", began.elapsed().as_secs_f64());
     total
 }
@@ -341,22 +342,37 @@ fn every_fault_and_rare_branch_occurs() {
 /// `SIM_FIRST` and `SIM_COUNT` select the seeds.
 #[test]
 fn members_join_and_leave_under_faults() {
+    let options = Options { spares: 2, siege_permille: 0, ..Options::default() };
+    let wanted =
+        ["election: the voters change", "removed member that ends", "more members at the end"];
+    all_happen(&options, MEMBER_SEEDS, &wanted);
+}
+
+#[test]
+fn two_data_nodes_and_a_witness_under_faults() {
+    all_happen(
+        &Options::with_witness(),
+        WITNESS_SEEDS,
+        &["elected without all data nodes", "generation switch"],
+    );
+}
+
+#[test]
+fn four_data_nodes_and_a_witness_under_faults() {
+    let options = Options { nodes: 5, ..Options::with_witness() };
+    all_happen(&options, WITNESS_SEEDS / 4, &["elected without all data nodes"]);
+}
+
+/// Runs this many seeds, in which each of `wanted` must be counted. `SIM_FIRST` and `SIM_COUNT` select other seeds.
+fn all_happen(options: &Options, seeds: u64, wanted: &[&str]) {
     let echo = std::env::var("SIM_ECHO").is_ok();
-    let options = Options { spares: 2, siege_permille: 0, echo, ..Options::default() };
     let first = number("SIM_FIRST").unwrap_or(0);
-    let mut total = Total::default();
-    for seed in first..first + number("SIM_COUNT").unwrap_or(MEMBER_SEEDS) {
-        let report = run(seed, &options);
-        if report.violation.is_some() {
-            fail(&report);
-        }
-        total.add(report);
-    }
+    let seeds = first..first + number("SIM_COUNT").unwrap_or(seeds);
+    let total = run_seeds(seeds, |_| Options { echo, ..options.clone() });
     println!("{total:#?}");
-    for what in
-        ["election: the voters change", "removed member that ends", "more members at the end"]
-    {
-        assert!(total.sometimes.get(what).is_some_and(|count| *count > 0), "never: {what}");
+    for what in wanted {
+        let count = total.sometimes.get(what).or(total.faults.get(what));
+        assert!(count.is_some_and(|count| *count > 0), "never: {what}");
     }
 }
 
@@ -365,22 +381,14 @@ fn members_join_and_leave_under_faults() {
 #[test]
 fn damage_in_files_of_running_nodes_is_never_served() {
     let options = Options { live_rot_permille: 300, ..Options::default() };
-    let first = number("SIM_FIRST").unwrap_or(0);
-    let mut total = Total::default();
-    for seed in first..first + number("SIM_COUNT").unwrap_or(ROT_SEEDS) {
-        let report = run(seed, &options);
-        if report.violation.is_some() {
-            fail(&report);
-        }
-        total.add(report);
-    }
-    println!("{total:#?}");
-    let happened = |counts: &Counts, what: &str| counts.get(what).copied().unwrap_or(0);
-    assert!(happened(&total.faults, "disk: bits flip in a running node's file") > 0);
-    assert!(happened(&total.sometimes, "rot met by a read") > 0);
-    assert!(happened(&total.sometimes, "damage repaired while running") > 0);
-    assert!(happened(&total.sometimes, "rot that nobody had met is left for a scrub") > 0);
-    assert!(happened(&total.sometimes, "block table saved") > 0);
+    let wanted = [
+        "disk: bits flip in a running node's file",
+        "rot met by a read",
+        "damage repaired while running",
+        "rot that nobody had met is left for a scrub",
+        "block table saved",
+    ];
+    all_happen(&options, ROT_SEEDS, &wanted);
 }
 
 /// A transfer of a large transaction takes longer than an election may. (There was a bug: every epoch sent it again

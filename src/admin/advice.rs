@@ -509,7 +509,8 @@ fn others_suffice(view: &ClusterView, member: &Member) -> bool {
         };
         id.0 != member.id && view.fresh_beat(*id).is_some_and(|beat| !forgotten(beat))
     };
-    view.voters().iter().filter(|id| remembers(id)).count() >= view.majority()
+    let voters = view.raft_voters();
+    2 * voters.iter().filter(|id| remembers(id)).count() > voters.len()
 }
 
 /// A node with a higher priority is in step and could become master.

@@ -75,7 +75,7 @@ pub fn generations(view: &ClusterView) -> Generations {
     Generations {
         version: 1,
         cluster: view.cluster.clone(),
-        nodes: view.state.members.iter().map(node).collect(),
+        nodes: view.data_members().map(node).collect(),
         held_back_by: behind(view),
     }
 }
@@ -96,7 +96,7 @@ pub fn held_back(view: &ClusterView) -> Option<HeldBack> {
         Some((bytes.iter().sum::<u64>(), bytes.len() as u64))
     };
     let by = behind(view);
-    let (bytes, generations) = view.state.members.iter().filter_map(needed).max()?;
+    let (bytes, generations) = view.data_members().filter_map(needed).max()?;
     (generations > 0 && !by.is_empty()).then_some(HeldBack { by, generations, bytes })
 }
 
@@ -104,7 +104,7 @@ pub fn held_back(view: &ClusterView) -> Option<HeldBack> {
 fn behind(view: &ClusterView) -> Vec<String> {
     let current = view.state.generations.last().map_or(0, |it| it.number);
     let is_behind = |member: &&Member| generation_of(view, member).is_none_or(|it| it < current);
-    let members = view.state.members.iter().filter(is_behind);
+    let members = view.data_members().filter(is_behind);
     members.map(|member| member.name.clone()).collect()
 }
 
@@ -113,7 +113,7 @@ fn generation_of(view: &ClusterView, member: &Member) -> Option<u64> {
 }
 
 fn others(view: &ClusterView, member: &Member) -> Vec<(String, Option<u64>)> {
-    let others = view.state.members.iter().filter(|other| other.id != member.id);
+    let others = view.data_members().filter(|other| other.id != member.id);
     others.map(|other| (other.name.clone(), generation_of(view, other))).collect()
 }
 

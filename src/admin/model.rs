@@ -268,6 +268,21 @@ pub struct NodeStatus {
     /// On its own host; `null` if it has not reported it.
     #[serde(default)]
     pub data_dir: Option<String>,
+    /// The member's number, which no other member ever gets.
+    #[serde(default)]
+    pub id: u64,
+    /// The disk that the cluster knows as this member's, 32 hex digits; `null` before its first start.
+    #[serde(default)]
+    pub disk_id: Option<String>,
+    /// Whether it counts in Raft.
+    #[serde(default)]
+    pub raft_voter: bool,
+    /// Its disk is new, or has lost its Raft log.
+    #[serde(default)]
+    pub has_no_votes: bool,
+    /// Whether it is meant to be master.
+    #[serde(default)]
+    pub may_be_master: bool,
     /// Time of its newest durable transaction, RFC 3339; `null` if not reported.
     #[serde(default)]
     pub tip_time: Option<String>,

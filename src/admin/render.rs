@@ -124,9 +124,22 @@ fn nodes(status: &Status) -> Table {
 /// The output of `ctl member list`.
 pub fn members(status: &Status) -> Table {
     let mut table = plain_table();
-    table.set_header(["node", "role", "peer", "durus", "state"]);
-    for NodeStatus { name, role, addresses, state, .. } in &status.nodes {
-        table.add_row([name, role, &addresses.peer, &addresses.durus, state]);
+    table.set_header(["node", "id", "disk", "role", "priority", "peer", "durus", "state"]);
+    for node in &status.nodes {
+        let NodeStatus { name, role, addresses, state, .. } = node;
+        let disk = node.disk_id.as_deref().and_then(|id| id.get(..8)).unwrap_or("-");
+        let priority = if node.may_be_master { node.priority.to_string() } else { "never".into() };
+        let id = node.id.to_string();
+        table.add_row([
+            name.as_str(),
+            &id,
+            disk,
+            role,
+            &priority,
+            &addresses.peer,
+            &addresses.durus,
+            state,
+        ]);
     }
     table
 }

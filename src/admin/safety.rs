@@ -11,6 +11,7 @@ use super::view::ClusterView;
 use crate::policy::eligible::{
     Candidate, Ineligible, counts, damage, electable, eligible, position_counts,
 };
+use crate::policy::quorums::{self, Voters};
 use crate::proto::control::{Beat, FenceCommand, Member, Reason};
 use crate::types::{Epoch, NodeId, Seq};
 
@@ -25,6 +26,8 @@ const BEHIND_BYTES: u64 = 32 << 20;
 pub(super) enum Shortfall {
     /// A voter is not in step.
     NotInStep(NodeId),
+    /// A member that was dropped from the voters is back, and does not count again yet.
+    NotCounted(NodeId),
     /// A voter is in step but lacks much.
     Behind { node: NodeId, transactions: u64, bytes: u64 },
     /// The node has damaged blocks that are not repaired.
@@ -69,8 +72,15 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
         it.role == "voter" && !view.state.leaving.contains(&it.id) && !view.voters().contains(&id)
     };
     let awaited = view.state.members.iter().filter(is_awaited).map(|it| NodeId(it.id));
-    let silent = awaited.filter(|id| view.fresh_beat(*id).is_none());
-    found.extend(silent.map(Shortfall::NotInStep));
+    for node in awaited {
+        match view.fresh_beat(node) {
+            None => found.push(Shortfall::NotInStep(node)),
+            Some(_) if view.may_shrink() => found.push(Shortfall::NotCounted(node)),
+            Some(_) => {}
+        }
+    }
+    let witnesses = view.raft_voters().into_iter().filter(|id| view.is_witness(*id));
+    found.extend(witnesses.filter(|id| !view.in_step(*id)).map(Shortfall::NotInStep));
     let members = view.state.members.iter().map(|member| NodeId(member.id));
     let told = members.filter_map(|node| Some((node, view.fresh_beat(node)?)));
     for (node, beat) in told {
@@ -123,7 +133,9 @@ pub(super) fn survives_failures(view: &ClusterView) -> u32 {
     let heirs = in_step
         .iter()
         .filter(|&&id| view.member(id).is_some_and(|member| fit(view, member).is_ok()));
-    let spare = near.saturating_sub(view.majority());
+    let raft = Voters::count(&view.raft_voters(), |id| view.takes_part(*id));
+    let data = Voters { all: view.voters().len(), working: near };
+    let spare = quorums::survives(raft, data, view.may_shrink()).unwrap_or(0);
     spare.min(heirs.count().saturating_sub(1)) as u32
 }
 
@@ -181,7 +193,11 @@ fn reports(view: &ClusterView, master: Option<NodeId>) -> Option<Vec<(NodeId, &B
     let fresh = voters.filter_map(|id| Some((id, view.fresh_beat(id)?)));
     let all: Vec<_> = fresh.filter(|(_, beat)| counts(beat, &view.state)).collect();
     let sound: Vec<_> = all.iter().copied().filter(|(_, beat)| damage(beat).is_none()).collect();
-    if sound.len() >= view.majority() {
+    let raft = Voters::count(&view.raft_voters(), |id| Some(*id) != master && view.takes_part(*id));
+    if view.may_shrink() && 2 * raft.working <= raft.all {
+        return None;
+    }
+    if sound.len() >= view.reports_needed() {
         return Some(sound);
     }
     let greatest = |of: &[(NodeId, &Beat)]| of.iter().map(|(_, beat)| order(beat)).max();

@@ -101,7 +101,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         tip_epoch: tip.epoch,
         durable_seq: tip.seq,
         committed_seq: beat.committed_seq,
-        lag: lag(view, beat),
+        lag: if view.is_witness(id) { Default::default() } else { lag(view, beat) },
         verified: verified(view, beat),
         scrub: beat.report().scrub.as_ref().map(|scrub| ScrubStatus {
             running: scrub.running,
@@ -139,6 +139,11 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         disbelieved: disbelieved(view, id),
         rot: beat.rot.as_deref().map(|found| rot(view, found)).unwrap_or_default(),
         files: beat.report().files.as_ref().map(files).unwrap_or_default(),
+        id: member.id,
+        disk_id: non_empty(&hex(&member.disk_uuid)),
+        raft_voter: view.raft_voters().contains(&id),
+        has_no_votes: beat.rejoins,
+        may_be_master: member.may_be_master && member.role == "voter",
         tip_time: rfc3339(beat.report().tip_wall_us),
         certificate: certificate::certificate(view, id),
         data_dir: beat.report().process.as_ref().and_then(|process| non_empty(&process.data_dir)),
@@ -357,7 +362,7 @@ fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
         dead_objects: seal.map(|seal| seal.dead_count),
         base_hash: (!pack.base_hash.is_empty()).then(|| hex(&pack.base_hash)),
         base_bytes: (pack.base_len != 0).then_some(pack.base_len),
-        nodes: view.state.members.iter().map(|member| pack_node(view, pack, member)).collect(),
+        nodes: view.data_members().map(|member| pack_node(view, pack, member)).collect(),
     }
 }
 

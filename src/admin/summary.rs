@@ -96,6 +96,9 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
             let state = status.node(&name).map_or("unknown", |node| node.state.as_str());
             format!("{name} is not in step ({state})")
         }
+        Shortfall::NotCounted(node) => {
+            format!("{} does not count as a voter yet", view.name(*node))
+        }
         Shortfall::Behind { node, transactions, bytes } => format!(
             "{} is {transactions} transactions behind ({})",
             view.name(*node),
@@ -150,7 +153,7 @@ fn what_holds(status: &Status) -> String {
         _ if is_majority_damaged(status) => {
             "Most nodes have unrepaired damaged blocks: blocks that no node has intact cannot be read.".to_owned()
         }
-        _ if is_alone(status) => "Only the master has all data.".to_owned(),
+        _ if is_alone(status) => "There is no second copy: only the master has all data.".to_owned(),
         "all" => "Data is safe: every acknowledged commit is on every voter.".to_owned(),
         _ => "Data is safe: every acknowledged commit is on a majority.".to_owned(),
     };
@@ -221,6 +224,9 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
             "No data is given up: a master is elected only when it has everything"
         }
         "local" => "Durability is local: commits that only a failed master had would be lost",
+        _ if view.voters().len() == 1 && all > 1 => {
+            "There is no second copy: only the last master has all data"
+        }
         _ => "No acknowledged commit is lost: a majority has them all",
     };
     let waits = match status.durability.as_str() {

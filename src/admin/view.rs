@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::policy::quorums;
 use crate::proto::control::{Beat, ControlState, Elect, Member};
 use crate::types::NodeId;
 
@@ -67,9 +68,12 @@ impl ClusterView {
         fresh.then_some(&heard.beat)
     }
 
-    /// The data voters of the newest mastership; before the first one the configured voters.
+    /// The settled data voters; before the first one the configured voters.
     pub fn voters(&self) -> Vec<NodeId> {
         match &self.state.mastership {
+            _ if !self.state.settled_voters.is_empty() => {
+                self.state.settled_voters.iter().copied().map(NodeId).collect()
+            }
             Some(elect) if !elect.voters.is_empty() => {
                 elect.voters.iter().copied().map(NodeId).collect()
             }
@@ -78,6 +82,38 @@ impl ClusterView {
                 voters.map(|member| NodeId(member.id)).collect()
             }
         }
+    }
+
+    /// The members that count in Raft.
+    pub(super) fn raft_voters(&self) -> Vec<NodeId> {
+        match self.state.raft_voters.is_empty() {
+            true => self.voters(),
+            false => self.state.raft_voters.iter().copied().map(NodeId).collect(),
+        }
+    }
+
+    pub(super) fn is_witness(&self, id: NodeId) -> bool {
+        self.member(id).is_some_and(|member| member.role == "witness")
+    }
+
+    /// The members that keep the data.
+    pub(super) fn data_members(&self) -> impl Iterator<Item = &Member> {
+        self.state.members.iter().filter(|member| member.role != "witness")
+    }
+
+    /// Whether half of the data voters may continue without the others.
+    pub(super) fn may_shrink(&self) -> bool {
+        self.raft_voters().into_iter().any(|id| self.is_witness(id)) && self.durability != "all"
+    }
+
+    /// How many data voters must report to an election.
+    pub(super) fn reports_needed(&self) -> usize {
+        quorums::reports_needed(self.voters().len(), self.may_shrink())
+    }
+
+    /// Whether the node answers, and votes in Raft if it is a voter there.
+    pub(super) fn takes_part(&self, id: NodeId) -> bool {
+        self.fresh_beat(id).is_some_and(|beat| beat.takes_part)
     }
 
     /// How many voters must have a transaction so that it is committed.
@@ -101,13 +137,16 @@ impl ClusterView {
 
     /// Whether the node counts for commits: it is the open master, or a clean slave that follows it. A process that was
     /// suspended reports its old epoch until it hears of the new one. One that has just started, or whose disk lacks what
-    /// it has said, acknowledges nothing.
+    /// it has said, acknowledges nothing. A witness is in step if it votes.
     pub fn in_step(&self, id: NodeId) -> bool {
         let open = self.open_master();
         self.fresh_beat(id).is_some_and(|beat| {
             let clean = beat.quarantined.is_none() && beat.failing.is_empty() && beat.takes_part;
             let present = beat.promised >= self.state.epoch;
-            clean && present && open.is_some() && (open == Some(id) || beat.in_step)
+            clean
+                && present
+                && open.is_some()
+                && (open == Some(id) || beat.in_step || self.is_witness(id))
         })
     }
 

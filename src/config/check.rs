@@ -10,7 +10,7 @@ use super::{Allow, HostSocket, RawCtl};
 use super::{Config, ConfigError, DurusAddress, Limits, Listen, Log, LogFormat, Member, RawConfig};
 use super::{RawLimits, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix};
 use super::{Tls, UnixSockets};
-use crate::control::MEMBERS_MAX;
+use crate::control::{self, MEMBERS_MAX};
 use crate::durus;
 use crate::node::core::Timing;
 use crate::security::{Files, Role};
@@ -94,6 +94,10 @@ fn check_members(raw: &[RawMember]) -> Result<Vec<Member>> {
                 return Err(invalid(key(field), why));
             }
         }
+        let role = member.role.as_deref().unwrap_or("voter");
+        let role = control::Role::from_name(role).ok_or_else(|| {
+            invalid(key("role"), format!("{role:?} is not one of voter, learner and witness"))
+        })?;
         let checked = Member {
             id: NodeId(member.id),
             name: member.name.clone(),
@@ -102,6 +106,7 @@ fn check_members(raw: &[RawMember]) -> Result<Vec<Member>> {
             http: member.http.clone(),
             priority: member.priority,
             may_be_master: member.may_be_master.unwrap_or(true),
+            role,
         };
         if members.values().any(|other: &Member| other.name == checked.name) {
             return Err(invalid(key("name"), "two members have this name: each needs its own"));
@@ -112,10 +117,10 @@ fn check_members(raw: &[RawMember]) -> Result<Vec<Member>> {
             return Err(invalid(key("id"), why));
         }
     }
-    if !members.values().any(|member| member.may_be_master) {
+    if !members.values().any(|member| member.may_be_master && member.role == control::Role::Voter) {
         return Err(invalid(
             "member",
-            "none has may_be_master = true: the cluster would never have a master",
+            "none has may_be_master = true and is a voter: the cluster would never have a master",
         ));
     }
     Ok(members.into_values().collect())

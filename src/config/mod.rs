@@ -25,9 +25,9 @@ pub use raw::{
 };
 pub use units::{ByteSize, OneOrMore, Span};
 
-use crate::durus;
 use crate::security::{Files, Role};
 use crate::types::NodeId;
+use crate::{control, durus};
 
 /// A complete configuration with comments, as `packmaster config example` prints it.
 pub const EXAMPLE: &str = include_str!("example.toml");
@@ -122,6 +122,8 @@ pub struct Member {
     /// Between candidates with equal data, the greater priority becomes master.
     pub priority: i64,
     pub may_be_master: bool,
+    /// Counts only when the cluster is formed, or the node is added.
+    pub role: control::Role,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -117,6 +117,8 @@ pub struct RawMember {
     pub priority: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub may_be_master: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
 }
 
 /// In milliseconds, or in ticks of `raft_tick_ms`. Missing values have the defaults of the core.

@@ -243,6 +243,9 @@ impl State {
             mastership.generation = self.generation().expect("checked").clone();
             self.cancel_by_election(at);
         }
+        if self.mastership.is_none() || mutants::broken(Mutant::SettledAtElection) {
+            self.settled_voters = mastership.voters.clone();
+        }
         self.opened = None;
         self.mastership = Some(mastership);
         self.note_promises();
@@ -273,38 +276,24 @@ impl State {
             let votes = votes || before.contains(voter);
             refuse_if(!votes, || format!("node {voter} cannot be a data voter"))?;
         }
-        // Two voter sets that differ by one member have no disjoint majorities.
-        let gone = before.iter().filter(|voter| !voters.contains(voter)).count();
-        let come = voters.iter().filter(|voter| !before.contains(voter)).count();
-        let far = self.mastership.is_some() && gone + come > 1;
-        refuse_if(far, || format!("voters {before:?} and {voters:?} differ by more than one"))?;
-        // Two changes without a commit between them amount to a change by two members. Example: {A, B} of {A, B, C}
-        // have the committed data. After the changes to {A, B, C, D} and to {B, C, D}, an election by {C, D} would miss
-        // it (`OpenedBeforeChange` in the model).
-        let unsettled = self.mastership.is_some() && gone + come > 0 && self.opened.is_none();
-        refuse_if(unsettled, || {
-            format!(
-                "voters {before:?} have not committed an epoch start: they can't be changed yet"
-            )
-        })
+        Ok(())
     }
 
-    /// Checks that enough members have reported their positions: a majority of the present voters, or the last elected
-    /// master alone if the same process still runs (`lives` is its boot). The earliest versions did not say who
-    /// reported.
+    /// Checks that enough members have reported their positions: one of every majority of the settled voters, or the last elected
+    /// master alone if the same process still runs (`lives` is its boot). The earliest versions did not say who reported.
     fn check_reported(&self, elected: &Mastership, lives: u64) -> Decided {
         let (Some(before), false) = (&self.mastership, elected.reported.is_empty()) else {
             return Ok(());
         };
-        let reported = elected.reported.iter().filter(|node| before.voters.contains(node)).count();
+        let voters = &self.settled_voters;
+        let reported = elected.reported.iter().filter(|node| voters.contains(node)).count();
         let alone =
             lives != 0 && lives == before.boot.0 && elected.reported.contains(&before.master);
-        let few =
-            2 * reported <= before.voters.len() && !mutants::broken(Mutant::FenceWithoutMajority);
+        let few = 2 * reported < voters.len() && !mutants::broken(Mutant::FenceWithoutMajority);
         refuse_if(few && !alone, || {
             format!(
-                "only {:?} reported their positions, which is no majority of {:?}",
-                elected.reported, before.voters
+                "only {:?} reported their positions, which is less than half of {voters:?}",
+                elected.reported
             )
         })
     }
@@ -378,6 +367,10 @@ impl State {
         let why = format!("its epoch start is committed at seq {seq}");
         let about = About { what: "opened", why: &why, asked_by: AUTOMATIC, ..Default::default() };
         let node = Some(mastership.master);
+        let shrinks = mastership.voters.len() < self.settled_voters.len();
+        if !(shrinks && mutants::broken(Mutant::DroppedStillCounts)) {
+            self.settled_voters = mastership.voters.clone();
+        }
         let clients_waited_us = opened.clients_waited_us;
         self.record(at, About { node, clients_waited_us, ..about });
         self.opened = Some(seq);

@@ -86,6 +86,7 @@ impl State {
             lost_transactions: self.lost_transactions,
             promises: self.promises.iter().map(|(node, epoch)| (node.0, epoch.0)).collect(),
             applied: self.applied,
+            settled_voters: self.settled_voters.iter().map(|id| id.0).collect(),
             raft_voters: self.raft_voters.iter().map(|id| id.0).collect(),
             leaving: self.leaving.iter().map(|id| id.0).collect(),
             last_node: self.last_node.0,
@@ -145,6 +146,7 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
         lost_transactions: state.lost_transactions,
         rested: Rested { since_wall_us: state.rested_wall_us, failed: state.rested_failed },
         applied: state.applied,
+        settled_voters: state.settled_voters.iter().copied().map(NodeId).collect(),
         raft_voters: state.raft_voters.iter().copied().map(NodeId).collect(),
         leaving: state.leaving.iter().copied().map(NodeId).collect(),
         last_node: NodeId(state.last_node),
@@ -155,6 +157,9 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
     if state.raft_voters.is_empty() {
         state.raft_voters = state.members.keys().copied().collect();
         state.last_node = state.members.keys().next_back().copied().unwrap_or_default();
+    }
+    if let Some(elected) = state.mastership.as_ref().filter(|_| state.settled_voters.is_empty()) {
+        state.settled_voters = elected.voters.clone();
     }
     // States of older versions have only the promises of the newest election.
     state.note_promises();
@@ -209,6 +214,11 @@ fn check(state: &State) -> Result<(), FieldError> {
     must(
         current.is_some_and(|it| it.same(&elected.generation)),
         "the master's generation is not the current one",
+    )?;
+    let settled = &state.settled_voters;
+    must(
+        settled.iter().all(known) && settled.is_sorted_by(|a, b| a < b),
+        "the settled voters are not distinct members",
     )?;
     let voters = !elected.voters.is_empty() && elected.voters.iter().all(known);
     must(voters && known(&elected.master), "the master or a voter is not a member")

@@ -2,7 +2,7 @@
 //!
 //! At first, the member's configuration says all this. Then administrators can change it with `ctl member set`. The newest change counts:
 //! a node reports its configuration when it starts, and the state remembers that, so only a value that was edited since then is news. A
-//! restart takes back nothing that an administrator has set. The role is never taken from the configuration.
+//! restart takes back nothing that an administrator has set. The role in the configuration counts only before the first election.
 //!
 //! A new role takes effect in the small steps of `members`.
 
@@ -63,9 +63,16 @@ impl Member {
         let role = match &change.role {
             None => self.role,
             Some(name) => Role::from_name(name)
-                .filter(|role| *role != Role::Witness)
                 .ok_or_else(|| format!("{name:?} is not a role: use voter or learner"))?,
         };
+        refuse_if((role == Role::Witness) != (self.role == Role::Witness), || {
+            format!(
+                "a witness has no data, so no member becomes one or ceases to be one: remove {}, and add it again with an empty data \
+                 directory and --role {}",
+                self.name,
+                role.name()
+            )
+        })?;
         let peer = text(&change.peer, &self.peer);
         Ok(Member {
             role,
@@ -115,7 +122,8 @@ impl State {
     /// A member has reported its configuration. Returns what it is like now.
     pub(super) fn reported(&mut self, at: u64, said: Member) -> Member {
         let present = &self.members[&said.id];
-        let mut member = present.after_report(said);
+        let role = if self.mastership.is_none() { said.role } else { present.role };
+        let mut member = Member { role, ..present.after_report(said) };
         // Until the first election, each node has the others as its own configuration describes them.
         if self.mastership.is_some() && !self.can_lead_with(&member) {
             member.may_be_master = present.may_be_master;

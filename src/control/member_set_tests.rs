@@ -58,7 +58,8 @@ fn changes_that_would_do_harm_are_refused() {
     trace.no(set(&trace, 1, never()), "first election");
     let mut trace = running();
     trace.no(set(&trace, 4, never()), "not a member");
-    trace.no(set(&trace, 1, role("witness")), "use voter or learner");
+    trace.no(set(&trace, 1, role("witness")), "add it again");
+    trace.no(set(&trace, 1, role("king")), "use voter or learner");
     trace.no(
         set(&trace, 1, pb::MemberChange { peer: Some("here".into()), ..change() }),
         "HOST:PORT",

@@ -10,9 +10,15 @@
 //!
 //! A learner that becomes a voter takes the last two steps of the first column; a voter that becomes a learner, the first two of the second.
 //!
-//! Each step changes one set of voters by one member. Sets that differ by one member have no majorities without a member in common,
-//! so two parts of the cluster can never decide separately. Every command names the last change, so two of them that were decided on the same
-//! state cannot both take effect. Models: `raft_voters` and `election` in cluster-tests.
+//! A witness takes only the steps in Raft.
+//!
+//! **Raft's voters** change by one member at a time. Sets that differ by one member have no majorities without a member in common, so two
+//! parts of the cluster can never decide separately. Every command names the last change, so two of them that were decided on the same
+//! state cannot both take effect.
+//!
+//! **Data voters** change by an election, and are *settled* when its master has opened. Every election reads the settled voters. A master
+//! with other voters commits nothing before Raft has its `Opened`, which proves that a majority of them has everything. So a change that
+//! never opens has no effect. Models: `raft_voters` and `data_voters` in cluster-tests.
 
 use super::apply::{AUTOMATIC, About, Decided, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_member;
@@ -128,7 +134,7 @@ impl State {
             refuse_if(same_disk, || format!("{name} has the disk of {}", other.name))?;
         }
         let role = member.role.name();
-        let why = format!("{name} joins as a {role}, and first fetches all data");
+        let why = format!("{name} joins as a {role}");
         let why = because(&why, &added.reason);
         self.last_node = id;
         self.members.insert(id, member.with_own_configuration());
@@ -167,7 +173,7 @@ impl State {
             "there is no open master: an election may be in progress".into()
         })?;
         let (name, leaves) = (self.name_of(node), self.leaving.contains(&node));
-        let is_voter = self.members[&node].role == Role::Voter;
+        let is_voter = self.members[&node].role != Role::Learner;
         let votes = self.raft_voters.contains(&node);
         let is_needed = self.voters().contains(&node) || (votes && self.raft_voters.len() == 1);
         let (fits, what) = match step.role() {

@@ -88,6 +88,7 @@ impl State {
         (self.pack, self.pack_again, self.paused) = (None, None, false);
         self.oid_limit = self.oid_limit.max(Oid(rescue.oid_limit));
         self.last_node = self.last_node.max(NodeId(rescue.last_node));
+        self.settled_voters = vec![node];
         self.raft_voters = [node].into();
         self.leaving.clear();
         self.promises.clear();

@@ -335,6 +335,8 @@ pub struct State {
     pub(super) promises: BTreeMap<NodeId, Epoch>,
     /// Seq of the epoch start of the present mastership, once it is committed.
     pub(super) opened: Option<Seq>,
+    /// The data voters of the newest mastership that has opened, or of the first one (see `members`). Ascending.
+    pub(super) settled_voters: Vec<NodeId>,
     pub(super) generations: VecDeque<GenerationRecord>,
     pub(super) pack: Option<Pack>,
     pub(super) oid_limit: Oid,
@@ -375,7 +377,7 @@ pub struct State {
 }
 
 impl State {
-    /// The state before the first command. `members` come from the configuration. Ids and roles must be the same on
+    /// The state before the first command. `members` come from the configuration. Ids must be the same on
     /// every node; each member reports the rest when it starts.
     pub fn new(members: impl IntoIterator<Item = Member>) -> State {
         let members: BTreeMap<NodeId, Member> =
@@ -433,14 +435,30 @@ impl State {
         self.opened
     }
 
-    /// The data voters, ascending: those of the newest mastership, or before the first one all members with the role
+    /// The settled data voters, ascending: a majority of them has every commit. Before the first election, all members with the role
     /// voter.
     pub fn voters(&self) -> Vec<NodeId> {
         let configured = || {
             let voters = self.members.values().filter(|member| member.role == Role::Voter);
             voters.map(|member| member.id).collect()
         };
-        self.mastership.as_ref().map_or_else(configured, |mastership| mastership.voters.clone())
+        self.mastership.as_ref().map_or_else(configured, |_| self.settled_voters.clone())
+    }
+
+    /// Whether this member votes in Raft only, and has no data.
+    pub fn is_witness(&self, id: NodeId) -> bool {
+        self.member(id).is_some_and(|member| member.role == Role::Witness)
+    }
+
+    /// The members that keep the data, by ascending id.
+    pub(crate) fn data_members(&self) -> impl Iterator<Item = &Member> {
+        self.members().filter(|member| member.role != Role::Witness)
+    }
+
+    /// Whether half of the data voters may continue without the others. Durability `all` forbids that.
+    pub fn may_shrink(&self) -> bool {
+        self.raft_voters.iter().any(|id| self.is_witness(*id))
+            && self.setting(super::settings::DURABILITY) != Some("all")
     }
 
     /// The current generation; None before the first election.

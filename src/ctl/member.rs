@@ -11,6 +11,9 @@ use crate::proto::admin;
 use crate::proto::admin::admin_request::Verb as Request;
 use crate::proto::control::MemberChange;
 
+/// Shortest time between two lines of progress.
+const SHOW_EVERY: Duration = Duration::from_secs(1);
+
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
     /// List the members with their addresses and states
@@ -46,60 +49,78 @@ Examples: packmaster ctl member replace n2 --dry-run
     Replace(Replace),
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
 enum Role {
-    #[default]
+    /// Keeps all data, and counts for commits and elections
     Voter,
+    /// Keeps all data and serves clients, but commits do not wait for it
     Learner,
+    /// Keeps no data. Its vote lets one of two voters continue without the other
+    Witness,
+}
+
+impl Role {
+    fn name(self) -> &'static str {
+        match self {
+            Role::Voter => "voter",
+            Role::Learner => "learner",
+            Role::Witness => "witness",
+        }
+    }
+}
+
+/// What all changes have in common.
+#[derive(Debug, clap::Args)]
+struct Common {
+    /// Name of the node, as in its configuration
+    // The argument has its own id, because every command also has a flag `--node`.
+    #[arg(id = "member", value_name = "NODE")]
+    node: String,
+    /// Show what would happen, judged by the same code, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Show the progress, and return when the change is complete
+    #[arg(long, conflicts_with = "dry_run")]
+    wait: bool,
+    /// Reason for the history
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+impl Common {
+    /// The node, whether this is a dry run, and the reason, as a request has them.
+    fn fields(&self) -> (String, bool, String) {
+        (self.node.clone(), self.dry_run, self.reason.clone().unwrap_or_default())
+    }
 }
 
 #[derive(Debug, clap::Args)]
 pub struct Add {
-    /// Name of the node, as in its configuration
-    #[arg(id = "member", value_name = "NODE")]
-    node: String,
+    #[command(flatten)]
+    common: Common,
     /// Refuse unless the node reports this peer address
     #[arg(long, value_name = "HOST:PORT")]
     peer: Option<String>,
-    /// A learner keeps all data and serves clients, but never votes: commits do not wait for it
-    #[arg(long, value_enum, default_value_t)]
-    role: Role,
-    /// Return when the node has all data, and a voter counts for commits
-    #[arg(long, conflicts_with = "dry_run")]
-    wait: bool,
-    /// Show what would happen, judged by the same code, and change nothing
-    #[arg(long)]
-    dry_run: bool,
-    /// Reason for the history
-    #[arg(long, default_value = "", value_name = "TEXT")]
-    reason: String,
+    /// Default: the role in the node's configuration, or voter
+    #[arg(long, value_enum)]
+    role: Option<Role>,
 }
 
 #[derive(Debug, clap::Args)]
 pub struct Set {
-    /// Name of the member
-    #[arg(id = "member", value_name = "NODE")]
-    node: String,
+    #[command(flatten)]
+    common: Common,
     #[command(flatten)]
     change: Change,
-    /// Show what would happen, judged by the same code, and change nothing
-    #[arg(long)]
-    dry_run: bool,
-    /// Return when the node has its new role, and answers at its new address
-    #[arg(long, conflicts_with = "dry_run")]
-    wait: bool,
     /// Change it even if the cluster then survives fewer failures, or the node still runs at its old address
-    #[arg(long)]
+    #[arg(long, requires = "reason")]
     force: bool,
-    /// Reason for the history
-    #[arg(long, default_value = "", value_name = "TEXT")]
-    reason: String,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct Change {
-    /// A learner keeps all data and serves clients, but never votes: commits do not wait for it
+    /// A voter can become a learner, and the other way round
     #[arg(long, value_enum)]
     role: Option<Role>,
     /// Between nodes with equal data, the greater priority becomes master at the next election
@@ -127,131 +148,111 @@ enum Choice {
 
 #[derive(Debug, clap::Args)]
 pub struct Remove {
-    /// Name of the member
-    #[arg(id = "member", value_name = "NODE")]
-    node: String,
-    /// Show what would happen, judged by the same code, and change nothing
-    #[arg(long)]
-    dry_run: bool,
-    /// Return when it is no member any more
-    #[arg(long, conflicts_with = "dry_run")]
-    wait: bool,
+    #[command(flatten)]
+    common: Common,
     /// Remove it even if the cluster then survives fewer failures
-    #[arg(long)]
+    #[arg(long, requires = "reason")]
     force: bool,
-    /// Reason for the history
-    #[arg(long, default_value = "", value_name = "TEXT")]
-    reason: String,
 }
 
 #[derive(Debug, clap::Args)]
 pub struct Replace {
-    /// Name of the member
-    // The argument has its own id, because every command also has a flag `--node`.
-    #[arg(id = "member", value_name = "NODE")]
-    node: String,
-    /// Show what would happen, judged by the same code, and change nothing
-    #[arg(long)]
-    dry_run: bool,
-    /// Return when the new disk has all data, and counts
-    #[arg(long, conflicts_with = "dry_run")]
-    wait: bool,
+    #[command(flatten)]
+    common: Common,
     /// Replace the disk even if another node still lacks data that the old disk may have
-    #[arg(long)]
+    #[arg(long, requires = "reason")]
     force: bool,
-    /// Reason for the history
-    #[arg(long, default_value = "", value_name = "TEXT")]
-    reason: String,
 }
 
 pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
+    let has_settled = |row: Option<&NodeStatus>| row.is_some_and(has_its_role);
     match verb {
         Verb::List => list(client),
-        Verb::Add(Add { node, peer, role, dry_run, wait, reason }) => {
-            let learner = *role == Role::Learner;
-            let add = admin::AddMember {
-                node: node.clone(),
-                peer: peer.clone().unwrap_or_default(),
-                dry_run: *dry_run,
-                learner,
-                reason: reason.clone(),
-            };
-            let complete = format!("{node} is a member and in step");
-            change(client, Request::AddMember(add), wait.then_some(complete), |status| {
-                let is_voter = |row: &NodeStatus| row.role == "master" || row.role == "slave";
-                status.node(node).is_some_and(|row| row.in_step && (learner || is_voter(row)))
-            })
+        Verb::Add(Add { common, peer, role }) => {
+            let (node, dry_run, reason) = common.fields();
+            let (peer, role) =
+                (peer.clone().unwrap_or_default(), role.map_or("", Role::name).into());
+            let add = admin::AddMember { node, peer, dry_run, role, reason };
+            change(client, common, Request::AddMember(add), "is a member and in step", has_settled)
         }
         Verb::Set(args) => set(client, args),
-        Verb::Remove(Remove { node, dry_run, force, wait, reason }) => {
-            let (name, dry_run, force) = (node.clone(), *dry_run, *force);
-            let remove = admin::RemoveMember { node: name, dry_run, force, reason: reason.clone() };
-            let complete = format!("{node} is no member any more");
-            change(client, Request::RemoveMember(remove), wait.then_some(complete), |status| {
-                status.node(node).is_none()
+        Verb::Remove(Remove { common, force }) => {
+            let (node, dry_run, reason) = common.fields();
+            let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
+            change(client, common, Request::RemoveMember(remove), "is no member any more", |row| {
+                row.is_none()
             })
         }
-        Verb::Replace(Replace { node, dry_run, force, wait, reason }) => {
-            let (name, dry_run, force) = (node.clone(), *dry_run, *force);
-            let replace = admin::ReplaceDisk { node: name, dry_run, force, reason: reason.clone() };
-            let complete = format!("{node} has all data, and counts");
-            change(client, Request::ReplaceDisk(replace), wait.then_some(complete), |status| {
-                status.node(node).is_some_and(|row| row.in_step && row.role != "joining")
-            })
+        Verb::Replace(Replace { common, force }) => {
+            let (node, dry_run, reason) = common.fields();
+            let replace = admin::ReplaceDisk { node, dry_run, force: *force, reason };
+            change(
+                client,
+                common,
+                Request::ReplaceDisk(replace),
+                "is in step on its new disk",
+                has_settled,
+            )
         }
     }
 }
 
+/// Whether the node has taken all steps to its role, and is in step.
+fn has_its_role(row: &NodeStatus) -> bool {
+    let counts = ["master", "slave", "witness"].contains(&&*row.role) && row.raft_voter;
+    row.in_step && (counts || row.role == "learner")
+}
+
 fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
-    let Set { node, change: asked, dry_run, wait, force, reason } = args;
-    let role = asked.role.map(|role| if role == Role::Learner { "learner" } else { "voter" });
+    let Set { common, change: asked, force } = args;
     let new = MemberChange {
-        role: role.map(str::to_owned),
+        role: asked.role.map(|role| role.name().to_owned()),
         priority: asked.priority,
         may_be_master: asked.may_be_master.map(|choice| choice == Choice::Yes),
         peer: asked.peer.clone(),
         durus: asked.durus.as_ref().map(DurusAddress::to_string),
         http: asked.http.clone(),
     };
-    let set = admin::SetMember {
-        node: node.clone(),
-        dry_run: *dry_run,
-        force: *force,
-        reason: reason.clone(),
-        change: Some(new),
-    };
-    let complete = format!("{node} is changed, and in step");
-    change(client, Request::SetMember(set), wait.then_some(complete), |status| {
-        status.node(node).is_some_and(|row| {
-            let has_role = match role {
-                Some("learner") => row.role == "learner",
-                Some(_) => row.role == "master" || row.role == "slave",
-                None => true,
-            };
+    let (node, dry_run, reason) = common.fields();
+    let set = admin::SetMember { node, dry_run, force: *force, reason, change: Some(new) };
+    change(client, common, Request::SetMember(set), "is changed, and in step", |row| {
+        row.is_some_and(|row| {
+            let has_role =
+                asked.role.is_none_or(|role| (role == Role::Learner) == (row.role == "learner"));
             let is_there = asked.peer.as_ref().is_none_or(|peer| row.addresses.peer == *peer);
-            has_role && is_there && row.in_step
+            has_role && is_there && has_its_role(row)
         })
     })
 }
 
-/// Requests a change. With the text `complete`, returns that when a status shows that the change is complete.
+/// Requests a change. With `--wait`, follows the node's row in the status until `is_complete`, and answers with `complete`.
 fn change(
     client: &Client,
+    Common { node, wait, .. }: &Common,
     request: Request,
-    complete: Option<String>,
-    is_complete: impl Fn(&Status) -> bool,
+    complete: &str,
+    is_complete: impl Fn(Option<&NodeStatus>) -> bool,
 ) -> Result<Answer, Failure> {
     let answer = client.change(request).map(done)?;
-    let Some(text) = complete else { return Ok(answer) };
+    if !wait {
+        return Ok(answer);
+    }
     eprintln!("{}", answer.text);
-    let mut heard = Instant::now();
+    let (mut heard, mut shown, mut last) = (Instant::now(), Instant::now(), String::new());
     loop {
         if let Ok(status) = client.status() {
-            if is_complete(&status) {
+            let row = status.node(node);
+            if is_complete(row) {
+                let text = format!("{node} {complete}");
                 let json = serde_json::json!({"outcome": "done", "message": text});
                 return Ok(Answer { text, json, code: 0 });
             }
             heard = Instant::now();
+            let line = row.map(|row| progress(row, &status));
+            if let Some(line) = line.filter(|line| *line != last && shown.elapsed() >= SHOW_EVERY) {
+                eprintln!("{line}");
+                (shown, last) = (heard, line);
+            }
         }
         if heard.elapsed() > client.timeout().max(Duration::from_secs(1)) {
             return Err(unknown("No node has answered for too long."));
@@ -260,11 +261,24 @@ fn change(
     }
 }
 
+fn progress(row: &NodeStatus, status: &Status) -> String {
+    let waits = match (status.paused, &status.pack) {
+        (true, _) => "; changes of the voters wait for `packmaster ctl resume`",
+        (_, Some(_)) => "; changes of the voters wait for the end of the pack",
+        _ => "",
+    };
+    format!(
+        "{} ({}): {}, {} transactions behind{waits}",
+        row.name, row.role, row.state, row.lag.transactions
+    )
+}
+
 fn list(client: &Client) -> Result<Answer, Failure> {
     let status = client.status()?;
     let json = status.nodes.iter().map(|node| {
         serde_json::json!({
-            "name": node.name, "role": node.role, "addresses": node.addresses, "state": node.state
+            "name": node.name, "role": node.role, "addresses": node.addresses, "state": node.state,
+            "id": node.id, "disk_id": node.disk_id, "priority": node.priority, "may_be_master": node.may_be_master
         })
     });
     Ok(Answer { text: render::members(&status).to_string(), json: json.collect(), code: 0 })

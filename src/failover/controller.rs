@@ -19,9 +19,9 @@ use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
 use crate::policy::eligible::eligible;
+use crate::policy::quorums::reports_needed;
 use crate::proto::control::command::Kind;
 use crate::proto::control::{Beat, ControlState, FenceCommand, Opened, PromoteProgress, Reason};
-use crate::replication::quorum::majority;
 use crate::types::{Epoch, Generation, NodeId, Now, PackId};
 
 /// What the caller must do.
@@ -85,6 +85,8 @@ pub struct Controller {
     blocked: Option<String>,
     /// Limits how often an epoch is ended so that a recovered node counts again.
     pub(super) recovered: Retry,
+    /// When this leader last let each member become a data voter.
+    pub(super) admitted: BTreeMap<NodeId, super::members::Admitted>,
 }
 
 impl Controller {
@@ -213,19 +215,23 @@ impl Controller {
         let (master, boot) = view.state.master().expect("a master was elected");
         let beat = view.beat(master);
         if let Some(beat) = beat.filter(|beat| beat.boot == boot.0)
-            && beat.open
+            && (beat.open || beat.ready_seq != 0)
             && beat.promised == epoch.0
         {
             let waited =
                 self.outage.map_or(0, |since| view.now.mono_us.saturating_sub(since.mono_us));
-            let opened =
-                Opened { epoch: epoch.0, seq: beat.committed_seq, clients_waited_us: waited };
+            let seq = if beat.open { beat.committed_seq } else { beat.ready_seq };
+            let opened = Opened { epoch: epoch.0, seq, clients_waited_us: waited };
             self.propose(view, Kind::Opened(opened), out);
+            return;
+        }
+        if self.drop_absent(view, master, out) {
             return;
         }
         let restarted = beat.is_some_and(|beat| beat.boot != boot.0);
         let opinions = self.failure_votes(view, master);
-        let dead = opinions.refused >= majority(view.state.voters().len());
+        let dead =
+            opinions.refused >= reports_needed(view.state.voters().len(), view.state.may_shrink());
         let election = self.election.as_mut().expect("just set");
         let stuck = election.stuck(view, master);
         let why = match (restarted, dead, stuck) {
@@ -261,7 +267,8 @@ impl Controller {
             return;
         }
         if !view.state.paused()
-            && (self.judge_master(view, master, out)
+            && (self.drop_absent(view, master, out)
+                || self.judge_master(view, master, out)
                 || self.end_broken_epoch(view, master, out)
                 || self.let_recovered_count(view, master, out)
                 || self.change_members(view, master, out))
@@ -363,7 +370,8 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let voters = view.state.voters();
-        let enough = majority(voters.len());
+        // Without so many voters, the master cannot commit.
+        let enough = reports_needed(voters.len(), view.state.may_shrink());
         let opinions = self.failure_votes(view, master);
         let who = name(view, master);
         let (reason, why) = if opinions.refused >= enough {
@@ -508,7 +516,7 @@ pub fn may_promote(
     }
     if member.role == Role::Voter && !view.state.voters().contains(&target) {
         return Err(format!(
-            "{} is joining or leaving: see `packmaster ctl member list`",
+            "{} does not count as a voter at present, so it may lack acknowledged commits: see `packmaster ctl status`",
             member.name
         )
         .into());

@@ -28,6 +28,7 @@ use crate::control::{Fencing, State};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
 use crate::policy::eligible::{Candidate, position_counts};
+use crate::policy::quorums::reports_needed;
 use crate::proto::control::{Elect, GenerationRecord, Quarantine, Reason};
 use crate::replication::quorum::majority;
 use crate::replication::wire::{Position, put_chain, put_position, put_root};
@@ -108,8 +109,13 @@ pub fn judge(
     if state.generation().is_none() {
         return judge_first(state, fence, &counted);
     }
+    let next = next_voters(state, fence, &counted);
+    let (next, counted, needed) = match without_the_others(state, &next, &counted, all_in) {
+        Some((next, half)) => (next, half, reports_needed(voters.len(), true)),
+        None => (next, counted, majority(voters.len())),
+    };
     let alone = !counted.is_empty() && mutants::broken(Mutant::FenceWithoutMajority);
-    let clean = counted.len() >= majority(voters.len()) || alone;
+    let clean = counted.len() >= needed || alone;
     let enough = match clean {
         true => Some(Enough { bounded: Vec::new(), lives: None }),
         false if !all_in => return ElectionOutcome::Wait,
@@ -134,7 +140,7 @@ pub fn judge(
     let switch = agreed_switch(state, fence, &counted, voters.len());
     let candidates = counted.iter().filter(|(id, report)| {
         may_lead(state, **id, report)
-            && next_voters(state, fence).contains(id)
+            && next.contains(id)
             && is_sound(report, voters.len())
             && switch.as_ref().is_none_or(|next| has_next(report, fence, next))
     });
@@ -162,6 +168,11 @@ pub fn judge(
     let current = || state.generation().map(record_message);
     let generation = switch.or_else(current).expect("checked above");
     let mut elect = elect(state, fence, *winner, report, generation, holder, &greatest, &counted);
+    elect.voters = next.iter().map(|id| id.0).collect();
+    if next != voters {
+        let names: Vec<String> = next.iter().map(|id| name(state, *id)).collect();
+        elect.why.push_str(&format!("; data voters: {}", names.join(", ")));
+    }
     elect.reported.extend(bounded.iter().map(|id| id.0));
     elect.lives = lives.map_or(0, |boot| boot.0);
     for id in bounded {
@@ -179,9 +190,31 @@ pub fn judge(
     ElectionOutcome::Elect(elect)
 }
 
-/// The data voters of the new epoch.
-fn next_voters(state: &State, fence: &Fencing) -> Vec<NodeId> {
-    if fence.voters.is_empty() { state.voters() } else { fence.voters.clone() }
+/// The data voters of the new epoch: those that the fence asks for, if one of them can be master.
+fn next_voters(state: &State, fence: &Fencing, counted: &Counted<'_>) -> Vec<NodeId> {
+    let leads = |id: &NodeId| counted.get(id).is_some_and(|report| may_lead(state, *id, report));
+    if fence.voters.iter().any(leads) { fence.voters.clone() } else { state.voters() }
+}
+
+/// In a cluster with a witness, half of the voters can continue alone (`policy::quorums`): if the fence asks for that, or if no more
+/// reports are expected. Returns the new voters, and the reports that count. Those of dropped voters do not, since the master may be
+/// unable to fetch anything from them.
+fn without_the_others<'a>(
+    state: &State,
+    next: &[NodeId],
+    counted: &Counted<'a>,
+    all_in: bool,
+) -> Option<(Vec<NodeId>, Counted<'a>)> {
+    let voters = state.voters().len();
+    let mut half = counted.clone();
+    half.retain(|id, report| next.contains(id) && is_sound(report, voters));
+    if !state.may_shrink() || half.len() < reports_needed(voters, true) {
+        return None;
+    }
+    if next.len() < voters && half.len() >= majority(next.len()) {
+        return Some((next.to_vec(), half));
+    }
+    (all_in && counted.len() < majority(voters)).then(|| (half.keys().copied().collect(), half))
 }
 
 /// The state decides, and not what the node knows of it: the state refuses elections of other nodes, and the node may be behind.
@@ -237,13 +270,13 @@ fn candidate(state: &State, node: NodeId, report: &Report) -> Candidate {
     }
 }
 
-/// The first election. All members must report, because an imported file counts even if only one node has it.
+/// The first election. All voters must report, because an imported file counts even if only one node has it.
 fn judge_first(
     state: &State,
     fence: &Fencing,
     counted: &BTreeMap<NodeId, &Report>,
 ) -> ElectionOutcome {
-    if counted.len() < state.members().count() {
+    if counted.len() < state.voters().len() {
         return ElectionOutcome::Wait;
     }
     let brought: Vec<_> = counted.iter().filter(|(_, report)| !report.blank).collect();
@@ -381,7 +414,7 @@ fn elect(
         epoch: fence.epoch.0,
         master: winner.0,
         boot: report.boot.0,
-        voters: next_voters(state, fence).iter().map(|id| id.0).collect(),
+        voters: state.voters().iter().map(|id| id.0).collect(),
         generation: Some(generation),
         floor: Some(put_position(floor)),
         floor_holder: holder.0,

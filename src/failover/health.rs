@@ -165,6 +165,12 @@ impl Health {
         })
     }
 
+    /// Whether this node, `me`, and the peer hear each other.
+    pub fn is_mutual(&self, me: NodeId, peer: NodeId, silence_ms: u64, now: Now) -> bool {
+        let deaf = self.count(me, me, &[peer], silence_ms, now).silent > 0;
+        self.peer_status(peer, silence_ms, now) == PeerStatus::Alive && !deaf
+    }
+
     /// Whether `others` can elect a Raft leader among themselves. Only those that take part count, and they must hear
     /// each other.
     pub fn elect_among(

@@ -4,12 +4,52 @@
 //! step.
 
 use super::controller::{Controller, ControllerAction, View, name};
+use super::progress::lacks_little;
 use crate::control::{Member, Role};
+use crate::delays::VOTER_AGAIN_MS;
+use crate::policy::quorums::reports_needed;
 use crate::proto::control::command::Kind;
 use crate::proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
-use crate::types::NodeId;
+use crate::replication::quorum::majority;
+use crate::types::{Epoch, NodeId, Now};
+
+/// The leader has asked, in this epoch, that this process becomes a data voter.
+#[derive(Debug)]
+pub(super) struct Admitted {
+    boot: u64,
+    epoch: Epoch,
+    at: Now,
+}
 
 impl Controller {
+    /// In a cluster with a witness: lets a master that cannot reach a majority continue with half of its voters. The others come back
+    /// like new members. Returns true if it made a decision.
+    pub(super) fn drop_absent(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        let state = view.state;
+        let Some(elected) = state.mastership().filter(|_| state.may_shrink()) else { return false };
+        let beat = view.beat(master).filter(|beat| beat.promised == elected.epoch.0);
+        let Some(beat) = beat.filter(|_| view.is_alive(master)) else { return false };
+        let (absent, present): (Vec<NodeId>, Vec<NodeId>) =
+            elected.voters.iter().partition(|id| beat.absent.contains(&id.0));
+        let all = elected.voters.len();
+        if present.len() >= majority(all) || present.len() < reports_needed(all, true) {
+            return false;
+        }
+        let absent: Vec<String> = absent.into_iter().map(|id| name(view, id)).collect();
+        let why = format!(
+            "{} gets no acknowledgements from {}",
+            name(view, master),
+            absent.join(" and ")
+        );
+        self.change_voters(view, present, master, why, out);
+        true
+    }
+
     /// Returns true if it made a decision.
     pub(super) fn change_members(
         &mut self,
@@ -43,23 +83,32 @@ impl Controller {
     ) {
         let (state, id) = (view.state, member.id);
         let (counts, votes) = (state.voters().contains(&id), state.raft_voters().contains(&id));
-        if member.role != Role::Voter || (counts && votes) {
+        let is_witness = member.role == Role::Witness;
+        if votes && (counts || is_witness) {
             return;
         }
         // Before that, it would delay decisions and commits.
-        let is_ready = view.is_alive(id)
-            && view.beat(id).is_some_and(|beat| {
-                beat.in_step && beat.takes_part && beat.raft_applied >= state.members_changed()
-            });
-        match is_ready {
-            false => {}
-            true if !votes => self.step(view, id, MemberRole::RaftVoter, out),
-            true => {
-                let voters = state.voters().into_iter().chain([id]).collect();
-                let why = format!("{} has all data and becomes a voter", name(view, id));
-                self.change_voters(view, voters, master, why, out);
-            }
+        let Some(beat) = view.beat(id).filter(|_| view.is_alive(id)) else { return };
+        let is_absent = view.beat(master).is_some_and(|beat| beat.absent.contains(&id.0));
+        let has_data = beat.in_step && !is_absent && lacks_little(view, id, master);
+        let has_log = beat.takes_part && beat.raft_applied >= state.members_changed();
+        if !has_log || !(has_data || is_witness) {
+            return;
         }
+        if !votes {
+            return self.step(view, id, MemberRole::RaftVoter, out);
+        }
+        let (boot, epoch, at) = (beat.boot, state.epoch(), view.now);
+        let has_failed_since = |last: &Admitted| {
+            last.boot == boot && last.epoch != epoch && at.since_ms(last.at) < VOTER_AGAIN_MS
+        };
+        if state.may_shrink() && self.admitted.get(&id).is_some_and(has_failed_since) {
+            return;
+        }
+        self.admitted.insert(id, Admitted { boot, epoch, at });
+        let voters = state.voters().into_iter().chain([id]).collect();
+        let why = format!("{} has all data and becomes a voter", name(view, id));
+        self.change_voters(view, voters, master, why, out);
     }
 
     fn let_leave(

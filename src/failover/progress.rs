@@ -170,12 +170,10 @@ impl Promoting {
             let why = format!("there was another election (epoch {})", view.state.epoch());
             return self.cancel(why);
         }
-        let distance = self.distance(view, master);
+        let distance = Distance::of(view, self.asked.target, master);
         if let Some(distance) = &distance {
             self.lacks_bytes = distance.lacks_bytes;
-            if distance.lacks_bytes <= PROMOTE_LACKS_BYTES
-                && distance.lacks_transactions <= PROMOTE_LACKS_TRANSACTIONS
-            {
+            if distance.is_small() {
                 return PromoteStep::Fence;
             }
         }
@@ -201,10 +199,17 @@ impl Promoting {
         self.called_off = Some(why.clone());
         PromoteStep::Cancelled { why }
     }
+}
+
+impl Distance {
+    fn is_small(&self) -> bool {
+        self.lacks_bytes <= PROMOTE_LACKS_BYTES
+            && self.lacks_transactions <= PROMOTE_LACKS_TRANSACTIONS
+    }
 
     /// None if unknown, or if the target has another generation.
-    fn distance(&self, view: &View<'_>, master: NodeId) -> Option<Distance> {
-        let (ours, theirs) = (view.beat(master)?, view.beat(self.asked.target)?);
+    fn of(view: &View<'_>, target: NodeId, master: NodeId) -> Option<Distance> {
+        let (ours, theirs) = (view.beat(master)?, view.beat(target)?);
         let at = |beat: &Beat| wire::position("position", beat.position.as_ref()).ok();
         let (from, to) = (at(theirs)?, at(ours)?);
         if !from.same_file(to.generation, to.base_hash) {
@@ -217,6 +222,11 @@ impl Promoting {
             there: there + theirs.incoming_bytes,
         })
     }
+}
+
+/// Whether clients would hardly notice it if an election waited for this slave, which must be in step.
+pub(super) fn lacks_little(view: &View<'_>, slave: NodeId, master: NodeId) -> bool {
+    Distance::of(view, slave, master).is_none_or(|distance| distance.is_small())
 }
 
 #[cfg(test)]

@@ -22,7 +22,9 @@ impl Controller {
         let awaits = |id: &NodeId| {
             view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.awaits_epoch == epoch)
         };
-        let Some(node) = view.state.voters().into_iter().find(awaits) else { return false };
+        let Some(node) = view.state.data_members().map(|it| it.id).find(awaits) else {
+            return false;
+        };
         if !self.recovered.take(RECOVER_ELECTION_EVERY_MS, view.now) {
             return false;
         }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::config::{Config, Member};
+use crate::control::Role;
 use crate::proto::control;
 use crate::types::NodeId;
 
@@ -85,9 +86,10 @@ pub fn has_moved(told: &[control::Member], config: &Config) -> bool {
     })
 }
 
-fn of_message(member: control::Member) -> Member {
+pub(super) fn of_message(member: control::Member) -> Member {
+    let role = Role::from_name(&member.role).unwrap_or(Role::Voter);
     let control::Member { id, name, durus, peer, http, priority, may_be_master, .. } = member;
-    Member { id: NodeId(id), name, durus, peer, http, priority, may_be_master }
+    Member { id: NodeId(id), name, durus, peer, http, priority, may_be_master, role }
 }
 
 /// A member as nodes describe it to each other. Each node reports its own disk when it has started.
@@ -99,7 +101,7 @@ pub fn message(member: &Member) -> control::Member {
         durus: member.durus.clone(),
         peer: member.peer.clone(),
         http: member.http.clone(),
-        role: "voter".into(),
+        role: member.role.name().into(),
         priority: member.priority,
         may_be_master: member.may_be_master,
         moved: false,

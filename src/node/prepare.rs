@@ -16,6 +16,7 @@ pub use super::core::FIRST;
 use super::identity::{self, IdentityError, Known};
 use super::rescue::{self, RescueError};
 use crate::config::Config;
+use crate::control::Role;
 use crate::disk::posix::{DirLock, PosixDisk};
 use crate::raft::RaftLog;
 use crate::shelf::{self, Shelf, ShelfError};
@@ -98,7 +99,7 @@ pub fn prepare(config: &Config, log: &Logger) -> Result<Prepared, PrepareError> 
         );
     }
     let founders = founders(&*disk, config, log)?;
-    if let Some(path) = &config.import {
+    if let Some(path) = config.import.as_ref().filter(|_| config.me().role != Role::Witness) {
         // If there is or was a Raft log, there were data before it. Missing data are lost then, and must not be
         // imported again.
         let new = !known.born && !RaftLog::exists(&*disk)?;

@@ -22,6 +22,8 @@ pub enum Ineligible {
     Silent,
     #[error("it is a {0}, not a voter")]
     Role(String),
+    #[error("it does not count as a voter at present, so it may lack acknowledged commits")]
+    NotCounted,
     #[error("may_be_master = no: it is not meant to be master")]
     Barred,
     /// The reason begins with "recovering".
@@ -64,6 +66,9 @@ pub fn eligible(member: &Member, beat: &Beat, state: &ControlState) -> Result<()
 pub fn electable(member: &Member, beat: &Beat, state: &ControlState) -> Result<(), Ineligible> {
     if member.role != "voter" {
         return Err(Ineligible::Role(member.role.clone()));
+    }
+    if !state.settled_voters.is_empty() && !state.settled_voters.contains(&member.id) {
+        return Err(Ineligible::NotCounted);
     }
     if !member.may_be_master {
         return Err(Ineligible::Barred);

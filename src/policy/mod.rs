@@ -5,3 +5,4 @@
 pub mod disk_space;
 pub mod eligible;
 pub mod keep;
+pub mod quorums;

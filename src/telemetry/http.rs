@@ -136,7 +136,7 @@ fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     if is_master(status).is_ok() {
         return Err(Unavailable::IsMaster);
     }
-    if !own.in_step {
+    if !own.in_step || own.role == "witness" {
         return Err(Unavailable::NotInStep(own.state.clone()));
     }
     match lag_bytes {
@@ -148,7 +148,7 @@ fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
 /// Whether this node serves its clients at present.
 fn is_ready(status: &Status) -> Judgement {
     let own = own(status)?;
-    match (own.in_step, &status.master) {
+    match (own.in_step && own.role != "witness", &status.master) {
         (true, Some(_)) => Ok("ready"),
         (_, None) => Err(Unavailable::NoMaster),
         (false, _) => Err(Unavailable::NotInStep(own.state.clone())),

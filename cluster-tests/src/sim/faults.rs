@@ -16,6 +16,8 @@ pub struct Options {
     pub nodes: usize,
     /// Further hosts, which may become members. Then no disks are damaged.
     pub spares: usize,
+    /// The last of the nodes is a witness. Then only its disk may be damaged, since each other one can be the only copy.
+    pub witness: bool,
     pub clients: usize,
     /// Simulated milliseconds with faults. Afterwards all faults end, and the cluster must settle.
     pub faults_ms: u64,
@@ -80,6 +82,7 @@ impl Default for Options {
         Options {
             nodes: 3,
             spares: 0,
+            witness: false,
             clients: 4,
             faults_ms: 8000,
             echo: false,
@@ -100,6 +103,22 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Two data nodes and a witness.
+    pub fn with_witness() -> Options {
+        let favour = vec![
+            (weight::ROT_MOST, 0),
+            (weight::WRONG_BUILD, 0),
+            (weight::CUT, 16),
+            (weight::CRASH, 16),
+        ];
+        Options { witness: true, siege_permille: 0, favour, ..Options::default() }
+    }
+
+    /// How many of the first members keep the data.
+    pub fn data_nodes(&self) -> usize {
+        self.nodes - usize::from(self.witness)
+    }
+
     /// The options that a seed determines, so that the number of a failing seed is all one needs to repeat it.
     pub fn of_seed(seed: u64) -> Options {
         // The run itself must not draw the same random numbers.
@@ -387,6 +406,9 @@ impl Schedule {
             if !unlucky.contains(&node) {
                 unlucky.push(node);
             }
+        }
+        if options.witness {
+            unlucky = vec![nodes - 1];
         }
         // If members leave, a minority of the first ones may be a majority of the rest.
         if rng.chance(400) || options.spares > 0 {

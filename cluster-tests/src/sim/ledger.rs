@@ -19,7 +19,8 @@
 //! | AckedByAll | every answer to a client, with durability `all` | `has_everybody` |
 //! | AckedIsDurable | every acknowledgement, commit and answer to a client; the end | `messages`, `on_acknowledged`, `history` |
 //! | ExactlyOnce | in each file; every commit; the end | `file::read_on`, `claim`, `history` |
-//! | QuorumsOverlap | every commit and every election | `claim`, `messages::on_elect` |
+//! | QuorumsOverlap | every commit and every election | `claim`, `voters` |
+//! | NothingBeforeOpened | the first commit of every epoch | `voters` |
 //! | SoundNotAccused | every heartbeat | `messages::on_beat` |
 //! | AmnesiacSilent | every message | `messages::on_send` |
 //! | RefusedStays | every answer to a commit | `fresh` |
@@ -44,6 +45,7 @@ mod in_step;
 mod messages;
 mod raft;
 mod started;
+mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,8 +110,9 @@ struct DiskView {
 #[derive(Default)]
 pub struct Ledger {
     disks: Vec<DiskView>,
-    /// The data voters that were elected with each epoch; at 0 the first members.
-    voters: BTreeMap<u64, BTreeSet<usize>>,
+    voters: voters::Voters,
+    /// The Raft voters are not the same throughout the run.
+    members_change: bool,
     started: Vec<started::Started>,
     fresh: fresh::Fresh,
     /// The base hashes of the files in which nodes have reported positions for elections, by epoch and node.
@@ -146,23 +149,24 @@ pub fn tag_of(data: &[u8]) -> Option<[u8; 16]> {
 }
 
 impl Ledger {
-    /// `founders`: how many of the nodes are members at first.
-    pub fn new(nodes: usize, founders: usize) -> Ledger {
+    /// `voters`: how many of the nodes are data voters at first.
+    pub fn new(nodes: usize, voters: usize, members_change: bool) -> Ledger {
         let disks = (0..nodes).map(|_| DiskView::default()).collect();
         let started = (0..nodes).map(|_| started::Started::default()).collect();
-        let voters = BTreeMap::from([(0, (0..founders).collect())]);
-        Ledger { disks, started, voters, ..Ledger::default() }
-    }
-
-    /// The data voters of an epoch.
-    fn voters_of(&self, epoch: u64) -> &BTreeSet<usize> {
-        self.voters.range(..=epoch).next_back().expect("the first members").1
+        let voters = voters::Voters::new((0..voters).collect());
+        Ledger { disks, started, voters, members_change, ..Ledger::default() }
     }
 
     /// Whether a majority of the epoch's voters are like that.
     fn most_are(&self, epoch: u64, like_that: impl Fn(usize) -> bool) -> bool {
-        let voters = self.voters_of(epoch);
-        2 * voters.iter().filter(|node| like_that(**node)).count() > voters.len()
+        self.voters.of(epoch).iter().any(|voters| voters::most(voters, &like_that))
+    }
+
+    /// The voters of all epochs that can have committed this transaction.
+    fn voters_since(&self, seq: u64, data: Hash) -> impl Iterator<Item = &BTreeSet<usize>> {
+        let written =
+            self.voters.epochs().rfind(|epoch| self.placed.get(&(*epoch, seq)) == Some(&data));
+        self.voters.since(written.unwrap_or(0))
     }
 
     /// Reads what has changed on the disk of `node`. Nodes are numbered from 0.
@@ -429,7 +433,7 @@ impl Ledger {
                 continue;
             }
             let has = |node| self.has(node, *seq, data);
-            if self.voters.keys().any(|epoch| self.most_are(*epoch, has)) {
+            if self.voters_since(*seq, *data).any(|voters| voters::most(voters, has)) {
                 return (*seq, false);
             }
         }
@@ -459,15 +463,17 @@ impl Ledger {
     pub fn has_everybody(&self, tag: &[u8; 16], seq: u64) {
         let datas: Vec<Hash> =
             self.tags[tag].iter().filter(|(at, _)| *at == seq).map(|(_, data)| *data).collect();
-        let voters = self.voters_of(u64::MAX).iter().copied();
-        for node in voters.filter(|node| self.disks[*node].fate == Fate::Sound) {
-            assert!(
-                datas.iter().any(|data| self.has(node, seq, data)),
-                "violated AckedByAll: a client is told that {} is stored at seq {seq}, but node {} lacks it",
-                tag_text(tag),
-                node + 1
-            );
-        }
+        let has = |node: &usize| {
+            self.disks[*node].fate != Fate::Sound
+                || datas.iter().any(|data| self.has(*node, seq, data))
+        };
+        let mut sets = datas.iter().flat_map(|data| self.voters_since(seq, *data));
+        assert!(
+            sets.any(|voters| voters.iter().all(has)),
+            "violated AckedByAll: a client is told that {} is stored at seq {seq}, but a voter lacks it;{}",
+            tag_text(tag),
+            self.describe()
+        );
     }
 
     /// The tips of histories that this node's disk has dropped since the last call.

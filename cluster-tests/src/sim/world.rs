@@ -205,7 +205,7 @@ impl World {
             clients: machines::clients(options, &mut rng),
             conns_made: 0,
             askers: Askers::default(),
-            ledger: Ledger::new(nodes, options.nodes),
+            ledger: Ledger::new(nodes, options.data_nodes(), options.spares > 0),
             status_asked: None,
             members: None,
             book: Book::default(),
@@ -229,7 +229,7 @@ impl World {
             short_pieces: seed.is_multiple_of(3),
             asked_commits: BTreeMap::new(),
             brings: (options.differing_files || seed % 5 == 4)
-                .then(|| (seed as usize / 5 % options.nodes, first_file(seed))),
+                .then(|| (seed as usize / 5 % options.data_nodes(), first_file(seed))),
             small_commit_max: match options.physics {
                 Some(_) => SMALL_COMMIT_BYTES_MAX / SCALE,
                 None => [0, 250, SMALL_COMMIT_BYTES_MAX][(seed % 8).min(2) as usize],

@@ -285,6 +285,11 @@ impl Context {
         );
     }
 
+    /// Whether this node votes in Raft only. Its data file stays empty.
+    pub fn is_witness(&self) -> bool {
+        self.control.is_witness(self.setup.id)
+    }
+
     /// Whether the peer was heard from recently, and its port does not refuse connections.
     pub fn is_heard(&self, peer: NodeId) -> bool {
         self.peers.health.peer_status(peer, self.setup.timing.silence_ms, self.now)
@@ -293,9 +298,10 @@ impl Context {
 
     /// Whether this node's file has the generation and the base that were elected last.
     pub fn is_current_file(&self) -> bool {
-        self.control.generation().is_some_and(|current| {
-            (current.number, current.base_hash)
-                == (self.file.shelf.generation(), self.file.shelf.base_hash())
-        })
+        !self.is_witness()
+            && self.control.generation().is_some_and(|current| {
+                (current.number, current.base_hash)
+                    == (self.file.shelf.generation(), self.file.shelf.base_hash())
+            })
     }
 }

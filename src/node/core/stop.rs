@@ -2,6 +2,7 @@
 
 use crate::delays::STOP_PATIENCE_MS;
 use crate::node::core::context::Context;
+use crate::policy::quorums::reports_needed;
 
 impl Context {
     /// This process was asked to stop. `poll_stop` ends it when the others have taken over.
@@ -31,13 +32,14 @@ impl Context {
         self.exit("stopped on request", false);
     }
 
-    /// Whether other nodes can take over. They cannot if this node takes no part, or if they are fewer than a majority
-    /// of the voters: without this node they would serve no clients.
+    /// Whether other nodes can take over. They cannot if this node takes no part, or if they are too few for an
+    /// election: without this node they would serve no clients.
     fn others_go_on(&self) -> bool {
         let is_leaving = |id| self.peers.health.beat(id).is_some_and(|beat| beat.leaving);
         let voters = self.control.voters();
         let others = voters.iter().filter(|id| **id != self.setup.id);
         let stay = others.filter(|id| self.is_heard(**id) && !is_leaving(**id)).count();
-        self.voter.quarantined.is_none() && stay > voters.len() / 2
+        self.voter.quarantined.is_none()
+            && stay >= reports_needed(voters.len(), self.control.may_shrink())
     }
 }

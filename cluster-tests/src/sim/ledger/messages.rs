@@ -165,21 +165,11 @@ impl Ledger {
         );
     }
 
-    /// Checks that every election is based on a majority of its voters, so that it overlaps with every majority that
+    /// Checks that every election is based on enough of its voters, so that it overlaps with every majority that
     /// has committed something. `leader` has proposed it.
     pub fn on_elect(&mut self, leader: usize, elect: &Elect) {
-        let before: BTreeSet<u64> =
-            self.voters_of(elect.epoch - 1).iter().map(|node| *node as u64 + 1).collect();
         let reported: BTreeSet<u64> = elect.reported.iter().copied().collect();
-        let voters: BTreeSet<u64> = elect.voters.iter().copied().collect();
-        assert!(
-            reported.is_subset(&before)
-                && (2 * reported.len() > before.len() || elect.lives != 0)
-                && before.symmetric_difference(&voters).count() <= 1,
-            "violated QuorumsOverlap: epoch {} is elected by {reported:?} of {before:?}, and its voters are {voters:?}",
-            elect.epoch
-        );
-        self.voters.insert(elect.epoch, voters.iter().map(|id| *id as usize - 1).collect());
+        self.voters.on_elect(elect);
         let is_of = |id: &u64| match *id as usize == leader + 1 {
             true => [0, elect.lives].contains(&self.disks[leader].says.boot),
             false => {
@@ -326,10 +316,13 @@ impl Ledger {
                 tx.epoch
             );
             assert!(
-                self.most_are(epoch, |node| self.has(node, seq, data)),
+                self.most_are(tx.epoch, |node| self.has(node, seq, data)),
                 "violated AckedIsDurable: node {} calls seq {seq} committed, but no majority of disks has it",
                 node + 1
             );
+        }
+        if !new.is_empty() {
+            self.voters.on_commit(tx.epoch);
         }
         for (seq, data, id, _) in &new {
             self.committed.insert(*seq, *data);

@@ -67,7 +67,7 @@ impl Ledger {
     pub(super) fn is_proved(&mut self, from: usize, lived_us: u64, message: &PeerMessage) {
         let others = self.disks.len() - 1;
         // If members change, this checker does not know whom the node must have heard.
-        if self.voters_of(0).len() <= others {
+        if self.members_change {
             return;
         }
         let started = &mut self.started[from];

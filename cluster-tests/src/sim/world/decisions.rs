@@ -40,7 +40,14 @@ impl World {
                     } else if elect.why.contains("whose damaged file") {
                         self.count("elected by bounds");
                     }
+                    if self.options.witness && elect.voters.len() < self.options.data_nodes() {
+                        self.count("elected without all data nodes");
+                    }
                     self.elections.push(elect.epoch);
+                    continue;
+                }
+                Some(Command::Opened(opened)) => {
+                    self.ledger.on_opened(opened.epoch);
                     continue;
                 }
                 Some(Command::TailLost(lost)) => {

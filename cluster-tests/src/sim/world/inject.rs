@@ -313,7 +313,9 @@ impl World {
 
     /// Removes files. The node must notice that, and take no part before it has restored them.
     fn lose(&mut self, node: usize, what: Gone, in_a_file: bool) -> bool {
-        if !self.hosts[node].medium.lock().vanish(what) {
+        // A run with a witness must end with all members.
+        if (self.options.witness && what.is_final()) || !self.hosts[node].medium.lock().vanish(what)
+        {
             return false;
         }
         match what.is_final() {

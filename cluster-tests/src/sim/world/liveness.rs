@@ -162,7 +162,7 @@ impl World {
         if !all_well || self.script.is_some() || !self.rng.chance(self.options.last_pack_permille) {
             return;
         }
-        let witnesses = self.witnesses();
+        let observers = self.connect_observers();
         let nodes = self.hosts.len();
         let any = self.rng.index(nodes);
         let spoilt = self.wrong_builder.unwrap_or(any);
@@ -202,7 +202,7 @@ impl World {
         if self.trace.said(OUTVOTED) > outvoted {
             self.count("last pack's wrong base outvoted");
         }
-        self.go_on_after_pack(&witnesses);
+        self.go_on_after_pack(&observers);
     }
 
     /// Checks that the history of every node shows all changes that were reported as done.

@@ -318,7 +318,7 @@ impl World {
     // ---- after a pack ----
 
     /// Connects one client to each node, which stays connected.
-    pub(super) fn witnesses(&mut self) -> Vec<usize> {
+    pub(super) fn connect_observers(&mut self) -> Vec<usize> {
         if self.options.physics.is_none() {
             return Vec::new();
         }
@@ -328,19 +328,19 @@ impl World {
             client.probing = Some(node);
             self.clients.push(client);
         }
-        let witnesses: Vec<usize> = (first..self.clients.len()).collect();
-        self.go_on(&witnesses);
-        witnesses.iter().for_each(|client| self.clients[*client].told_most = 0);
-        witnesses
+        let observers: Vec<usize> = (first..self.clients.len()).collect();
+        self.go_on(&observers);
+        observers.iter().for_each(|client| self.clients[*client].told_most = 0);
+        observers
     }
 
     /// Lets each of these clients learn what the pack has removed, and commit.
-    pub(super) fn go_on_after_pack(&mut self, witnesses: &[usize]) {
-        if witnesses.is_empty() {
+    pub(super) fn go_on_after_pack(&mut self, observers: &[usize]) {
+        if observers.is_empty() {
             return;
         }
-        self.go_on(witnesses);
-        let told = witnesses.iter().map(|client| self.clients[*client].told_most).max();
+        self.go_on(observers);
+        let told = observers.iter().map(|client| self.clients[*client].told_most).max();
         assert!(
             told.is_none_or(|told| told < HEAP / 2),
             "violated ToldWhatItMayHave: after a pack a client was told of {told:?} objects, most of which it never had"

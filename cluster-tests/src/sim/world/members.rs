@@ -35,7 +35,12 @@ impl World {
             peer: format!("{name}:2970"),
             http: format!("{name}:2971"),
             name,
-            role: "voter".into(),
+            role: if self.options.witness && node + 1 == self.options.nodes {
+                "witness"
+            } else {
+                "voter"
+            }
+            .into(),
             priority: self.priorities[node],
             may_be_master: self.never_master != Some(node),
             ..Member::default()
@@ -94,8 +99,13 @@ impl World {
                 Verb::SetMember(SetMember { node: name, change, force, ..Default::default() })
             }
             true => {
-                let learner = self.rng.chance(100);
-                Verb::AddMember(AddMember { node: name, learner, ..Default::default() })
+                let role = match self.rng.below(10) {
+                    0 => "learner",
+                    1 | 2 => "witness",
+                    _ => "voter",
+                }
+                .into();
+                Verb::AddMember(AddMember { node: name, role, ..Default::default() })
             }
             false => Verb::RemoveMember(RemoveMember { node: name, force, ..Default::default() }),
         };
@@ -104,9 +114,9 @@ impl World {
         self.at(after, Event::Members);
     }
 
-    /// Checks that all members settle, and finds out who they are. Everybody else takes no part.
+    /// Checks that all members settle, and finds out which of them keep the data. Everybody else takes no part.
     pub(super) fn settle_members(&mut self) {
-        if self.options.spares == 0 {
+        if self.options.spares == 0 && !self.options.witness {
             return;
         }
         let mut ask_at = self.now;
@@ -153,10 +163,18 @@ impl World {
         let text = |node: &Value, field: &str| node[field].as_str().unwrap_or_default().to_owned();
         let has_settled = |node: &Value| {
             let role = text(node, "role");
-            role == "master" || role == "slave" || (role == "learner" && node["in_step"] == true)
+            role == "master"
+                || role == "slave"
+                || (["learner", "witness"].contains(&&*role) && node["in_step"] == true)
         };
         if status["verdict"] == "healthy" && nodes.iter().all(has_settled) {
-            self.members = Some(nodes.iter().map(|node| text(node, "name")).collect());
+            self.members = Some(
+                nodes
+                    .iter()
+                    .filter(|node| node["role"] != "witness")
+                    .map(|node| text(node, "name"))
+                    .collect(),
+            );
         }
     }
 }

@@ -131,7 +131,10 @@ impl durus::View for ShelfView<'_> {
 /// Rejects new clients, since a quarantined node will not serve them. They should connect to another node.
 fn turn_away(input: Input, cx: &mut Context) {
     if let Input::ClientOpened { conn } = input {
-        let reason = format!("this node is quarantined: {}", cx.voter.why_quarantined());
+        let reason = match cx.is_witness() {
+            true => "this node is a witness, and has no data: connect to another node".to_owned(),
+            false => format!("this node is quarantined: {}", cx.voter.why_quarantined()),
+        };
         cx.out.push(Action::ClientClose { conn, reason, limit: None });
     }
 }
@@ -176,7 +179,7 @@ impl Clients {
 
     /// Rejects the clients in the startup queue if this node is quarantined.
     pub fn turn_away_queued(&mut self, cx: &mut Context) {
-        if cx.voter.quarantined.is_some() {
+        if cx.voter.quarantined.is_some() || cx.is_witness() {
             for input in self.startup_queue.take() {
                 turn_away(input, cx);
             }
@@ -358,7 +361,7 @@ impl Clients {
 
     /// Takes any input from a client's socket. While this node does not serve, it goes to the startup queue.
     pub fn on_client(&mut self, input: Input, cx: &mut Context) {
-        if !self.serving && cx.voter.quarantined.is_some() {
+        if !self.serving && (cx.voter.quarantined.is_some() || cx.is_witness()) {
             return turn_away(input, cx);
         }
         if !self.serving {

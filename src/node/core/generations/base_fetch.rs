@@ -132,7 +132,7 @@ impl Generations {
         let me = cx.setup.id;
         let mut sources = match self.past_fetches.sources.take() {
             Some((base, sources)) if base == record.base_hash => sources,
-            _ => Sources::new(cx.control.members().map(|it| it.id).filter(|id| *id != me)),
+            _ => Sources::new(cx.control.data_members().map(|it| it.id).filter(|id| *id != me)),
         };
         sources.begin_again();
         let id = cx.next_job();

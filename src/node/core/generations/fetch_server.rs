@@ -213,6 +213,9 @@ impl Generations {
 impl Generations {
     /// The files that tools may copy, newest generation first.
     pub fn given(&self, cx: &Context) -> Result<Vec<Given>, Refusal> {
+        if cx.is_witness() {
+            return Err("this node is a witness, and has no data: ask another node".into());
+        }
         if cx.voter.quarantined.is_some() || cx.voter.recovering.is_some() || !cx.is_current_file()
         {
             return Err("this node's file is not in order: ask another node".into());

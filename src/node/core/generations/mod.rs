@@ -277,7 +277,7 @@ impl Generations {
     }
 
     fn remove_old(&mut self, cx: &mut Context) {
-        let others = cx.control.members().filter(|member| member.id != cx.setup.id);
+        let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
         let members: Vec<(String, Option<u64>)> = others
             .map(|member| {
                 let beat = cx.peers.health.beat(member.id);

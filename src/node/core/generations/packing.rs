@@ -300,7 +300,7 @@ impl Generations {
     /// Does the next step of the pack, if there is one. `master`: this node's mastership.
     pub fn poll_pack(&mut self, master: Option<MasterOf>, cx: &mut Context) {
         let Some(pack) = cx.control.pack().cloned() else { return };
-        if self.pack.id() != Some(pack.id) {
+        if self.pack.id() != Some(pack.id) || cx.is_witness() {
             return;
         }
         match &pack.seal {

@@ -71,7 +71,7 @@ fn likely_source(cx: &Context) -> NodeId {
     let elected = cx.control.mastership().map(|mastership| mastership.master);
     elected
         .filter(|id| *id != me)
-        .or_else(|| cx.control.members().map(|member| member.id).find(|id| *id != me))
+        .or_else(|| cx.control.data_members().map(|member| member.id).find(|id| *id != me))
         .unwrap_or(me)
 }
 
@@ -195,6 +195,9 @@ impl Generations {
 impl Generations {
     /// Begins or continues a rebase if this node's file is not the current one.
     pub fn poll_rebase(&mut self, cx: &mut Context) {
+        if cx.is_witness() {
+            return;
+        }
         self.poll_tail_fetch(cx);
         self.poll_fetch(cx);
         match &self.rebase {

@@ -257,7 +257,7 @@ impl Generations {
     fn next_source(&mut self, cx: &mut Context) {
         let me = cx.setup.id;
         let others: Vec<NodeId> =
-            cx.control.members().map(|member| member.id).filter(|id| *id != me).collect();
+            cx.control.data_members().map(|member| member.id).filter(|id| *id != me).collect();
         let now = cx.now;
         let Some(fetch) = &mut self.tail_fetch else { return };
         if let Goal::Floor(_) = fetch.goal {

@@ -313,7 +313,7 @@ impl Context {
                 continue;
             }
             let me = self.setup.id;
-            let others = self.control.members().map(|it| it.id.0).filter(|id| *id != me.0);
+            let others = self.control.data_members().map(|it| it.id.0).filter(|id| *id != me.0);
             let waits_for = match &it.why {
                 Why::New | Why::Nobody(_) => others.collect(),
                 _ => Vec::new(),

@@ -162,7 +162,7 @@ impl Mending {
                 == PeerStatus::Alive
         };
         let me = cx.setup.id;
-        let others = cx.control.members().map(|member| member.id).filter(|id| *id != me);
+        let others = cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
         others.filter(|id| !case.tried.contains_key(id)).find(is_there)
     }
 
@@ -386,7 +386,7 @@ impl Mending {
             let until = case.anchor.map_or_else(Default::default, |tip| tip.seq);
             return self.end_case(Why::Uncommitted(until), cx);
         }
-        if cx.control.members().count() <= 1 {
+        if cx.control.data_members().count() <= 1 {
             self.end_case(Why::Alone, cx);
             return after_repair(cx);
         }

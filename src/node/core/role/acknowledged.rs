@@ -84,6 +84,9 @@ impl Role {
     pub fn advance_acknowledged(&mut self, cx: &mut Context) {
         let (me, durability) = (cx.setup.id, cx.durability());
         let Role::Master(master) = &*self else { return };
+        if master.has_new_voters {
+            return;
+        }
         let mark = master.quorum.acknowledged(durability, me).unwrap_or_default();
         if mark > cx.acknowledged.upto {
             cx.acknowledged.upto = mark;

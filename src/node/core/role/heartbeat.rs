@@ -62,6 +62,7 @@ impl Role {
         beat.in_step = self.in_step(cx);
         beat.failing = self.failing(cx).unwrap_or_default();
         beat.drained_for = self.drained_for(cx).map_or(0, |heir| heir.0);
+        self.put_voters(beat, cx);
         beat.opening_moved_bytes = self.opening_moved_bytes();
         beat.acknowledged_seq = if beat.open { cx.acknowledged().0 } else { 0 };
     }
@@ -83,6 +84,7 @@ impl Role {
             Role::Slave(slave) if !slave.is_prefix(tip) => "connecting to the master",
             Role::Slave(slave) if slave.announced.seq > cx.file.durable.seq => "catching up",
             Role::Slave(_) => "in step",
+            Role::None if cx.is_witness() => "votes, keeps no data",
             Role::None => "waiting for an election",
         };
         text.into()

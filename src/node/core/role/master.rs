@@ -42,6 +42,10 @@ struct Acknowledged {
 pub struct Master {
     pub(super) epoch: Epoch,
     voters: Vec<NodeId>,
+    /// Its voters are not the settled ones, so it commits nothing before Raft has its `Opened`.
+    pub(super) has_new_voters: bool,
+    /// Slaves that lack durable data of this node: how many bytes have moved to each, and since when.
+    pub(super) lagging: BTreeMap<NodeId, (u64, Now)>,
     /// The position that this node must have before it opens, and a node that has it.
     floor: Position,
     floor_holder: NodeId,
@@ -93,6 +97,8 @@ impl Master {
             epoch,
             floor,
             floor_holder,
+            has_new_voters: false,
+            lagging: BTreeMap::new(),
             start: None,
             open: false,
             moved: Moved::default(),
@@ -124,7 +130,7 @@ impl Master {
     pub fn lead_all(&mut self, tip: Tip, cx: &Context) {
         let is_other = |id: &NodeId| *id != cx.setup.id;
         let slaves: Vec<NodeId> =
-            cx.control.members().map(|member| member.id).filter(is_other).collect();
+            cx.control.data_members().map(|member| member.id).filter(is_other).collect();
         self.followers.retain(|id, _| slaves.contains(id));
         for id in slaves {
             let new = || Follower::new(tip, cx.setup.pacing, cx.now);
@@ -299,6 +305,7 @@ impl Role {
             }
             self.start_epoch(cx);
         }
+        self.note_lagging(cx);
         self.poll_oid_block(cx);
         self.poll_confirm(cx);
         self.poll_held(cx);
@@ -427,9 +434,12 @@ impl Role {
         }
     }
 
-    fn advance_commit(&mut self, cx: &mut Context) {
+    pub(super) fn advance_commit(&mut self, cx: &mut Context) {
         let known = cx.file.committed;
         let Some(master) = self.master() else { return };
+        if master.has_new_voters {
+            return cx.beat_soon();
+        }
         let Some(committed) = master.quorum.committed().filter(|seq| *seq > known) else {
             // Only the acknowledged position may have changed.
             return self.advance_acknowledged(cx);

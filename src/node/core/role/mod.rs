@@ -13,6 +13,7 @@ pub mod serve;
 pub mod slave;
 #[cfg(test)]
 mod testing;
+mod voters;
 
 use crate::control::{Mastership, Settings, State};
 use crate::mutants::{self, Mutant};
@@ -48,6 +49,7 @@ impl Role {
         if cx.settings.durability != durability {
             self.advance_acknowledged(cx);
         }
+        self.open_if_settled(cx);
     }
 
     /// A master was elected in the epoch that this node has promised: this node takes its role.
@@ -64,10 +66,12 @@ impl Role {
         if elected.master == me && my_boot {
             if cx.voter.quarantined.is_none() {
                 let (voters, holder) = (elected.voters.clone(), elected.floor_holder);
-                let master = Master::new(me, epoch, voters, floor, holder, cx.now);
+                let mut master = Master::new(me, epoch, voters, floor, holder, cx.now);
+                master.has_new_voters = elected.voters != cx.control.voters()
+                    && !mutants::broken(Mutant::OpenedNotAwaited);
                 *self = Role::Master(Box::new(master));
             }
-        } else if elected.master != me {
+        } else if elected.master != me && !cx.is_witness() {
             let same = matches!(self, Role::Slave(slave) if slave.epoch == epoch);
             if !same {
                 self.follow(epoch, elected.master, elected.boot, cx);

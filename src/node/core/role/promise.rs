@@ -149,8 +149,10 @@ impl Role {
         }
         let me = cx.setup.id;
         cx.voter.lost_promise = Some(LostPromise::Written);
-        if !cx.control.voters().contains(&me) && cx.control.promise_of(me) == Epoch(0) {
-            slog::info!(cx.log, "this node is a new member, and begins to follow the master"; "epoch" => epoch.0);
+        let elected = cx.control.mastership().is_some_and(|it| it.voters.contains(&me));
+        let counts = elected || cx.control.voters().contains(&me);
+        if !counts && cx.control.promise_of(me) == Epoch(0) {
+            slog::info!(cx.log, "this node has never counted for commits, and takes part now"; "epoch" => epoch.0);
             return self.promise(epoch, cx);
         }
         slog::warn!(cx.log, "this disk had lost its promise, and Raft shows which epoch it can have been for; until the next one \

@@ -159,7 +159,7 @@ impl Role {
     /// clients which objects the last pack has removed.
     fn judge_holes(&mut self, cx: &mut Context) {
         let generation = cx.file.shelf.generation();
-        let everybody: Vec<NodeId> = cx.control.members().map(|member| member.id).collect();
+        let everybody: Vec<NodeId> = cx.control.data_members().map(|member| member.id).collect();
         let Role::Master(master) = self else { return };
         let was_told =
             |node: &Registered| node.told >= generation || mutants::broken(Mutant::HolesBeforeTold);
@@ -294,7 +294,7 @@ impl Role {
             return (now, false);
         }
         let me = cx.setup.id;
-        let mut others = cx.control.members().filter(|member| member.id != me);
+        let mut others = cx.control.data_members().filter(|member| member.id != me);
         let all_heard = others.all(|member| cx.is_heard(member.id));
         let left = match master.opened_at {
             None if all_heard => limit.0.saturating_sub(cx.file.shelf.next_free().0),

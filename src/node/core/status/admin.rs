@@ -551,7 +551,7 @@ fn what_was_done(kind: &CommandKind) -> String {
         }
         CommandKind::Pause(_) => "automatic elections are on".into(),
         CommandKind::MemberAdded(added) => format!(
-            "{} joins and fetches all data. `packmaster ctl member list` shows when it counts",
+            "{} joins. `packmaster ctl member list` shows when it counts",
             added.member.as_ref().map_or("", |member| &member.name)
         ),
         CommandKind::MemberLeaves(_) => {

@@ -263,6 +263,7 @@ fn check_seqs(beat: &Beat) -> Result<(), Disbelieved> {
         ("seq of its base", beat.seal_seq),
         ("durable seq", durable),
         ("committed seq", beat.committed_seq),
+        ("seq of its epoch start", beat.ready_seq),
     ];
     match all.into_iter().find(|(_, theirs)| *theirs > ours) {
         Some((what, theirs)) => Err(Disbelieved { what, theirs, ours }),

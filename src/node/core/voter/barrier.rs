@@ -13,13 +13,23 @@
 
 use crate::delays::PROPOSE_AGAIN_MS;
 use crate::node::core::context::Context;
+use crate::node::core::local_file::tasks::Purpose;
 use crate::node::core::voter::LostPromise;
 use crate::proto::control::Barrier;
 use crate::proto::control::command::Kind as CommandKind;
+use crate::storage::task::{DiskTask, RECOVERING};
 
 impl Context {
     /// Proposes a barrier if this node has lost its promise.
     pub fn poll_barrier(&mut self) {
+        // A witness has acknowledged no data, so it has none to recover.
+        if self.voter.recovering.is_some()
+            && self.control.mastership().is_some()
+            && self.is_witness()
+        {
+            self.voter.recovering = None;
+            self.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![RECOVERING.into()] });
+        }
         let Some(LostPromise::Unknown { barrier_proposed }) = &mut self.voter.lost_promise else {
             return;
         };

@@ -40,7 +40,7 @@ impl Context {
     /// continue, and which command begins anew on this file. This is known only when the whole Raft log is applied,
     /// since a start repeats the fences of the past. In a cluster of several nodes, the others have the right file.
     pub fn other_file(&self) -> Option<String> {
-        let alone = self.control.voters().len() == 1 && self.raft.driver.is_up_to_date();
+        let alone = self.control.voters() == [self.setup.id] && self.raft.driver.is_up_to_date();
         let current = self.control.generation().filter(|_| alone)?;
         let file = self.position();
         let is_older = file.generation < current.number;

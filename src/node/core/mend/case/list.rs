@@ -23,7 +23,7 @@ impl Mending {
         let of_base = case.blocks.first_key_value().is_some_and(|(at, _)| *at < shelf.base_end());
         of_base
             && !case.without_list
-            && cx.control.members().count() > 1
+            && cx.control.data_members().count() > 1
             && agreed_root(case.generation, case.base_hash, cx).is_some()
             && agreed_list(shelf, cx).is_none()
     }
@@ -32,7 +32,7 @@ impl Mending {
         let (now, timing) = (cx.now, cx.setup.timing.silence_ms);
         let me = cx.setup.id;
         let others: Vec<NodeId> =
-            cx.control.members().map(|member| member.id).filter(|id| *id != me).collect();
+            cx.control.data_members().map(|member| member.id).filter(|id| *id != me).collect();
         let Some(case) = &mut self.case else { return };
         let RepairStage::Listing { asked, parts, not } = &mut case.stage else { return };
         let mut busy = 0;

@@ -6,13 +6,13 @@ use crate::delays::NEWCOMER_MS;
 use crate::node::core::context::Context;
 use crate::node::core::peers::OtherDisk;
 use crate::node::core::status::admin::{member_named, try_out};
+use crate::policy::quorums::{self, Voters};
 use crate::proto::admin::{AddMember, RemoveMember, ReplaceDisk, SetMember};
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::{
     Beat, DiskReplaced, Member as MemberMessage, MemberAdded, MemberChange, MemberLeaves,
     MemberSet, Seen,
 };
-use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
 
 /// The disk on which this member runs now, if it is another one than the cluster knows.
@@ -61,10 +61,15 @@ pub(super) fn ask_replace_disk(
     };
     let voters = cx.control.voters().into_iter().filter(|voter| *voter != id);
     let behind: Vec<String> = voters.filter(|id| !has_all(id)).map(|id| cx.name_of(id)).collect();
+    if cx.control.voters() == [id] {
+        return Err(format!(
+            "only the old disk of {name} has all commits. If it is gone for good, `packmaster ctl status` shows the command for a rescue"
+        ).into());
+    }
     if !behind.is_empty() && !replace.force {
         return Err(format!(
             "{} is not in step, so the old disk of {name} may have transactions that only one other node has. Wait until `packmaster \
-             ctl status` shows all others in step. If the old disk is gone for good, use --force: nothing that a majority has is lost",
+             ctl status` shows all others in step. If the old disk is gone for good, use --force --reason TEXT: nothing that a majority has is lost",
             behind.join(" and ")
         ).into());
     }
@@ -111,7 +116,7 @@ pub(super) fn ask_add_member(
         )
         .into());
     }
-    let role = if add.learner { "learner" } else { "voter" };
+    let role = if add.role.is_empty() { &member.role } else { &add.role };
     let (member, after) =
         (MemberMessage { role: role.into(), ..member.clone() }, seen.members_changed);
     let peer = member.peer.clone();
@@ -169,7 +174,7 @@ pub(super) fn ask_set_member(
     if moves && (id == cx.setup.id || cx.is_heard(id)) && !set.force {
         return Err(format!(
             "{name} still runs, and answers at {}. Two processes of one member would endanger the data: stop it first. If this is \
-             another name for the same place, use --force",
+             another name for the same place, use --force --reason TEXT",
             member.peer
         )
         .into());
@@ -189,21 +194,32 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
     let in_step = |id: &NodeId| {
         view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.in_step || beat.open)
     };
-    let survives = |voters: &[NodeId]| {
-        voters.iter().filter(|id| in_step(id)).count().checked_sub(majority(voters.len()))
+    let votes =
+        |id: &NodeId| view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.takes_part);
+    let state = &cx.control;
+    // Changes that were asked for before count as complete, so two of them cannot each rely on the other's member.
+    let stays = |id: &NodeId| {
+        !state.is_leaving(*id) && state.member(*id).is_some_and(|it| it.role != Role::Learner)
     };
-    let voters = cx.control.voters();
-    let others: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != id).collect();
-    let (now, then) = (survives(&voters), survives(&others));
+    let survives = |without: Option<NodeId>| {
+        let [raft, data] = [state.raft_voters(), state.voters()].map(|mut voters| {
+            voters.retain(|id| stays(id) && Some(*id) != without);
+            voters
+        });
+        let may_shrink = state.may_shrink() && raft.iter().any(|id| state.is_witness(*id));
+        quorums::survives(Voters::count(&raft, votes), Voters::count(&data, in_step), may_shrink)
+    };
+    let (now, then) = (survives(None), survives(Some(id)));
     // After the last failure that it survives, the cluster would take no commits.
     if then < now && then < Some(1) {
         let told = |failures: Option<usize>| match failures {
             None => "would take no commits".to_owned(),
+            Some(0) => "survives no failure".to_owned(),
             Some(1) => "survives one failure".to_owned(),
             Some(more) => format!("survives {more} failures"),
         };
         return Err(format!(
-            "now the cluster {}; without {name} it {}. Add another node first, or use --force",
+            "now the cluster {}; without {name} it {}. Add another node first, or use --force --reason TEXT",
             told(now),
             told(then)
         )

@@ -1,0 +1,90 @@
+//! Follows the data voters through the elections, and checks QuorumsOverlap and NothingBeforeOpened.
+//!
+//! Commands are seen when they are proposed, and some of them are never applied. So an epoch can have several possible sets of voters.
+//! What is certain is which epochs have committed something.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use packmaster::proto::control::Elect;
+
+use super::Ledger;
+
+/// Nodes, numbered from 0.
+type Set = BTreeSet<usize>;
+
+#[derive(Default)]
+pub(super) struct Voters {
+    /// The voters that were proposed for each epoch; at 0 the first ones.
+    proposed: BTreeMap<u64, Vec<Set>>,
+    /// Epochs for which `Opened` was proposed.
+    opened: BTreeSet<u64>,
+    /// Epochs that have committed a transaction.
+    committed: BTreeSet<u64>,
+}
+
+pub(super) fn most(voters: &Set, like_that: impl Fn(usize) -> bool) -> bool {
+    2 * voters.iter().filter(|node| like_that(**node)).count() > voters.len()
+}
+
+fn nodes(ids: &[u64]) -> Set {
+    ids.iter().map(|id| *id as usize - 1).collect()
+}
+
+impl Voters {
+    pub(super) fn new(first: Set) -> Voters {
+        Voters { proposed: [(0, vec![first])].into(), ..Voters::default() }
+    }
+
+    pub(super) fn of(&self, epoch: u64) -> &[Set] {
+        self.proposed.range(..=epoch).next_back().expect("the first voters").1
+    }
+
+    pub(super) fn epochs(&self) -> impl DoubleEndedIterator<Item = u64> {
+        self.proposed.keys().copied()
+    }
+
+    pub(super) fn since(&self, epoch: u64) -> impl Iterator<Item = &Set> {
+        self.proposed.range(epoch..).flat_map(|(_, sets)| sets)
+    }
+
+    /// The sets that may be the settled one when `epoch` is elected: that of the last commit, or one that has opened since.
+    fn settled_before(&self, epoch: u64) -> Vec<&Set> {
+        let last = self.committed.range(..epoch).next_back().copied().unwrap_or(0);
+        let epochs = self.opened.range(last..epoch).copied().chain([last]);
+        epochs.flat_map(|epoch| self.of(epoch)).collect()
+    }
+
+    pub(super) fn on_elect(&mut self, elect: &Elect) {
+        let (reported, settled) = (nodes(&elect.reported), self.settled_before(elect.epoch));
+        let meets_every_majority = |voters: &&Set| {
+            let missed = most(voters, |node| !reported.contains(&node));
+            reported.is_subset(voters) && (!missed || elect.lives != 0)
+        };
+        assert!(
+            settled.iter().any(meets_every_majority),
+            "violated QuorumsOverlap: epoch {} is elected by {reported:?}, but the voters are one of {settled:?} (counted from 0)",
+            elect.epoch
+        );
+        self.proposed.entry(elect.epoch).or_default().push(nodes(&elect.voters));
+    }
+
+    pub(super) fn on_commit(&mut self, epoch: u64) {
+        if epoch == 0 || !self.committed.insert(epoch) {
+            return;
+        }
+        let settled = self.settled_before(epoch);
+        assert!(
+            self.opened.contains(&epoch)
+                || self.of(epoch).iter().any(|voters| settled.contains(&voters)),
+            "violated NothingBeforeOpened: epoch {epoch} commits with the new voters {:?} (counted from 0) before it has opened in Raft",
+            self.of(epoch)
+        );
+    }
+}
+
+impl Ledger {
+    /// To be called when `Opened` is proposed.
+    pub fn on_opened(&mut self, epoch: u64) {
+        self.voters.opened.insert(epoch);
+    }
+}
