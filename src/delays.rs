@@ -59,7 +59,7 @@ pub const PROPOSE_AGAIN_MS: u64 = 300;
 pub const FENCE_AGAIN_MS: u64 = 100;
 /// What a heartbeat says about third nodes is ignored when the heartbeat is older than this.
 pub const VIEW_VALID_MS: u64 = 1000;
-/// Elections that are held only so that a recovered node counts again are at least this far apart.
+/// Elections that are held only so that a recovered node counts again are at least this far apart, for each process.
 pub const RECOVER_ELECTION_EVERY_MS: u64 = 60_000;
 /// A master calls a slave absent that has lacked its durable data for this long without any progress.
 pub const SLAVE_STALLED_MS: u64 = 1000;

@@ -22,6 +22,9 @@ enum Command {
     Playground(tools::playground::Args),
     /// Run one node
     Node(node::Args),
+    /// Form a new cluster
+    #[command(subcommand)]
+    Cluster(node::init::Verb),
     /// Manage a running cluster
     Ctl(ctl::Args),
     /// Keep a copy of a Durus file up to date, without a cluster
@@ -43,6 +46,7 @@ fn main() -> ExitCode {
     match Cli::parse().command {
         Command::Playground(args) => tools::playground::run(args),
         Command::Node(args) => node::run(args),
+        Command::Cluster(verb) => node::init::run(verb),
         Command::Ctl(args) => ctl::run(args),
         Command::Replicate(args) => tools::replicate::run(args),
         Command::Source(args) => tools::replicate::serve::run(args),

@@ -9,28 +9,24 @@
 //! `target/bench/pack.svg` shows all commits over time, with the phases of the pack. The last line of the output has
 //! all figures as JSON.
 
+mod steady;
+
 use std::fs;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle, sleep};
+use std::thread::sleep;
 use std::time::Duration;
 
-use cluster_tests::client::{Client, Committed, Loaded};
 use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::journal::longest_gap;
 use cluster_tests::{bigfile, stock};
 use plotters::prelude::*;
 use serde_json::json;
+use steady::{Answer, Load, quantile_of};
 
 const OBJECTS: u64 = 1_000_000;
 /// Mean length of the text in an object, in bytes. An object takes about 300 bytes in the file.
 const TEXT: usize = 190;
-const CLIENTS: usize = 8;
-/// Loads between two commits of a client.
-const LOADS: usize = 4;
 /// Time before the pack, for comparison.
 const BEFORE: Duration = Duration::from_secs(10);
 const AFTER: Duration = Duration::from_secs(3);
@@ -71,7 +67,7 @@ fn main() {
 // ---- a pack under load ----
 
 fn under_load(cluster: &Cluster, live: &[u64]) -> serde_json::Value {
-    let load = Load::start(cluster, live);
+    let load = Load::start(&cluster.nodes, live);
     sleep(BEFORE);
     let asked = monotonic();
     cluster.ctl(&["pack"]).done();
@@ -258,96 +254,4 @@ fn late_slave(cluster: &mut Cluster, local_build_s: f64) -> serde_json::Value {
         row.fetched_bytes
     );
     json!({ "in_step_s": took, "local_build_s": local, "times": took / local, "fetched_bytes": row.fetched_bytes })
-}
-
-// ---- clients ----
-
-/// The times of a request and of its answer, in seconds.
-#[derive(Clone, Copy)]
-struct Answer {
-    begun: f64,
-    told: f64,
-}
-
-/// Commits, loads, and errors.
-type Told = (Vec<Answer>, Vec<Answer>, Vec<String>);
-
-struct Load {
-    stop: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<Told>>,
-}
-
-impl Load {
-    fn start(cluster: &Cluster, live: &[u64]) -> Load {
-        let stop = Arc::new(AtomicBool::new(false));
-        let threads = (0..CLIENTS).map(|nth| {
-            let to = cluster.nodes[nth % cluster.nodes.len()].durus;
-            // Each client has objects that no other client stores.
-            let own: Vec<u64> = live.iter().copied().skip(nth + 1).step_by(CLIENTS).collect();
-            let stop = stop.clone();
-            thread::spawn(move || work(to, nth, &own, &stop))
-        });
-        Load { stop: stop.clone(), threads: threads.collect() }
-    }
-
-    fn finish(self) -> (Vec<Answer>, Vec<Answer>, usize) {
-        self.stop.store(true, Ordering::Relaxed);
-        let (mut commits, mut loads, mut errors) = (Vec::new(), Vec::new(), 0);
-        for thread in self.threads {
-            let (stored, loaded, failed) = thread.join().expect("join a client thread");
-            commits.extend(stored);
-            loads.extend(loaded);
-            errors += failed.len();
-            failed.iter().for_each(|why| eprintln!("{why}"));
-        }
-        commits.sort_by(|a: &Answer, b| a.told.total_cmp(&b.told));
-        (commits, loads, errors)
-    }
-}
-
-fn work(to: SocketAddr, nth: usize, own: &[u64], stop: &AtomicBool) -> Told {
-    let (mut commits, mut loads, mut errors) = (Vec::new(), Vec::new(), Vec::new());
-    let mut client = Client::connect(to).expect("connect");
-    let mut place = nth * 7919;
-    while !stop.load(Ordering::Relaxed) {
-        let mut last = None;
-        for _ in 0..LOADS {
-            place = (place + 104_729) % own.len();
-            let begun = monotonic();
-            match client.load(own[place]) {
-                Ok(Loaded::Record(record)) => last = Some((own[place], record)),
-                other => errors.push(format!("client {nth}: load of {}: {other:?}", own[place])),
-            }
-            loads.push(Answer { begun, told: monotonic() });
-        }
-        let Some((oid, mut record)) = last else { break };
-        change(&mut record);
-        let begun = monotonic();
-        match client.commit(&[(oid, record)]) {
-            Ok(Committed::Yes) => commits.push(Answer { begun, told: monotonic() }),
-            Ok(Committed::Conflict) => errors.push(format!("client {nth}: a conflict")),
-            Err(error) => {
-                errors.push(format!("client {nth}: {error}"));
-                break;
-            }
-        }
-    }
-    (commits, loads, errors)
-}
-
-/// Changes one letter of the text, so that length and references stay the same.
-fn change(record: &mut [u8]) {
-    let len = u32::from_be_bytes(record[8..12].try_into().expect("4 bytes")) as usize;
-    // Four bytes of pickle follow the text.
-    if let Some(letter) = record.get_mut(12 + len - 5) {
-        *letter = b'a' + (*letter + 1) % 26;
-    }
-}
-
-/// Quantile of unsorted values. 1.0 is the greatest value.
-fn quantile_of(values: &[f64], quantile: f64) -> f64 {
-    let mut values = values.to_vec();
-    values.sort_by(f64::total_cmp);
-    let place = ((values.len() as f64 * quantile).ceil() as usize).saturating_sub(1);
-    values.get(place).copied().unwrap_or(f64::NAN)
 }

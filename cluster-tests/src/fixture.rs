@@ -222,14 +222,15 @@ impl Fixture {
 
 /// Checks that all running nodes have the same file, and compares the clients' sessions with it.
 fn judge(cluster: &Cluster, sessions: Vec<Session>) -> Judged {
+    let running = cluster.running().into_iter().map(|i| &cluster.nodes[i]);
     let current: Vec<PathBuf> =
-        cluster.running().into_iter().map(|i| cluster.nodes[i].file()).collect();
+        running.filter(|node| !node.is_witness).map(|node| node.file()).collect();
     let paths: Vec<&Path> = current.iter().map(PathBuf::as_path).collect();
     assert_same_bytes(&paths);
     let tip = check_file(paths[0]).tip().chain;
     let mut files = Files::default();
     // Nodes that are no members any more may have the only copy of an early generation.
-    for node in cluster.nodes.iter().filter(|node| node.data.exists()) {
+    for node in cluster.nodes.iter().filter(|node| node.data.exists() && !node.is_witness) {
         files.read(&node.data);
     }
     let (initial, order) = files.order(tip);

@@ -7,6 +7,7 @@ use serde::Deserialize;
 pub struct Status {
     pub version: u32,
     pub cluster: String,
+    pub cluster_id: Option<String>,
     /// `healthy`, `degraded` or `unavailable`.
     pub verdict: String,
     pub summary: String,
@@ -134,8 +135,9 @@ impl Status {
         let packing = self.pack.is_some() || self.pack_again.is_some();
         let place = |node: &Node| (node.generation, node.seq, node.offset, node.chain.clone());
         let settled = |node: &Node| node.committed_seq == node.seq && node.durable_seq == node.seq;
+        let nodes: Vec<&Node> = self.nodes.iter().filter(|node| node.role != "witness").collect();
         !packing
-            && self.nodes.iter().all(|node| settled(node) && Some(node.generation) == current)
-            && self.nodes.windows(2).all(|pair| place(&pair[0]) == place(&pair[1]))
+            && nodes.iter().all(|node| settled(node) && Some(node.generation) == current)
+            && nodes.windows(2).all(|pair| place(pair[0]) == place(pair[1]))
     }
 }

@@ -76,6 +76,7 @@ const LONG_SEEDS: u64 = 3000;
 const ROT_SEEDS: u64 = 100;
 const MEMBER_SEEDS: u64 = 70;
 const WITNESS_SEEDS: u64 = 40;
+const LOSS_SEEDS: u64 = 25;
 
 /// Rare branches of the nodes, each of which must be reached in some seed.
 const SOMETIMES: [&str; 108] = [
@@ -361,6 +362,31 @@ fn two_data_nodes_and_a_witness_under_faults() {
 fn four_data_nodes_and_a_witness_under_faults() {
     let options = Options { nodes: 5, ..Options::with_witness() };
     all_happen(&options, WITNESS_SEEDS / 4, &["elected without all data nodes"]);
+}
+
+#[test]
+fn disks_are_lost_and_reset_while_members_change() {
+    let damage =
+        [weight::IMAGE, weight::ROLLBACK, weight::REPLACE, weight::LOSE].map(|kind| (kind, 12));
+    let favour = [&damage[..], &[(weight::ROT_MOST, 0)]].concat();
+    let options =
+        Options { spares: 2, two_stay: true, siege_permille: 0, favour, ..Options::default() };
+    all_happen(
+        &options,
+        LOSS_SEEDS,
+        &["disk: replaced", "disk: Raft log lost", "election: the voters change"],
+    );
+}
+
+#[test]
+fn a_cluster_is_rescued_under_faults() {
+    let options = Options {
+        rescue: true,
+        siege_permille: 0,
+        durability: Some("majority"),
+        ..Options::default()
+    };
+    all_happen(&options, LOSS_SEEDS, &["rescue", "old disk after a rescue"]);
 }
 
 /// Runs this many seeds, in which each of `wanted` must be counted. `SIM_FIRST` and `SIM_COUNT` select other seeds.

@@ -10,6 +10,7 @@ use super::model::{CertificateStatus, NodeStatus, PackNode, Status, Verdict};
 use super::shell::{printable, quoted};
 use super::view::ClusterView;
 use crate::policy::disk_space;
+use crate::policy::quorums::{self, Voters};
 use crate::proto::control::{Beat, Member, Process, QuarantineCause};
 use crate::storage::task::CURRENT;
 use crate::types::NodeId;
@@ -144,6 +145,11 @@ pub enum Advice {
         /// The names of those nodes, as one text.
         away: String,
     },
+    /// Too few nodes have their data or their votes.
+    Rescue {
+        /// The peer address of the node that answers.
+        peer: String,
+    },
     /// Commits wait; the history shows the last decisions.
     ReadHistory,
     /// Elections are paused.
@@ -204,6 +210,7 @@ impl Advice {
             Advice::GoOnWithMajority { .. } => {
                 "packmaster ctl config set durability majority".to_owned()
             }
+            Advice::Rescue { peer } => format!("packmaster ctl rescue show {}", quoted(peer)),
             Advice::ReadHistory => "packmaster ctl history".to_owned(),
             Advice::Resume => "packmaster ctl resume".to_owned(),
             Advice::CancelPack => "packmaster ctl pack --cancel".to_owned(),
@@ -266,7 +273,8 @@ impl Advice {
             Advice::CheckConfiguration { at, why } => format!("{at}: {why}"),
             Advice::FreeSpaceToPack { at, why } => format!("{at} {why}"),
             Advice::GoOnWithMajority { away } => format!("commits continue without {away}"),
-            Advice::ReadHistory => "shows what happened".to_owned(),
+            Advice::Rescue { .. } => "only if the missing disks are gone for good: shows what is left, and changes nothing".to_owned(),
+Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),
             Advice::CancelPack => "a node failed to pack, see its log".to_owned(),
             Advice::FollowPack => "follow the pack".to_owned(),
@@ -383,6 +391,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     if status.verdict == Verdict::Unavailable {
         given.push(Advice::ReadHistory);
     }
+    given.extend(rescue(view));
     if status.paused {
         given.push(Advice::Resume);
     }
@@ -411,6 +420,10 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
         return Some(Advice::FreeSpaceToStart { at, why });
     }
     match view.other_disks.get(&NodeId(member.id)) {
+        // Without a Raft leader, or without another copy of the data, the command would be refused.
+        Some(true) if view.raft_leader.is_none() || view.voters() == [NodeId(member.id)] => {
+            return None;
+        }
         Some(true) => return Some(Advice::ReplaceDisk { at }),
         Some(false) => return Some(Advice::Watch { at }),
         None => {}
@@ -511,6 +524,24 @@ fn others_suffice(view: &ClusterView, member: &Member) -> bool {
     };
     let voters = view.raft_voters();
     2 * voters.iter().filter(|id| remembers(id)).count() > voters.len()
+}
+
+/// The last resort, if the nodes that answer cannot elect a Raft leader or a master.
+fn rescue(view: &ClusterView) -> Option<Advice> {
+    let raft = Voters::count(&view.raft_voters(), |id| view.takes_part(*id));
+    let has_data =
+        |id: &NodeId| view.fresh_beat(*id).is_some_and(|beat| beat.quarantined.is_none());
+    let data = Voters::count(&view.voters(), has_data);
+    let is_stuck = match &view.state.mastership {
+        Some(_) => quorums::survives(raft, data, view.may_shrink()).is_none(),
+        // There was a cluster, but no Raft log remembers it.
+        None => {
+            view.raft_leader.is_none()
+                && view.beat(view.own).is_some_and(|it| it.rejoins && !it.raft_blank)
+        }
+    };
+    let peer = view.member(view.own)?.peer.clone();
+    (is_stuck && !has_successor(view)).then_some(Advice::Rescue { peer })
 }
 
 /// A node with a higher priority is in step and could become master.

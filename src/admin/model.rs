@@ -57,6 +57,9 @@ pub struct Status {
     pub phase: Phase,
     /// Number of decisions ever made, which is the number of the newest one in the history.
     pub decisions: u64,
+    /// 32 random hex digits that no other cluster has; `null` before the first election. A rescue changes it.
+    #[serde(default)]
+    pub cluster_id: Option<String>,
 }
 
 /// Whether the cluster takes commits, and whether something is wrong.

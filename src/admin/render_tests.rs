@@ -19,6 +19,7 @@ fn three() -> Status {
     let generation =
         GenerationStatus { number: 3, base_hash: "ab".repeat(20), cut_seq: 10, since: None };
     Status {
+        cluster_id: None,
         version: 1,
         cluster: "shop".into(),
         verdict: Verdict::Healthy,

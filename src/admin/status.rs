@@ -45,6 +45,7 @@ pub fn status(view: &ClusterView) -> Status {
         next: Vec::new(),
         answered_by: view.name(view.own),
         phase: phase(view),
+        cluster_id: non_empty(&hex(state.rescues.last().unwrap_or(&state.origin))),
         decisions: state.decisions,
     };
     status.summary = summary::summary(view, &status);

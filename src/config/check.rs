@@ -29,7 +29,7 @@ type Result<T> = std::result::Result<T, ConfigError>;
 impl RawConfig {
     pub fn check(self) -> Result<Config> {
         check_name("cluster", &self.cluster)?;
-        let members = check_members(&self.member)?;
+        let members = check_members(&super::join::members(&self)?)?;
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let me = members.iter().find(|member| member.name == self.node).ok_or_else(|| {
             let known = names.join(", ");
@@ -56,7 +56,11 @@ impl RawConfig {
             import: self.import,
             keep_generations,
             timing: check_timing(self.timing)?,
-            limits: check_limits(self.limits, members.len())?,
+            limits: check_limits(
+                self.limits,
+                members.len() + self.join.as_ref().map_or(0, Vec::len),
+            )?,
+            join: self.join,
             log: check_log(self.log)?,
             members,
         })
@@ -398,7 +402,7 @@ fn check_name(key: &str, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn check_address(key: &str, address: &str) -> Result<()> {
+pub(super) fn check_address(key: &str, address: &str) -> Result<()> {
     check_tcp(address).map_err(|why| invalid(key, why.to_string()))
 }
 
@@ -406,7 +410,7 @@ fn check_durus(key: &str, address: &str) -> Result<DurusAddress> {
     address.parse().map_err(|why: AddressError| invalid(key, why.to_string()))
 }
 
-fn invalid(key: impl Into<String>, why: impl Into<String>) -> ConfigError {
+pub(super) fn invalid(key: impl Into<String>, why: impl Into<String>) -> ConfigError {
     ConfigError::Invalid { key: key.into(), why: why.into() }
 }
 

@@ -68,13 +68,12 @@ pub fn run(args: Args) -> ExitCode {
                     return ExitCode::FAILURE;
                 }
                 let (me, count) = (config.me(), config.members.len());
-                println!(
-                    "{}: valid; node {} ({}) of cluster {} with {count} members",
-                    file.display(),
-                    me.name,
-                    me.id,
-                    config.cluster
-                );
+                let (name, cluster) = (&me.name, &config.cluster);
+                let what = match config.join {
+                    None => format!("{name} ({}) of cluster {cluster} with {count} members", me.id),
+                    Some(_) => format!("{name} of cluster {cluster}, at {}", me.peer),
+                };
+                println!("{}: valid; node {what}", file.display());
                 ExitCode::SUCCESS
             }
             Err(error) => {

@@ -8,6 +8,7 @@ mod address;
 mod check;
 mod command;
 mod host;
+mod join;
 mod networks;
 mod raw;
 mod single;
@@ -60,6 +61,9 @@ pub struct Config {
     pub tls: Tls,
     /// All members in the order of their ids, including this node.
     pub members: Vec<Member>,
+    /// Peer addresses at which this node finds its cluster, in place of a list of members. Then `members` has only this node, with the
+    /// id 1, until `node::join` has filled in what the cluster says.
+    pub join: Option<Vec<String>>,
     pub timing: RawTiming,
     pub limits: Limits,
     pub log: Log,

@@ -17,6 +17,10 @@ pub struct RawConfig {
     pub node: String,
     pub data: PathBuf,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub join: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub advertise: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub import: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub durability: Option<String>,
@@ -28,6 +32,7 @@ pub struct RawConfig {
     pub ctl: RawCtl,
     #[serde(default, skip_serializing_if = "is_empty")]
     pub tls: RawTls,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub member: Vec<RawMember>,
     #[serde(default, skip_serializing_if = "is_empty")]
     pub timing: RawTiming,

@@ -243,6 +243,9 @@ impl State {
             mastership.generation = self.generation().expect("checked").clone();
             self.cancel_by_election(at);
         }
+        if self.mastership.is_none() {
+            self.origin = Some(self.hash_of_disks());
+        }
         if self.mastership.is_none() || mutants::broken(Mutant::SettledAtElection) {
             self.settled_voters = mastership.voters.clone();
         }

@@ -307,7 +307,7 @@ fn who_may_be_elected() {
     with(|it| it.voters = vec![2, 3], "not among the voters");
     with(|it| it.voters = vec![1, 2, 2], "not distinct");
     with(|it| it.voters = vec![1, 2, 3, 4], "node 4 cannot be a data voter");
-    with(|it| it.voters = vec![1], "differ by more than one");
+    with(|it| it.reported = vec![1], "less than half");
     with(|it| it.floor = None, "no floor");
     with(|it| it.floor.as_mut().unwrap().tip = None, "no tip");
     with(|it| it.floor.as_mut().unwrap().base_hash = Bytes::new(), "0 bytes, not 20");

@@ -87,6 +87,7 @@ impl State {
             promises: self.promises.iter().map(|(node, epoch)| (node.0, epoch.0)).collect(),
             applied: self.applied,
             settled_voters: self.settled_voters.iter().map(|id| id.0).collect(),
+            origin: self.origin.map(|id| Bytes::copy_from_slice(&id)).unwrap_or_default(),
             raft_voters: self.raft_voters.iter().map(|id| id.0).collect(),
             leaving: self.leaving.iter().map(|id| id.0).collect(),
             last_node: self.last_node.0,
@@ -104,6 +105,13 @@ impl State {
             return Err(StateError::Format(state.format));
         }
         from_message(state).map_err(StateError::Invalid)
+    }
+}
+
+impl Member {
+    /// As nodes describe it to each other.
+    pub fn message(&self) -> pb::Member {
+        put_member(self)
     }
 }
 
@@ -147,6 +155,7 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
         rested: Rested { since_wall_us: state.rested_wall_us, failed: state.rested_failed },
         applied: state.applied,
         settled_voters: state.settled_voters.iter().copied().map(NodeId).collect(),
+        origin: state.origin[..].try_into().ok(),
         raft_voters: state.raft_voters.iter().copied().map(NodeId).collect(),
         leaving: state.leaving.iter().copied().map(NodeId).collect(),
         last_node: NodeId(state.last_node),

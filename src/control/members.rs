@@ -20,6 +20,8 @@
 //! with other voters commits nothing before Raft has its `Opened`, which proves that a majority of them has everything. So a change that
 //! never opens has no effect. Models: `raft_voters` and `data_voters` in cluster-tests.
 
+use sha1::{Digest, Sha1};
+
 use super::apply::{AUTOMATIC, About, Decided, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_member;
 use super::member_set::because;
@@ -30,8 +32,17 @@ use crate::types::NodeId;
 
 /// More voters make every commit slower without making the data safer.
 pub const MEMBERS_MAX: usize = 7;
+/// No member has an id from here on. A node that asks to join under such an id is given the next free one.
+pub const PROVISIONAL_ID_MIN: u64 = NUMBER_MAX;
 
 impl State {
+    /// The ids of disks are random, so this is, too. Every node computes the same.
+    pub(super) fn hash_of_disks(&self) -> [u8; 16] {
+        let disks: Vec<u8> =
+            self.members.values().filter_map(|it| it.disk_uuid).flatten().collect();
+        Sha1::digest(disks)[..16].try_into().expect("SHA-1 has 20 bytes")
+    }
+
     pub(super) fn on_member_up(&mut self, at: u64, up: &pb::MemberUp) -> Decided {
         let mut member = get_member(up.member.as_ref().ok_or("no member is named")?)?;
         for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {

@@ -52,7 +52,7 @@ mod state;
 pub use apply::command;
 pub(crate) use apply::{Applied, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
-pub use members::MEMBERS_MAX;
+pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub use refusal::Refusal;
 pub(crate) use settings::Settings;
 pub(crate) use state::{BuiltBase, Fencing, Pack, Rested, Seal};

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::State;
+use super::apply::AUTOMATIC;
 use crate::replication::quorum::{DURABILITIES, Durability};
 
 /// The value that restores the default.
@@ -63,7 +64,7 @@ pub struct Definition {
 }
 
 /// All settings, in the order in which they are shown.
-pub const TABLE: [Definition; 13] = [
+pub const TABLE: [Definition; 15] = [
     Definition {
         name: "pack.garbage_share",
         kind: Kind::Number { min: 0, max: 99 },
@@ -150,6 +151,20 @@ pub const TABLE: [Definition; 13] = [
         help: "limit for what a verification reads on each node; 0: no limit",
     },
     Definition {
+        name: "repair.replaced_disk",
+        kind: Kind::Choice(&["manual", AUTOMATIC]),
+        unit: "",
+        default: "manual",
+        help: "manual: a member's new disk waits for `ctl member replace`; automatic: it is let in while all other voters are in step",
+    },
+    Definition {
+        name: "repair.replace_after",
+        kind: Kind::Duration,
+        unit: "time",
+        default: "10m",
+        help: "how long the old disk must have been silent before a new one is let in automatically; 0s: at once",
+    },
+    Definition {
         name: DURABILITY,
         kind: Kind::Choice(&DURABILITIES),
         unit: "",
@@ -184,6 +199,8 @@ pub struct Settings {
     pub keep_age_us: u64,
     /// 0: no limit.
     pub keep_bytes: u64,
+    /// A new disk is let in when the old one has been silent for this long. None: only by an administrator.
+    pub replace_after_ms: Option<u64>,
     pub durability: Durability,
 }
 
@@ -218,6 +235,8 @@ impl Settings {
                 .filter(|count| *count > 0),
             keep_age_us: number("keep.age") * 1_000_000,
             keep_bytes: number("keep.bytes"),
+            replace_after_ms: (value("repair.replaced_disk") == Value::Choice(AUTOMATIC))
+                .then(|| number("repair.replace_after") * 1000),
             durability: match value(DURABILITY) {
                 Value::Choice(name) => Durability::from_name(name).unwrap_or(Durability::Majority),
                 _ => Durability::Majority,

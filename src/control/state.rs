@@ -370,6 +370,8 @@ pub struct State {
     pub(super) last_node: NodeId,
     /// Raft index of the last change of the members; 0: none. A new change must name it.
     pub(super) members_changed: u64,
+    /// Tells this cluster from others with the same name and the same data. A rescue keeps it.
+    pub(super) origin: Option<[u8; 16]>,
     /// The rescues that this cluster began with, oldest first (see `rescue`).
     pub(super) rescues: Vec<[u8; 16]>,
     /// Raft index of the last command.

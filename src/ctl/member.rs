@@ -21,7 +21,7 @@ pub enum Verb {
     List,
     /// Add a node that is running and asks to join
     #[command(after_help = "\
-On the new host, list the present members and the new one in the configuration, and start the node with an empty data
+On the new host, put the peer address of a member into `join` in the configuration, and start the node with an empty data
 directory. It asks the others to join, and waits for this command. The other configurations need no change.
 Example: packmaster ctl member add n4")]
     Add(Add),

@@ -168,20 +168,30 @@ impl Remains {
         Ok(MissingData { transactions, more, open: self.open_question() })
     }
 
-    fn whole_voters(&self) -> usize {
+    /// How many of these members are left undamaged.
+    fn whole(&self, names: &[String]) -> usize {
         let is_whole =
             |name: &&String| self.survivors.iter().any(|it| it.name == **name && it.is_whole());
-        self.known().voters.iter().filter(is_whole).count()
+        names.iter().filter(is_whole).count()
     }
 
     fn is_majority(&self) -> bool {
-        self.whole_voters() >= majority(self.known().voters.len())
+        let Known { voters, witnesses, .. } = self.known();
+        let needed =
+            if witnesses.is_empty() { majority(voters.len()) } else { voters.len().div_ceil(2) };
+        self.knows_all_decisions() && self.whole(&voters) >= needed
+    }
+
+    /// Whether a majority of Raft's voters is left.
+    fn knows_all_decisions(&self) -> bool {
+        let voters = self.known().raft_voters;
+        self.whole(&voters) >= majority(voters.len())
     }
 
     /// Why more may be lost than the survivors show; None if they show everything.
     fn open_question(&self) -> Option<String> {
-        let Known { voters, is_local, .. } = self.known();
-        let whole = self.whole_voters();
+        let Known { voters, is_local, witnesses, .. } = self.known();
+        let whole = self.whole(&voters);
         // Fewer nodes than this need not have what a majority has acknowledged.
         let enough = voters.len() + 1 - majority(voters.len()).min(voters.len());
         match () {
@@ -193,6 +203,12 @@ impl Remains {
                 "{whole} of {} voters are left undamaged, and the others can have acknowledged commits without them",
                 voters.len()
             )),
+            () if !witnesses.is_empty() && whole < voters.len() && !self.knows_all_decisions() => {
+                Some(
+                    "with the witness, a missing voter can have continued without the survivors"
+                        .into(),
+                )
+            }
             () => None,
         }
     }
@@ -303,7 +319,8 @@ fn show(remains: &Remains) -> Result<Answer, Failure> {
         None => {
             let _ = write!(
                 text,
-                "\nNo survivor has a usable data file. A new cluster can begin with a backup: `import` in the configuration."
+                "\nNo survivor has a usable data file. Stop a node, put a backup in place of current.durus in its data directory (cp \
+                 --remove-destination), and repeat this command with that directory."
             );
         }
         Some(best) => {
@@ -356,6 +373,7 @@ fn table(remains: &Remains) -> String {
         let tip = it.tip.unwrap_or_default();
         let state = match (&it.is, it.troubles.is_empty()) {
             (_, false) => it.troubles.join("; "),
+            _ if it.is_witness() => "witness, without data".to_owned(),
             (Is::Stopped(_), true) => "stopped, verified".to_owned(),
             (Is::Running { .. }, true) => "running".to_owned(),
         };

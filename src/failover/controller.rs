@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use super::election::{self, ElectionOutcome, Report};
 use super::health::FailureVotes;
+use super::hold_down::HoldDown;
 use super::packs::Packs;
 pub use super::packs::preflight;
 pub use super::progress::PromoteAsked;
@@ -84,9 +85,9 @@ pub struct Controller {
     /// Why no master can be elected: data may be missing, and no report that is still expected can prove otherwise.
     blocked: Option<String>,
     /// Limits how often an epoch is ended so that a recovered node counts again.
-    pub(super) recovered: Retry,
-    /// When this leader last let each member become a data voter.
-    pub(super) admitted: BTreeMap<NodeId, super::members::Admitted>,
+    pub(super) recovered: HoldDown,
+    /// Limits how often a dropped voter counts again.
+    pub(super) admitted: HoldDown,
 }
 
 impl Controller {

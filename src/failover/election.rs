@@ -27,7 +27,7 @@ mod damaged;
 use crate::control::{Fencing, State};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
-use crate::policy::eligible::{Candidate, position_counts};
+use crate::policy::eligible::{Candidate, is_meant_to_lead, position_counts};
 use crate::policy::quorums::reports_needed;
 use crate::proto::control::{Elect, GenerationRecord, Quarantine, Reason};
 use crate::replication::quorum::majority;
@@ -215,11 +215,6 @@ fn without_the_others<'a>(
         return Some((next.to_vec(), half));
     }
     (all_in && counted.len() < majority(voters)).then(|| (half.keys().copied().collect(), half))
-}
-
-/// The state decides, and not what the node knows of it: the state refuses elections of other nodes, and the node may be behind.
-fn is_meant_to_lead(state: &State, id: NodeId) -> bool {
-    state.member(id).is_some_and(|member| member.may_be_master)
 }
 
 fn may_lead(state: &State, id: NodeId, report: &Report) -> bool {

@@ -11,15 +11,7 @@ use crate::policy::quorums::reports_needed;
 use crate::proto::control::command::Kind;
 use crate::proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
 use crate::replication::quorum::majority;
-use crate::types::{Epoch, NodeId, Now};
-
-/// The leader has asked, in this epoch, that this process becomes a data voter.
-#[derive(Debug)]
-pub(super) struct Admitted {
-    boot: u64,
-    epoch: Epoch,
-    at: Now,
-}
+use crate::types::NodeId;
 
 impl Controller {
     /// In a cluster with a witness: lets a master that cannot reach a majority continue with half of its voters. The others come back
@@ -98,14 +90,9 @@ impl Controller {
         if !votes {
             return self.step(view, id, MemberRole::RaftVoter, out);
         }
-        let (boot, epoch, at) = (beat.boot, state.epoch(), view.now);
-        let has_failed_since = |last: &Admitted| {
-            last.boot == boot && last.epoch != epoch && at.since_ms(last.at) < VOTER_AGAIN_MS
-        };
-        if state.may_shrink() && self.admitted.get(&id).is_some_and(has_failed_since) {
+        if state.may_shrink() && !self.admitted.take(id, beat.boot, VOTER_AGAIN_MS, view) {
             return;
         }
-        self.admitted.insert(id, Admitted { boot, epoch, at });
         let voters = state.voters().into_iter().chain([id]).collect();
         let why = format!("{} has all data and becomes a voter", name(view, id));
         self.change_voters(view, voters, master, why, out);

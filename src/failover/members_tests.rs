@@ -134,3 +134,34 @@ fn a_voter_becomes_a_learner_and_a_voter_again() {
     role(&mut fixture, 1, "learner");
     assert_eq!(settle(&mut fixture), ["2 leads [2, 3]", "2 leads Raft"]);
 }
+
+fn two_and_a_witness() -> Fixture {
+    let mut fixture = Fixture::of(2);
+    fixture.beats.values_mut().for_each(|beat| beat.takes_part = true);
+    add(&mut fixture, 3, "witness");
+    assert_eq!(settle(&mut fixture), ["3 RaftVoter"]);
+    fixture
+}
+
+#[test]
+fn an_absent_voter_is_dropped_and_returns_but_not_again_and_again() {
+    let mut fixture = two_and_a_witness();
+    for back in [&["1 leads [1, 2]"][..], &[]] {
+        fixture.beat(1).absent = vec![2];
+        assert_eq!(settle(&mut fixture), ["1 leads [1]"]);
+        fixture.beat(1).absent.clear();
+        assert_eq!(settle(&mut fixture), back);
+    }
+    fixture.later(30_000_000);
+    assert_eq!(settle(&mut fixture), ["1 leads [1, 2]"]);
+}
+
+#[test]
+fn no_voter_is_dropped_without_a_witness_or_with_durability_all() {
+    let mut all = two_and_a_witness();
+    all.set("durability", "all");
+    for mut fixture in [Fixture::of(2), all] {
+        fixture.beat(1).absent = vec![2];
+        assert_eq!(settle(&mut fixture), [""; 0]);
+    }
+}

@@ -14,6 +14,7 @@ pub mod election;
 #[cfg(test)]
 mod fixture;
 pub mod health;
+mod hold_down;
 mod members;
 mod packs;
 mod progress;

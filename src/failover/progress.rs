@@ -5,6 +5,7 @@
 
 use super::controller::View;
 use crate::mutants::{self, Mutant};
+use crate::policy::eligible::{is_meant_to_lead, is_ready};
 use crate::proto::control::{Beat, PromoteProgress};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Now};
@@ -84,13 +85,8 @@ impl Opening {
             return None;
         }
         let could = |id: &NodeId| {
-            let may = view.state.member(*id).is_some_and(|member| member.may_be_master);
-            let fine = |beat: &Beat| {
-                beat.quarantined.is_none()
-                    && beat.failing.is_empty()
-                    && !beat.leaving
-                    && has_floor(beat)
-            };
+            let may = is_meant_to_lead(view.state, *id);
+            let fine = |beat: &Beat| is_ready(beat) && has_floor(beat);
             *id != master && may && view.is_alive(*id) && view.beat(*id).is_some_and(fine)
         };
         view.state.voters().into_iter().find(could)

@@ -3,7 +3,7 @@
 //! A node that lost its file and does not know how far it went has everything again once it has all that was committed
 //! before an epoch later than the loss (`storage::loss`). While the master is healthy, nothing else would start such an
 //! epoch, and the node would recover forever. So the leader starts one when the node has everything that the master has
-//! announced. It prefers the same master, clients wait as in any election, and it happens at most once a minute.
+//! announced. It prefers the same master, clients wait as in any election, and one process causes that at most once a minute.
 
 use super::controller::{Controller, ControllerAction, View, name};
 use crate::delays::RECOVER_ELECTION_EVERY_MS;
@@ -19,15 +19,14 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let epoch = view.state.epoch().0;
-        let awaits = |id: &NodeId| {
-            view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.awaits_epoch == epoch)
+        let is_due = |id: &NodeId| {
+            let beat = view.beat(*id).filter(|_| view.is_alive(*id));
+            let Some(beat) = beat.filter(|beat| beat.awaits_epoch == epoch) else { return false };
+            self.recovered.take(*id, beat.boot, RECOVER_ELECTION_EVERY_MS, view)
         };
-        let Some(node) = view.state.data_members().map(|it| it.id).find(awaits) else {
+        let Some(node) = view.state.data_members().map(|it| it.id).find(is_due) else {
             return false;
         };
-        if !self.recovered.take(RECOVER_ELECTION_EVERY_MS, view.now) {
-            return false;
-        }
         // Older versions would refuse a command with this reason, and their states would differ from then on.
         let known = |id| view.beat(id).is_some_and(|beat| beat.knows_recover);
         let reason = match view.state.members().all(|member| known(member.id)) {

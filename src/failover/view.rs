@@ -3,7 +3,7 @@
 use super::health::{Health, PeerStatus};
 use super::timing::Timing;
 use crate::control::State;
-use crate::policy::eligible::Candidate;
+use crate::policy::eligible::{Candidate, is_meant_to_lead, is_ready};
 use crate::proto::control::Beat;
 use crate::types::{NodeId, Now};
 
@@ -43,14 +43,10 @@ impl View<'_> {
         fit: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
         let can_take_over = |id: &NodeId| {
-            let may = self.state.member(*id).is_some_and(|member| member.may_be_master);
+            let may = is_meant_to_lead(self.state, *id);
             let fine = self.beat(*id).is_some_and(|beat| {
                 let sound = beat.rot.as_ref().is_none_or(|rot| rot.bad.is_empty());
-                beat.in_step
-                    && sound
-                    && !beat.leaving
-                    && beat.failing.is_empty()
-                    && beat.quarantined.is_none()
+                beat.in_step && sound && is_ready(beat)
             });
             *id != master && may && fine && self.is_alive(*id) && fit(*id)
         };

@@ -12,13 +12,14 @@ use tokio::sync::Notify;
 
 use super::activation::{self, ActivationError, Passed};
 use super::admission::Admission;
-use super::agreed::{self, timing};
+use super::agreed::timing;
 use super::book;
 use super::certificate::CertificateWatch;
 use super::core::{Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Setup, StartError, start};
 use super::disk_space::{NeedsSpace, when_there_is_space};
 use super::hello::Me;
 use super::identity::{self, IdentityError, mark_born, new_boot};
+use super::join;
 use super::limits::{self, Limits};
 use super::prepare::{PrepareError, Prepared, prepare};
 use super::run_loop::{Clock, Machine};
@@ -28,7 +29,6 @@ use super::server::{
 };
 use super::step_times::StepTimes;
 use super::threads;
-use super::tokens::Tokens;
 use super::whereabouts;
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
 use crate::delays::FOUND_AFTER_MS;
@@ -69,7 +69,7 @@ pub struct Args {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum NodeError {
+pub(super) enum NodeError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error("{0}")]
@@ -149,29 +149,41 @@ impl NeedsSpace for NodeError {
 }
 
 /// A node whose disk has been read and repaired.
-struct Begun {
+pub(super) struct Begun {
     prepared: Prepared,
     boot: BootId,
     core: Core,
     raft_log: RaftLog,
 }
 
-fn begin(
+/// When a node with an empty data directory forms a cluster.
+#[derive(Clone, Copy)]
+pub(super) enum Forming {
+    /// An administrator has said so.
+    Now,
+    /// If all members in its list are new as well.
+    WithAllListed,
+    Never,
+}
+
+/// `forming` and the uuid `new_disk` are for an empty data directory.
+pub(super) fn begin(
     config: &Config,
     process: &control::Process,
+    (forming, new_disk): (Forming, [u8; 16]),
     clock: Clock,
     log: &Logger,
 ) -> Result<Begun, NodeError> {
-    let prepared = prepare(config, log)?;
+    let prepared = prepare(config, new_disk, log)?;
     let boot = new_boot()?;
-    let setup = setup(config, process, &prepared, boot, log);
+    let setup = setup(config, process, &prepared, boot, forming, log);
     let (core, raft_log) =
         start(setup, clock.now()).map_err(|error| error.in_directory(&config.data))?;
     mark_born(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
     Ok(Begun { prepared, boot, core, raft_log })
 }
 
-fn guard(tls: &Tls) -> Result<(Guard, Option<CertificateWatch>), SecurityError> {
+pub(super) fn guard(tls: &Tls) -> Result<(Guard, Option<CertificateWatch>), SecurityError> {
     let (files, also_plain) = match tls {
         Tls::Absent | Tls::Unprotected => return Ok((Guard::Plain, None)),
         Tls::Both(files) => (files, true),
@@ -196,7 +208,6 @@ fn run_node(
     let name = config.me().name.clone();
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
     let host = Host::this();
-    let open = config.peer_port_is_open(&host).then(|| (config.node, config.listen.peer.clone()));
     for finding in config.findings(&host) {
         match finding {
             Finding::Odd(text) => warn!(log, "{}", text),
@@ -204,6 +215,12 @@ fn run_node(
         }
     }
     let (guard, certificate) = guard(&config.tls)?;
+    let new_disk = identity::new_uuid()?;
+    let forming = if config.join.is_some() { Forming::Never } else { Forming::WithAllListed };
+    if config.join.is_some() {
+        runtime.block_on(join::complete(&mut config, new_disk, &guard, log))?;
+    }
+    let open = config.peer_port_is_open(&host).then(|| (config.node, config.listen.peer.clone()));
     config.limits.clients.clients_max =
         limits::provide_files(config.limits.clients.clients_max, log);
     let limits = Limits::new(&config.limits, log.clone());
@@ -211,23 +228,11 @@ fn run_node(
     let clock = Clock::start();
     let times = Arc::new(StepTimes::default());
     let told_times = times.clone();
-    let begin = || begin(&config, &process, clock, log);
+    let begin = || begin(&config, &process, (forming, new_disk), clock, log);
     let begun = when_there_is_space(&config, exit_with_stdin, log, begin)?;
     let Begun { prepared, boot, mut core, raft_log } = begun;
 
-    let others = config.members.iter().map(|member| member.id).filter(|id| *id != config.node);
-    let me = Me {
-        cluster: config.cluster.clone(),
-        node: config.node,
-        name: config.me().name.clone(),
-        boot,
-        disk_uuid: prepared.known.disk_uuid,
-        agreed: agreed::of(&config).into(),
-        tokens: Tokens::new(others).map_err(IdentityError::Random)?,
-        last_node: Arc::default(),
-        moved: Arc::default(),
-        member: Arc::new(book::message(config.me())),
-    };
+    let me = Me::new(&config, boot, prepared.known.disk_uuid)?;
     let parts = Parts {
         config: Arc::new(config),
         limits: limits.clone(),
@@ -294,6 +299,7 @@ fn setup(
     process: &control::Process,
     Prepared { disk, known, founders, .. }: &Prepared,
     boot: BootId,
+    forming: Forming,
     log: &Logger,
 ) -> Setup {
     // The configuration may list other members by now. What it says about the first ones only matters until they have started.
@@ -318,7 +324,11 @@ fn setup(
         me: book::message(config.me()),
         timing: timing(&config.timing),
         limits: config.limits.clients.clone(),
-        found_after_ms: FOUND_AFTER_MS,
+        found_after_ms: match forming {
+            Forming::Now => 0,
+            Forming::WithAllListed => FOUND_AFTER_MS,
+            Forming::Never => u64::MAX,
+        },
         keep_generations: config.keep_generations,
         block_bytes: crate::pack::BLOCK_BYTES,
         fetch_bytes: FETCH_BYTES_MAX,

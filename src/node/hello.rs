@@ -4,12 +4,16 @@
 //! The connecting side speaks first. The accepting side always answers with its own hello, even if it refuses the
 //! connection, so that both sides can log what does not match.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use super::book::Book;
+use bytes::Bytes;
+
+use super::agreed;
+use super::book::{self, Book};
+use super::identity::IdentityError;
 use super::tokens::Tokens;
-use crate::config::{Member, host_and_port};
+use crate::config::{Config, Member, host_and_port};
 use crate::proto::control;
 use crate::proto::control::{Hello, Lane};
 use crate::security::{Identity, Role};
@@ -30,6 +34,8 @@ pub struct Me {
     pub tokens: Tokens,
     /// The greatest id that a member ever had; 0 while this node has no state of the cluster.
     pub last_node: Arc<AtomicU64>,
+    /// Tells this cluster from others with the same name. Set once the core knows it.
+    pub origin: Arc<OnceLock<Bytes>>,
     /// This node's configuration has another peer address than before, and the cluster does not know that yet.
     pub moved: Arc<AtomicBool>,
     /// What the configuration says about this node.
@@ -57,6 +63,11 @@ pub enum HelloError {
     Version(u32),
     #[error("it belongs to cluster {theirs:?}, but this node to {ours:?}")]
     OtherCluster { theirs: String, ours: String },
+    #[error(
+        "its data directory belongs to another cluster of the same name. If this node is to be used here: stop it, move the \
+         directory away, start it, and see `packmaster ctl status`"
+    )]
+    OtherOrigin,
     #[error("it claims to be node {0}, which is this node")]
     OwnId(NodeId),
     #[error("it claims to be node {0}, which is not a member of this cluster")]
@@ -81,6 +92,27 @@ pub enum HelloError {
 }
 
 impl Me {
+    pub(super) fn new(
+        config: &Config,
+        boot: BootId,
+        disk_uuid: [u8; 16],
+    ) -> Result<Me, IdentityError> {
+        let others = config.members.iter().map(|member| member.id).filter(|id| *id != config.node);
+        Ok(Me {
+            cluster: config.cluster.clone(),
+            node: config.node,
+            name: config.me().name.clone(),
+            boot,
+            disk_uuid,
+            agreed: agreed::of(config).into(),
+            tokens: Tokens::new(others).map_err(IdentityError::Random)?,
+            last_node: Arc::default(),
+            origin: Arc::default(),
+            moved: Arc::default(),
+            member: Arc::new(book::message(config.me())),
+        })
+    }
+
     pub fn hello(&self, lane: Lane) -> Hello {
         Hello {
             protocol_version: PROTOCOL_VERSION,
@@ -95,6 +127,7 @@ impl Me {
             },
             last_node: self.last_node.load(Ordering::Acquire),
             member: (lane == Lane::Control).then(|| (*self.member).clone()),
+            origin: self.origin.get().cloned().unwrap_or_default(),
             moved: self.moved.load(Ordering::Acquire),
             ..Hello::default()
         }
@@ -179,7 +212,7 @@ impl Me {
         }
     }
 
-    fn check_version_and_cluster(
+    pub(super) fn check_version_and_cluster(
         &self,
         hello: &Hello,
         may_be_empty: bool,
@@ -191,6 +224,9 @@ impl Me {
         if hello.cluster != self.cluster && !(may_be_empty && hello.cluster.is_empty()) {
             let theirs: String = hello.cluster.chars().take(64).collect();
             return Err(HelloError::OtherCluster { theirs, ours: self.cluster.clone() });
+        }
+        if self.origin.get().is_some_and(|ours| !hello.origin.is_empty() && hello.origin != ours) {
+            return Err(HelloError::OtherOrigin);
         }
         Ok(())
     }
@@ -213,6 +249,7 @@ mod tests {
             agreed: Arc::default(),
             tokens: Tokens::default(),
             last_node: Arc::default(),
+            origin: Arc::default(),
             moved: Arc::default(),
             member: Arc::new(control::Member {
                 id: node.0,

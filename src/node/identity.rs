@@ -27,23 +27,19 @@ const COPY: &str = "# not to be edited: ";
 /// An identity is never longer.
 const BYTES_MAX: u64 = 4096;
 
+/// Nothing else proves that the votes and promises in the directory are this node's.
+const REMEDY: &str = "restore that file from any copy of this directory. Without one, move the directory away, start the node, and let it \
+    in with `packmaster ctl member replace`. If no other node has the data: packmaster ctl rescue show DIRECTORY";
+
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     #[error("the system provides no random numbers: {0}")]
     Random(getrandom::Error),
-    #[error(
-        "the data directory contains data but no {NAME}: restore that file from any copy of this directory. An empty \
-         directory would count as another disk, which the cluster refuses under this node's id: this version cannot \
-         replace a member"
-    )]
+    #[error("the data directory contains data but no {NAME}: {REMEDY}")]
     Lost,
-    #[error(
-        "{NAME} in the data directory is damaged ({0}): restore that file from any copy of this directory. An empty \
-         directory would count as another disk, which the cluster refuses under this node's id: this version cannot \
-         replace a member"
-    )]
+    #[error("{NAME} in the data directory is damaged ({0}): {REMEDY}")]
     Damaged(String),
     #[error(
         "the data directory belongs to node {node} of cluster {cluster:?}, but the configuration is for another node: \
@@ -150,6 +146,11 @@ pub fn look(disk: &dyn Disk) -> Result<Option<(String, NodeId)>, IdentityError> 
     }
     let (identity, _) = parsed(disk)?;
     Ok(Some((identity.cluster, NodeId(identity.node))))
+}
+
+/// Whether a first start has been completed in this directory.
+pub fn is_born(disk: &dyn Disk) -> Result<bool, IdentityError> {
+    Ok(disk.exists(NAME)? && parsed(disk)?.0.born)
 }
 
 /// Also returns whether the lines for people are damaged.

@@ -201,6 +201,13 @@ impl Links {
         self.bells.gates().retain(|id, _| self.links.contains_key(id));
     }
 
+    /// From now on, nodes of another cluster with the same name are refused. Empty: it is not known yet.
+    pub fn set_origin(&self, origin: Bytes) {
+        if !origin.is_empty() {
+            self.wiring.me.origin.get_or_init(|| origin);
+        }
+    }
+
     /// What this node tells the others from now on: the greatest id that a member ever had, and whether this node has moved.
     pub fn set_hello_fields(&self, last_node: u64, moved: bool) {
         self.wiring.me.last_node.store(last_node, Ordering::Release);

@@ -29,6 +29,8 @@ pub mod frame;
 pub mod hello;
 mod host_socket;
 pub mod identity;
+pub mod init;
+mod join;
 pub mod limits;
 mod line;
 pub mod links;

@@ -14,14 +14,14 @@ use slog::{Logger, info, warn};
 
 pub use super::core::FIRST;
 use super::identity::{self, IdentityError, Known};
-use super::rescue::{self, RescueError};
+use super::rescue::{self, RescueError, Rescued};
 use crate::config::Config;
 use crate::control::Role;
 use crate::disk::posix::{DirLock, PosixDisk};
-use crate::raft::RaftLog;
+use crate::raft::{RaftLog, RaftLogError};
 use crate::shelf::{self, Shelf, ShelfError};
 use crate::storage::checked::{CheckedDisk, IMPORTED};
-use crate::storage::task::CURRENT;
+use crate::storage::task::{AMNESIAC, CURRENT, REJOINING};
 use crate::storage::{Disk, DiskError, disk_space, whole};
 use crate::types::NodeId;
 
@@ -83,15 +83,20 @@ pub struct Prepared {
     pub lock: DirLock,
 }
 
-pub fn prepare(config: &Config, log: &Logger) -> Result<Prepared, PrepareError> {
+/// `new_disk` is the uuid for a directory that has none yet.
+pub fn prepare(
+    config: &Config,
+    new_disk: [u8; 16],
+    log: &Logger,
+) -> Result<Prepared, PrepareError> {
     make_private(&config.data)
         .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
     let disk = PosixDisk::new(&config.data).private();
     let lock = disk.lock()?;
     let disk = Arc::new(CheckedDisk::new(Arc::new(disk)));
     let all_files: Arc<dyn Disk> = disk.clone();
-    rescue::carry_out(&all_files, config, log)?;
-    let known = identity::read_or_make(&*disk, &config.cluster, config.node, identity::new_uuid)?;
+    rescue::carry_out(&all_files, &Rescued::of(config), log)?;
+    let known = identity::read_or_make(&*disk, &config.cluster, config.node, || Ok(new_disk))?;
     if known.mended {
         warn!(
             log,
@@ -126,6 +131,8 @@ fn founders(disk: &dyn Disk, config: &Config, log: &Logger) -> Result<Vec<NodeId
     let configured: Vec<NodeId> = config.members.iter().map(|member| member.id).collect();
     if disk.exists(MEMBERS)? && disk.exists("promise")? {
         match known_founders(disk, MEMBERS)? {
+            // The only first member has lost the log that names the later ones. It decides nothing before a leader has sent that.
+            Some(known) if known.len() == 1 && !has_votes(disk)? => return Ok(configured),
             Some(known) => return Ok(known),
             None => {
                 warn!(log, "the file with the ids of the members is damaged: it is written again")
@@ -136,6 +143,16 @@ fn founders(disk: &dyn Disk, config: &Config, log: &Logger) -> Result<Vec<NodeId
     let sum = crc32c::crc32c(text.as_bytes());
     whole::write(disk, MEMBERS, format!("{text} {sum:08x}\n").as_bytes())?;
     Ok(configured)
+}
+
+/// Whether the directory has a Raft log that the next start will use.
+pub(super) fn has_votes(disk: &dyn Disk) -> Result<bool, DiskError> {
+    let log = match RaftLog::look(disk, "") {
+        Ok(Some(log)) => log,
+        Err(RaftLogError::Disk(error)) => return Err(error),
+        Ok(None) | Err(_) => return Ok(false),
+    };
+    Ok(!(disk.exists(REJOINING)? && (log.is_empty() || disk.exists(AMNESIAC)?)))
 }
 
 /// The first members as the file `name` has them; None if it is missing or damaged.
@@ -335,15 +352,16 @@ mod tests {
         let large = vec![7; 3 * CHUNK_BYTES + 5];
         let old = plain_file(&[(0, &large, &[])], &[]);
         std::fs::write(dir.path().join("old.durus"), &old).unwrap();
-        let first = prepare(&config, &log()).unwrap();
+        let first = prepare(&config, identity::new_uuid().unwrap(), &log()).unwrap();
         let imported = std::fs::read(config.data.join(FIRST)).unwrap();
         assert!(imported.starts_with(&old) && imported.len() > old.len(), "no seal");
-        let busy = prepare(&config, &log()).err().unwrap().to_string();
+        let busy =
+            prepare(&config, identity::new_uuid().unwrap(), &log()).err().unwrap().to_string();
         assert!(busy.contains("another packmaster node runs in this directory"), "{busy}");
         let known = first.known;
         drop(first);
         std::fs::write(dir.path().join("old.durus"), b"changed").unwrap();
-        assert_eq!(prepare(&config, &log()).unwrap().known, known);
+        assert_eq!(prepare(&config, identity::new_uuid().unwrap(), &log()).unwrap().known, known);
         assert_eq!(std::fs::read(config.data.join(FIRST)).unwrap(), imported);
     }
 
@@ -354,7 +372,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
         std::fs::write(dir.path().join("old.durus"), plain_file(&[], &[])).unwrap();
-        let prepared = prepare(&config, &log()).unwrap();
+        let prepared = prepare(&config, identity::new_uuid().unwrap(), &log()).unwrap();
         prepared.disk.create("orphans/one").unwrap();
         assert_eq!(mode(&config.data), 0o700);
         assert_eq!(mode(&config.data.join("orphans")), 0o700);
@@ -369,7 +387,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut config = config(dir.path());
         config.import = None;
-        let found = |config: &Config| prepare(config, &log()).unwrap().founders;
+        let found = |config: &Config| prepare(config, [9; 16], &log()).unwrap().founders;
         let removed = config.members.pop().unwrap();
         assert_eq!(found(&config), [1, 2].map(NodeId));
         config.members.push(removed);
@@ -385,15 +403,18 @@ mod tests {
     fn impossible_imports_are_explained() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
-        let error = prepare(&config, &log()).err().unwrap().to_string();
+        let error =
+            prepare(&config, identity::new_uuid().unwrap(), &log()).err().unwrap().to_string();
         assert!(error.contains("old.durus: No such file"), "{error}");
         std::fs::write(dir.path().join("old.durus"), b"DFS20 and more of it").unwrap();
-        let error = prepare(&config, &log()).err().unwrap().to_string();
+        let error =
+            prepare(&config, identity::new_uuid().unwrap(), &log()).err().unwrap().to_string();
         assert!(error.contains("old.durus is a DFS20 file"), "{error}");
         assert!(!config.data.join(FIRST).exists());
         let held = File::create(dir.path().join("old.durus")).unwrap();
         held.try_lock().unwrap();
-        let error = prepare(&config, &log()).err().unwrap().to_string();
+        let error =
+            prepare(&config, identity::new_uuid().unwrap(), &log()).err().unwrap().to_string();
         assert!(error.contains("a Durus server has it open"), "{error}");
     }
 }

@@ -105,13 +105,48 @@ pub fn last_state(disk: &dyn Disk, prefix: &str) -> Result<Option<(State, u64, u
     Ok(state.map(|state| (state, term.max(log.hard_state.term), index)))
 }
 
+/// The last state of the cluster that a directory knows, also while a rescue is carried out there.
+pub(super) fn known_state(disk: &dyn Disk) -> Result<Option<State>, RescueError> {
+    let aside = decided(disk)?.map(|rescue| last_state(disk, &prefix(&rescue))).transpose()?;
+    Ok(aside.flatten().or(last_state(disk, "")?).map(|(state, ..)| state))
+}
+
+/// The beginning of the names under which the old cluster's files are kept.
+fn prefix(rescue: &Rescue) -> String {
+    let first: [u8; 4] = rescue.id[..4].try_into().expect("checked by `decided`");
+    format!("orphans/rescue-{:08x}-", u32::from_be_bytes(first))
+}
+
+/// The node that begins the new cluster, as its configuration describes it.
+pub struct Rescued {
+    pub cluster: String,
+    pub node: NodeId,
+    /// They count only if the Raft log is lost.
+    pub members: Vec<pb::Member>,
+    /// The present time, in microseconds since 1970.
+    pub wall_us: u64,
+}
+
+impl Rescued {
+    pub(super) fn of(config: &Config) -> Rescued {
+        Rescued {
+            cluster: config.cluster.clone(),
+            node: config.node,
+            members: config.members.iter().map(book::message).collect(),
+            wall_us: SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |it| it.as_micros() as u64),
+        }
+    }
+}
+
 /// Carries out the decision of `ctl rescue apply`, if there is one.
-pub fn carry_out(disk: &Arc<dyn Disk>, config: &Config, log: &Logger) -> Result<(), RescueError> {
+pub fn carry_out(disk: &Arc<dyn Disk>, me: &Rescued, log: &Logger) -> Result<(), RescueError> {
     let Some(rescue) = decided(&**disk)? else { return Ok(()) };
     let id: [u8; 16] = rescue.id[..].try_into().expect("checked above");
-    let prefix = format!("orphans/rescue-{:08x}-", u128::from_be_bytes(id) >> 96);
+    let prefix = prefix(&rescue);
     if !rescue.is_aside {
-        put_aside(&**disk, &prefix, &rescue, config)?;
+        put_aside(&**disk, &prefix, &rescue, me)?;
     }
     let file = open_file(&**disk, &rescue.file, &prefix, log)?;
     let (old, term, index) = match last_state(&**disk, &prefix)? {
@@ -122,7 +157,7 @@ pub fn carry_out(disk: &Arc<dyn Disk>, config: &Config, log: &Logger) -> Result<
                 "rescue: the Raft log is lost, so the settings and the history are, too; the members are those of the \
                 configuration"
             );
-            let members = config.members.iter().map(book::message);
+            let members = me.members.iter().cloned();
             (State::first(members).map_err(|error| RescueError::Refused(error.to_string()))?, 0, 0)
         }
     };
@@ -140,14 +175,13 @@ pub fn carry_out(disk: &Arc<dyn Disk>, config: &Config, log: &Logger) -> Result<
     };
     let position =
         Position { generation: file.generation(), base_hash: file.base_hash(), tip: file.tip() };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_micros() as u64);
     let state = old
-        .rescued(config.node, &rescue, &position, generation, (index, now))
+        .rescued(me.node, &rescue, &position, generation, (index, me.wall_us))
         .map_err(|error| RescueError::Refused(error.to_string()))?;
     write_raft_log(disk, &state, term, index)?;
     promise::write(&**disk, Epoch(rescue.epoch))?;
     let known = Known { disk_uuid: id, born: false, mended: false };
-    identity::mark_born(&**disk, &config.cluster, config.node, known)?;
+    identity::mark_born(&**disk, &me.cluster, me.node, known)?;
     disk.remove(NAME)?;
     disk.sync_dir()?;
     info!(log, "rescue: this node begins a new cluster"; "position" => %file.tip(), "epoch" => rescue.epoch,
@@ -160,10 +194,10 @@ fn put_aside(
     disk: &dyn Disk,
     prefix: &str,
     rescue: &Rescue,
-    config: &Config,
+    me: &Rescued,
 ) -> Result<(), RescueError> {
     if let Some((cluster, node)) = identity::look(disk).unwrap_or_default()
-        && (&cluster, node) != (&config.cluster, config.node)
+        && (&cluster, node) != (&me.cluster, me.node)
     {
         return Err(IdentityError::Other { cluster, node: node.0 }.into());
     }

@@ -109,7 +109,7 @@ fn a_killed_start_continues_wherever_it_was() {
     let carry = |disk: &MemDisk, changes| {
         let disk: Arc<dyn Disk> =
             Arc::new(KilledDisk { disk: disk.clone(), left: Mutex::new(changes) });
-        carry_out(&disk, &config, &log)
+        carry_out(&disk, &Rescued::of(&config), &log)
     };
     let mut kills = 0;
     loop {
@@ -156,9 +156,9 @@ fn another_nodes_directory_and_a_damaged_decision_are_refused() {
     let disk = decided_disk(&config);
     let any: Arc<dyn Disk> = Arc::new(disk.clone());
     config.node = NodeId(2);
-    let error = carry_out(&any, &config, &log).unwrap_err().to_string();
+    let error = carry_out(&any, &Rescued::of(&config), &log).unwrap_err().to_string();
     assert!(error.contains("belongs to node 1"), "{error}");
     disk.open(NAME).unwrap().write_at(3, b"?").unwrap();
-    let error = carry_out(&any, &config, &log).unwrap_err().to_string();
+    let error = carry_out(&any, &Rescued::of(&config), &log).unwrap_err().to_string();
     assert!(error.contains("repeat `packmaster ctl rescue apply`"), "{error}");
 }

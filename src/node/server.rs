@@ -346,7 +346,8 @@ impl Outlet<Exit> for Outlets {
     fn dispatch(&mut self, action: Action) -> ControlFlow<Exit> {
         match action {
             Action::Send { to, message } => self.links.send(to, message, &self.log),
-            Action::Connect { members, last_node } => {
+            Action::Connect { members, origin, last_node } => {
+                self.links.set_origin(origin);
                 let moved = has_moved(&members, &self.config);
                 self.book.update(members, &self.config);
                 self.links.connect(&self.book);

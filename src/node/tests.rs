@@ -90,7 +90,11 @@ impl Machine for Echo {
             }
             Input::Tick => {
                 let members = self.members.clone();
-                return out.push(Action::Connect { members, last_node: 0 });
+                return out.push(Action::Connect {
+                    members,
+                    origin: Default::default(),
+                    last_node: 0,
+                });
             }
             Input::Stop => {
                 return out.push(Action::Exit { reason: "asked".into(), failed: false });
@@ -241,7 +245,19 @@ fn me(node: u64) -> Me {
     let name = format!("n{node}");
     let (member, agreed, last_node) = (Arc::default(), Arc::default(), Arc::default());
     let moved = Arc::default();
-    Me { cluster, node, name, boot, disk_uuid, agreed, tokens, last_node, moved, member }
+    Me {
+        cluster,
+        node,
+        name,
+        boot,
+        disk_uuid,
+        agreed,
+        tokens,
+        last_node,
+        origin: Arc::default(),
+        moved,
+        member,
+    }
 }
 
 /// Configurations of a cluster on free ports.

@@ -1,5 +1,9 @@
 //! Decides which nodes may become master, and which of several does.
 //!
+//! **Who may.** [`is_meant_to_lead`] is what administrators have set, and [`is_ready`] is the node's condition by its heartbeat. An election
+//! asks the first, and takes the condition from the node's report, which is newer (`failover::election::Report`). [`electable`] asks the
+//! same for `ctl promote` and the status, and says why not.
+//!
 //! **The order.** Elections, the choice of an heir for a master that still works, and the status compare nodes as
 //! [`Candidate`]s. The first difference decides:
 //!
@@ -12,6 +16,7 @@
 
 use std::cmp::{Ordering, Reverse};
 
+use crate::control::State;
 use crate::proto::control::{BadBlocks, Beat, ControlState, Member, Reason};
 use crate::types::{Epoch, NodeId, Seq};
 
@@ -49,6 +54,21 @@ pub enum Ineligible {
     OtherBase(u64),
 }
 
+/// Whether this member may be elected at all. The state decides, and not what the node knows of it, since the node may be behind.
+pub fn is_meant_to_lead(state: &State, id: NodeId) -> bool {
+    state.member(id).is_some_and(|member| permitted(&member.message()).is_ok())
+}
+
+/// The rules about a member itself. Elections, the choice of an heir, `ctl promote` and the status all ask here.
+fn permitted(member: &Member) -> Result<(), Ineligible> {
+    if member.may_be_master { Ok(()) } else { Err(Ineligible::Barred) }
+}
+
+/// Whether the node reports nothing that would keep it from taking over.
+pub fn is_ready(beat: &Beat) -> bool {
+    beat.quarantined.is_none() && beat.failing.is_empty() && !beat.leaving
+}
+
 /// Whether `member` can take over on request.
 ///
 /// `beat` is its newest heartbeat; the caller checks first that it is recent enough. A node that only lags is eligible,
@@ -70,9 +90,7 @@ pub fn electable(member: &Member, beat: &Beat, state: &ControlState) -> Result<(
     if !state.settled_voters.is_empty() && !state.settled_voters.contains(&member.id) {
         return Err(Ineligible::NotCounted);
     }
-    if !member.may_be_master {
-        return Err(Ineligible::Barred);
-    }
+    permitted(member)?;
     if let Some(it) = &beat.quarantined {
         let why = it.why.clone();
         return Err(match it.is_recovery() {

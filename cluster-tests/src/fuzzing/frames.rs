@@ -125,6 +125,7 @@ fn check_hello(frame: &Bytes) {
         disk_uuid: [7; 16],
         agreed,
         last_node: Default::default(),
+        origin: Default::default(),
         tokens: Default::default(),
         member: Arc::default(),
         moved: Arc::default(),

@@ -212,6 +212,7 @@ fn frames() -> Vec<Seed> {
         disk_uuid: [2; 16],
         agreed: Arc::default(),
         last_node: Default::default(),
+        origin: Default::default(),
         moved: Default::default(),
         tokens: Default::default(),
         member: Default::default(),

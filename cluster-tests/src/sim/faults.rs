@@ -18,6 +18,10 @@ pub struct Options {
     pub spares: usize,
     /// The last of the nodes is a witness. Then only its disk may be damaged, since each other one can be the only copy.
     pub witness: bool,
+    /// With `spares`: the first two nodes stay voters, so that the disk of the third one may be damaged, reset or replaced.
+    pub two_stay: bool,
+    /// In the middle of the faults, most disks are lost and the cluster is rescued. No other disk is damaged.
+    pub rescue: bool,
     pub clients: usize,
     /// Simulated milliseconds with faults. Afterwards all faults end, and the cluster must settle.
     pub faults_ms: u64,
@@ -83,6 +87,8 @@ impl Default for Options {
             nodes: 3,
             spares: 0,
             witness: false,
+            two_stay: false,
+            rescue: false,
             clients: 4,
             faults_ms: 8000,
             echo: false,
@@ -112,6 +118,11 @@ impl Options {
             (weight::CRASH, 16),
         ];
         Options { witness: true, siege_permille: 0, favour, ..Options::default() }
+    }
+
+    /// Whether the voters can change during the run.
+    pub fn voters_change(&self) -> bool {
+        self.spares > 0 || self.witness || self.rescue
     }
 
     /// How many of the first members keep the data.
@@ -411,8 +422,11 @@ impl Schedule {
             unlucky = vec![nodes - 1];
         }
         // If members leave, a minority of the first ones may be a majority of the rest.
-        if rng.chance(400) || options.spares > 0 {
+        if rng.chance(400) || options.spares > 0 || options.rescue {
             unlucky.clear();
+        }
+        if options.two_stay {
+            unlucky = vec![2];
         }
         let durability = options.durability;
         Schedule { every_us, weights, unlucky, durability }

@@ -19,6 +19,7 @@ mod most;
 mod network;
 mod process;
 mod report;
+mod rescue;
 mod rounds;
 pub mod script;
 mod siege;
@@ -205,7 +206,7 @@ impl World {
             clients: machines::clients(options, &mut rng),
             conns_made: 0,
             askers: Askers::default(),
-            ledger: Ledger::new(nodes, options.data_nodes(), options.spares > 0),
+            ledger: Ledger::new(nodes, options.data_nodes(), options.spares > 0 || options.rescue),
             status_asked: None,
             members: None,
             book: Book::default(),
@@ -292,6 +293,10 @@ impl World {
             self.at(first, Event::Fault);
         }
         let faults_until = self.options.faults_ms * 1000;
+        if self.options.rescue {
+            self.until(faults_until / 2, |_| false);
+            self.lose_most_and_rescue();
+        }
         if self.until(faults_until, |world| world.unprovable) {
             return self.check_waits();
         }

@@ -194,9 +194,14 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         }
         Advice::FollowPack | Advice::ListGenerations => Ok("advice_shows_packs_and_kept_files"),
         Advice::PromoteBetter { .. } => Ok("advice_promotes_the_preferred_node"),
-        Advice::ReplaceDisk { .. } => Ok("members.rs, a_new_disk_takes_the_place_of_a_lost_one"),
-        Advice::SetAddress { .. } => Ok("members.rs, a_node_moves_while_clients_commit"),
-        Advice::AddMember { .. } => Ok("members.rs, three_nodes_become_five_and_three_others_stay"),
+        Advice::ReplaceDisk { .. } => {
+            Ok("members/main.rs, a_new_disk_takes_the_place_of_a_lost_one")
+        }
+        Advice::SetAddress { .. } => Ok("members/main.rs, a_node_moves_while_clients_commit"),
+        Advice::Rescue { .. } => Ok("members/ways_back.rs, a_majority_is_lost"),
+        Advice::AddMember { .. } => {
+            Ok("members/main.rs, three_nodes_become_five_and_three_others_stay")
+        }
         Advice::PutDirectoryBack { .. } | Advice::Watch { .. } => Ok("advice_restores_lost_files"),
         Advice::LookAtDisk { .. } | Advice::FreeSpaceToStart { .. } => {
             Ok("real_faults.rs, full_disk")
@@ -241,6 +246,7 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::CheckConfiguration { at: at(), why: why() },
         Advice::FreeSpaceToPack { at: at(), why: why() },
         Advice::GoOnWithMajority { away: "n3".into() },
+        Advice::Rescue { peer: "host3:3972".into() },
         Advice::ReadHistory,
         Advice::Resume,
         Advice::CancelPack,

@@ -66,6 +66,9 @@ pub struct Known {
     pub members: Vec<(String, String)>,
     /// Names of those whose acknowledgements count.
     pub voters: Vec<String>,
+    /// Names of those that count in Raft, and of those among them that keep no data.
+    pub raft_voters: Vec<String>,
+    pub witnesses: Vec<String>,
     /// Commits were acknowledged by the master alone.
     pub is_local: bool,
 }
@@ -85,7 +88,11 @@ impl Survivor {
 
     /// Whether its file and its memory are undamaged, so that it has everything that it has ever acknowledged.
     pub fn is_whole(&self) -> bool {
-        self.tip.is_some() && self.troubles.is_empty()
+        (self.tip.is_some() || self.is_witness()) && self.troubles.is_empty()
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|known| known.witnesses.contains(&self.name))
     }
 
     pub fn directory(&self) -> Option<&Directory> {
@@ -97,25 +104,36 @@ impl Survivor {
 }
 
 pub fn running(place: &str, status: &Status) -> Survivor {
-    let is_voter = |node: &&NodeStatus| node.role == "master" || node.role == "slave";
+    let names = |is: fn(&NodeStatus) -> bool| -> Vec<String> {
+        status.nodes.iter().filter(|node| is(node)).map(|node| node.name.clone()).collect()
+    };
     let cluster = Known {
         members: status
             .nodes
             .iter()
             .map(|node| (node.name.clone(), node.addresses.peer.clone()))
             .collect(),
-        voters: status.nodes.iter().filter(is_voter).map(|node| node.name.clone()).collect(),
+        voters: names(|node| node.role == "master" || node.role == "slave"),
+        raft_voters: names(|node| node.raft_voter),
+        witnesses: names(|node| node.role == "witness"),
         is_local: status.durability == "local",
     };
     let own = status.own();
-    let tip = own.map(|own| Tip {
+    let tip = own.filter(|own| own.role != "witness" && own.seq > 0).map(|own| Tip {
         epoch: Epoch(own.tip_epoch),
         seq: Seq(own.seq),
         offset: own.offset,
         chain: Chain::default(),
     });
-    let troubles = own.and_then(|own| own.quarantined.clone()).into_iter();
-    let works = status.phase == Phase::Open && status.master.is_some();
+    let has_no_votes = own
+        .filter(|own| own.has_no_votes)
+        .map(|_| "its disk is new, or has lost its Raft log".to_owned());
+    let troubles = own.and_then(|own| own.quarantined.clone()).into_iter().chain(has_no_votes);
+    // A master whose voters are gone still calls itself open.
+    let in_step =
+        cluster.voters.iter().filter(|name| status.node(name).is_some_and(|it| it.in_step));
+    let has_majority = 2 * in_step.count() > cluster.voters.len() && status.raft_leader.is_some();
+    let works = status.phase == Phase::Open && status.master.is_some() && has_majority;
     Survivor {
         place: place.to_owned(),
         name: status.answered_by.clone(),
@@ -146,6 +164,9 @@ fn stopped(place: &str) -> Result<Survivor, Failure> {
     let mut troubles = Vec::new();
     let known = identity::look(&disk).unwrap_or_default();
     let node = known.map(|(_, node)| node);
+    if node.is_none() {
+        troubles.push("its identity is lost".to_owned());
+    }
     let is_decided = rescue::decided(&disk).map_err(refused)?.is_some();
     let state = rescue::last_state(&disk, "").map_err(refused)?.map(|(state, ..)| state);
     if state.is_none() {
@@ -169,7 +190,11 @@ fn stopped(place: &str) -> Result<Survivor, Failure> {
     // Its last master had to have this.
     let floor = state.as_ref().and_then(|state| state.mastership()?.floor.tip.as_ref());
     let mut had = bound.max(Seq(floor.map_or(0, |tip| tip.seq)));
-    let (file, shelf) = data_file(&disk, &mut troubles, &mut had)?;
+    let is_witness = state.as_ref().zip(node).is_some_and(|(state, node)| state.is_witness(node));
+    let (file, shelf) = match is_witness {
+        true => (CURRENT.to_owned(), None),
+        false => data_file(&disk, &mut troubles, &mut had)?,
+    };
     let tip = shelf.as_ref().map(Shelf::tip);
     let own = node.and_then(|node| state.as_ref()?.member(node));
     let epochs = [state.as_ref().map(State::epoch), promised, tip.map(|tip| tip.epoch)];
@@ -204,6 +229,12 @@ fn known_of(state: &State) -> Known {
     Known {
         members: state.members().map(|it| (it.name.clone(), it.peer.clone())).collect(),
         voters: state.voters().into_iter().filter_map(name).collect(),
+        raft_voters: state.raft_voters().into_iter().filter_map(name).collect(),
+        witnesses: state
+            .members()
+            .filter(|it| state.is_witness(it.id))
+            .map(|it| it.name.clone())
+            .collect(),
         is_local: state.setting("durability") == Some("local"),
     }
 }

@@ -167,6 +167,8 @@ pub enum Action {
     Connect {
         /// With their addresses.
         members: Vec<Member>,
+        /// Tells this cluster from others with the same name; empty before its first election.
+        origin: Bytes,
         /// The greatest id that a member ever had; 0 while this node has no state of the cluster.
         last_node: u64,
     },

@@ -36,6 +36,7 @@ impl Leading {
             carry_out(decision, cx);
         }
         cx.let_moved_in();
+        cx.let_new_disk_in(own);
         for command in std::mem::take(&mut cx.raft.packs_asked) {
             match preflight(&cx.view(own)) {
                 Ok(()) => cx.try_propose(&command),

@@ -1,16 +1,18 @@
 //! What this node does when the members of the cluster change.
 
-use crate::control::Member;
+use crate::control::{Member, PROVISIONAL_ID_MIN};
 use crate::delays::NEWCOMER_MS;
 use crate::mutants::{self, Mutant};
 use crate::node::core::Action;
 use crate::node::core::context::Context;
-use crate::node::core::peers::{Moved, NEWCOMERS_MAX};
+use crate::node::core::peers::{Moved, NEWCOMERS_MAX, OtherDisk};
 use crate::proto::control::command::Kind;
 use crate::proto::control::peer_message::Kind as MessageKind;
+use crate::proto::control::{Beat, ControlState, DiskReplaced};
 use crate::proto::control::{
     Member as MemberMessage, MemberChange, MemberSet, OddityKind, PeerMessage,
 };
+use crate::replication::quorum::majority;
 use crate::types::NodeId;
 
 /// Why the process of a removed node ends.
@@ -58,7 +60,9 @@ impl Context {
         let me = self.setup.id;
         let others = self.control.members().map(|member| member.id).filter(|id| *id != me);
         self.peers.health.set_peers(others, self.now);
-        self.peers.newcomers.retain(|id, _| *id > self.control.last_node());
+        self.peers.newcomers.retain(|id, (it, _)| {
+            *id > self.control.last_node() && self.control.member_by_name(&it.name).is_none()
+        });
         self.connect();
         self.beat_soon();
     }
@@ -67,12 +71,12 @@ impl Context {
     /// Raft leader.
     fn connect(&mut self) {
         self.peers.hinted.retain(|id, _| self.control.may_be_newer(*id));
-        let known = self.control_message().members;
+        let ControlState { members: known, origin, .. } = self.control_message();
         let hinted = self.peers.hinted.values().cloned();
         let members = known.into_iter().chain(hinted).collect();
         let has_state = self.control.applied() > 0;
         let last_node = if has_state { self.control.last_node().0 } else { 0 };
-        self.out.push(Action::Connect { members, last_node });
+        self.out.push(Action::Connect { members, origin, last_node });
         self.peers.connected = true;
     }
 
@@ -116,13 +120,59 @@ impl Context {
         self.propose(Kind::MemberSet(MemberSet { node: id.0, asked_by, after, reason, change }));
     }
 
+    /// The disk on which this member runs now, if it is another one than the cluster knows.
+    pub(super) fn other_disk(&self, id: NodeId) -> Option<OtherDisk> {
+        let known = self.control.member(id)?.disk_uuid;
+        let disk = self.peers.other_disks.get(&id)?;
+        let is_there = self.now.since_ms(disk.heard) < self.setup.timing.silence_ms;
+        (is_there && known != Some(disk.uuid)).then_some(*disk)
+    }
+
+    /// The other data voters that are not in step. While there is one, this member's disk may have commits that only one other has.
+    pub(super) fn others_behind(&self, member: NodeId, own: &Beat) -> Vec<NodeId> {
+        let view = self.view(own);
+        let has_all = |id: NodeId| {
+            view.is_alive(id) && view.beat(id).is_some_and(|beat| beat.in_step || beat.open)
+        };
+        self.control.voters().into_iter().filter(|id| *id != member && !has_all(*id)).collect()
+    }
+
+    /// On the Raft leader, with `repair.replaced_disk = automatic`: lets a new disk in, if `ctl member replace` would do so without
+    /// force, and no majority has heard from the old one for `repair.replace_after`.
+    pub(super) fn let_new_disk_in(&mut self, own: &Beat) {
+        let Some(after_ms) = self.settings.replace_after_ms else { return };
+        let (me, voters) = (self.setup.id, self.control.raft_voters());
+        let replaced = self.control.members().find_map(|member| {
+            let disk = self.other_disk(member.id).filter(|disk| disk.can_replace)?;
+            let unheard = self.peers.health.count(me, member.id, &voters, after_ms, self.now);
+            let is_safe = self.control.voters() != [member.id]
+                && self.others_behind(member.id, own).is_empty();
+            (is_safe && unheard.silent >= majority(voters.len())).then_some(DiskReplaced {
+                node: member.id.0,
+                was: member.disk_uuid?.to_vec().into(),
+                disk_uuid: disk.uuid.to_vec().into(),
+                asked_by: "automatic".into(),
+                reason: "repair.replaced_disk is automatic".into(),
+            })
+        });
+        if let Some(replaced) = replaced.filter(|_| !self.control.paused()) {
+            // It reports again if this is refused.
+            self.peers.other_disks.remove(&NodeId(replaced.node));
+            self.propose(Kind::DiskReplaced(replaced));
+        }
+    }
+
     /// A node that this one does not know wants to connect. It may wait to be added. But without a Raft leader, this node may be
     /// behind, and the other one a newer member that knows more.
     pub fn on_newcomer(&mut self, member: MemberMessage, last_node: u64) {
         if last_node > 0 {
             self.on_cluster_found(&member.name);
         }
-        if self.raft.driver.leader().is_none() {
+        let is_provisional = member.id >= PROVISIONAL_ID_MIN;
+        if is_provisional && self.control.member_by_name(&member.name).is_some() {
+            return; // the answer to its hello has told it its id
+        }
+        if self.raft.driver.leader().is_none() && !is_provisional {
             self.on_hints(vec![member.clone()]);
         }
         self.peers.on_newcomer(member, self.now);

@@ -70,6 +70,7 @@ impl Peers {
 
     /// A node that is no member wants to connect.
     pub(super) fn on_newcomer(&mut self, member: Member, now: Now) {
+        self.newcomers.retain(|_, (earlier, _)| earlier.name != member.name);
         self.newcomers.insert(NodeId(member.id), (member, now));
         while self.newcomers.len() > NEWCOMERS_MAX {
             self.newcomers.pop_last();

@@ -452,7 +452,8 @@ impl Core {
 
     /// Carries out what the cluster has decided.
     fn on_control_changed(&mut self, before: &State) {
-        if before.members_changed() != self.cx.control.members_changed() {
+        let is_formed = before.mastership().is_none() && self.cx.control.mastership().is_some();
+        if is_formed || before.members_changed() != self.cx.control.members_changed() {
             self.cx.on_members_changed();
         }
         self.leading.on_state_changed();

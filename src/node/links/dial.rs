@@ -16,6 +16,7 @@ use crate::delays::FOUND_AFTER_MS;
 use crate::node::agreed;
 use crate::node::core::io::Input;
 use crate::node::frame::{self, FrameReader, HELLO_BYTES_MAX};
+use crate::node::hello::HelloError;
 use crate::node::line::Line;
 use crate::node::route::{Failure, Route};
 use crate::proto::control::{Hello, Lane, OddityKind};
@@ -232,7 +233,10 @@ impl Dialler {
         })??;
         let other = |why: frame::FrameError| Failure::Other(why.to_string());
         let hello: Hello = frame::decode("hello", answer).map_err(other)?;
-        self.me.check_answer(&hello, &self.peer).map_err(|why| Failure::Other(why.to_string()))?;
+        self.me.check_answer(&hello, &self.peer).map_err(|error| match error {
+            HelloError::OtherOrigin => Failure::TurnedAway(error.to_string()),
+            _ => Failure::Other(error.to_string()),
+        })?;
         if let Some(shown) = socket.identity().map_err(|why| Failure::Other(why.to_string()))? {
             self.me
                 .check_certificate(&shown, &self.peer.name)

@@ -83,6 +83,18 @@ impl Voters {
 }
 
 impl Ledger {
+    /// A new cluster begins in `epoch`, with this node as its only voter.
+    pub fn on_rescue(&mut self, node: usize, epoch: u64) {
+        self.voters.proposed.insert(epoch, vec![[node].into()]);
+        self.voters.committed.insert(epoch);
+        self.raft_log_lost(node);
+    }
+
+    /// This disk belongs to the cluster before a rescue, so its node will put its promise and its Raft log aside.
+    pub fn is_given_up(&mut self, node: usize) {
+        self.disk_damaged(node, super::Fate::Damaged);
+    }
+
     /// To be called when `Opened` is proposed.
     pub fn on_opened(&mut self, epoch: u64) {
         self.voters.opened.insert(epoch);

@@ -313,8 +313,9 @@ impl World {
 
     /// Removes files. The node must notice that, and take no part before it has restored them.
     fn lose(&mut self, node: usize, what: Gone, in_a_file: bool) -> bool {
-        // A run with a witness must end with all members.
-        if (self.options.witness && what.is_final()) || !self.hosts[node].medium.lock().vanish(what)
+        // These runs must end with all members.
+        if (self.options.voters_change() && what.is_final())
+            || !self.hosts[node].medium.lock().vanish(what)
         {
             return false;
         }
@@ -369,17 +370,22 @@ impl World {
                 self.ledger.votes_lost(node);
             }
             _ => {
-                self.ledger.disk_damaged(node, Fate::Replaced);
-                self.hosts[node].medium.lock().wipe();
-                self.ledger.votes_lost(node);
-                let disk = self.rng.number().to_be_bytes();
-                self.hosts[node].disk_uuid[1..9].copy_from_slice(&disk);
+                self.wipe(node);
                 self.replace_disk(node);
             }
         }
         self.hosts[node].damaged = true;
         self.look(node);
         true
+    }
+
+    /// Gives a stopped node an empty disk.
+    pub(super) fn wipe(&mut self, node: usize) {
+        self.ledger.disk_damaged(node, Fate::Replaced);
+        self.hosts[node].medium.lock().wipe();
+        self.ledger.votes_lost(node);
+        let disk = self.rng.number().to_be_bytes();
+        self.hosts[node].disk_uuid[1..9].copy_from_slice(&disk);
     }
 
     /// Asks the cluster to let the node's new disk in, several times, since it may refuse that at first.

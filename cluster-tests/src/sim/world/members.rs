@@ -9,7 +9,7 @@ use bytes::Bytes;
 use packmaster::node::core::Input;
 use packmaster::proto::admin::admin_request::Verb;
 use packmaster::proto::admin::{
-    AddMember, AdminReply, Pack, PackVerb, RemoveMember, SetMember, Status,
+    AddMember, AdminReply, Pack, PackVerb, RemoveMember, ReplaceDisk, SetMember, Status,
 };
 use packmaster::proto::control::{Member, MemberChange};
 use packmaster::types::NodeId;
@@ -101,7 +101,7 @@ impl World {
             true => {
                 let role = match self.rng.below(10) {
                     0 => "learner",
-                    1 | 2 => "witness",
+                    1 | 2 if !self.options.two_stay => "witness",
                     _ => "voter",
                 }
                 .into();
@@ -109,14 +109,16 @@ impl World {
             }
             false => Verb::RemoveMember(RemoveMember { node: name, force, ..Default::default() }),
         };
-        self.ask(by, verb);
+        if node >= 2 || !self.options.two_stay {
+            self.ask(by, verb);
+        }
         let after = self.rng.between(100_000, 2_000_000);
         self.at(after, Event::Members);
     }
 
     /// Checks that all members settle, and finds out which of them keep the data. Everybody else takes no part.
     pub(super) fn settle_members(&mut self) {
-        if self.options.spares == 0 && !self.options.witness {
+        if !self.options.voters_change() {
             return;
         }
         let mut ask_at = self.now;
@@ -167,6 +169,13 @@ impl World {
                 || role == "slave"
                 || (["learner", "witness"].contains(&&*role) && node["in_step"] == true)
         };
+        // The administrator types what the status suggests for a new disk.
+        let next = status["next"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        for rest in next.filter_map(|line| line.strip_prefix("packmaster ctl member replace ")) {
+            let node = rest.split(' ').next().unwrap_or_default().to_owned();
+            let by = self.rng.index(self.hosts.len());
+            self.ask(by, Verb::ReplaceDisk(ReplaceDisk { node, ..ReplaceDisk::default() }));
+        }
         if status["verdict"] == "healthy" && nodes.iter().all(has_settled) {
             self.members = Some(
                 nodes

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use packmaster::delays::FOUND_AFTER_MS;
 use packmaster::durus::{INVALIDATIONS_AT_ONCE, Limits};
 use packmaster::node::core::{Setup, Timing, start};
-use packmaster::node::identity;
+use packmaster::node::{identity, rescue};
 use packmaster::pack::Rates;
 use packmaster::replication::transfer::Pacing;
 use packmaster::storage::checked::CheckedDisk;
@@ -125,7 +125,11 @@ impl World {
         // As in production: first the identity, then everything that the core reads back, then the note that all files
         // exist.
         let (disk, id, uuid) = (setup.disk.clone(), setup.id, setup.disk_uuid);
-        let known = identity::read_or_make(&*disk, CLUSTER, id, || Ok(uuid));
+        let (cluster, members) = (CLUSTER.into(), setup.members.clone());
+        let me = rescue::Rescued { cluster, node: id, members, wall_us: now.wall_us };
+        let rescued = rescue::carry_out(&disk, &me, &setup.log);
+        let known =
+            rescued.and_then(|()| Ok(identity::read_or_make(&*disk, CLUSTER, id, || Ok(uuid))?));
         let said = self.trace.said(NO_VOTES);
         let opened = self.trace.said(BAD_BASE);
         let started = known.map_err(|error| error.to_string()).and_then(|known| {

@@ -18,7 +18,7 @@ use crate::node::core::context::Context;
 use crate::node::core::context::Handled;
 use crate::node::core::events::Event;
 use crate::node::core::status::admin::members::{
-    ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member, other_disk,
+    ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
 };
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{AdminReply, AdminRequest, ConfigSet, Outcome, PackVerb};
@@ -125,7 +125,7 @@ pub fn seen(request: &AdminRequest, cx: &Context) -> Seen {
         Some(Verb::ReplaceDisk(replace)) => state.member_by_name(&replace.node),
         _ => None,
     };
-    let other_disk = replaced.and_then(|member| other_disk(member.id, cx));
+    let other_disk = replaced.and_then(|member| cx.other_disk(member.id));
     Seen {
         epoch: state.epoch().0,
         pack: state.cancellable().map_or(0, |id| id.0),
@@ -303,7 +303,7 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     let with_other_disks = cx
         .control
         .members()
-        .filter_map(|member| Some((member.id, other_disk(member.id, cx)?.can_replace)));
+        .filter_map(|member| Some((member.id, cx.other_disk(member.id)?.can_replace)));
     view.other_disks = with_other_disks.collect();
     let asking = cx.peers.newcomers.values().filter(|it| cx.now.since_ms(it.1) < NEWCOMER_MS);
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();

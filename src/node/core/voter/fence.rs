@@ -64,7 +64,7 @@ impl Context {
             (None, Some(_)) if self.voter.awaits_epoch.is_some() => (
                 QuarantineCause::AwaitsEpoch,
                 "recovering: everything that its file had lost is restored. It counts again from the next epoch on, which the \
-                 Raft leader begins at most once a minute",
+                 Raft leader begins within a minute",
             ),
             (None, Some(_)) => (
                 QuarantineCause::Recovering,

@@ -14,6 +14,7 @@ use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::local_file::tasks::Purpose;
 use crate::plausible::Claim;
+use crate::policy::quorums::reports_needed;
 use crate::proto::control::{Beat, OddityKind, QuarantineCause};
 use crate::replication::quorum::majority;
 use crate::storage::task::{DiskTask, REJOINING};
@@ -52,7 +53,8 @@ impl Context {
         if !follows || beat.raft_leader == 0 {
             return;
         }
-        if self.raft.driver.leader().is_some() {
+        // Raft alone does not make it work: the nodes that have lost their data may still have their votes.
+        if self.raft.driver.leader().is_some() && self.can_elect_without(from) {
             let what = "it belongs to a cluster that `packmaster ctl rescue` has begun from this one's data. Clients must use only one of \
                 the two: stop the nodes of the other one";
             return self.on_peer_odd(from, OddityKind::Stranger, what);
@@ -70,6 +72,20 @@ impl Context {
         self.voter.quarantine(QuarantineCause::Forgotten, why);
         self.voter.succeeded = true;
         self.mark_amnesiac();
+    }
+
+    /// Whether enough other voters have their data to elect a master.
+    fn can_elect_without(&self, gone: NodeId) -> bool {
+        let voters = self.control.voters();
+        let has_data = |id: &&NodeId| match **id == self.setup.id {
+            true => self.voter.recovering.is_none(),
+            false => {
+                self.is_heard(**id)
+                    && self.peers.health.beat(**id).is_some_and(|beat| beat.quarantined.is_none())
+            }
+        };
+        let others = voters.iter().filter(|id| **id != gone);
+        others.filter(has_data).count() >= reports_needed(voters.len(), self.control.may_shrink())
     }
 
     /// Whether a cluster has begun from this node's one, and could let this node in.

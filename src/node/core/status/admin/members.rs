@@ -1,10 +1,10 @@
 //! Requests that change the members: `ctl member add`, `set`, `remove` and `replace`. The Raft leader answers them.
 
 use super::Asks;
-use crate::control::{Refusal, Role};
+use crate::control::{PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::node::core::context::Context;
-use crate::node::core::peers::OtherDisk;
+
 use crate::node::core::status::admin::{member_named, try_out};
 use crate::policy::quorums::{self, Voters};
 use crate::proto::admin::{AddMember, RemoveMember, ReplaceDisk, SetMember};
@@ -14,14 +14,6 @@ use crate::proto::control::{
     MemberSet, Seen,
 };
 use crate::types::{NodeId, Now};
-
-/// The disk on which this member runs now, if it is another one than the cluster knows.
-pub(super) fn other_disk(id: NodeId, cx: &Context) -> Option<OtherDisk> {
-    let known = cx.control.member(id)?.disk_uuid;
-    let disk = cx.peers.other_disks.get(&id)?;
-    let is_there = cx.now.since_ms(disk.heard) < cx.setup.timing.silence_ms;
-    (is_there && known != Some(disk.uuid)).then_some(*disk)
-}
 
 /// The old disk may have transactions that only one other voter has. So all others must be in step, unless the old disk is
 /// known to be gone for good.
@@ -34,7 +26,7 @@ pub(super) fn ask_replace_disk(
 ) -> Result<Asks, Refusal> {
     let member = member_named(&replace.node, cx)?;
     let (name, id) = (&member.name, member.id);
-    let (Some(was), Some(disk)) = (member.disk_uuid, other_disk(id, cx)) else {
+    let (Some(was), Some(disk)) = (member.disk_uuid, cx.other_disk(id)) else {
         let now = match cx.is_heard(id) || id == cx.setup.id {
             true => "runs on the disk that the cluster knows",
             false => "does not answer",
@@ -55,12 +47,8 @@ pub(super) fn ask_replace_disk(
             "{name} has changed its disk since this request was made: see `packmaster ctl status`, and repeat the request"
         ).into());
     }
-    let view = cx.view(own);
-    let has_all = |id: &NodeId| {
-        view.beat(*id).is_some_and(|beat| beat.in_step || beat.open) && view.is_alive(*id)
-    };
-    let voters = cx.control.voters().into_iter().filter(|voter| *voter != id);
-    let behind: Vec<String> = voters.filter(|id| !has_all(id)).map(|id| cx.name_of(id)).collect();
+    let behind: Vec<String> =
+        cx.others_behind(id, own).into_iter().map(|id| cx.name_of(id)).collect();
     if cx.control.voters() == [id] {
         return Err(format!(
             "only the old disk of {name} has all commits. If it is gone for good, `packmaster ctl status` shows the command for a rescue"
@@ -105,8 +93,8 @@ pub(super) fn ask_add_member(
     };
     let Some((member, _)) = cx.peers.newcomers.values().find(asks) else {
         return Err(format!(
-            "no node {name:?} asks to join. Add it to the list of members in its own configuration, with the present members, \
-             and start it there with an empty data directory. Then repeat this command"
+            "no node {name:?} asks to join. Put the peer address of a member into `join` in its configuration, and start it with an \
+             empty data directory. Then repeat this command"
         ).into());
     };
     if !add.peer.is_empty() && add.peer != member.peer {
@@ -117,8 +105,9 @@ pub(super) fn ask_add_member(
         .into());
     }
     let role = if add.role.is_empty() { &member.role } else { &add.role };
+    let id = if member.id < PROVISIONAL_ID_MIN { member.id } else { cx.control.last_node().0 + 1 };
     let (member, after) =
-        (MemberMessage { role: role.into(), ..member.clone() }, seen.members_changed);
+        (MemberMessage { id, role: role.into(), ..member.clone() }, seen.members_changed);
     let peer = member.peer.clone();
     let (member, reason) = (Some(member), add.reason.clone());
     let kind = CommandKind::MemberAdded(MemberAdded { member, asked_by, after, reason });

@@ -1,5 +1,9 @@
 //! Members that join and leave, and members that lose their disk or get an older copy of it.
 
+mod join;
+mod ways_back;
+mod witness;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -21,15 +25,6 @@ fn commit(cluster: &Cluster, i: usize, data: &[u8]) {
 
 fn root(cluster: &Cluster, i: usize) -> Loaded {
     Client::connect(cluster.nodes[i].durus).unwrap().load(0).unwrap()
-}
-
-/// The command that the status suggests for this node, without the reason.
-fn advice(cluster: &Cluster, asked: usize, says: &str) -> String {
-    let line = cluster.wait_for(says, 20, |cluster| {
-        let next = cluster.try_status_of(asked).ok()?.next;
-        next.into_iter().find(|line| line.contains(says))
-    });
-    line.split("  #").next().expect("a command").to_owned()
 }
 
 #[track_caller]
@@ -67,7 +62,7 @@ fn a_new_disk_takes_the_place_of_a_lost_one() {
     let early = cluster.ctl(&["member", "replace", &name]);
     assert!(early.code == Some(1) && early.stderr.contains("does not answer"), "{early:?}");
     cluster.launch(slave);
-    let typed = advice(&cluster, other, &format!("ctl member replace {name}"));
+    let typed = cluster.advice(other, &format!("ctl member replace {name}"));
     let told = cluster.type_line(&format!("{typed} --dry-run")).done().stdout;
     assert!(told.contains("would be let in"), "{told}");
     cluster.type_line(&typed).done();
@@ -85,7 +80,7 @@ fn a_new_disk_takes_the_place_of_a_lost_one() {
     put_aside(&cluster, slave, "new");
     put_back(&cluster, slave, &old);
     cluster.launch(slave);
-    let typed = advice(&cluster, other, &format!("ctl member replace {name}"));
+    let typed = cluster.advice(other, &format!("ctl member replace {name}"));
     cluster.type_line(&typed).done();
     wait_back(&cluster);
     assert_eq!(root(&cluster, slave), root(&cluster, master));
@@ -173,7 +168,7 @@ fn wait_members(cluster: &Cluster, names: &[&str]) {
 fn add(cluster: &mut Cluster, i: usize) {
     cluster.launch(i);
     let name = cluster.nodes[i].name.clone();
-    let typed = advice(cluster, cluster.running()[0], &format!("ctl member add {name}"));
+    let typed = cluster.advice(cluster.running()[0], &format!("ctl member add {name}"));
     cluster.type_line(&format!("{typed} --dry-run")).done();
     cluster.type_line(&typed).done();
 }
@@ -245,7 +240,7 @@ fn one_node_grows_loses_its_disk_and_stays_alone_again() {
     let old = put_aside(&cluster, 0, "old");
     commit(&cluster, 1, b"without the first");
     cluster.launch(0);
-    let typed = advice(&cluster, 1, "ctl member replace n1");
+    let typed = cluster.advice(1, "ctl member replace n1");
     cluster.type_line(&format!("{typed} --wait")).done();
     let now = root(&cluster, 0);
     assert!(matches!(&now, Loaded::Record(it) if it.ends_with(b"without the first")), "{now:?}");
@@ -268,7 +263,7 @@ fn one_node_grows_loses_its_disk_and_stays_alone_again() {
 fn a_learner_serves_clients_and_delays_no_commit() {
     let mut cluster = Builder::default().spares(1).start();
     cluster.launch(3);
-    let typed = advice(&cluster, 0, "ctl member add n4");
+    let typed = cluster.advice(0, "ctl member add n4");
     cluster.type_line(&format!("{typed} --role learner --wait")).done();
     let status = cluster.try_status().unwrap();
     let learner = status.node("n4");
@@ -296,7 +291,7 @@ fn a_node_moves_while_clients_commit() {
     fixture.cluster.move_ports(moved, &[moved]);
     fixture.cluster.launch(moved);
     let peer = fixture.cluster.nodes[moved].peer;
-    let typed = advice(&fixture.cluster, master, &format!("ctl member set {name} --peer {peer}"));
+    let typed = fixture.cluster.advice(master, &format!("ctl member set {name} --peer {peer}"));
     fixture.cluster.type_line(&format!("{typed} --reason moved --wait")).done();
     fixture.cluster.wait_healthy();
     fixture.healed(moved);

@@ -1,0 +1,265 @@
+//! Makes the directories, ports and configurations of a cluster.
+
+use super::*;
+
+/// Describes the cluster that a test needs.
+pub struct Builder {
+    nodes: usize,
+    /// Further nodes, which are not members at first.
+    spares: usize,
+    settings: Vec<String>,
+    /// The index of the node with the highest priority. `None`: all priorities are equal.
+    preferred: Option<usize>,
+    import: Option<PathBuf>,
+    net: Option<Net>,
+    small_disks_mib: Option<u32>,
+    slow_disks: bool,
+    lines: bool,
+    host: IpAddr,
+    tls: bool,
+    witness: bool,
+    join: bool,
+}
+
+impl Default for Builder {
+    fn default() -> Self {
+        Builder {
+            nodes: 3,
+            spares: 0,
+            settings: Vec::new(),
+            preferred: None,
+            import: None,
+            net: None,
+            small_disks_mib: None,
+            slow_disks: false,
+            lines: false,
+            tls: false,
+            witness: false,
+            join: false,
+            host: Ipv4Addr::LOCALHOST.into(),
+        }
+    }
+}
+
+impl Builder {
+    pub fn nodes(mut self, count: usize) -> Self {
+        assert!(
+            count >= 1 && count * 3 <= usize::from(BLOCK),
+            "a block of {BLOCK} ports is too small for {count} nodes"
+        );
+        self.nodes = count;
+        self
+    }
+
+    /// Prepares further nodes, which are not started and are not in the others' lists of members.
+    pub fn spares(mut self, count: usize) -> Self {
+        assert!((self.nodes + count) * 3 <= usize::from(BLOCK), "a block of ports is too small");
+        self.spares = count;
+        self
+    }
+
+    /// Passes `--set KEY=VALUE` to every node.
+    pub fn set(mut self, setting: &str) -> Self {
+        self.settings.push(setting.to_string());
+        self
+    }
+
+    /// Gives the node with this index the highest priority.
+    pub fn prefer(mut self, i: usize) -> Self {
+        self.preferred = Some(i);
+        self
+    }
+
+    /// Every node starts with a copy of this Durus file.
+    pub fn import(mut self, file: &Path) -> Self {
+        self.import = Some(file.to_path_buf());
+        self
+    }
+
+    /// Runs every node on its own host of this network, in order. `ctl` runs on the last host.
+    pub fn network(mut self, net: Net) -> Self {
+        assert!(net.hosts() > self.nodes, "the network needs one host more than there are nodes");
+        self.net = Some(net);
+        // Nobody else is in this network.
+        self.set("tls.mode=unprotected")
+    }
+
+    /// Gives every node a file system of its own with this size, which a test can fill.
+    pub fn small_disks_mib(mut self, mib: u32) -> Self {
+        self.small_disks_mib = Some(mib);
+        self
+    }
+
+    /// Makes it possible to slow down every node's syncs and reads.
+    pub fn slow_disks(mut self) -> Self {
+        self.slow_disks = true;
+        self
+    }
+
+    /// Connects the nodes through proxies, which can slow down or hold back what the nodes send to each other.
+    pub fn lines(mut self) -> Self {
+        self.lines = true;
+        self
+    }
+
+    /// Protects the peer ports with TLS, and gives `ctl` the certificate of an administrator.
+    pub fn tls(mut self) -> Self {
+        self.tls = true;
+        self
+    }
+
+    /// Makes the last of the first members a witness.
+    pub fn witness(mut self) -> Self {
+        self.witness = true;
+        self
+    }
+
+    /// Configures the nodes with `join`, and without a list of members. Such a cluster needs `cluster init`.
+    pub fn join(mut self) -> Self {
+        self.join = true;
+        self
+    }
+
+    /// Lets every node listen on the IPv6 loopback address.
+    pub fn ipv6(mut self) -> Self {
+        self.host = Ipv6Addr::LOCALHOST.into();
+        self
+    }
+
+    /// Starts every node and waits until all of them are in step with an open master.
+    pub fn start(self) -> Cluster {
+        let founders = self.nodes;
+        let mut cluster = self.prepare();
+        for i in 0..founders {
+            cluster.launch(i);
+        }
+        cluster.wait_healthy();
+        cluster
+    }
+
+    /// Makes directories, ports and configurations, but starts no process.
+    pub fn prepare(self) -> Cluster {
+        let ports = Ports::reserve();
+        let runs = stock::target_dir().join("cluster-tests/runs");
+        fs::create_dir_all(&runs).expect("make the directory of test runs");
+        let thread = thread::current();
+        let test = thread.name().and_then(|name| name.rsplit("::").next()).unwrap_or("test");
+        let dir = tempfile::Builder::new().prefix(&format!("{test}-")).tempdir_in(&runs);
+        let dir = dir.expect("make a directory for this cluster");
+        let count = self.nodes + self.spares;
+        let address = |kind: usize, i: usize| -> SocketAddr {
+            let index = u16::try_from(kind * count + i).expect("few ports");
+            let host = self.net.as_ref().map(|net| net.address(i));
+            SocketAddr::from((host.unwrap_or(self.host), ports.port(index)))
+        };
+        let nodes: Vec<Node> = (0..count)
+            .map(|i| {
+                let name = format!("n{}", i + 1);
+                let disk = dir.path().join(format!("{name}.disk"));
+                let small_disk = self.small_disks_mib.map(|mib| {
+                    SmallDisk::mount(&disk, mib)
+                        .unwrap_or_else(|e| panic!("mount a small disk: {e:#}"))
+                });
+                let data = if small_disk.is_some() { disk } else { dir.path().to_path_buf() };
+                let slow_disk = self.slow_disks.then(|| {
+                    let control = dir.path().join(format!("{name}.slow"));
+                    SlowDisk::make(control).unwrap_or_else(|e| panic!("prepare a slow disk: {e:#}"))
+                });
+                Node {
+                    is_witness: self.witness && i + 1 == self.nodes,
+                    durus: address(0, i),
+                    peer: address(1, i),
+                    http: address(2, i),
+                    data: data.join(&name),
+                    log: dir.path().join(format!("{name}.log")),
+                    config: dir.path().join(format!("{name}.toml")),
+                    child: None,
+                    frozen: false,
+                    host: self.net.as_ref().map_or(Vec::new(), |net| net.command(i)),
+                    small_disk,
+                    slow_disk,
+                    name,
+                }
+            })
+            .collect();
+        let ways = if self.lines { ways(&nodes, &ports, self.host) } else { Vec::new() };
+        for (i, node) in nodes.iter().enumerate() {
+            let founders: Vec<usize> = (0..self.nodes).collect();
+            let import = self.import.as_deref().filter(|_| founders.contains(&i));
+            let text = match self.join {
+                true => joining(node, &nodes[..self.nodes]),
+                false => configuration(i, &founders, &nodes, &ways, import, self.preferred),
+            };
+            fs::write(&node.config, text).expect("write a node's configuration");
+        }
+        let lines = self.lines.then(|| Lines::open(&ways));
+        let (settings, net, dir) = (self.settings, self.net, Some(dir));
+        let mut cluster = Cluster { nodes, settings, dir, net, lines, certificate: None, ports };
+        if self.tls {
+            let certs = Certificates::make(&cluster.dir().join("certs"));
+            (0..count).for_each(|i| cluster.protect(i, &certs, "required"));
+            cluster.certificate = Some(certs.issue(Role::Admin, "tester"));
+        }
+        cluster
+    }
+}
+
+/// A proxied way from each node to each other node.
+fn ways(nodes: &[Node], ports: &Ports, host: IpAddr) -> Vec<Way> {
+    let count = nodes.len();
+    let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
+    let way = |(from, to): (usize, usize)| {
+        let index = u16::try_from((3 + from) * count + to).expect("few ports");
+        let entrance = SocketAddr::from((host, ports.port(index)));
+        Way { from, to, entrance, exit: nodes[to].peer }
+    };
+    pairs.filter(|(from, to)| from != to).map(way).collect()
+}
+
+fn joining(me: &Node, first: &[Node]) -> String {
+    let Node { name, data, durus, peer, http, .. } = me;
+    let join: Vec<String> = first.iter().map(|node| node.peer.to_string()).collect();
+    format!(
+        "cluster = {CLUSTER:?}\nnode = {name:?}\ndata = {data:?}\njoin = {join:?}\n\
+         [listen]\ndurus = \"{durus}\"\npeer = \"{peer}\"\nhttp = \"{http}\"\n"
+    )
+}
+
+fn configuration(
+    index: usize,
+    founders: &[usize],
+    all: &[Node],
+    ways: &[Way],
+    import: Option<&Path>,
+    preferred: Option<usize>,
+) -> String {
+    let me = &all[index];
+    let reached = |to: usize| {
+        let way = ways.iter().find(|way| (way.from, way.to) == (index, to));
+        way.map_or(all[to].peer, |way| way.entrance)
+    };
+    let mut text = format!("cluster = {CLUSTER:?}\nnode = {:?}\ndata = {:?}\n", me.name, me.data);
+    if let Some(import) = import {
+        text += &format!("import = {import:?}\n");
+    }
+    // A node that is to join lists the members and itself.
+    let listed = |i: &usize| founders.contains(i) || *i == index;
+    for i in (0..all.len()).filter(listed) {
+        let node = &all[i];
+        text += &format!(
+            "\n[[member]]\nid = {}\nname = {:?}\ndurus = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n",
+            i + 1,
+            node.name,
+            node.durus,
+            reached(i),
+            node.http
+        );
+        if node.is_witness {
+            text += "role = \"witness\"\n";
+        }
+        if preferred == Some(i) {
+            text += "priority = 5\n";
+        }
+    }
+    text
+}

@@ -1,0 +1,58 @@
+//! Nodes without a list of members: `packmaster cluster init`, and `join`.
+
+use cluster_tests::cluster::Ctl;
+
+use super::*;
+
+fn init(cluster: &Cluster, i: usize) -> Ctl {
+    let config = cluster.dir().join(format!("{}.toml", cluster.nodes[i].name));
+    cluster.type_line(&format!("packmaster cluster init --config {}", config.display()))
+}
+
+#[test]
+fn one_node_forms_the_cluster_and_the_others_join_in_any_order() {
+    let mut cluster = Builder::default().join().tls().prepare();
+    for i in [1, 2] {
+        cluster.launch(i);
+        cluster.wait_for("the node to wait", 20, |cluster| {
+            cluster.nodes[i].log_text().find("cluster init")
+        });
+    }
+    init(&cluster, 0).done();
+    assert!(init(&cluster, 0).stderr.contains("belongs to a cluster already"));
+    cluster.launch(0);
+    cluster.wait_healthy();
+    commit(&cluster, 0, b"first");
+    for name in ["n3", "n2"] {
+        let typed = cluster.advice(0, &format!("member add {name}"));
+        cluster.type_line(&format!("{typed} --wait")).done();
+    }
+    wait_members(&cluster, &["n1", "n3", "n2"]);
+    let id = cluster.wait_level().cluster_id.expect("a cluster has an id");
+
+    // The first node loses its Raft log, and with it all knowledge of the others.
+    cluster.kill(0);
+    for name in ["raft-a.log", "raft-b.log"] {
+        fs::remove_file(cluster.nodes[0].data.join(name)).unwrap();
+    }
+    cluster.launch(0);
+    wait_back(&cluster);
+
+    // It loses its disk, and starts while no other node runs.
+    cluster.kill(0);
+    put_aside(&cluster, 0, "lost");
+    assert!(init(&cluster, 0).stderr.contains("exists already"));
+    [1, 2].into_iter().for_each(|i| cluster.kill(i));
+    cluster.launch(0);
+    cluster.wait_for("the node to wait", 20, |cluster| {
+        cluster.nodes[0].log_text().find("cluster init")
+    });
+    [1, 2].into_iter().for_each(|i| cluster.launch(i));
+    cluster.master();
+    commit(&cluster, 1, b"second");
+    let typed = cluster.advice(1, "member replace n1");
+    cluster.type_line(&format!("{typed} --wait")).done();
+    assert_eq!(cluster.wait_level().cluster_id, Some(id));
+    assert_eq!(root(&cluster, 0), root(&cluster, 1));
+    cluster.finish();
+}

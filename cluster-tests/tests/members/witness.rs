@@ -1,0 +1,83 @@
+//! Two data nodes and a witness.
+
+use super::ways_back::{rescue, under_load};
+use super::*;
+
+fn wait_alone(cluster: &Cluster, alone: usize) {
+    cluster.wait_for("one node to continue alone", 20, |cluster| {
+        let status = cluster.try_status_of(alone).ok()?;
+        let is_master = status.master.as_ref() == Some(&cluster.nodes[alone].name);
+        (is_master && status.summary.contains("no second copy") && status.survives_failures == 0)
+            .then_some(())
+    });
+}
+
+#[test]
+fn any_one_node_can_be_lost_while_clients_commit_and_pack() {
+    let mut fixture = under_load("witness", Builder::default().witness(), 2, true);
+    assert_eq!(fixture.cluster.wait_healthy().survives_failures, 1);
+    let refused = fixture.cluster.ctl(&["member", "remove", "n3"]);
+    assert!(refused.stderr.contains("without n3 it survives no failure"), "{refused:?}");
+    for lost in ["master", "slave", "witness", "disk of the master"] {
+        let master = fixture.cluster.master();
+        let i = match lost {
+            "slave" => 1 - master,
+            "witness" => 2,
+            _ => master,
+        };
+        fixture.harm(i);
+        fixture.cluster.kill(i);
+        fixture.wait_for_commits(&format!("commits without the {lost}"), 20);
+        if lost != "witness" {
+            wait_alone(&fixture.cluster, 1 - i);
+        }
+        if lost.starts_with("disk") {
+            put_aside(&fixture.cluster, i, "lost");
+            fixture.cluster.nodes[i].forget_import();
+        }
+        fixture.cluster.launch(i);
+        if lost.starts_with("disk") {
+            fixture.cluster.type_line(&fixture.cluster.advice(2, "member replace")).done();
+        }
+        fixture.cluster.wait_for("two copies", 30, |cluster| {
+            cluster.try_status_of(2).ok().filter(|status| status.survives_failures == 1)
+        });
+        fixture.healed(i);
+    }
+    let witness = &fixture.cluster.nodes[2];
+    assert!(fs::metadata(witness.file()).unwrap().len() < 1000, "a witness keeps no data");
+    assert!(Client::connect(witness.durus).and_then(|mut client| client.sync()).is_err());
+    fixture.finish();
+}
+
+/// The slave and the witness are a majority in Raft, but the slave lacks a commit.
+#[test]
+fn a_dropped_voter_is_not_elected_unless_the_loss_is_accepted() {
+    let mut cluster = Builder::default().witness().start();
+    let master = cluster.master();
+    let slave = 1 - master;
+    commit(&cluster, master, b"on both");
+    cluster.stop(slave);
+    commit(&cluster, master, b"on the master alone");
+    wait_alone(&cluster, master);
+    cluster.kill(slave);
+    cluster.kill(master);
+    // The slave's disk does not show that it was dropped.
+    cluster.kill(2);
+    let shown = cluster.ctl(&["rescue", "show", cluster.nodes[slave].data.to_str().unwrap()]);
+    assert_eq!(shown.done().json()["loss"]["accept_loss"], "unknown");
+
+    [slave, 2].into_iter().for_each(|i| cluster.launch(i));
+    let status = cluster.wait_for("the slave to learn that it was dropped", 20, |cluster| {
+        let status = cluster.try_status_of(slave).ok()?;
+        (status.raft_leader.is_some() && status.summary.contains("no second copy"))
+            .then_some(status)
+    });
+    assert_eq!((&*status.verdict, &status.master), ("unavailable", &None));
+    let forced = cluster.ctl(&["promote", &cluster.nodes[slave].name, "--force"]);
+    assert_eq!(forced.code, Some(1), "{forced:?}");
+    put_aside(&cluster, master, "lost");
+    rescue(&mut cluster, slave);
+    assert!(matches!(root(&cluster, master), Loaded::Record(it) if it.ends_with(b"on both")));
+    cluster.finish();
+}

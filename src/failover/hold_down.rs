@@ -1,0 +1,24 @@
+//! Limits how often one process causes an election that the cluster could do without.
+
+use std::collections::BTreeMap;
+
+use super::controller::View;
+use crate::types::{Epoch, NodeId, Now};
+
+/// For each node: its process, and in which epoch and when the leader last asked for such an election.
+#[derive(Debug, Default)]
+pub(super) struct HoldDown(BTreeMap<NodeId, (u64, Epoch, Now)>);
+
+impl HoldDown {
+    /// Whether the leader may ask now; if so, it does. Within one epoch it may ask again, since a proposal can be lost.
+    pub(super) fn take(&mut self, node: NodeId, boot: u64, every_ms: u64, view: &View<'_>) -> bool {
+        let (epoch, now) = (view.state.epoch(), view.now);
+        let is_held = self.0.get(&node).is_some_and(|(of, then, at)| {
+            *of == boot && *then != epoch && now.since_ms(*at) < every_ms
+        });
+        if !is_held {
+            self.0.insert(node, (boot, epoch, now));
+        }
+        !is_held
+    }
+}

@@ -1,0 +1,198 @@
+//! How a node whose configuration has `join` learns its id and the other members, before its core starts.
+//!
+//! Usually its own Raft log has them. Without one, it asks the addresses in `join`, with a hello under a provisional id. Every node
+//! refuses such a hello, notes that this node asks to join, and answers with the members. If they include this node's name, that member
+//! is this node. Otherwise it asks again until an administrator has added it. It never forms a cluster: only `packmaster cluster init` does.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use slog::{Logger, warn};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::frame::{self, FrameError, FrameReader, HELLO_BYTES_MAX};
+use super::hello::{HelloError, Me};
+use super::identity::{self, IdentityError};
+use super::prepare::{PrepareError, has_votes};
+use super::{book, rescue};
+use crate::admin::shell::{printable, quoted};
+use crate::config::{Config, Member};
+use crate::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
+use crate::disk::posix::PosixDisk;
+use crate::proto::control::{self, Hello, Lane};
+use crate::security::{Guard, HandshakeError, SecurityError};
+use crate::storage::{Disk, promise};
+use crate::types::NodeId;
+
+const ASK_EVERY: Duration = Duration::from_millis(200);
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// Why an address has not told the members of this node's cluster.
+#[derive(Debug, thiserror::Error)]
+enum NoAnswer {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Handshake(#[from] HandshakeError),
+    #[error(transparent)]
+    Security(#[from] SecurityError),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Hello(#[from] HelloError),
+    #[error("no answer")]
+    Silent,
+    #[error("{0}")]
+    Refused(String),
+    #[error("that node belongs to no cluster yet")]
+    NoCluster,
+}
+
+/// Fills in `node` and `members`. Waits for as long as neither the data directory nor the cluster knows this node. `new_disk` is the
+/// uuid that an empty data directory will get.
+pub async fn complete(
+    config: &mut Config,
+    new_disk: [u8; 16],
+    guard: &Guard,
+    log: &Logger,
+) -> Result<(), PrepareError> {
+    let disk = PosixDisk::read_only(&config.data);
+    let exists = config.data.is_dir();
+    let is_rescued = exists && rescue::decided(&disk)?.is_some();
+    // What is wrong with an identity is reported when the directory is opened.
+    let own_id = identity::look(&disk).unwrap_or_default().map(|(_, id)| id);
+    let state = if exists { rescue::known_state(&disk)? } else { None };
+    let knows = exists && has_votes(&disk)? && (state.is_some() || disk.exists(promise::NAME)?);
+    let listed: Vec<_> = state.iter().flat_map(|it| it.members()).map(|it| it.message()).collect();
+    let members = match knows || is_rescued {
+        true => listed,
+        false => wait_for_members(config, &listed, new_disk, own_id.is_some(), guard, log).await?,
+    };
+    let mut members: Vec<Member> = members.into_iter().map(book::of_message).collect();
+    let mut me = config.me().clone();
+    let named = members.iter().find(|member| member.name == me.name);
+    (me.id, me.role) = named.map_or((me.id, me.role), |it| (it.id, it.role));
+    me.id = own_id.unwrap_or(me.id);
+    config.node = me.id;
+    members.retain(|member| member.id != me.id);
+    members.push(me);
+    members.sort_by_key(|member| member.id);
+    config.members = members;
+    // The data comes from the cluster.
+    config.import = None;
+    Ok(())
+}
+
+/// Asks until the members are known and, unless this node `has_id`, include its name. `former` are members that it once knew.
+async fn wait_for_members(
+    config: &Config,
+    former: &[control::Member],
+    disk: [u8; 16],
+    has_id: bool,
+    guard: &Guard,
+    log: &Logger,
+) -> Result<Vec<control::Member>, IdentityError> {
+    let (me, mut members, mut logged) = (newcomer(config, disk)?, former.to_vec(), String::new());
+    loop {
+        // The Raft leader must hear of this node, whichever member that is.
+        let known = members.iter().map(|member| &member.peer);
+        let addresses = config.join.iter().flatten().chain(known);
+        let why = match ask_all(addresses, &me, guard).await {
+            Ok(told) if has_id || told.iter().any(|member| member.name == me.name) => {
+                return Ok(told);
+            }
+            Ok(told) => {
+                members = told;
+                format!(
+                    "it is no member yet. To add it: packmaster ctl member add {}",
+                    quoted(&me.name)
+                )
+            }
+            Err(failures) => {
+                let remedy = match has_id {
+                    true => {
+                        "If they are lost for good, stop this node and see `packmaster ctl rescue show --help`"
+                    }
+                    false => {
+                        "If there is no cluster yet, stop one node and run `packmaster cluster init` for it"
+                    }
+                };
+                format!("no member answers ({}). {remedy}", failures.join("; "))
+            }
+        };
+        if why != logged {
+            warn!(log, "this node waits for its cluster"; "why" => &why);
+            logged = why;
+        }
+        sleep(ASK_EVERY).await;
+    }
+}
+
+/// A member of the cluster that runs at the addresses in `join`; None if none answers.
+pub async fn find_cluster(
+    config: &Config,
+    guard: &Guard,
+) -> Result<Option<control::Member>, IdentityError> {
+    let me = newcomer(config, identity::new_uuid()?)?;
+    let members = ask_all(config.join.iter().flatten(), &me, guard).await;
+    Ok(members.ok().and_then(|mut members| members.pop()))
+}
+
+fn newcomer(config: &Config, disk: [u8; 16]) -> Result<Me, IdentityError> {
+    let boot = identity::new_boot()?;
+    let me = Member { id: NodeId(boot.0 | PROVISIONAL_ID_MIN), ..config.me().clone() };
+    Me::new(&Config { node: me.id, members: vec![me], ..config.clone() }, boot, disk)
+}
+
+/// The members as the node with the newest state knows them, that node last; or what went wrong at each address.
+async fn ask_all(
+    addresses: impl Iterator<Item = &String>,
+    me: &Me,
+    guard: &Guard,
+) -> Result<Vec<control::Member>, Vec<String>> {
+    let mut asked = JoinSet::new();
+    for address in addresses.filter(|it| **it != me.member.peer).cloned().collect::<BTreeSet<_>>() {
+        let (me, guard) = (me.clone(), guard.clone());
+        asked.spawn(async move {
+            let answer = timeout(ANSWER_WITHIN, ask(&address, &me, &guard)).await;
+            (answer.unwrap_or(Err(NoAnswer::Silent)), address)
+        });
+    }
+    let (mut answers, mut failures) = (Vec::new(), Vec::new());
+    for (answer, address) in asked.join_all().await {
+        match answer {
+            Ok(hello) => answers.push(hello),
+            Err(why) => failures.push(printable(&format!("{address}: {why}"))),
+        }
+    }
+    failures.sort();
+    let newest = answers.into_iter().max_by_key(|hello| hello.last_node).ok_or(failures)?;
+    let is_member = |it: &control::Member| (1..=newest.last_node).contains(&it.id);
+    Ok(newest
+        .members
+        .into_iter()
+        .filter(is_member)
+        .take(MEMBERS_MAX)
+        .chain(newest.member)
+        .collect())
+}
+
+async fn ask(address: &str, me: &Me, guard: &Guard) -> Result<Hello, NoAnswer> {
+    let mut socket = guard.connect(TcpStream::connect(address).await?).await?;
+    let mut out = BytesMut::new();
+    frame::encode(&me.hello(Lane::Control), &mut out);
+    socket.write_all(&out).await?;
+    socket.flush().await?;
+    let answer = FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await?;
+    let hello: Hello = frame::decode("hello", answer.ok_or(NoAnswer::Silent)?)?;
+    me.check_version_and_cluster(&hello, false)?;
+    let Some(member) = &hello.member else { return Err(NoAnswer::Refused(hello.refused)) };
+    if let Some(shown) = socket.identity()? {
+        me.check_certificate(&shown, &member.name)?;
+    }
+    if hello.last_node == 0 { Err(NoAnswer::NoCluster) } else { Ok(hello) }
+}
