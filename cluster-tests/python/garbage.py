@@ -6,10 +6,14 @@ import hashlib
 import json
 import os
 
+from durus import serialize
 from durus.persistent import Persistent
 from durus.persistent_list import PersistentList
 
 import common
+
+# Compressing would take longer than everything that is tested.
+serialize.WRITE_COMPRESSED_STATE_PICKLES = False
 
 
 def digest(blobs):
@@ -36,12 +40,12 @@ def main():
             fresh = []
             for _ in range(options.objects):
                 blob = Persistent()
-                blob.data = os.urandom(options.size)
+                blob.data = os.urandom(options.size // 2).hex().encode()
                 fresh.append(blob)
             root['blobs'][:] = fresh
             connection.commit()
             for blob in fresh[::2]:
-                blob.data = os.urandom(options.size)
+                blob.data = os.urandom(options.size // 2).hex().encode()
             connection.commit()
     print(json.dumps({'objects': len(root['blobs']), 'digest': digest(root['blobs'])}))
     common.close(connection)

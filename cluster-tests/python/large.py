@@ -8,9 +8,13 @@ import hashlib
 import json
 import time
 
+from durus import serialize
 from durus.client_storage import ClientStorage
 from durus.connection import Connection
 from durus.persistent import Persistent
+
+# Compressing would take longer than everything that is tested.
+serialize.WRITE_COMPRESSED_STATE_PICKLES = False
 
 
 class Large(Persistent):
@@ -25,8 +29,8 @@ def connect(address):
 
 
 def data(number, size):
-    """Bytes that differ between objects, and between places in an object."""
-    block = b''.join(hashlib.sha256(b'%d %d' % (number, n)).digest() for n in range(2048))
+    """Text that differs between objects, and between places in an object."""
+    block = ''.join(hashlib.sha256(b'%d %d' % (number, n)).hexdigest() for n in range(2048))
     return (block * (size // len(block) + 1))[:size]
 
 

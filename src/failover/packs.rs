@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::controller::{Controller, ControllerAction, View, name};
-use crate::control::{Pack, Phase, Refusal, Rested, Settings};
+use crate::control::{Member, Pack, Phase, Refusal, Rested, Role, Settings};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, Retry};
 use crate::policy::disk_space;
 use crate::proto::control::command::Kind;
@@ -430,6 +430,18 @@ pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
     let in_step =
         |id: &&NodeId| view.is_alive(**id) && view.beat(**id).is_some_and(|beat| beat.in_step);
     let healthy = voters.iter().filter(in_step).count();
+    // No other build would show a wrong base, and the pack would delay the second copy (simulator: rescue, seed 23).
+    let is_awaited = |it: &&Member| {
+        it.role == Role::Voter && !voters.contains(&it.id) && !state.is_leaving(it.id)
+    };
+    if let Some(Member { name, .. }) =
+        state.members().find(is_awaited).filter(|_| voters.len() == 1)
+    {
+        return Err(format!(
+            "there is no second copy: wait until {name} counts as a voter, or remove it"
+        )
+        .into());
+    }
     if healthy < majority(voters.len()) {
         return Err(format!(
             "only {healthy} of {} nodes are in step; `packmaster ctl status` says why",

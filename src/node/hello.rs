@@ -64,8 +64,8 @@ pub enum HelloError {
     #[error("it belongs to cluster {theirs:?}, but this node to {ours:?}")]
     OtherCluster { theirs: String, ours: String },
     #[error(
-        "its data directory belongs to another cluster of the same name. If this node is to be used here: stop it, move the \
-         directory away, start it, and see `packmaster ctl status`"
+        "one of the two has the data directory of another cluster of the same name. Stop the node that all others refuse, and start it \
+         with its own directory or an empty one"
     )]
     OtherOrigin,
     #[error("it claims to be node {0}, which is this node")]

@@ -388,8 +388,8 @@ struct Dialler {
     up: bool,
     /// An attempt to connect has failed, and that was logged.
     failing: bool,
-    /// Since when the peer answers but refuses this connection.
-    turned_away: Option<Instant>,
+    /// Since when the peer answers but refuses this connection, and whether that was reported.
+    turned_away: Option<(Instant, bool)>,
 }
 
 enum End {

@@ -139,10 +139,15 @@ fn founders(disk: &dyn Disk, config: &Config, log: &Logger) -> Result<Vec<NodeId
             }
         }
     }
-    let text = configured.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(" ");
-    let sum = crc32c::crc32c(text.as_bytes());
-    whole::write(disk, MEMBERS, format!("{text} {sum:08x}\n").as_bytes())?;
+    write_founders(disk, &configured)?;
     Ok(configured)
+}
+
+/// Stores the ids of the first members durably.
+pub fn write_founders(disk: &dyn Disk, ids: &[NodeId]) -> Result<(), DiskError> {
+    let text = ids.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(" ");
+    let sum = crc32c::crc32c(text.as_bytes());
+    whole::write(disk, MEMBERS, format!("{text} {sum:08x}\n").as_bytes())
 }
 
 /// Whether the directory has a Raft log that the next start will use.

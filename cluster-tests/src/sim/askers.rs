@@ -82,6 +82,12 @@ impl Askers {
         self.seen.insert(request, seen);
     }
 
+    /// The rescued disk need not have the last decisions, and may have some that were never committed.
+    pub fn on_rescue(&mut self) {
+        self.done.clear();
+        self.changes.clear();
+    }
+
     pub fn is_answered(&self, request: u64) -> bool {
         self.answered.contains(&request)
     }

@@ -111,12 +111,7 @@ impl Default for Options {
 impl Options {
     /// Two data nodes and a witness.
     pub fn with_witness() -> Options {
-        let favour = vec![
-            (weight::ROT_MOST, 0),
-            (weight::WRONG_BUILD, 0),
-            (weight::CUT, 16),
-            (weight::CRASH, 16),
-        ];
+        let favour = vec![(weight::ROT_MOST, 0), (weight::CUT, 16), (weight::CRASH, 16)];
         Options { witness: true, siege_permille: 0, favour, ..Options::default() }
     }
 

@@ -126,16 +126,22 @@ impl Dialler {
             Failure::Refused => "connection refused",
             Failure::Reset(why) | Failure::TurnedAway(why) | Failure::Other(why) => why,
         };
-        let is_news = match failure {
+        match failure {
             Failure::TurnedAway(_) => {
-                self.turned_away.get_or_insert_with(Instant::now).elapsed() >= TURNED_AWAY_LOG_AFTER
+                let (since, told) = self.turned_away.get_or_insert_with(|| (Instant::now(), false));
+                if since.elapsed() >= TURNED_AWAY_LOG_AFTER && !std::mem::replace(told, true) {
+                    self.tell("cannot connect", why);
+                    self.is_turned_away(why);
+                }
             }
-            _ => true,
-        };
-        if is_news && !std::mem::replace(&mut self.failing, true) {
-            self.tell("cannot connect", why);
-            if matches!(failure, Failure::TurnedAway(_)) {
-                self.is_turned_away(why);
+            _ => {
+                // What a process has answered says nothing about the next one.
+                if refused && self.turned_away.take().is_some() {
+                    self.is_turned_away("");
+                }
+                if !std::mem::replace(&mut self.failing, true) {
+                    self.tell("cannot connect", why);
+                }
             }
         }
         if self.lane == Lane::Control {

@@ -4,16 +4,18 @@
 //! their old ones. The faults continue meanwhile, also during the start that carries the rescue out. Rescues that give commits up are
 //! tested with real processes.
 
-use packmaster::node::rescue;
+use packmaster::node::{prepare, rescue};
 use packmaster::proto::control::Rescue;
 use packmaster::storage::Disk;
 use packmaster::storage::task::CURRENT;
+use packmaster::types::NodeId;
 
 use super::World;
 
-/// Above everything that a run reaches before.
+/// Above every epoch that a run reaches before.
 const EPOCH: u64 = 1000;
-const OID_LIMIT: u64 = 1 << 22;
+/// Each oid takes space in later bases, which are fetched in very small blocks here.
+const OID_LIMIT: u64 = 1 << 14;
 
 impl World {
     pub(super) fn lose_most_and_rescue(&mut self) {
@@ -47,6 +49,11 @@ impl World {
         let host = &mut self.hosts[best];
         host.disk_uuid[..8].copy_from_slice(&self.rng.number().to_be_bytes());
         let disk = host.medium.mount();
+        // Without this file, a Raft log without a snapshot cannot be read, and the rescue has only the data file.
+        if self.rng.chance(600) {
+            let founders: Vec<NodeId> = (1..=nodes as u64).map(NodeId).collect();
+            prepare::write_founders(&*disk, &founders).expect("a sound disk");
+        }
         let decision = Rescue {
             id: host.disk_uuid.to_vec().into(),
             epoch: EPOCH,
@@ -58,6 +65,7 @@ impl World {
         rescue::decide(&*disk, &decision).expect("a sound disk");
         host.medium.lock().unmount();
         self.ledger.on_rescue(best, EPOCH);
+        self.askers.on_rescue();
         self.count("rescue");
     }
 }

@@ -232,6 +232,8 @@ impl Generations {
         }
         self.drop_next(cx);
         let next = cx.control.generation_record(ours.next()).cloned();
+        // After a rescue without a Raft log, it is not known at which transaction the pack marked.
+        let next = next.filter(|it| it.pack_seq.0 > 0 || cx.control.rescues().is_empty());
         let can_build = ours < current.number && descends(ours, cx);
         match next.filter(|_| can_build && !mutants::broken(Mutant::NeedlessCopy)) {
             Some(record) => self.step_to(record, cx),
