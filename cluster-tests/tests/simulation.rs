@@ -368,7 +368,7 @@ fn four_data_nodes_and_a_witness_under_faults() {
 fn disks_are_lost_and_reset_while_members_change() {
     let damage =
         [weight::IMAGE, weight::ROLLBACK, weight::REPLACE, weight::LOSE].map(|kind| (kind, 12));
-    let favour = [&damage[..], &[(weight::ROT_MOST, 0)]].concat();
+    let favour = damage.to_vec();
     let options =
         Options { spares: 2, two_stay: true, siege_permille: 0, favour, ..Options::default() };
     all_happen(

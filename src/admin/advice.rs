@@ -254,7 +254,7 @@ impl Advice {
                 at.name, at.peer
             ),
             Advice::AddMember { peer, .. } => {
-                format!("a node at {peer} asks to join the cluster under this name")
+                format!("a node at {peer} asks to join under this name; --role learner or witness if it is not to be a voter")
             }
             Advice::VerifyFile { at, why } => format!("{at}: {why}"),
             Advice::KeepRunning { at, why } => format!(
@@ -451,6 +451,8 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
     let beat = view.beat(NodeId(member.id));
     if let Some(it) = beat.and_then(|beat| beat.quarantined.as_ref()) {
         return Some(match it.cause() {
+            // No other node has what it lacks.
+            QuarantineCause::Recovering if view.voters() == [NodeId(member.id)] => return None,
             QuarantineCause::Recovering | QuarantineCause::AwaitsEpoch => Advice::Watch { at },
             // The others let it come back, if they can go on without it.
             QuarantineCause::Forgotten if others_suffice(view, member) => Advice::Watch { at },
@@ -533,7 +535,7 @@ fn rescue(view: &ClusterView) -> Option<Advice> {
         |id: &NodeId| view.fresh_beat(*id).is_some_and(|beat| beat.quarantined.is_none());
     let data = Voters::count(&view.voters(), has_data);
     let is_stuck = match &view.state.mastership {
-        Some(_) => quorums::survives(raft, data, view.may_shrink()).is_none(),
+        Some(_) => quorums::survives(raft, data, view.has_witness()).is_none(),
         // There was a cluster, but no Raft log remembers it.
         None => {
             view.raft_leader.is_none()

@@ -105,17 +105,18 @@ fn nodes(status: &Status) -> Table {
         "node", "role", "state", "lag", "seq", "file", "free", "clients", "raft", "durus",
     ]);
     for node in &status.nodes {
+        let of_data = |text: String| Cell::new(if node.role == "witness" { "-" } else { &text });
         table.add_row([
             Cell::new(&node.name).add_attribute(Attribute::Bold),
             Cell::new(&node.role),
             Cell::new(&node.state).fg(colour(node)),
-            Cell::new(lag(node)),
-            Cell::new(node.seq),
-            Cell::new(bytes(node.disk.file_bytes)),
+            of_data(lag(node)),
+            of_data(node.seq.to_string()),
+            of_data(bytes(node.disk.file_bytes)),
             Cell::new(bytes(node.disk.free_bytes)),
             Cell::new(node.clients),
             Cell::new(&node.raft),
-            Cell::new(&node.addresses.durus),
+            of_data(node.addresses.durus.clone()),
         ]);
     }
     table
@@ -218,7 +219,7 @@ pub fn pack_line(pack: &PackStatus) -> String {
 
 /// Up to where each file was verified, what was repaired, and what was found.
 fn scrubs(status: &Status) -> String {
-    let known = status.nodes.iter().filter(|node| node.answering);
+    let known = status.nodes.iter().filter(|node| node.answering && node.role != "witness");
     let proved: Vec<String> = known
         .clone()
         .filter_map(|node| {
@@ -316,6 +317,9 @@ fn if_master_died(status: &Status) -> String {
         None => format!("if {master} died, NO node could take over"),
     };
     match fate.transactions_at_risk {
+        0 if status.nodes.iter().all(|node| node.role != "slave") => {
+            line.push_str(", and commits would be LOST with its disk")
+        }
         0 => line.push_str(", and no acknowledged commit would be lost"),
         n => line.push_str(&format!(", and {n} ACKNOWLEDGED COMMITS would be LOST")),
     }
@@ -323,7 +327,9 @@ fn if_master_died(status: &Status) -> String {
         line.push_str(&format!("\n        {}: {}", other.name, other.why));
     }
     if status.paused {
-        line.push_str("\n        but only if you promote it: automatic elections are paused");
+        line.push_str(
+            "\n        automatic elections are paused: a node takes over only if you promote it",
+        );
     }
     format!("safety  {line}\n")
 }

@@ -271,10 +271,16 @@ fn role(view: &ClusterView, member: &Member) -> String {
         _ if view.state.leaving.contains(&member.id) => "leaving".to_owned(),
         // Its vote still counts.
         "learner" if counts(view, member.id) => "becoming-learner".to_owned(),
+        "voter" if is_dropped(view, NodeId(member.id)) => "dropped".to_owned(),
         "voter" if !view.voters().contains(&NodeId(member.id)) => "joining".to_owned(),
         "voter" => "slave".to_owned(),
         other => other.to_owned(),
     }
+}
+
+/// The others continue without this voter, beside a witness.
+fn is_dropped(view: &ClusterView, id: NodeId) -> bool {
+    view.may_shrink() && view.raft_voters().contains(&id) && !view.voters().contains(&id)
 }
 
 fn counts(view: &ClusterView, id: u64) -> bool {

@@ -103,7 +103,11 @@ impl ClusterView {
 
     /// Whether half of the data voters may continue without the others.
     pub(super) fn may_shrink(&self) -> bool {
-        self.raft_voters().into_iter().any(|id| self.is_witness(id)) && self.durability != "all"
+        self.has_witness() && self.durability != "all"
+    }
+
+    pub(super) fn has_witness(&self) -> bool {
+        self.raft_voters().into_iter().any(|id| self.is_witness(id))
     }
 
     /// How many data voters must report to an election.

@@ -176,7 +176,7 @@ impl State {
         let node = NodeId(barrier.node);
         self.known(node)?;
         let (name, epoch) = (self.name_of(node), self.epoch);
-        let why = format!("{name} had lost its promise; it promises epoch {epoch} again");
+        let why = format!("{name} had no promise on its disk, and promises epoch {epoch}");
         self.record_once(at, "promise restored", &why, node);
         Ok(())
     }
@@ -419,6 +419,16 @@ impl State {
         let fits = value.len() <= TEXT_MAX;
         refuse_if(!fits, || format!("a value of {} bytes is too long", value.len()))?;
         let value = settings::check(name, value)?;
+        let is_dropped =
+            |id: &NodeId| self.members[id].role == Role::Voter && !self.settled_voters.contains(id);
+        let lacks_copies =
+            self.may_shrink() && (!self.is_open() || self.raft_voters.iter().any(is_dropped));
+        refuse_if(
+            lacks_copies && name == settings::DURABILITY && value.as_deref() == Some("all"),
+            || {
+                "commits would not wait for a voter that was dropped: repeat this when `packmaster ctl status` says healthy".into()
+            },
+        )?;
         let before = self.settings.get(name).cloned();
         refuse_if(value == before, || format!("{name} is {} already", shown(&value)))?;
         let (after, changed) = (*after, self.setting_changed(name));

@@ -323,27 +323,31 @@ fn who_may_be_elected() {
     let mut two = elect_message(2, 1, first());
     two.voters = vec![2, 1];
     trace.ok(Kind::Elect(two));
-    assert_eq!(trace.state.voters(), [NodeId(1), NodeId(2)]);
+    assert_eq!(trace.state.mastership().unwrap().voters, [NodeId(1), NodeId(2)]);
     assert_eq!(trace.state.mastership().unwrap().generation.since_wall_us, 1004);
 }
 
 /// Found by the model for changes of voters, before the feature existed: several elections whose masters never open,
 /// each with other voters, lead to a majority that lacks committed data.
 #[test]
-fn voters_change_only_after_they_have_committed() {
-    let with = |epoch, voters: &[u64]| {
-        Kind::Elect(pb::Elect { voters: voters.to_vec(), ..elect_message(epoch, 1, first()) })
+fn elections_read_the_old_voters_until_the_new_ones_have_opened() {
+    let with = |epoch, voters: &[u64], reported: &[u64]| {
+        let (voters, reported) = (voters.to_vec(), reported.to_vec());
+        Kind::Elect(pb::Elect { voters, reported, ..elect_message(epoch, 1, first()) })
     };
     let mut trace = Trace::new();
     trace.mastership(1, first());
     trace.ok(fence(2, Reason::Promote));
-    trace.ok(with(2, &[1, 2]));
+    trace.ok(with(2, &[1], &[1, 2]));
     trace.ok(fence(3, Reason::NotOpened));
-    trace.no(with(3, &[1, 2, 3]), "have not committed an epoch start");
-    trace.ok(with(3, &[1, 2]));
+    trace.no(opened(2, 201), "does not wait for its master");
+    trace.no(with(3, &[1], &[1]), "less than half");
+    trace.ok(with(3, &[1], &[1, 3]));
+    assert_eq!(State::decode(&trace.state.encode()).unwrap().voters().len(), 3);
     trace.ok(opened(3, 301));
     trace.ok(fence(4, Reason::Promote));
-    trace.ok(with(4, &[1, 2, 3]));
+    trace.no(with(4, &[1, 2, 3], &[2, 3]), "less than half");
+    trace.ok(with(4, &[1, 2, 3], &[1]));
 }
 
 #[test]

@@ -199,16 +199,17 @@ impl Remains {
             () if is_local => {
                 Some("with durability local, the master alone may have acknowledged commits".into())
             }
+            () if whole == 0 && voters.len() == 1 => Some(format!(
+                "{} was the only voter, so whatever it has committed alone is lost with its disk",
+                voters[0]
+            )),
             () if whole < enough => Some(format!(
                 "{whole} of {} voters are left undamaged, and the others can have acknowledged commits without them",
                 voters.len()
             )),
-            () if !witnesses.is_empty() && whole < voters.len() && !self.knows_all_decisions() => {
-                Some(
-                    "with the witness, a missing voter can have continued without the survivors"
-                        .into(),
-                )
-            }
+            () if !witnesses.is_empty() && !self.knows_all_decisions() => Some(
+                "with the witness, a missing voter can have continued without the survivors".into(),
+            ),
             () => None,
         }
     }
@@ -373,7 +374,7 @@ fn table(remains: &Remains) -> String {
         let tip = it.tip.unwrap_or_default();
         let state = match (&it.is, it.troubles.is_empty()) {
             (_, false) => it.troubles.join("; "),
-            _ if it.is_witness() => "witness, without data".to_owned(),
+            _ if it.is_witness() && it.tip.is_none() => "witness, without data".to_owned(),
             (Is::Stopped(_), true) => "stopped, verified".to_owned(),
             (Is::Running { .. }, true) => "running".to_owned(),
         };
@@ -401,7 +402,7 @@ fn row(it: &Survivor) -> serde_json::Value {
 
 fn apply(client: &Client, remains: &Remains, accepted: Option<&str>) -> Result<Answer, Failure> {
     let chosen = &remains.survivors[0];
-    let Some(Directory { file, shelf, is_decided, .. }) = chosen.directory() else {
+    let Some(Directory { file, shelf, state, is_decided, .. }) = chosen.directory() else {
         return Err(Failure::Refused(format!(
             "{} is a running node: stop it, and give its data directory, on its own host",
             chosen.place
@@ -460,9 +461,14 @@ fn apply(client: &Client, remains: &Remains, accepted: Option<&str>) -> Result<A
         is_aside: false,
     };
     rescue::decide(&PosixDisk::new(&chosen.place), &decision).map_err(refused)?;
+    // Without a Raft log, the new cluster may not know the old members, and cannot tell them that it has replaced theirs.
+    let disks = match state {
+        Some(_) => "with whatever disks they have",
+        None => "with EMPTY data directories, since their old ones could continue the old cluster",
+    };
     let text = format!(
-        "Start {}: it begins the new cluster. Then start the other nodes, with whatever disks they have, and let each one in: packmaster \
-         ctl member replace NODE",
+        "Start {}: it begins the new cluster. Then start the other nodes, {disks}. `packmaster ctl status` shows the command that \
+         lets each one in.",
         chosen.name
     );
     let json = json!({"outcome": "done", "message": text});

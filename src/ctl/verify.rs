@@ -61,7 +61,9 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
 }
 
 fn wanted<'a>(status: &'a Status, node: Option<&str>) -> Result<Vec<&'a NodeStatus>, Failure> {
-    let Some(name) = node else { return Ok(status.nodes.iter().collect()) };
+    let Some(name) = node else {
+        return Ok(status.nodes.iter().filter(|row| row.role != "witness").collect());
+    };
     match status.node(name) {
         Some(row) => Ok(vec![row]),
         None => {

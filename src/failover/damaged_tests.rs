@@ -143,7 +143,7 @@ fn the_state_refuses_an_election_by_too_few() {
     for lives in [0, 7] {
         let refused = apply(&|elect| elect.lives = lives);
         assert!(
-            matches!(&refused, Applied::Refused(why) if why.0.contains("no majority")),
+            matches!(&refused, Applied::Refused(why) if why.0.contains("less than half")),
             "{refused:?}"
         );
     }
@@ -170,10 +170,15 @@ fn an_epoch_ends_for_a_node_that_counts_from_the_next_on() {
         assert_eq!(fence(fixture.decide()), None);
         fixture.beat(2).awaits_epoch = 1;
         assert_eq!(fence(fixture.decide()), Some((reason, 1)));
+        fixture.elect(2);
+        fixture.beat(2).awaits_epoch = 2;
         fixture.later(59_000_000);
         assert_eq!(fence(fixture.decide()), None, "once a minute");
         fixture.later(2_000_000);
         assert_eq!(fence(fixture.decide()), Some((reason, 1)));
+        fixture.elect(3);
+        (fixture.beat(2).awaits_epoch, fixture.beat(2).boot) = (3, 22);
+        assert_eq!(fence(fixture.decide()), Some((reason, 1)), "a new process need not wait");
         fixture.beat(2).awaits_epoch = 0;
         fixture.later(100_000_000);
         assert_eq!(fence(fixture.decide()), None);

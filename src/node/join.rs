@@ -74,6 +74,11 @@ pub async fn complete(
     };
     let mut members: Vec<Member> = members.into_iter().map(book::of_message).collect();
     let mut me = config.me().clone();
+    if let Some(owner) = members.iter().find(|it| Some(it.id) == own_id && it.name != me.name) {
+        return Err(
+            IdentityError::Other { cluster: config.cluster.clone(), node: owner.id.0 }.into()
+        );
+    }
     let named = members.iter().find(|member| member.name == me.name);
     (me.id, me.role) = named.map_or((me.id, me.role), |it| (it.id, it.role));
     me.id = own_id.unwrap_or(me.id);
@@ -118,10 +123,13 @@ async fn wait_for_members(
                         "If they are lost for good, stop this node and see `packmaster ctl rescue show --help`"
                     }
                     false => {
-                        "If there is no cluster yet, stop one node and run `packmaster cluster init` for it"
+                        "Only if there has never been a cluster, stop one node and run `packmaster cluster init` for it"
                     }
                 };
-                format!("no member answers ({}). {remedy}", failures.join("; "))
+                format!(
+                    "no member answers ({}). Check that the addresses in `join` are the present ones. {remedy}",
+                    failures.join("; ")
+                )
             }
         };
         if why != logged {

@@ -246,7 +246,10 @@ async fn converse(
     send(frames.stream(), &answer).await?;
     match admitted? {
         Visitor::Newcomer(member) => {
-            port.to_core.put(Input::Newcomer { member, last_node: hello.last_node });
+            // Its ids say something about this cluster only if it belongs to it.
+            let is_ours = port.me.origin.get().is_none_or(|origin| hello.origin == origin);
+            let last_node = if is_ours { hello.last_node } else { 0 };
+            port.to_core.put(Input::Newcomer { member, last_node });
             Ok(())
         }
         Visitor::Peer { .. } if refused.is_some() => Ok(()),

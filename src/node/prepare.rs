@@ -104,7 +104,12 @@ pub fn prepare(
         );
     }
     let founders = founders(&*disk, config, log)?;
-    if let Some(path) = config.import.as_ref().filter(|_| config.me().role != Role::Witness) {
+    if config.import.is_some() && config.me().role != Role::Voter {
+        warn!(
+            log,
+            "nothing is imported here, since this node is no voter: a voter must have `import` in its configuration"
+        );
+    } else if let Some(path) = &config.import {
         // If there is or was a Raft log, there were data before it. Missing data are lost then, and must not be
         // imported again.
         let new = !known.born && !RaftLog::exists(&*disk)?;
@@ -315,10 +320,19 @@ mod tests {
             names
         };
         // The tools and ctl work on files that no node has open, or read one from another process, and verify what they
-        // read. The code that waits for free space reads no data file.
+        // read. The code that waits for free space or looks for the cluster reads no data file.
         let mut disks = users("PosixDisk");
         disks.retain(|name| !name.starts_with("tools/") && !name.starts_with("ctl/"));
-        assert_eq!(disks, ["disk/posix.rs", "node/disk_space.rs", "node/prepare.rs"]);
+        assert_eq!(
+            disks,
+            [
+                "disk/posix.rs",
+                "node/disk_space.rs",
+                "node/init.rs",
+                "node/join.rs",
+                "node/prepare.rs"
+            ]
+        );
         let (_, here) = found.iter().find(|(path, _)| path.ends_with("node/prepare.rs")).unwrap();
         assert_eq!(here.matches("PosixDisk::").count(), 1);
         assert!(here.contains("CheckedDisk::new(Arc::new(disk))"));

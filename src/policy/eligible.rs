@@ -27,6 +27,8 @@ pub enum Ineligible {
     Silent,
     #[error("it is a {0}, not a voter")]
     Role(String),
+    #[error("it is a witness, and has no data")]
+    Witness,
     #[error("it does not count as a voter at present, so it may lack acknowledged commits")]
     NotCounted,
     #[error("may_be_master = no: it is not meant to be master")]
@@ -84,6 +86,9 @@ pub fn eligible(member: &Member, beat: &Beat, state: &ControlState) -> Result<()
 /// Whether an election can choose `member`. In contrast to [`eligible`], a node that reports a failure can be elected,
 /// if no better one has its position.
 pub fn electable(member: &Member, beat: &Beat, state: &ControlState) -> Result<(), Ineligible> {
+    if member.role == "witness" {
+        return Err(Ineligible::Witness);
+    }
     if member.role != "voter" {
         return Err(Ineligible::Role(member.role.clone()));
     }

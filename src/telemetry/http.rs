@@ -76,6 +76,8 @@ type Judgement = Result<&'static str, Unavailable>;
 /// Why a page has status 503.
 #[derive(Debug, thiserror::Error)]
 enum Unavailable {
+    #[error("this node is a witness, and serves no clients")]
+    Witness,
     #[error("the core of this node does not answer")]
     NoAnswer,
     /// The core has sent this message instead of a status.
@@ -136,7 +138,10 @@ fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     if is_master(status).is_ok() {
         return Err(Unavailable::IsMaster);
     }
-    if !own.in_step || own.role == "witness" {
+    if own.role == "witness" {
+        return Err(Unavailable::Witness);
+    }
+    if !own.in_step {
         return Err(Unavailable::NotInStep(own.state.clone()));
     }
     match lag_bytes {
@@ -148,7 +153,8 @@ fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
 /// Whether this node serves its clients at present.
 fn is_ready(status: &Status) -> Judgement {
     let own = own(status)?;
-    match (own.in_step && own.role != "witness", &status.master) {
+    match (own.in_step, &status.master) {
+        _ if own.role == "witness" => Err(Unavailable::Witness),
         (true, Some(_)) => Ok("ready"),
         (_, None) => Err(Unavailable::NoMaster),
         (false, _) => Err(Unavailable::NotInStep(own.state.clone())),

@@ -111,7 +111,7 @@ impl Default for Options {
 impl Options {
     /// Two data nodes and a witness.
     pub fn with_witness() -> Options {
-        let favour = vec![(weight::ROT_MOST, 0), (weight::CUT, 16), (weight::CRASH, 16)];
+        let favour = vec![(weight::CUT, 16), (weight::CRASH, 16)];
         Options { witness: true, siege_permille: 0, favour, ..Options::default() }
     }
 
@@ -400,6 +400,10 @@ impl Schedule {
         }
         for (which, weight) in &options.favour {
             weights[*which] = *weight;
+        }
+        // It counts on the first members being the voters.
+        if options.witness || options.two_stay || options.rescue {
+            weights[weight::ROT_MOST] = 0;
         }
         let every_us = options.every_us.unwrap_or(every_us);
         let nodes = options.nodes;

@@ -56,3 +56,32 @@ fn one_node_forms_the_cluster_and_the_others_join_in_any_order() {
     assert_eq!(root(&cluster, 0), root(&cluster, 1));
     cluster.finish();
 }
+
+/// (There was a bug: both sides went on acknowledging commits.)
+#[test]
+fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {
+    let mut cluster = Builder::default().nodes(1).spares(2).start();
+    commit(&cluster, 0, b"alone");
+    cluster.terminate(0);
+    let older = snapshot(&cluster, 0);
+    cluster.launch(0);
+    cluster.wait_healthy();
+    [1, 2].into_iter().for_each(|i| add(&mut cluster, i));
+    wait_members(&cluster, &["n1", "n2", "n3"]);
+    (0..3).for_each(|i| cluster.kill(i));
+    put_back(&cluster, 0, &older);
+    cluster.launch(0);
+    cluster.wait_healthy();
+    [1, 2].into_iter().for_each(|i| cluster.launch(i));
+    cluster.wait_for("the copy to stop", 20, |cluster| {
+        cluster.try_status_of(0).ok()?.node("n1").state.find("quarantined")
+    });
+    assert!(cluster.nodes[0].log_text().contains("start the node with an empty one"));
+    cluster.kill(0);
+    put_aside(&cluster, 0, "copy");
+    cluster.wait_for("a master", 20, |cluster| cluster.try_status().ok()?.master);
+    cluster.launch(0);
+    cluster.type_line(&cluster.advice(1, "member replace n1")).done();
+    wait_members(&cluster, &["n1", "n2", "n3"]);
+    cluster.finish();
+}

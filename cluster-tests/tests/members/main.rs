@@ -41,6 +41,15 @@ fn put_aside(cluster: &Cluster, i: usize, name: &str) -> PathBuf {
     aside
 }
 
+/// Copies the data directory of a stopped node.
+fn snapshot(cluster: &Cluster, i: usize) -> PathBuf {
+    let older = cluster.dir().join("older");
+    cluster
+        .type_line(&format!("cp -a {} {}", cluster.nodes[i].data.display(), older.display()))
+        .done();
+    older
+}
+
 fn put_back(cluster: &Cluster, i: usize, from: &Path) {
     let _ = fs::remove_dir_all(&cluster.nodes[i].data);
     fs::rename(from, &cluster.nodes[i].data).unwrap();
@@ -133,9 +142,7 @@ fn an_older_copy_of_a_directory_comes_back_by_itself() {
     commit(&cluster, master, &vec![7; 1 << 20]);
     cluster.wait_level();
     cluster.kill(slave);
-    let data = cluster.nodes[slave].data.clone();
-    let older = cluster.dir().join("older");
-    cluster.type_line(&format!("cp -a {} {}", data.display(), older.display())).done();
+    let older = snapshot(&cluster, slave);
     cluster.launch(slave);
     cluster.wait_healthy();
     // The copy lacks the promise of this election, and the commit.

@@ -86,9 +86,7 @@ fn the_data_file_and_its_link_are_lost() {
 #[test]
 fn the_disk_is_rolled_back() {
     master_comes_back("rolled back", 0, |fixture, i| {
-        let older = fixture.cluster.dir().join("older");
-        let copy = format!("cp -a {} {}", fixture.cluster.nodes[i].data.display(), older.display());
-        fixture.cluster.type_line(&copy).done();
+        let older = snapshot(&fixture.cluster, i);
         fixture.cluster.launch(i);
         fixture.cluster.wait_healthy();
         fixture.wait_for_commits("commits that the copy lacks", 20);

@@ -81,3 +81,33 @@ fn a_dropped_voter_is_not_elected_unless_the_loss_is_accepted() {
     assert!(matches!(root(&cluster, master), Loaded::Record(it) if it.ends_with(b"on both")));
     cluster.finish();
 }
+
+/// (There was a bug: the slave was elected alone, and the master cut the commit off when it came back.)
+#[test]
+fn the_witness_remembers_what_a_rolled_back_disk_has_forgotten() {
+    let mut cluster = Builder::default().witness().start();
+    let master = cluster.master();
+    let slave = 1 - master;
+    commit(&cluster, master, b"old");
+    cluster.ctl(&["verify", "--wait"]).done();
+    cluster.wait_level();
+    cluster.stop(slave);
+    let older = snapshot(&cluster, slave);
+    cluster.cont(slave);
+    commit(&cluster, master, b"acknowledged");
+    let seq = cluster.try_status_of(master).unwrap().nodes[master].seq;
+    cluster.wait_for("the witness to hear of the commit", 20, |cluster| {
+        cluster.try_status_of(2).ok().filter(|it| it.nodes[master].committed_seq >= seq)
+    });
+    [master, slave].into_iter().for_each(|i| cluster.stop(i));
+    [master, slave].into_iter().for_each(|i| cluster.kill(i));
+    put_back(&cluster, slave, &older);
+    cluster.launch(slave);
+    cluster.wait_for("the slave to notice", 20, |cluster| {
+        cluster.try_status_of(slave).ok()?.nodes[slave].state.find("quarantined")
+    });
+    cluster.launch(master);
+    wait_back(&cluster);
+    assert!(matches!(root(&cluster, slave), Loaded::Record(it) if it.ends_with(b"acknowledged")));
+    cluster.finish();
+}

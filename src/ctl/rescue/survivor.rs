@@ -191,10 +191,12 @@ fn stopped(place: &str) -> Result<Survivor, Failure> {
     let floor = state.as_ref().and_then(|state| state.mastership()?.floor.tip.as_ref());
     let mut had = bound.max(Seq(floor.map_or(0, |tip| tip.seq)));
     let is_witness = state.as_ref().zip(node).is_some_and(|(state, node)| state.is_witness(node));
-    let (file, shelf) = match is_witness {
-        true => (CURRENT.to_owned(), None),
-        false => data_file(&disk, &mut troubles, &mut had)?,
-    };
+    let mut of_file = Vec::new();
+    let (file, shelf) = data_file(&disk, &mut of_file, &mut had)?;
+    // A witness has data only if an administrator has put a backup there.
+    if !is_witness || shelf.is_some() {
+        troubles.append(&mut of_file);
+    }
     let tip = shelf.as_ref().map(Shelf::tip);
     let own = node.and_then(|node| state.as_ref()?.member(node));
     let epochs = [state.as_ref().map(State::epoch), promised, tip.map(|tip| tip.epoch)];

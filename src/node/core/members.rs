@@ -168,6 +168,16 @@ impl Context {
         if last_node > 0 {
             self.on_cluster_found(&member.name);
         }
+        let is_alone = self.control.raft_voters() == [self.setup.id]
+            && self.control.is_open()
+            && self.raft.driver.is_up_to_date();
+        if is_alone && last_node > self.control.last_node().0 && self.voter.quarantined.is_none() {
+            // Only this node could have given out that id.
+            self.quarantine_amnesiac(
+                "another node of this cluster knows of members that were added later",
+            );
+            return self.start_again("its directory is a copy from before the cluster grew");
+        }
         let is_provisional = member.id >= PROVISIONAL_ID_MIN;
         if is_provisional && self.control.member_by_name(&member.name).is_some() {
             return; // the answer to its hello has told it its id
@@ -250,6 +260,48 @@ impl Context {
             };
         if is_gone && !self.is_exited() {
             self.exit(REMOVED, false);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::node::core::testing::{decide, elect_second, first_of_three, own_generation};
+    use crate::proto::control::{
+        Elect, FenceCommand, MemberLeaves, MemberRole, MemberStep, Opened, Reason,
+    };
+    use crate::storage::mem::MemDisk;
+    use crate::types::Now;
+
+    #[test]
+    fn a_removed_node_stays_until_a_remaining_voter_knows_of_it() {
+        let now = Now { mono_us: 1, wall_us: 1 };
+        let mut core = first_of_three(Arc::new(MemDisk::default()), now);
+        let generation = own_generation(&core);
+        elect_second(&mut core, 1, generation);
+        decide(&mut core, Kind::MemberLeaves(MemberLeaves { node: 1, ..Default::default() }));
+        let (epoch, voters, reason) = (2, vec![2, 3], Reason::Members.into());
+        let elect = Elect {
+            epoch,
+            voters: voters.clone(),
+            ..core.cx.control_message().mastership.unwrap()
+        };
+        decide(
+            &mut core,
+            Kind::Fence(FenceCommand { epoch, voters, reason, ..Default::default() }),
+        );
+        decide(&mut core, Kind::Elect(elect));
+        decide(&mut core, Kind::Opened(Opened { epoch, seq: 1, ..Default::default() }));
+        let (role, after) = (MemberRole::RaftLearner.into(), core.cx.control.members_changed());
+        decide(&mut core, Kind::MemberStep(MemberStep { node: 1, role, after }));
+        let step = core.cx.control.applied();
+        for (raft_applied, ends) in [(step - 1, false), (step, true)] {
+            core.cx.peers.health.on_beat(NodeId(2), Beat { raft_applied, ..Beat::default() }, now);
+            core.cx.poll_removed();
+            assert_eq!(core.cx.is_exited(), ends);
         }
     }
 }

@@ -202,6 +202,9 @@ impl Scrub {
         if cx.voter.quarantined.is_some() {
             return Err(format!("this node is quarantined: {}", cx.voter.why_quarantined()).into());
         }
+        if cx.is_witness() {
+            return Err("this node is a witness, and has no data to verify".into());
+        }
         if cx.voter.recovering.is_some() || is_rebasing {
             return Err("this node is fetching what its file lacks, which also verifies it: \
                 `packmaster ctl status` shows when that is done"

@@ -408,9 +408,7 @@ fn quarantine_at_start(
     }
     let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
     Ok(match amnesiac {
-        true => {
-            forgotten(format!("this disk does not hold what this node has promised. {what_to_do}"))
-        }
+        true => forgotten(format!("this disk does not hold what this node has promised. {REMEDY}")),
         false => None,
     })
 }

@@ -313,10 +313,7 @@ impl World {
 
     /// Removes files. The node must notice that, and take no part before it has restored them.
     fn lose(&mut self, node: usize, what: Gone, in_a_file: bool) -> bool {
-        // These runs must end with all members.
-        if (self.options.voters_change() && what.is_final())
-            || !self.hosts[node].medium.lock().vanish(what)
-        {
+        if !self.hosts[node].medium.lock().vanish(what) {
             return false;
         }
         match what.is_final() {

@@ -126,6 +126,7 @@ impl World {
         let settled = |world: &mut World| {
             if world.now >= ask_at {
                 ask_at = world.now + 500_000;
+                world.start_without_identity();
                 let by = world.rng.index(world.hosts.len());
                 // Changes of the members wait for a pack. Under a steady load, small steps may never bring it to its end.
                 if world.now > patience {
@@ -153,6 +154,19 @@ impl World {
             std::cmp::Ordering::Equal => "as many members at the end",
             std::cmp::Ordering::Greater => "more members at the end",
         });
+    }
+
+    /// Does what a node says that has lost its identity: starts it with an empty directory.
+    fn start_without_identity(&mut self) {
+        for node in 0..self.hosts.len() {
+            let host = &mut self.hosts[node];
+            if host.out.take_if(|why| why.contains("move the directory away")).is_some() {
+                host.refused = false;
+                self.wipe(node);
+                self.look(node);
+                self.start(node);
+            }
+        }
     }
 
     /// Notes the members, if this is a status of a healthy cluster to which nobody is joining.

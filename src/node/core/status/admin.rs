@@ -558,7 +558,7 @@ fn what_was_done(kind: &CommandKind) -> String {
             "the node leaves, and stops when the others go on without it. `packmaster ctl member list` shows it".into()
         }
         CommandKind::MemberSet(set) => what_was_set(set),
-        CommandKind::DiskReplaced(_) => "the new disk is let in: the node fetches all data from the others, and counts from the \
+        CommandKind::DiskReplaced(_) => "the new disk is let in: the node fetches what it needs from the others, and counts from the \
             next election on, which can take up to a minute. `packmaster ctl status --watch` shows it"
             .into(),
         CommandKind::Setting(Setting { name, value, .. }) => {

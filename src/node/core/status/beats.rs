@@ -14,7 +14,7 @@ use crate::plausible::Disbelieved;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{Beat, Disbelief, NodeReport};
 use crate::replication::wire;
-use crate::types::{Epoch, NodeId, Now};
+use crate::types::{BootId, Epoch, NodeId, Now};
 
 /// When this node last sent heartbeats, and which peers have had a full report.
 #[derive(Default)]
@@ -72,6 +72,20 @@ fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
     let tip = position.and_then(|at| wire::tip("tip", at.tip.as_ref()).ok());
     if let Some(tip) = tip.filter(|tip| cx.file.shelf.find(tip).unwrap_or(false)) {
         cx.peers.health.on_acked(from, beat.promised, tip.seq.0);
+    }
+    // A witness has no file to compare, and takes the master's word. Nobody else can tell a data node that is elected alone.
+    let is_master = cx.control.master() == Some((from, BootId(beat.boot)))
+        && beat.promised == cx.control.epoch().0;
+    if let Some(tip) = tip.filter(|_| is_master && cx.is_witness()) {
+        let slaves = beat
+            .views
+            .iter()
+            .filter(|it| it.acked_epoch == beat.promised && it.acked_seq <= beat.written_seq);
+        for (node, seq) in
+            slaves.map(|it| (NodeId(it.node), it.acked_seq)).chain([(from, tip.seq.0)])
+        {
+            cx.peers.health.on_acked(node, beat.promised, seq);
+        }
     }
 }
 

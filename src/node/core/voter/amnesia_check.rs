@@ -98,14 +98,16 @@ impl Context {
     pub fn is_remembered_beyond(&self, epoch: Epoch, durable: Seq) -> bool {
         let me = self.setup.id;
         let others = self.control.members().filter(|member| member.id != me);
-        others.filter_map(|member| self.peers.health.beat(member.id)).any(|beat| {
-            beat.views.iter().filter(|view| view.node == me.0).any(|view| {
-                view.acked_epoch == epoch.0
+        others.filter_map(|member| Some((member.id, self.peers.health.beat(member.id)?))).any(
+            |(id, beat)| {
+                beat.views.iter().filter(|view| view.node == me.0).any(|view| {
+                    view.acked_epoch == epoch.0
                     && view.acked_seq > durable.0
-                    // A peer that has heard of a transaction also has it. Other claims are wrong.
-                    && view.acked_seq <= beat.written_seq
-            })
-        })
+                    // A peer that has heard of a transaction also has it, unless it is a witness. Other claims are wrong.
+&& (view.acked_seq <= beat.written_seq || self.control.is_witness(id))
+                })
+            },
+        )
     }
 
     /// What this node knows of the others, from their messages and from the replicated state.
@@ -180,8 +182,11 @@ impl Context {
         if !below {
             return View::Fine;
         }
-        // A node remembers an acknowledgement only if its own file has the same chain there.
-        if view.acked_seq > beat.written_seq && !mutants::broken(Mutant::ViewBelieved) {
+        // A node remembers an acknowledgement only if its own file has the same chain there, or it is a witness.
+        if view.acked_seq > beat.written_seq
+            && !self.control.is_witness(from)
+            && !mutants::broken(Mutant::ViewBelieved)
+        {
             let (theirs, ours) = (view.acked_seq, beat.written_seq);
             if let Err(number) = within("seq that we had", theirs, ours, SEQ_AHEAD_MAX) {
                 self.disbelieve(from, &number.to_string());

@@ -74,15 +74,12 @@ impl Context {
         self.mark_amnesiac();
     }
 
-    /// Whether enough other voters have their data to elect a master.
+    /// Whether enough other voters may still have their data to elect a master. Only their own word says that they do not.
     fn can_elect_without(&self, gone: NodeId) -> bool {
         let voters = self.control.voters();
         let has_data = |id: &&NodeId| match **id == self.setup.id {
             true => self.voter.recovering.is_none(),
-            false => {
-                self.is_heard(**id)
-                    && self.peers.health.beat(**id).is_some_and(|beat| beat.quarantined.is_none())
-            }
+            false => self.peers.health.beat(**id).is_none_or(|beat| beat.quarantined.is_none()),
         };
         let others = voters.iter().filter(|id| **id != gone);
         others.filter(has_data).count() >= reports_needed(voters.len(), self.control.may_shrink())
