@@ -219,6 +219,7 @@ mutants! {
     OpenedNotAwaited: "a master with new voters commits nothing before Raft has its opening", "Neon RFC 035";
     SettledAtElection: "new voters count for elections only when their master has opened", "pg_auto_failover PR 535";
     DroppedStillCounts: "a voter that was dropped counts for no election", "pg_auto_failover 997";
+    SessionsOutliveLoss: "sessions end when commits are given up", "MongoDB rollback closes connections";
     LossForgotten: "the next process also recovers what was lost", "KIP-966";
     GoneStillReported: "a new process is asked again for its report", "packmaster: no master after two stops";
     CarriedSentAgain: "a commit that an earlier master left in the history is found there, and not sent again",

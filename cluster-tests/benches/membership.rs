@@ -21,9 +21,11 @@ use steady::{Load, quantile_of};
 const OBJECTS: u64 = 1_000_000;
 /// Mean length of the text in an object, in bytes.
 const TEXT: usize = 190;
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
 /// Time under load before a change, for comparison.
 const BEFORE: Duration = Duration::from_secs(3);
+/// The first commits of a client wait for oids, and are not counted.
+const WARM_UP: Duration = Duration::from_secs(1);
 /// The node that goes and comes.
 const THIRD: usize = 2;
 
@@ -49,7 +51,10 @@ fn main() {
         note("copy with sync, s", copied);
         note("new disk, s", replaced);
         note("new disk, times the copy (target 3)", replaced / copied);
-        note("rolled-back disk, s", roll_back(&mut cluster));
+        let (restarted, rolled_back) = roll_back(&mut cluster);
+        note("ordinary restart, s", restarted);
+        note("rolled-back disk, s", rolled_back);
+        note("rolled-back disk beyond a restart, s", rolled_back - restarted);
         lose_disk(&mut cluster);
         let (ratio, _) = under_load(&cluster, &made.live, replace);
         note("99.9 % of commits beside a new disk, times those before (target 2)", ratio);
@@ -73,6 +78,8 @@ fn seconds(work: impl FnOnce()) -> f64 {
 fn lose_disk(cluster: &mut Cluster) {
     cluster.terminate(THIRD);
     fs::remove_dir_all(&cluster.nodes[THIRD].data).expect("remove the directory");
+    // Otherwise the file system frees the blocks while commits are measured.
+    cluster.type_line("sync").done();
     cluster.launch(THIRD);
     (0..THIRD).for_each(|asked| _ = cluster.advice(asked, "member replace"));
 }
@@ -87,19 +94,22 @@ fn set_role(cluster: &Cluster, role: &str) {
         .done();
 }
 
-/// Returns the time from the start on the older copy until the node counts.
-fn roll_back(cluster: &mut Cluster) -> f64 {
+/// Returns the times from the start until the node counts: on its own directory, and on the older copy.
+fn roll_back(cluster: &mut Cluster) -> (f64, f64) {
     let data = cluster.nodes[THIRD].data.display().to_string();
     cluster.terminate(THIRD);
     cluster.type_line(&format!("cp -a {data} {data}.older && sync")).done();
-    cluster.launch(THIRD);
-    cluster.wait_healthy();
+    let restarted = start(cluster);
     let mut client = Client::connect(cluster.nodes[0].durus).expect("connect");
     let Ok(Loaded::Record(root)) = client.load(0) else { panic!("there is no root") };
     (0..1000).for_each(|_| _ = client.commit(&[(0, root.clone())]).expect("commit"));
     cluster.wait_level();
     cluster.terminate(THIRD);
-    cluster.type_line(&format!("rm -r {data} && mv {data}.older {data}")).done();
+    cluster.type_line(&format!("rm -r {data} && mv {data}.older {data} && sync")).done();
+    (restarted, start(cluster))
+}
+
+fn start(cluster: &mut Cluster) -> f64 {
     seconds(|| {
         cluster.launch(THIRD);
         cluster.wait_level();
@@ -109,6 +119,8 @@ fn roll_back(cluster: &mut Cluster) -> f64 {
 /// Returns the 99.9th percentile of commits during the change as a multiple of that before, and the longest pause in seconds.
 fn under_load(cluster: &Cluster, live: &[u64], change: impl FnOnce(&Cluster)) -> (f64, f64) {
     let load = Load::start(&cluster.nodes[..THIRD], live);
+    sleep(WARM_UP);
+    let warm = monotonic();
     sleep(BEFORE);
     let from = monotonic();
     change(cluster);
@@ -116,7 +128,7 @@ fn under_load(cluster: &Cluster, live: &[u64], change: impl FnOnce(&Cluster)) ->
     let (commits, _, errors) = load.finish();
     assert_eq!(errors, 0, "clients of the other nodes must see no error");
     let slowest = |during: bool| {
-        let some = commits.iter().filter(|it| (it.told >= from) == during);
+        let some = commits.iter().filter(|it| it.begun >= warm && (it.told >= from) == during);
         quantile_of(&some.map(|it| it.told - it.begun).collect::<Vec<_>>(), 0.999)
     };
     let times: Vec<f64> = commits.iter().map(|it| it.told).collect();

@@ -72,6 +72,7 @@ impl Hunt {
             M::OpenedNotAwaited | M::SettledAtElection | M::DroppedStillCounts => {
                 Options { every_us: Some(300_000), ..Options::with_witness() }
             }
+            M::SessionsOutliveLoss => Options::with_accepted_loss(),
             M::LeavesUnknown => Options { spares: 2, siege_permille: 0, ..usual },
             M::RemovedNotRefused
             | M::MarkNotRechecked

@@ -198,6 +198,7 @@ fn a_directory_of_an_earlier_version_starts() {
             .map(|line| format!("{line}\n"))
             .collect();
         fs::write(&path, older).expect("write an identity of an earlier version");
+        fs::remove_file(path.with_file_name("identity-copy.toml")).expect("remove the second file");
     }
     for i in 0..3 {
         cluster.launch(i);

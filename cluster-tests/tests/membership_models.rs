@@ -39,6 +39,8 @@ const WITNESS: data_voters::Scope = data_voters::Scope {
     changes: 4,
     ..data_voters::Scope::NONE
 };
+const GIVEN_UP: data_voters::Scope =
+    data_voters::Scope { losses: 1, accepts_loss: true, writes: 1, ..WITNESS };
 const ONE_CHANGE: data_voters::Scope =
     data_voters::Scope { changes: 1, ..data_voters::Scope::NONE };
 const DATA_LOST: data_voters::Scope =
@@ -62,6 +64,7 @@ fn any_voters_may_follow_the_settled_ones() {
     let _guard = one_at_a_time();
     hold_voters("voters", VOTERS, &[AllReplaced, UnopenedIgnored, ElectedAlone]);
     hold_voters("two and a witness", WITNESS, &[Shrunk, Grown, UnopenedIgnored]);
+    hold_voters("a loss is accepted", GIVEN_UP, &[GivenUp, Grown]);
 }
 
 #[test]
@@ -98,6 +101,7 @@ fn every_rule_of_data_voters_is_needed() {
         (FloorHeld, DATA_LOST, "LeaderCompleteness"),
         (RecoveredLater, written, "AckedIsDurable"),
         (BootCounts, crash, "LeaderCompleteness"),
+        (GivenUpHasStopped, GIVEN_UP, "AckedIsDurable"),
     ];
     for (rule, scope, property) in rules {
         fall("data voters", DataVoters::new(scope).without(rule), property);

@@ -387,6 +387,20 @@ fn a_cluster_is_rescued_under_faults() {
         ..Options::default()
     };
     all_happen(&options, LOSS_SEEDS, &["rescue", "old disk after a rescue"]);
+    all_happen(
+        &Options { gives_up: true, ..options },
+        LOSS_SEEDS / 2,
+        &["acknowledged commit given up"],
+    );
+}
+
+#[test]
+fn a_loss_is_accepted_under_faults() {
+    all_happen(
+        &Options::with_accepted_loss(),
+        LOSS_SEEDS / 2,
+        &["loss accepted", "acknowledged commit given up"],
+    );
 }
 
 /// Runs this many seeds, in which each of `wanted` must be counted. `SIM_FIRST` and `SIM_COUNT` select other seeds.

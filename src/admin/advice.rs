@@ -10,10 +10,14 @@ use super::model::{CertificateStatus, NodeStatus, PackNode, Status, Verdict};
 use super::shell::{printable, quoted};
 use super::view::ClusterView;
 use crate::policy::disk_space;
-use crate::policy::quorums::{self, Voters};
-use crate::proto::control::{Beat, Member, Process, QuarantineCause};
+use crate::proto::control::{Member, Process, QuarantineCause};
 use crate::storage::task::CURRENT;
 use crate::types::NodeId;
+
+mod lost;
+
+pub(super) use lost::has_successor;
+use lost::{accept_loss, others_suffice, rescue};
 
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]
@@ -145,6 +149,11 @@ pub enum Advice {
         /// The names of those nodes, as one text.
         away: String,
     },
+    /// The only voter is away, and Raft works with a dropped voter and a witness.
+    AcceptLoss {
+        /// The dropped voter.
+        name: String,
+    },
     /// Too few nodes have their data or their votes.
     Rescue {
         /// The peer address of the node that answers.
@@ -210,6 +219,9 @@ impl Advice {
             Advice::GoOnWithMajority { .. } => {
                 "packmaster ctl config set durability majority".to_owned()
             }
+            Advice::AcceptLoss { name } => {
+                format!("packmaster ctl promote {} --accept-loss --dry-run", quoted(name))
+            }
             Advice::Rescue { peer } => format!("packmaster ctl rescue show {}", quoted(peer)),
             Advice::ReadHistory => "packmaster ctl history".to_owned(),
             Advice::Resume => "packmaster ctl resume".to_owned(),
@@ -273,8 +285,11 @@ impl Advice {
             Advice::CheckConfiguration { at, why } => format!("{at}: {why}"),
             Advice::FreeSpaceToPack { at, why } => format!("{at} {why}"),
             Advice::GoOnWithMajority { away } => format!("commits continue without {away}"),
+            Advice::AcceptLoss { name } => {
+                format!("only if the last master's disk is gone for good: shows where {name} would continue")
+            }
             Advice::Rescue { .. } => "only if the missing disks are gone for good: shows what is left, and changes nothing".to_owned(),
-Advice::ReadHistory => "shows what happened".to_owned(),
+            Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),
             Advice::CancelPack => "a node failed to pack, see its log".to_owned(),
             Advice::FollowPack => "follow the pack".to_owned(),
@@ -391,6 +406,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     if status.verdict == Verdict::Unavailable {
         given.push(Advice::ReadHistory);
     }
+    given.extend(rescue(view).and_then(|_| accept_loss(view, status)));
     given.extend(rescue(view));
     if status.paused {
         given.push(Advice::Resume);
@@ -506,44 +522,6 @@ fn certificate_advice(at: At, it: &CertificateStatus) -> Advice {
         None => Advice::RenewCertificate { at, directory: it.directory().to_owned(), why },
         Some(_) => Advice::CheckConfiguration { at, why: format!("its certificate {why}") },
     }
-}
-
-/// Whether `ctl rescue` has begun a new cluster from the one that the answering node knows.
-pub(super) fn has_successor(view: &ClusterView) -> bool {
-    let ours = view.state.rescues.len();
-    let beats = view.state.members.iter().filter_map(|it| view.fresh_beat(NodeId(it.id)));
-    beats.into_iter().any(|beat| beat.rescues.len() > ours && beat.raft_leader != 0)
-}
-
-/// Whether a majority can elect a Raft leader without this member, which has lost its memory.
-fn others_suffice(view: &ClusterView, member: &Member) -> bool {
-    let remembers = |id: &NodeId| {
-        let forgotten = |beat: &Beat| {
-            let quarantined = beat.quarantined.as_ref();
-            beat.rejoins || quarantined.is_some_and(|it| it.cause() == QuarantineCause::Forgotten)
-        };
-        id.0 != member.id && view.fresh_beat(*id).is_some_and(|beat| !forgotten(beat))
-    };
-    let voters = view.raft_voters();
-    2 * voters.iter().filter(|id| remembers(id)).count() > voters.len()
-}
-
-/// The last resort, if the nodes that answer cannot elect a Raft leader or a master.
-fn rescue(view: &ClusterView) -> Option<Advice> {
-    let raft = Voters::count(&view.raft_voters(), |id| view.takes_part(*id));
-    let has_data =
-        |id: &NodeId| view.fresh_beat(*id).is_some_and(|beat| beat.quarantined.is_none());
-    let data = Voters::count(&view.voters(), has_data);
-    let is_stuck = match &view.state.mastership {
-        Some(_) => quorums::survives(raft, data, view.has_witness()).is_none(),
-        // There was a cluster, but no Raft log remembers it.
-        None => {
-            view.raft_leader.is_none()
-                && view.beat(view.own).is_some_and(|it| it.rejoins && !it.raft_blank)
-        }
-    };
-    let peer = view.member(view.own)?.peer.clone();
-    (is_stuck && !has_successor(view)).then_some(Advice::Rescue { peer })
 }
 
 /// A node with a higher priority is in step and could become master.

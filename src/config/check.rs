@@ -394,12 +394,7 @@ fn check_durability(durability: &str) -> Result<()> {
 
 /// Names are used in file names, status lines and scripts.
 fn check_name(key: &str, name: &str) -> Result<()> {
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    if name.is_empty() || name.len() > 64 || !name.chars().all(fits) {
-        let why = format!("{name:?} must be 1 to 64 letters, digits, '-', '_' or '.'");
-        return Err(invalid(key, why));
-    }
-    Ok(())
+    crate::control::check_name(name).map_err(|why| invalid(key, why.to_string()))
 }
 
 pub(super) fn check_address(key: &str, address: &str) -> Result<()> {

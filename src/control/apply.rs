@@ -119,6 +119,7 @@ impl State {
             Kind::MemberLeaves(leaves) => self.on_member_leaves(at, leaves),
             Kind::MemberStep(step) => self.on_member_step(at, step),
             Kind::MemberSet(set) => self.on_member_set(at, set),
+            Kind::LossAccepted(accepted) => self.on_loss_accepted(at, accepted),
             Kind::TailLost(lost) => {
                 let (why, node) = self.on_tail_lost(lost)?;
                 let about = About { what: "transactions lost", why: &why, ..Default::default() };
@@ -181,7 +182,7 @@ impl State {
         Ok(())
     }
 
-    fn on_fence(&mut self, at: u64, fence: &pb::FenceCommand) -> Decided {
+    pub(super) fn on_fence(&mut self, at: u64, fence: &pb::FenceCommand) -> Decided {
         let mut fencing = get_fencing(fence)?;
         fencing.why = clip(&fencing.why);
         fencing.asked_by = clip(&fencing.asked_by);

@@ -306,13 +306,13 @@ pub(super) fn get_member(member: &pb::Member) -> Result<Member, FieldError> {
 }
 
 fn put_configured(configured: &Configured) -> pb::Configured {
-    let Configured { durus, peer, http, priority, may_be_master } = configured.clone();
-    pb::Configured { durus, peer, http, priority, may_be_master }
+    let Configured { name, durus, peer, http, priority, may_be_master } = configured.clone();
+    pb::Configured { name, durus, peer, http, priority, may_be_master }
 }
 
 fn get_configured(configured: pb::Configured) -> Configured {
-    let pb::Configured { durus, peer, http, priority, may_be_master } = configured;
-    Configured { durus, peer, http, priority, may_be_master }
+    let pb::Configured { name, durus, peer, http, priority, may_be_master } = configured;
+    Configured { name, durus, peer, http, priority, may_be_master }
 }
 
 fn put_fencing(fencing: &Fencing) -> pb::FenceCommand {

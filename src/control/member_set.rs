@@ -1,4 +1,4 @@
-//! What is known of a member: its role, its addresses, and whether it is preferred as master.
+//! What is known of a member: its name, its role, its addresses, and whether it is preferred as master.
 //!
 //! At first, the member's configuration says all this. Then administrators can change it with `ctl member set`. The newest change counts:
 //! a node reports its configuration when it starts, and the state remembers that, so only a value that was edited since then is news. A
@@ -15,6 +15,7 @@ use crate::types::NodeId;
 impl Configured {
     fn of(member: &Member) -> Configured {
         Configured {
+            name: member.name.clone(),
             durus: member.durus.clone(),
             peer: member.peer.clone(),
             http: member.http.clone(),
@@ -25,6 +26,11 @@ impl Configured {
 }
 
 impl Member {
+    /// Whether this is its name, or the former one that its configuration and its certificate still have.
+    pub fn answers_to(&self, name: &str) -> bool {
+        self.name == name || self.configured.as_ref().is_some_and(|it| it.name == name)
+    }
+
     /// A new member, as its configuration describes it.
     pub(super) fn with_own_configuration(self) -> Member {
         let configured = Some(Configured::of(&self));
@@ -47,6 +53,7 @@ impl Member {
         let is_same = said.may_be_master == before.may_be_master;
         let may_be_master = if is_same { self.may_be_master } else { said.may_be_master };
         Member {
+            name: text(said.name, &before.name, &self.name),
             durus: text(said.durus, &before.durus, &self.durus),
             http: text(said.http, &before.http, &self.http),
             moved: self.has_left(&peer),
@@ -76,6 +83,7 @@ impl Member {
         let peer = text(&change.peer, &self.peer);
         Ok(Member {
             role,
+            name: text(&change.name, &self.name),
             durus: text(&change.durus, &self.durus),
             http: text(&change.http, &self.http),
             moved: self.has_left(&peer),
@@ -95,6 +103,7 @@ impl Member {
         let yes = |it: bool| if it { "yes" } else { "no" }.to_owned();
         let values = |it: &Member| {
             [
+                ("name", it.name.clone()),
                 ("role", it.role.name().to_owned()),
                 ("priority", it.priority.to_string()),
                 ("may_be_master", yes(it.may_be_master)),
@@ -112,8 +121,9 @@ impl Member {
     /// What counts now although this member's configuration says something else; empty if nothing does.
     pub fn differs_from_configuration(&self) -> String {
         let Some(it) = self.configured.clone() else { return String::new() };
-        let Configured { durus, peer, http, priority, may_be_master } = it;
-        let configured = Member { durus, peer, http, priority, may_be_master, ..self.clone() };
+        let Configured { name, durus, peer, http, priority, may_be_master } = it;
+        let configured =
+            Member { name, durus, peer, http, priority, may_be_master, ..self.clone() };
         configured.changes(self)
     }
 }
@@ -130,8 +140,13 @@ impl State {
         }
         let changes = present.changes(&member);
         let is_edited = present.configured.is_some() && !changes.is_empty();
-        if self.mastership.is_some() && present.peer != member.peer {
-            // All nodes connect to the new address.
+        let is_renamed = present
+            .configured
+            .as_ref()
+            .zip(member.configured.as_ref())
+            .is_some_and(|(old, new)| old.name != new.name);
+        if self.mastership.is_some() && (present.peer != member.peer || is_renamed) {
+            // All nodes connect to the new address, and accept only certificates with the new name.
             self.members_changed = self.applied;
         }
         if self.mastership.is_some() && is_edited {
@@ -180,6 +195,11 @@ impl State {
         {
             return Err(format!("{} has the address {}", owner.name, member.peer).into());
         }
+        if member.name != present.name {
+            check_name(&member.name)?;
+            let is_taken = self.members().any(|it| it.id != node && it.answers_to(&member.name));
+            refuse_if(is_taken, || format!("another member has the name {}", member.name))?;
+        }
         let why = because(&format!("{name}: {changes}"), &set.reason);
         self.members.insert(node, member);
         self.members_changed = self.applied;
@@ -198,6 +218,14 @@ impl State {
             stays && member.role == Role::Voter && member.may_be_master
         })
     }
+}
+
+/// Checks the name of a member or a cluster.
+pub fn check_name(name: &str) -> Result<(), Refusal> {
+    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    refuse_if(name.is_empty() || name.len() > 64 || !name.chars().all(fits), || {
+        format!("{name:?} must be 1 to 64 letters, digits, '-', '_' or '.'")
+    })
 }
 
 fn is_address(text: &str) -> bool {

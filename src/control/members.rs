@@ -54,7 +54,7 @@ impl State {
         for other in self.members.values().filter(|other| other.id != id) {
             let same_disk = other.disk_uuid == Some(uuid);
             refuse_if(same_disk, || format!("node {id} reports the disk of node {}", other.id))?;
-            let same_name = other.name == name;
+            let same_name = other.answers_to(&name);
             refuse_if(same_name, || format!("node {id} reports the name of node {}", other.id))?;
         }
         match present.disk_uuid {
@@ -140,7 +140,7 @@ impl State {
         })?;
         refuse_if(member.disk_uuid.is_none(), || "the new member has no disk".into())?;
         for other in self.members.values() {
-            refuse_if(other.name == name, || format!("there is a member {name} already"))?;
+            refuse_if(other.answers_to(&name), || format!("there is a member {name} already"))?;
             let same_disk = other.disk_uuid == member.disk_uuid;
             refuse_if(same_disk, || format!("{name} has the disk of {}", other.name))?;
         }

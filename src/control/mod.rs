@@ -19,7 +19,7 @@
 //! | command | names | late or repeated |
 //! | --- | --- | --- |
 //! | `MemberUp` | node and disk | another disk is refused; the same one changes what was edited in its configuration |
-//! | `MemberAdded`, `MemberLeaves`, `MemberStep`, `MemberSet` | the last change of the members | refused after another one |
+//! | `MemberAdded`, `MemberLeaves`, `MemberStep`, `MemberSet`, `LossAccepted` | the last change of the members | refused after another one |
 //! | `DiskReplaced` | the node, its old and its new disk | refused if its disk is another one by then |
 //! | `Barrier`, `Rejoin` | a process of a node | changes nothing but the history |
 //! | `Fence` | `on_epoch`; for a generation switch also the pack | refused in the new epoch, or if the pack is gone |
@@ -37,6 +37,7 @@
 //!
 //! This module knows neither Raft, nor the disk, nor the network, and proposes nothing.
 
+mod accept_loss;
 mod apply;
 mod codec;
 pub(crate) mod legacy;
@@ -52,6 +53,7 @@ mod state;
 pub use apply::command;
 pub(crate) use apply::{Applied, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
+pub use member_set::check_name;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub use refusal::Refusal;
 pub(crate) use settings::Settings;

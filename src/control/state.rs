@@ -69,6 +69,8 @@ pub struct Member {
 /// The part of a member's configuration that administrators can change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Configured {
+    /// The name in its configuration and its certificate.
+    pub name: String,
     /// The address for Durus clients.
     pub durus: String,
     /// The address for other nodes and `ctl`.

@@ -25,7 +25,7 @@ On the new host, put the peer address of a member into `join` in the configurati
 directory. It asks the others to join, and waits for this command. The other configurations need no change.
 Example: packmaster ctl member add n4")]
     Add(Add),
-    /// Change the role, the priority or the addresses of a member
+    /// Change the name, the role, the priority or the addresses of a member
     #[command(after_help = "\
 Everything takes effect without a restart. A new role is taken step by step; a master hands over first.
 The newest change counts: a restart of the node takes back nothing, and a value that is edited in its configuration later takes
@@ -45,7 +45,7 @@ Examples: packmaster ctl member remove n2 --dry-run
 Start the node with an empty data directory first. It then waits for this command, and fetches all data from the others.
 The old disk cannot come back by itself: if it does, the same command lets it in again.
 Examples: packmaster ctl member replace n2 --dry-run
-          packmaster ctl member replace n2")]
+          packmaster ctl member replace n2 --peer 10.0.0.9:3972 --wait")]
     Replace(Replace),
 }
 
@@ -70,7 +70,7 @@ impl Role {
 }
 
 /// What all changes have in common.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 struct Common {
     /// Name of the node, as in its configuration
     // The argument has its own id, because every command also has a flag `--node`.
@@ -120,6 +120,9 @@ pub struct Set {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct Change {
+    /// Its new name. The old one stays valid in its configuration and its certificate
+    #[arg(long)]
+    name: Option<String>,
     /// A voter can become a learner, and the other way round
     #[arg(long, value_enum)]
     role: Option<Role>,
@@ -159,6 +162,9 @@ pub struct Remove {
 pub struct Replace {
     #[command(flatten)]
     common: Common,
+    /// The new disk is in another host, with this peer address
+    #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
+    peer: Option<String>,
     /// Replace the disk even if another node still lacks data that the old disk may have
     #[arg(long, requires = "reason")]
     force: bool,
@@ -183,18 +189,34 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
                 row.is_none()
             })
         }
-        Verb::Replace(Replace { common, force }) => {
-            let (node, dry_run, reason) = common.fields();
-            let replace = admin::ReplaceDisk { node, dry_run, force: *force, reason };
-            change(
-                client,
-                common,
-                Request::ReplaceDisk(replace),
-                "is in step on its new disk",
-                has_settled,
-            )
+        Verb::Replace(args) => replace(client, args),
+    }
+}
+
+fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result<Answer, Failure> {
+    let (node, dry_run, reason) = common.fields();
+    let replace = admin::ReplaceDisk { node, dry_run, force: *force, reason };
+    if let Some(peer) = peer {
+        let (node, dry_run, reason) = common.fields();
+        let change = Some(MemberChange { peer: Some(peer.clone()), ..MemberChange::default() });
+        let set = admin::SetMember { node, dry_run, force: false, reason, change };
+        let mut moved = client.change(Request::SetMember(set))?;
+        if dry_run {
+            moved
+                .message
+                .push_str(". Its disk can be judged only when the nodes connect to that address");
+            return Ok(done(moved));
+        }
+        eprintln!("{} has the address {peer}; waiting for its new disk", common.node);
+        let tried = Request::ReplaceDisk(admin::ReplaceDisk { dry_run: true, ..replace.clone() });
+        let began = Instant::now();
+        while client.change(tried.clone()).is_err() && began.elapsed() < client.timeout() {
+            std::thread::sleep(POLL);
         }
     }
+    change(client, common, Request::ReplaceDisk(replace), "is in step on its new disk", |row| {
+        row.is_some_and(has_its_role)
+    })
 }
 
 /// Whether the node has taken all steps to its role, and is in step.
@@ -206,6 +228,7 @@ fn has_its_role(row: &NodeStatus) -> bool {
 fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     let Set { common, change: asked, force } = args;
     let new = MemberChange {
+        name: asked.name.clone(),
         role: asked.role.map(|role| role.name().to_owned()),
         priority: asked.priority,
         may_be_master: asked.may_be_master.map(|choice| choice == Choice::Yes),
@@ -215,6 +238,8 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     };
     let (node, dry_run, reason) = common.fields();
     let set = admin::SetMember { node, dry_run, force: *force, reason, change: Some(new) };
+    let node = asked.name.as_ref().unwrap_or(&common.node).clone();
+    let common = &Common { node, ..common.clone() };
     change(client, common, Request::SetMember(set), "is changed, and in step", |row| {
         row.is_some_and(|row| {
             let has_role =

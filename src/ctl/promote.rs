@@ -24,6 +24,9 @@ pub struct Args {
     /// Promote the node even if it is not in step or not meant to be master; acknowledged data is never lost
     #[arg(long)]
     force: bool,
+    /// Beside a witness, if the only disk with all commits is gone for good: give up the commits that this node lacks
+    #[arg(long, conflicts_with = "force")]
+    accept_loss: bool,
     /// Reason for the history
     #[arg(long, default_value = "", value_name = "TEXT")]
     reason: String,
@@ -36,6 +39,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         node: args.node.clone(),
         dry_run: args.dry_run,
         force: args.force,
+        accept_loss: args.accept_loss,
         reason: args.reason.clone(),
     }))?;
     if args.dry_run || before.master.as_deref() == Some(&args.node) {

@@ -21,6 +21,8 @@ struct Others {
     members: Vec<Member>,
     /// For members that have moved: the address in the configuration, if it is another one.
     configured: BTreeMap<NodeId, String>,
+    /// The name that each member has reported. After `ctl member set --name`, that is its former one.
+    reported_names: BTreeMap<NodeId, String>,
 }
 
 impl Book {
@@ -34,9 +36,10 @@ impl Book {
         let mut others = Others::default();
         for member in told.into_iter().filter(|member| member.id != config.node.0) {
             let moved = member.moved;
+            let names = member.configured.as_ref().map(|it| (member.name.clone(), it.name.clone()));
             let told = of_message(member);
             let listed = config.members.iter().find(|member| member.id == told.id);
-            let member = match listed {
+            let mut member = match listed {
                 Some(listed) if !moved || told.peer.is_empty() => listed.clone(),
                 Some(listed) => {
                     if listed.peer != told.peer {
@@ -46,6 +49,10 @@ impl Book {
                 }
                 None => told,
             };
+            if let Some((agreed, reported)) = names {
+                member.name = agreed;
+                others.reported_names.insert(member.id, reported);
+            }
             if !member.peer.is_empty() {
                 others.members.push(member);
             }
@@ -59,6 +66,12 @@ impl Book {
 
     pub fn find(&self, id: NodeId) -> Option<Member> {
         self.all().members.iter().find(|member| member.id == id).cloned()
+    }
+
+    /// The name that this member's certificate must have. A renamed member has two; then it is the one that is `shown`.
+    pub fn certified_name(&self, id: NodeId, shown: &str) -> String {
+        let reported = self.all().reported_names.get(&id).filter(|it| *it == shown).cloned();
+        reported.or_else(|| Some(self.find(id)?.name)).unwrap_or_default()
     }
 
     /// For a member that has moved: its address in this node's configuration, if that is another one.

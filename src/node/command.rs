@@ -8,25 +8,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slog::{Logger, crit, error, info, warn};
+use tokio::runtime::Runtime;
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 
 use super::activation::{self, ActivationError, Passed};
 use super::admission::Admission;
 use super::agreed::timing;
 use super::book;
 use super::certificate::CertificateWatch;
-use super::core::{Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Setup, StartError, start};
+use super::core::{
+    Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Setup, StartError, start_with, untouched_file,
+};
 use super::disk_space::{NeedsSpace, when_there_is_space};
 use super::hello::Me;
 use super::identity::{self, IdentityError, mark_born, new_boot};
 use super::join;
 use super::limits::{self, Limits};
-use super::prepare::{PrepareError, Prepared, prepare};
+use super::prepare::{PrepareError, Prepared, prepare, prepare_locked};
 use super::run_loop::{Clock, Machine};
 use super::server::{
     Exit, Inlet, Parts, RaftStore, STOP_WITHIN, ServeError, mind_signals, runtime, serve,
     stop_on_signals, stop_with_stdin,
 };
+use super::sockets::{Stop, StopSeen};
 use super::step_times::StepTimes;
 use super::threads;
 use super::whereabouts;
@@ -39,6 +44,7 @@ use crate::proto::control::{OddityKind, RaftRecord};
 use crate::raft::{RaftLog, RaftLogError};
 use crate::replication::transfer::Pacing;
 use crate::security::{Guard, SecurityError};
+use crate::shelf::Shelf;
 use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskError, synced};
 use crate::telemetry::{self, Logging, TelemetryError};
@@ -166,19 +172,24 @@ pub(super) enum Forming {
     Never,
 }
 
-/// `forming` and the uuid `new_disk` are for an empty data directory.
+/// `forming` and the uuid `new_disk` are for an empty data directory. `kept` is from an earlier core of this process.
 pub(super) fn begin(
     config: &Config,
     process: &control::Process,
     (forming, new_disk): (Forming, [u8; 16]),
+    kept: Option<(Prepared, Shelf)>,
     clock: Clock,
     log: &Logger,
 ) -> Result<Begun, NodeError> {
-    let prepared = prepare(config, new_disk, log)?;
+    let (before, verified) = kept.unzip();
+    let prepared = match before {
+        Some(Prepared { disk, lock, .. }) => prepare_locked((disk, lock), config, new_disk, log)?,
+        None => prepare(config, new_disk, log)?,
+    };
     let boot = new_boot()?;
     let setup = setup(config, process, &prepared, boot, forming, log);
-    let (core, raft_log) =
-        start(setup, clock.now()).map_err(|error| error.in_directory(&config.data))?;
+    let (core, raft_log) = start_with(setup, verified, clock.now())
+        .map_err(|error| error.in_directory(&config.data))?;
     mark_born(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
     Ok(Begun { prepared, boot, core, raft_log })
 }
@@ -193,10 +204,22 @@ pub(super) fn guard(tls: &Tls) -> Result<(Guard, Option<CertificateWatch>), Secu
     Ok((Guard::Tls { keys, also_plain }, Some(watch)))
 }
 
+/// What stays when the node starts again in the same process.
+struct Lasting {
+    runtime: Runtime,
+    hung_up: Arc<Notify>,
+    /// Given to the signals when the first core is ready. Until then, a signal ends the process.
+    stop: Option<Stop>,
+    asked_to_stop: StopSeen,
+    exit_with_stdin: bool,
+    /// The directory and the verified file, which the next core need not read again.
+    kept: Option<(Prepared, Shelf)>,
+}
+
 fn run_node(
-    mut config: Config,
+    config: Config,
     process: control::Process,
-    passed: Vec<Passed>,
+    mut passed: Vec<Passed>,
     exit_with_stdin: bool,
     logging: &Logging,
 ) -> Result<Exit, NodeError> {
@@ -204,6 +227,38 @@ fn run_node(
     let runtime = runtime()?;
     let hung_up = Arc::new(Notify::new());
     mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
+    let (stop, asked_to_stop) = Stop::pair();
+    let mut lasting =
+        Lasting { runtime, hung_up, stop: Some(stop), asked_to_stop, exit_with_stdin, kept: None };
+    // Passed sockets are closed with the core that has used them.
+    let can_stay = passed.is_empty();
+    loop {
+        let exit = run_core(
+            config.clone(),
+            process.clone(),
+            std::mem::take(&mut passed),
+            &mut lasting,
+            logging,
+        )?;
+        if !can_stay || lasting.kept.is_none() {
+            // A task that hangs must not keep the process alive.
+            lasting.runtime.shutdown_background();
+            return Ok(exit);
+        }
+        info!(log, "starting again with the verified file");
+    }
+}
+
+/// Runs one core from its start to its end.
+fn run_core(
+    mut config: Config,
+    process: control::Process,
+    passed: Vec<Passed>,
+    lasting: &mut Lasting,
+    logging: &Logging,
+) -> Result<Exit, NodeError> {
+    let (log, exit_with_stdin) = (&logging.log, lasting.exit_with_stdin);
+    let Lasting { runtime, hung_up, stop, asked_to_stop, kept, .. } = lasting;
     let version = env!("CARGO_PKG_VERSION");
     let name = config.me().name.clone();
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
@@ -228,7 +283,7 @@ fn run_node(
     let clock = Clock::start();
     let times = Arc::new(StepTimes::default());
     let told_times = times.clone();
-    let begin = || begin(&config, &process, (forming, new_disk), clock, log);
+    let begin = || begin(&config, &process, (forming, new_disk), kept.take(), clock, log);
     let begun = when_there_is_space(&config, exit_with_stdin, log, begin)?;
     let Begun { prepared, boot, mut core, raft_log } = begun;
 
@@ -262,16 +317,28 @@ fn run_node(
     if let Some((peer, what)) = open {
         inlet.to_core.put(Input::PeerOdd { peer, kind: OddityKind::Unprotected, what });
     }
+    let mut watchers = JoinSet::new();
     if let Some(watch) = certificate {
-        runtime.spawn(watch.run(hung_up, inlet.to_core.clone(), log.clone()));
+        watchers.spawn_on(
+            watch.run(hung_up.clone(), inlet.to_core.clone(), log.clone()),
+            runtime.handle(),
+        );
     }
-    stop_on_signals(&runtime, inlet.to_core.clone(), log.clone())?;
-    if exit_with_stdin {
-        stop_with_stdin(inlet.to_core.clone(), log.clone())?;
+    let (asked, to_core) = (asked_to_stop.clone(), inlet.to_core.clone());
+    let pass_on = async move {
+        asked.seen().await;
+        to_core.put(Input::Stop);
+    };
+    watchers.spawn_on(pass_on, runtime.handle());
+    if let Some(stop) = stop.take().map(Arc::new) {
+        stop_on_signals(runtime, stop.clone(), log.clone())?;
+        if exit_with_stdin {
+            stop_with_stdin(stop, log.clone())?;
+        }
     }
     let tables = threads::tables(prepared.disk.clone(), log.clone());
     let tables = tables.map_err(|source| ServeError::Start { what: "a thread", source })?;
-    let exit = serve(parts, &mut core, inlet, &runtime)?;
+    let exit = serve(parts, &mut core, inlet, runtime)?;
     if !exit.failed {
         tables.give(());
         tables.finish(STOP_WITHIN);
@@ -279,8 +346,9 @@ fn run_node(
     if exit.is_durable {
         end_cleanly(&*prepared.disk, core.generation(), log);
     }
-    // A task that hangs must not keep the process alive.
-    runtime.shutdown_background();
+    if exit.again && exit.is_durable {
+        *kept = untouched_file(core).map(|shelf| (prepared, shelf));
+    }
     Ok(exit)
 }
 
@@ -338,7 +406,7 @@ fn setup(
         fetch_bytes_per_s_max: Some(config.limits.fetch_bytes_per_s_max).filter(|max| *max > 0),
         pacing: Pacing::default(),
         // `mark_born` writes this before the node runs.
-        kept: Arc::new([identity::kept(&config.cluster, config.node, *known)]),
+        kept: Arc::new(identity::kept(&config.cluster, config.node, *known)),
         disk: disk.clone(),
         log: log.clone(),
     }

@@ -198,8 +198,7 @@ impl Me {
     ) -> Result<(), HelloError> {
         match visitor {
             Visitor::Peer { node, .. } => {
-                let name = book.find(*node).map(|member| member.name);
-                self.check_certificate(shown, &name.unwrap_or_default())
+                self.check_certificate(shown, &book.certified_name(*node, &shown.name))
             }
             Visitor::Newcomer(member) => self.check_certificate(shown, &member.name),
             Visitor::Admin if shown.role == Role::Node || shown.cluster != self.cluster => {

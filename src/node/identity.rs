@@ -2,7 +2,10 @@
 //!
 //! It is written durably before anything else is in the directory. The disk's uuid distinguishes this disk from an
 //! empty one that replaces it: a node that has lost its data must not vote as if it had it. So a directory that holds
-//! data but no identity, or another node's, is refused.
+//! votes or promises but no identity, or another node's, is refused. One that holds only data becomes a new disk, whose file is used once
+//! an administrator has let it in.
+//!
+//! The identity is in two files, and either one restores the other. If they differ, the directory is a mixture of two, and is refused.
 //!
 //! When everything else that a node keeps exists durably (the Raft log, the data file and its link, the promise), the
 //! identity is written again with `born = true`. From then on, missing files were lost and are never taken for new.
@@ -16,11 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::RaftLog;
 use crate::storage::names::Kept;
-use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskError, whole};
 use crate::types::{BootId, NodeId};
 
 pub(super) const NAME: &str = "identity.toml";
+pub(super) const SECOND: &str = "identity-copy.toml";
 const IDENTITY_FORMAT: u32 = 1;
 /// Marks the copy at the end of the file. After it follow the checksum and the text, with tabs instead of newlines.
 const COPY: &str = "# not to be edited: ";
@@ -37,8 +40,15 @@ pub enum IdentityError {
     Disk(#[from] DiskError),
     #[error("the system provides no random numbers: {0}")]
     Random(getrandom::Error),
-    #[error("the data directory contains data but no {NAME}: {REMEDY}")]
+    #[error(
+        "the data directory contains votes or promises, but neither {NAME} nor {SECOND}: {REMEDY}"
+    )]
     Lost,
+    #[error(
+        "{NAME} and {SECOND} in the data directory are from different disks, so its other files may be, too: move the directory away, \
+         start the node, and let it in with `packmaster ctl member replace`"
+    )]
+    Mixed,
     #[error("{NAME} in the data directory is damaged ({0}): {REMEDY}")]
     Damaged(String),
     #[error(
@@ -66,7 +76,7 @@ pub struct Known {
     pub disk_uuid: [u8; 16],
     /// Everything that a node keeps existed durably once.
     pub born: bool,
-    /// The lines for people were damaged and have been repaired.
+    /// `identity.toml` was damaged or missing, and has been restored.
     pub mended: bool,
 }
 
@@ -77,10 +87,10 @@ pub fn read_or_make(
     node: NodeId,
     new_uuid: impl FnOnce() -> Result<[u8; 16], IdentityError>,
 ) -> Result<Known, IdentityError> {
-    if disk.exists(NAME)? {
+    if exists(disk)? {
         return read(disk, cluster, node);
     }
-    if disk.read_link(CURRENT)?.is_some() || disk.exists("promise")? || RaftLog::exists(disk)? {
+    if disk.exists("promise")? || RaftLog::exists(disk)? {
         return Err(IdentityError::Lost);
     }
     let known = Known { disk_uuid: new_uuid()?, born: false, mended: false };
@@ -108,13 +118,19 @@ pub fn new_uuid() -> Result<[u8; 16], IdentityError> {
     Ok(uuid)
 }
 
-/// Name and content of the file after the first start, for the check that it still exists.
-pub fn kept(cluster: &str, node: NodeId, known: Known) -> Kept {
-    (NAME.to_owned(), text_of(cluster, node, Known { born: true, ..known }).into_bytes())
+/// Names and content of the files after the first start, for the check that they still exist.
+pub fn kept(cluster: &str, node: NodeId, known: Known) -> [Kept; 2] {
+    let text = text_of(cluster, node, Known { born: true, ..known });
+    [NAME, SECOND].map(|name| (name.to_owned(), text.clone().into_bytes()))
 }
 
 fn write(disk: &dyn Disk, cluster: &str, node: NodeId, known: Known) -> Result<(), IdentityError> {
-    Ok(whole::write(disk, NAME, text_of(cluster, node, known).as_bytes())?)
+    let text = text_of(cluster, node, known);
+    Ok([NAME, SECOND].iter().try_for_each(|name| whole::write(disk, name, text.as_bytes()))?)
+}
+
+fn exists(disk: &dyn Disk) -> Result<bool, DiskError> {
+    Ok(disk.exists(NAME)? || disk.exists(SECOND)?)
 }
 
 fn text_of(cluster: &str, node: NodeId, known: Known) -> String {
@@ -141,7 +157,7 @@ fn copied(bytes: &[u8]) -> Option<String> {
 
 /// The cluster and the node that a directory belongs to, without changing anything. None if it has no identity.
 pub fn look(disk: &dyn Disk) -> Result<Option<(String, NodeId)>, IdentityError> {
-    if !disk.exists(NAME)? {
+    if !exists(disk)? {
         return Ok(None);
     }
     let (identity, _) = parsed(disk)?;
@@ -150,12 +166,27 @@ pub fn look(disk: &dyn Disk) -> Result<Option<(String, NodeId)>, IdentityError> 
 
 /// Whether a first start has been completed in this directory.
 pub fn is_born(disk: &dyn Disk) -> Result<bool, IdentityError> {
-    Ok(disk.exists(NAME)? && parsed(disk)?.0.born)
+    Ok(exists(disk)? && parsed(disk)?.0.born)
+}
+
+/// Also returns whether the first file needs a repair.
+fn parsed(disk: &dyn Disk) -> Result<(Identity, bool), IdentityError> {
+    match (parsed_file(disk, NAME), parsed_file(disk, SECOND)) {
+        (Ok((first, _)), Ok((second, _))) if first.disk_uuid != second.disk_uuid => {
+            Err(IdentityError::Mixed)
+        }
+        (Err(IdentityError::Damaged(_)), Ok((second, _))) => Ok((second, true)),
+        (_, Err(failed @ IdentityError::Disk(_))) => Err(failed),
+        (first, _) => first,
+    }
 }
 
 /// Also returns whether the lines for people are damaged.
-fn parsed(disk: &dyn Disk) -> Result<(Identity, bool), IdentityError> {
-    let file = disk.open(NAME)?;
+fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(Identity, bool), IdentityError> {
+    if !disk.exists(name)? {
+        return Err(IdentityError::Damaged("it is missing".into()));
+    }
+    let file = disk.open(name)?;
     let mut bytes = vec![0; file.len()?.min(BYTES_MAX) as usize];
     file.read_at(0, &mut bytes)?;
     let damaged = |why: &str| IdentityError::Damaged(why.to_string());
@@ -224,11 +255,23 @@ mod tests {
     }
 
     #[test]
-    fn data_without_identity_is_refused() {
-        let dir = tempfile::tempdir().unwrap();
-        let disk = PosixDisk::new(dir.path());
-        disk.set_link(CURRENT, "g00000001.durus").unwrap();
-        assert!(matches!(make(&disk, "shop", 1), Err(IdentityError::Lost)));
+    fn either_file_restores_the_other_and_a_mixture_is_refused() {
+        let (disk, other) = (MemDisk::new(), MemDisk::new());
+        let make = |disk| read_or_make(disk, "shop", NodeId(1), new_uuid);
+        let known = make(&disk).unwrap();
+        for name in [NAME, SECOND, NAME] {
+            disk.remove(name).unwrap();
+            assert_eq!(make(&disk).unwrap().disk_uuid, known.disk_uuid);
+            put(&disk, name, b"garbage");
+            assert_eq!(make(&disk).unwrap().disk_uuid, known.disk_uuid);
+        }
+        make(&other).unwrap();
+        put(&disk, NAME, &get(&other, NAME));
+        assert!(matches!(make(&disk), Err(IdentityError::Mixed)));
+    }
+
+    #[test]
+    fn votes_without_identity_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("raft-b.log"), b"").unwrap();
         let disk = PosixDisk::new(dir.path());

@@ -74,12 +74,16 @@ pub async fn complete(
     };
     let mut members: Vec<Member> = members.into_iter().map(book::of_message).collect();
     let mut me = config.me().clone();
-    if let Some(owner) = members.iter().find(|it| Some(it.id) == own_id && it.name != me.name) {
+    // Another name at the same address is a new name. At another address, this may be a copy of another node's directory.
+    let was_named =
+        |id| state.as_ref().and_then(|it| it.member(id)).is_some_and(|it| it.answers_to(&me.name));
+    let is_another = |it: &Member| it.name != me.name && it.peer != me.peer && !was_named(it.id);
+    if let Some(owner) = members.iter().find(|it| Some(it.id) == own_id && is_another(it)) {
         return Err(
             IdentityError::Other { cluster: config.cluster.clone(), node: owner.id.0 }.into()
         );
     }
-    let named = members.iter().find(|member| member.name == me.name);
+    let named = members.iter().find(|it| own_id.map_or(it.name == me.name, |id| it.id == id));
     (me.id, me.role) = named.map_or((me.id, me.role), |it| (it.id, it.role));
     me.id = own_id.unwrap_or(me.id);
     config.node = me.id;

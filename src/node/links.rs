@@ -195,7 +195,7 @@ impl Links {
                 Some(_) => self.wiring.me.tokens.renew(peer.id),
                 None => {}
             }
-            self.open(peer, addresses);
+            self.open(peer, addresses, book);
         }
         self.links.retain(|id, _| members.iter().any(|member| member.id == *id));
         self.bells.gates().retain(|id, _| self.links.contains_key(id));
@@ -214,7 +214,7 @@ impl Links {
         self.wiring.me.moved.store(moved, Ordering::Release);
     }
 
-    fn open(&mut self, peer: &Member, addresses: Addresses) {
+    fn open(&mut self, peer: &Member, addresses: Addresses, book: &Book) {
         let Wiring { me, guard, to_core, limits, queued_bytes_max, stop, log, runtime } =
             &self.wiring;
         me.tokens.add(peer.id);
@@ -225,6 +225,7 @@ impl Links {
             let (queue, queued) = unbounded_channel();
             let gate = gates[lane as usize].clone();
             let dialler = Dialler {
+                book: book.clone(),
                 me: me.clone(),
                 guard: guard.clone(),
                 is_plain: AtomicBool::new(false),
@@ -369,6 +370,7 @@ impl Gate {
 /// The task of one link. It ends when the queue is closed and everything is sent, or at shutdown if it has no
 /// connection.
 struct Dialler {
+    book: Book,
     me: Me,
     guard: Guard,
     /// While the cluster changes to TLS: this peer does not use it yet.

@@ -94,13 +94,23 @@ pub fn prepare(
     let disk = PosixDisk::new(&config.data).private();
     let lock = disk.lock()?;
     let disk = Arc::new(CheckedDisk::new(Arc::new(disk)));
+    prepare_locked((disk, lock), config, new_disk, log)
+}
+
+/// The same for a directory that this process has open already.
+pub fn prepare_locked(
+    (disk, lock): (Arc<CheckedDisk>, DirLock),
+    config: &Config,
+    new_disk: [u8; 16],
+    log: &Logger,
+) -> Result<Prepared, PrepareError> {
     let all_files: Arc<dyn Disk> = disk.clone();
     rescue::carry_out(&all_files, &Rescued::of(config), log)?;
     let known = identity::read_or_make(&*disk, &config.cluster, config.node, || Ok(new_disk))?;
     if known.mended {
         warn!(
             log,
-            "the file identity.toml was damaged and has been repaired from the copy in it: check the disk"
+            "the file identity.toml was damaged or missing, and has been restored from a copy: check the disk"
         );
     }
     let founders = founders(&*disk, config, log)?;

@@ -30,11 +30,12 @@ use crate::types::{Epoch, NodeId, Seq};
 /// The name of the file with the decision: a `Rescue`, and its CRC32C in 4 bytes.
 const NAME: &str = "rescue";
 /// Files of the old cluster that must not count in the new one.
-const OF_THE_OLD: [&str; 9] = [
+const OF_THE_OLD: [&str; 10] = [
     "raft-a.log",
     "raft-b.log",
     promise::NAME,
     identity::NAME,
+    identity::SECOND,
     super::prepare::MEMBERS,
     crate::storage::synced::SYNCED,
     RECOVERING,

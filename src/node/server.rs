@@ -23,7 +23,7 @@ use super::admission::Admission;
 use super::bind::{self, BindError, Bound};
 use super::book::{Book, has_moved};
 use super::clients::{self, Clients, Closing, DurusPort, Replies};
-use super::core::io::{Action, Input};
+use super::core::io::Action;
 use super::hello::Me;
 use super::host_socket::{self, HostListener};
 use super::limits::Limits;
@@ -163,12 +163,8 @@ pub fn runtime() -> Result<Runtime, ServeError> {
         .map_err(|source| ServeError::Start { what: "the sockets' threads", source })
 }
 
-/// SIGTERM and SIGINT ask the core to stop. The second signal ends the process at once.
-pub fn stop_on_signals(
-    runtime: &Runtime,
-    to_core: InputSender,
-    log: Logger,
-) -> Result<(), ServeError> {
+/// SIGTERM and SIGINT give `stop`. The second signal ends the process at once.
+pub fn stop_on_signals(runtime: &Runtime, stop: Arc<Stop>, log: Logger) -> Result<(), ServeError> {
     let failed = |source| ServeError::Start { what: "to listen for signals", source };
     let _inside = runtime.enter();
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
@@ -181,7 +177,7 @@ pub fn stop_on_signals(
             }
             if first {
                 info!(log, "asked to stop: handing over; a second signal ends this node at once");
-                to_core.put(Input::Stop);
+                stop.give();
             }
         }
         std::process::exit(1);
@@ -213,9 +209,9 @@ pub fn mind_signals(
     Ok(())
 }
 
-/// The end of standard input asks the core to stop, and ends the process if it does not: the program that started this
+/// The end of standard input gives `stop`, and ends the process if the node does not stop: the program that started this
 /// node is gone and can no longer do that.
-pub fn stop_with_stdin(to_core: InputSender, log: Logger) -> Result<(), ServeError> {
+pub fn stop_with_stdin(stop: Arc<Stop>, log: Logger) -> Result<(), ServeError> {
     let wait = move || {
         // An error counts as the end.
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
@@ -223,7 +219,7 @@ pub fn stop_with_stdin(to_core: InputSender, log: Logger) -> Result<(), ServeErr
             log,
             "standard input has ended: stopping together with the program that started this node"
         );
-        to_core.put(Input::Stop);
+        stop.give();
         std::thread::sleep(ORPHAN_STOPS_WITHIN);
         std::process::exit(1);
     };

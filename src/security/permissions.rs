@@ -10,6 +10,7 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
         Verb::History(_) => (Role::Viewer, "history"),
         Verb::ConfigShow(_) => (Role::Viewer, "config show"),
         Verb::Generations(_) => (Role::Viewer, "generations"),
+        Verb::Promote(it) if it.accept_loss => (Role::Admin, "promote --accept-loss"),
         Verb::Promote(_) => (Role::Operator, "promote"),
         Verb::Pack(_) => (Role::Operator, "pack"),
         Verb::SetPause(_) => (Role::Operator, "pause and resume"),

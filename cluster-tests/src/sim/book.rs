@@ -107,6 +107,23 @@ impl Book {
         }
     }
 
+    /// Commits after the seq `kept` may be lost, and all sessions so far belong to the history that ends in `tip`. Returns how many of
+    /// these commits were acknowledged.
+    pub fn give_up_after(&mut self, kept: u64, tip: Hash) -> u64 {
+        self.homes.iter_mut().for_each(|home| home.tip = Some(tip));
+        let mut lost = 0;
+        for sent in self.sent.values_mut().filter(|sent| sent.seq > kept) {
+            (sent.local, sent.alone) = (true, true);
+            lost += 1;
+        }
+        for event in self.sessions.iter_mut().flat_map(|session| &mut session.events) {
+            if let What::Commit(commit) = &event.what {
+                *event = self.sent[&commit.tag].event(commit.tag);
+            }
+        }
+        lost
+    }
+
     /// For each session, the end of the dropped history that it saw, if any.
     pub fn tips(&self) -> impl Iterator<Item = Option<Hash>> {
         self.homes.iter().map(|home| home.tip)

@@ -16,12 +16,14 @@ pub struct Options {
     pub nodes: usize,
     /// Further hosts, which may become members. Then no disks are damaged.
     pub spares: usize,
-    /// The last of the nodes is a witness. Then only its disk may be damaged, since each other one can be the only copy.
+    /// The last of the nodes is a witness. One disk may be damaged, except while it is the only copy.
     pub witness: bool,
     /// With `spares`: the first two nodes stay voters, so that the disk of the third one may be damaged, reset or replaced.
     pub two_stay: bool,
     /// In the middle of the faults, most disks are lost and the cluster is rescued. No other disk is damaged.
     pub rescue: bool,
+    /// Commits are given up: by the rescue of a disk that is behind, or beside a witness by `promote --accept-loss`.
+    pub gives_up: bool,
     pub clients: usize,
     /// Simulated milliseconds with faults. Afterwards all faults end, and the cluster must settle.
     pub faults_ms: u64,
@@ -89,6 +91,7 @@ impl Default for Options {
             witness: false,
             two_stay: false,
             rescue: false,
+            gives_up: false,
             clients: 4,
             faults_ms: 8000,
             echo: false,
@@ -109,6 +112,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The same as `with_witness`, and the master is given up while it is alone.
+    pub fn with_accepted_loss() -> Options {
+        Options { gives_up: true, durability: Some("majority"), ..Options::with_witness() }
+    }
+
     /// Two data nodes and a witness.
     pub fn with_witness() -> Options {
         let favour = vec![(weight::CUT, 16), (weight::CRASH, 16)];
@@ -418,10 +426,10 @@ impl Schedule {
             }
         }
         if options.witness {
-            unlucky = vec![nodes - 1];
+            unlucky.truncate(1);
         }
         // If members leave, a minority of the first ones may be a majority of the rest.
-        if rng.chance(400) || options.spares > 0 || options.rescue {
+        if rng.chance(400) || options.spares > 0 || options.rescue || options.gives_up {
             unlucky.clear();
         }
         if options.two_stay {

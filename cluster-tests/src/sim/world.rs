@@ -296,7 +296,11 @@ impl World {
         if self.options.rescue {
             self.until(faults_until / 2, |_| false);
             self.lose_most_and_rescue();
+        } else if self.options.gives_up {
+            self.until(faults_until / 2, |_| false);
+            self.lose_master_and_accept();
         }
+        let faults_until = faults_until.max(self.now + faults_until / 2);
         if self.until(faults_until, |world| world.unprovable) {
             return self.check_waits();
         }

@@ -1,6 +1,6 @@
 //! Nodes without a list of members: `packmaster cluster init`, and `join`.
 
-use cluster_tests::cluster::Ctl;
+use cluster_tests::cluster::{Certificates, Ctl};
 
 use super::*;
 
@@ -84,4 +84,39 @@ fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {
     cluster.type_line(&cluster.advice(1, "member replace n1")).done();
     wait_members(&cluster, &["n1", "n2", "n3"]);
     cluster.finish();
+}
+
+#[test]
+fn a_renamed_member_keeps_its_old_certificate_until_it_starts_with_the_new_name() {
+    let mut cluster = Builder::default().tls().start();
+    let taken = cluster.ctl(&["member", "set", "n3", "--name", "n2"]);
+    assert!(taken.stderr.contains("another member has the name"), "{taken:?}");
+    cluster.ctl(&["member", "set", "n3", "--name", "db3", "--wait"]).done();
+    let config = cluster.dir().join("n3.toml");
+    let old = fs::read_to_string(&config).unwrap();
+    cluster.nodes[2].name = "db3".into();
+    for is_edited in [false, true] {
+        cluster.terminate(2);
+        if is_edited {
+            fs::write(&config, old.replace("\"n3\"", "\"db3\"")).unwrap();
+            cluster.protect(2, &Certificates::open(&cluster.dir().join("certs")), "required");
+        }
+        cluster.launch(2);
+        cluster.wait_healthy();
+        wait_members(&cluster, &["n1", "n2", "db3"]);
+        commit(&cluster, 2, b"renamed");
+    }
+    cluster.wait_for("the old name to be free", 20, |cluster| {
+        cluster
+            .ctl(&["member", "set", "n2", "--name", "n3", "--dry-run"])
+            .code
+            .filter(|code| *code == 0)
+    });
+    cluster.terminate(2);
+    fs::write(&config, old).unwrap();
+    cluster.launch(2);
+    cluster.wait_for("the old certificate to be refused", 20, |cluster| {
+        cluster.nodes[0].log_text().find("not of node db3")
+    });
+    cluster.kill(2);
 }

@@ -157,6 +157,10 @@ fn an_older_copy_of_a_directory_comes_back_by_itself() {
     assert_eq!(root(&cluster, slave), root(&cluster, master));
     let log = cluster.nodes[slave].log_text();
     assert!(log.contains("lacks what this node has said"), "it must have noticed");
+    assert!(
+        log.contains("starting again with the verified file"),
+        "it must not read its file twice"
+    );
     cluster.finish();
 }
 

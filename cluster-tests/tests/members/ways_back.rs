@@ -16,7 +16,7 @@ pub fn under_load(name: &str, builder: Builder, data_nodes: usize, packs: bool) 
 
 /// Types the commands for new disks that the status of node `asked` suggests, until the cluster survives a failure again. Returns how
 /// many were needed.
-fn follow_advice(cluster: &Cluster, asked: usize) -> usize {
+pub fn follow_advice(cluster: &Cluster, asked: usize) -> usize {
     let mut typed = 0;
     cluster.wait_for("a whole cluster", BACK_WITHIN_S, |cluster| {
         let status = cluster.try_status_of(asked).ok()?;
@@ -66,21 +66,51 @@ fn lose(cluster: &Cluster, i: usize, names: &[&str]) {
     names.iter().for_each(|name| fs::remove_file(cluster.nodes[i].data.join(name)).unwrap());
 }
 
+const IDENTITY: [&str; 2] = ["identity.toml", "identity-copy.toml"];
 const RAFT_LOG: [&str; 2] = ["raft-a.log", "raft-b.log"];
 
+/// Every combination of a lost identity, Raft log, promise and data. Only a disk that has nothing but data, or nothing, needs a command.
 #[test]
-fn the_raft_log_and_the_promise_are_lost() {
-    master_comes_back("lost memory", 0, |fixture, i| {
-        lose(&fixture.cluster, i, &RAFT_LOG);
-        lose(&fixture.cluster, i, &["promise"]);
-    });
+fn any_of_its_files_are_lost() {
+    let mut fixture = under_load("lost files", Builder::default(), 3, false);
+    for row in 0..16 {
+        let (master, [other, _]) = fixture.slaves();
+        fixture.harm(master);
+        fixture.cluster.kill(master);
+        fixture.cluster.nodes[master].forget_import();
+        fixture.wait_for_commits("commits without the old master", 3);
+        let cluster = &mut fixture.cluster;
+        let file = fs::read_link(cluster.nodes[master].file()).unwrap();
+        let is_foreign = row >= 0b1110;
+        let identity = if is_foreign { &IDENTITY[..] } else { &IDENTITY[..1] };
+        let parts =
+            [&[file.to_str().unwrap(), "current.durus"][..], &["promise"], &RAFT_LOG, identity];
+        (0..4).filter(|bit| row & 1 << bit != 0).for_each(|bit| lose(cluster, master, parts[bit]));
+        cluster.launch(master);
+        assert_eq!(follow_advice(cluster, other), usize::from(is_foreign), "row {row:04b}");
+        cluster.wait_healthy();
+        fixture.healed(master);
+    }
+    fixture.finish();
 }
 
 #[test]
-fn the_data_file_and_its_link_are_lost() {
-    master_comes_back("lost data", 0, |fixture, i| {
-        lose(&fixture.cluster, i, &["g00000001.durus", "current.durus"])
+fn the_host_is_lost() {
+    let mut cluster = Cluster::start();
+    commit(&cluster, 0, b"before");
+    cluster.terminate(2);
+    put_aside(&cluster, 2, "lost");
+    cluster.move_ports(2, &[2]);
+    cluster.launch(2);
+    cluster.wait_for("the others to miss it", 20, |cluster| {
+        (0..2)
+            .all(|i| cluster.try_status_of(i).is_ok_and(|it| it.nodes[2].state.contains("down")))
+            .then_some(())
     });
+    let peer = cluster.nodes[2].peer.to_string();
+    cluster.ctl(&["member", "replace", "n3", "--peer", &peer, "--wait"]).done();
+    assert_eq!(root(&cluster, 2), root(&cluster, 0));
+    cluster.finish();
 }
 
 #[test]
@@ -98,7 +128,7 @@ fn the_disk_is_rolled_back() {
 #[test]
 fn the_identity_is_lost() {
     master_comes_back("lost identity", 1, |Fixture { cluster, .. }, i| {
-        lose(cluster, i, &["identity.toml"]);
+        lose(cluster, i, &IDENTITY);
         cluster.launch(i);
         assert!(!cluster.wait_ended(i, 20).success());
         assert!(cluster.nodes[i].log_text().contains("move the directory away"));

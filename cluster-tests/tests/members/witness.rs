@@ -1,6 +1,6 @@
 //! Two data nodes and a witness.
 
-use super::ways_back::{rescue, under_load};
+use super::ways_back::{follow_advice, rescue, under_load};
 use super::*;
 
 fn wait_alone(cluster: &Cluster, alone: usize) {
@@ -109,5 +109,36 @@ fn the_witness_remembers_what_a_rolled_back_disk_has_forgotten() {
     cluster.launch(master);
     wait_back(&cluster);
     assert!(matches!(root(&cluster, slave), Loaded::Record(it) if it.ends_with(b"acknowledged")));
+    cluster.finish();
+}
+
+#[test]
+fn what_was_given_up_is_kept_if_its_disk_returns() {
+    let mut cluster = Builder::default().witness().start();
+    let master = cluster.master();
+    let slave = 1 - master;
+    commit(&cluster, master, b"on both");
+    cluster.kill(slave);
+    commit(&cluster, master, b"given up");
+    wait_alone(&cluster, master);
+    let early = cluster.ctl(&["promote", &cluster.nodes[slave].name, "--accept-loss"]);
+    assert!(early.stderr.contains("nothing needs to be given up"), "{early:?}");
+    cluster.kill(master);
+    cluster.launch(slave);
+    cluster.advice(slave, "--accept-loss");
+    let typed = cluster.advice(2, "--accept-loss");
+    assert!(cluster.type_line(&typed).done().stdout.contains("would be lost"));
+    cluster.type_line(&typed.replace("--dry-run", "")).done();
+    assert!(matches!(root(&cluster, slave), Loaded::Record(it) if it.ends_with(b"on both")));
+    commit(&cluster, slave, b"afterwards");
+    cluster.launch(master);
+    assert_eq!(follow_advice(&cluster, slave), 1);
+    assert_eq!(root(&cluster, master), root(&cluster, slave));
+    cluster
+        .type_line(&format!(
+            "grep -r 'given up' {}/orphans/g*",
+            cluster.nodes[master].data.display()
+        ))
+        .done();
     cluster.finish();
 }

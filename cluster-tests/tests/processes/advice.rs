@@ -198,6 +198,9 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
             Ok("members/main.rs, a_new_disk_takes_the_place_of_a_lost_one")
         }
         Advice::SetAddress { .. } => Ok("members/main.rs, a_node_moves_while_clients_commit"),
+        Advice::AcceptLoss { .. } => {
+            Ok("members/witness.rs, what_was_given_up_is_kept_if_its_disk_returns")
+        }
         Advice::Rescue { .. } => Ok("members/ways_back.rs, a_majority_is_lost"),
         Advice::AddMember { .. } => {
             Ok("members/main.rs, three_nodes_become_five_and_three_others_stay")
@@ -246,6 +249,7 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::CheckConfiguration { at: at(), why: why() },
         Advice::FreeSpaceToPack { at: at(), why: why() },
         Advice::GoOnWithMajority { away: "n3".into() },
+        Advice::AcceptLoss { name: "n2".into() },
         Advice::Rescue { peer: "host3:3972".into() },
         Advice::ReadHistory,
         Advice::Resume,

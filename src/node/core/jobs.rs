@@ -55,6 +55,12 @@ pub struct Jobs {
     running: BTreeMap<u64, JobPurpose>,
 }
 
+impl Jobs {
+    pub fn has_begun_none(&self) -> bool {
+        self.begun == 0
+    }
+}
+
 impl Context {
     /// Returns a number for a new job.
     pub fn next_job(&mut self) -> u64 {

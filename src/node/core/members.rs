@@ -8,7 +8,7 @@ use crate::node::core::context::Context;
 use crate::node::core::peers::{Moved, NEWCOMERS_MAX, OtherDisk};
 use crate::proto::control::command::Kind;
 use crate::proto::control::peer_message::Kind as MessageKind;
-use crate::proto::control::{Beat, ControlState, DiskReplaced};
+use crate::proto::control::{Beat, ControlState, DiskReplaced, LossAccepted};
 use crate::proto::control::{
     Member as MemberMessage, MemberChange, MemberSet, OddityKind, PeerMessage,
 };
@@ -118,6 +118,14 @@ impl Context {
         let reason = "it reports that it has moved, and has its certificate".to_owned();
         let (after, asked_by) = (self.control.members_changed(), "automatic".to_owned());
         self.propose(Kind::MemberSet(MemberSet { node: id.0, asked_by, after, reason, change }));
+    }
+
+    /// Sessions may have been told of commits that are given up, or wait for them. They end with their process.
+    pub fn on_loss_accepted(&mut self, accepted: &LossAccepted) {
+        let is_mine = (accepted.node, accepted.boot) == (self.setup.id.0, self.setup.boot.0);
+        if is_mine && !mutants::broken(Mutant::SessionsOutliveLoss) {
+            self.start_again("commits were given up, so its clients must connect again");
+        }
     }
 
     /// The disk on which this member runs now, if it is another one than the cluster knows.

@@ -62,7 +62,7 @@ pub use local_file::follow::FOLLOW_BYTES;
 pub use local_file::served::FETCH_BYTES_MAX;
 pub use members::REMOVED;
 pub use router::Core;
-pub use start::{StartError, start};
+pub use start::{StartError, start, start_with, untouched_file};
 
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
 /// after a full stop.

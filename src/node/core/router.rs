@@ -440,6 +440,7 @@ impl Core {
                 match &command.kind {
                     Some(CommandKind::Barrier(it)) => self.role.on_barrier(it, &mut self.cx),
                     Some(CommandKind::Rejoin(it)) => self.cx.on_rejoin(it),
+                    Some(CommandKind::LossAccepted(it)) => self.cx.on_loss_accepted(it),
                     _ => {}
                 }
             }

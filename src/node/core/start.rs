@@ -153,6 +153,16 @@ impl StartError {
 
 /// Reads and verifies everything. This blocks while the disk works. All repairs are durable when it returns.
 pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
+    start_with(setup, None, now)
+}
+
+/// Like [`start`]. If `verified` is still the whole current file, that is not read again. It must come from [`untouched_file`], and be
+/// open on the same `Setup::disk`, which checks every later read.
+pub fn start_with(
+    setup: Setup,
+    verified: Option<Shelf>,
+    now: Now,
+) -> Result<(Core, RaftLog), StartError> {
     let log = setup.log.new(o!("node" => setup.id.0));
     let disk = setup.disk.clone();
     // This must be read before anything is written.
@@ -222,7 +232,10 @@ pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
     crate::storage::names::clear(&*disk, &now.wall_us.to_string())?;
     let was_used =
         setup.born || (rejoins && !is_new) || promised > Epoch(0) || !recovered.is_blank();
-    let shelf = data_file::open_current(&disk, promised, &log, now, others, was_used)?;
+    let shelf = match verified {
+        Some(shelf) if data_file::is_current(&*disk, &shelf)? => shelf,
+        _ => data_file::open_current(&disk, promised, &log, now, others, was_used)?,
+    };
     write_again(&*disk, &shelf, ended, &log)?;
     disk_space::begin(&*disk)?;
     let cut_before = losses::cut_before(&*disk, setup.id)?;
@@ -304,6 +317,18 @@ pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
         },
     };
     Ok((core, raft_log))
+}
+
+/// The file of a core that has ended, if it is exactly as its start has verified it, and no job can still be at work. This is so when a
+/// node finds at its start that its disk is an older copy.
+pub fn untouched_file(core: Core) -> Option<Shelf> {
+    let Context { file, jobs, .. } = core.cx;
+    let tip = file.shelf.tip();
+    let is_unused =
+        file.applied_epoch == Epoch(0) && file.fetched_bytes == 0 && jobs.has_begun_none();
+    let is_same = (file.durable, file.verified.0, file.shelf.indexed()) == (tip, tip.seq, tip.seq);
+    let is_sound = file.verified.1 != 0 && !file.shelf.has_doubts() && file.nameless.is_none();
+    (is_unused && is_same && is_sound).then_some(file.shelf)
 }
 
 /// After this, the whole file counts as durable. `ended` is the note of the previous process, if everything was durable

@@ -245,7 +245,7 @@ impl Dialler {
         })?;
         if let Some(shown) = socket.identity().map_err(|why| Failure::Other(why.to_string()))? {
             self.me
-                .check_certificate(&shown, &self.peer.name)
+                .check_certificate(&shown, &self.book.certified_name(self.peer.id, &shown.name))
                 .map_err(|why| Failure::Other(why.to_string()))?;
         } else if hello.needs_tls && self.guard.uses_tls() {
             self.is_plain.store(false, Ordering::Relaxed);

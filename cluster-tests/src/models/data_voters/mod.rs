@@ -180,6 +180,15 @@ impl DataVoters {
                 out.push(Step::Damage { node, upto, bound: true });
             }
         }
+        let has_stopped =
+            w.nodes.iter().all(|it| it.master == 0) || !self.on(Rule::GivenUpHasStopped);
+        if self.scope.accepts_loss
+            && it.votes & bit(w.settled) == 0
+            && has_stopped
+            && w.epoch + 1 < self.scope.epochs
+        {
+            out.push(Step::AcceptLoss(node));
+        }
         if self.scope.loses_promise && it.promise > 0 {
             out.push(Step::LosePromise(node));
         }

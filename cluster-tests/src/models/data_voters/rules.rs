@@ -33,6 +33,8 @@ pub enum Rule {
     PromiseByBarrier,
     /// The word of the newest master suffices only while the elected process lives.
     BootCounts,
+    /// An administrator accepts a loss only when no master runs.
+    GivenUpHasStopped,
 }
 
 /// How far the search goes. Every number is a bound on how often something happens.
@@ -55,6 +57,8 @@ pub struct Scope {
     /// The Raft log: the member comes back as a new incarnation.
     pub loses_memory: bool,
     pub loses_promise: bool,
+    /// An administrator gives up what a dropped voter lacks. This counts as a loss.
+    pub accepts_loss: bool,
     /// Nodes receive data before they are voters.
     pub learners: bool,
 }
@@ -71,6 +75,7 @@ impl Scope {
         loses_data: false,
         loses_memory: false,
         loses_promise: false,
+        accepts_loss: false,
         learners: false,
     };
 }
@@ -96,4 +101,6 @@ pub enum Point {
     Recovered,
     /// A retired voter is no settled voter any more.
     RetiredReplaced,
+    /// Acknowledged transactions were given up.
+    GivenUp,
 }

@@ -105,6 +105,8 @@ pub enum Step {
     Damage { node: u8, upto: u8, bound: bool },
     /// The promise is lost, and replaced.
     LosePromise(u8),
+    /// A dropped voter becomes the only settled one, and the next epoch is fenced.
+    AcceptLoss(u8),
     /// The Raft log is lost: the incarnation is retired. `heir` is its next one, and begins with its file.
     Retire { node: u8, heir: Option<u8> },
 }
@@ -134,6 +136,7 @@ impl World {
                 let end = if bound { "known" } else { "unknown" };
                 format!("{} is damaged after {upto}, its end {end}", name(node))
             }
+            Step::AcceptLoss(node) => format!("what {} lacks is given up", name(node)),
             Step::LosePromise(node) => format!("{} loses its promise", name(node)),
             Step::Retire { node, heir } => {
                 format!("{} is retired, next: {:?}", name(node), heir.map(name))

@@ -43,6 +43,7 @@ impl DataVoters {
                 let agreed = if self.on(Rule::PromiseByBarrier) { agreed } else { 0 };
                 w.nodes[usize::from(node)].promise = agreed;
             }
+            Step::AcceptLoss(node) => self.accept_loss(w, node),
             Step::Retire { node, heir } => self.retire(w, node, heir),
         }
         self.commit(w);
@@ -224,6 +225,22 @@ impl DataVoters {
         let bound = if bound { it.log.order() + 1 } else { 0 };
         it.disk = Disk::Damaged { since: it.promise, bound };
         it.log = it.log.prefix(upto);
+    }
+
+    /// The new settled set gets an epoch without a master. The other disks keep their files, and come back as slaves.
+    fn accept_loss(&self, w: &mut World, node: u8) {
+        w.losses += 1;
+        w.epoch += 1;
+        (w.settled, w.fenced) = (w.epoch, true);
+        for it in &mut w.nodes {
+            (it.report, it.report_newest) = (0, false);
+        }
+        let it = &mut w.nodes[usize::from(node)];
+        it.votes |= bit(w.epoch);
+        if !w.committed.begins(it.log) {
+            self.saw(Point::GivenUp);
+        }
+        w.committed = w.committed.prefix(w.committed.common(it.log));
     }
 
     fn retire(&self, w: &mut World, node: u8, heir: Option<u8>) {

@@ -266,7 +266,7 @@ impl Platter {
             Gone::RaftLog => vec!["raft-a.log", "raft-b.log"],
             Gone::RaftLogCopy => vec!["raft-b.log"],
             Gone::Promise => vec!["promise"],
-            Gone::Identity => vec!["identity.toml"],
+            Gone::Identity => vec!["identity.toml", "identity-copy.toml"],
             Gone::Link => vec!["current.durus"],
             Gone::Data => vec![&current],
         };

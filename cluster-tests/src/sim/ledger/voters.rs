@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use packmaster::proto::control::Elect;
 
 use super::Ledger;
+use crate::sim::parse::Hash;
 
 /// Nodes, numbered from 0.
 type Set = BTreeSet<usize>;
@@ -20,6 +21,8 @@ pub(super) struct Voters {
     opened: BTreeSet<u64>,
     /// Epochs that have committed a transaction.
     committed: BTreeSet<u64>,
+    /// The last epoch whose commits an administrator has given up.
+    given_up: Option<u64>,
 }
 
 pub(super) fn most(voters: &Set, like_that: impl Fn(usize) -> bool) -> bool {
@@ -93,6 +96,42 @@ impl Ledger {
     /// This disk belongs to the cluster before a rescue, so its node will put its promise and its Raft log aside.
     pub fn is_given_up(&mut self, node: usize) {
         self.disk_damaged(node, super::Fate::Damaged);
+    }
+
+    /// Whether this node has committed as the only voter, and no others were proposed since.
+    pub fn is_alone(&self, node: usize) -> bool {
+        let last = self.voters.committed.last().copied().unwrap_or(0);
+        self.voters.since(last).all(|voters| *voters == [node].into())
+    }
+
+    /// Whether this node is the only voter, or was proposed as that.
+    pub fn may_be_alone(&self, node: usize) -> bool {
+        let last = self.voters.committed.last().copied().unwrap_or(0);
+        self.voters.since(last).any(|voters| *voters == [node].into())
+    }
+
+    /// The next election may read this node alone, in place of the sole voter that was given up.
+    pub fn on_loss_accepted(&mut self, node: usize) {
+        let epoch =
+            self.voters.given_up.expect("violated AbandonedIsTyped: nobody has accepted a loss");
+        self.voters.proposed.entry(epoch).or_default().push([node].into());
+    }
+
+    /// Commits that this node's file lacks count no longer. Returns the last seq that it shares with the history up to `old`.
+    pub fn give_up_what_lacks(&mut self, node: usize, old: Hash) -> u64 {
+        let (history, _) = self.history(self.current(node).expect("it has a file").1);
+        let shared = history
+            .iter()
+            .zip(self.history(old).0)
+            .take_while(|(a, b)| a.data_hash == b.data_hash)
+            .count();
+        let last = history.iter().rfind(|tx| self.committed.get(&tx.seq) == Some(&tx.data_hash));
+        self.committed_top = last.map(|tx| (tx.seq, tx.chain));
+        let kept = self.committed_top.map_or(0, |(seq, _)| seq);
+        self.committed.retain(|seq, _| *seq <= kept);
+        self.committed_ids.retain(|_, seq| *seq <= kept);
+        self.voters.given_up = self.voters.committed.last().copied();
+        shared as u64
     }
 
     /// To be called when `Opened` is proposed.

@@ -50,6 +50,10 @@ impl World {
                     self.ledger.on_opened(opened.epoch);
                     continue;
                 }
+                Some(Command::LossAccepted(accepted)) => {
+                    self.ledger.on_loss_accepted(accepted.node as usize - 1);
+                    "loss accepted"
+                }
                 Some(Command::TailLost(lost)) => {
                     self.kept_is_there(&lost);
                     "loss told"

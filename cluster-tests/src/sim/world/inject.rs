@@ -36,7 +36,7 @@ impl World {
     }
 
     /// Injects a fault. Returns false if it is not possible now.
-    fn inject(&mut self, fault: &Fault) -> bool {
+    pub(super) fn inject(&mut self, fault: &Fault) -> bool {
         let node = match *fault {
             Fault::Crash { node, .. }
             | Fault::CrashInDisk { node, .. }
@@ -227,6 +227,9 @@ impl World {
                 !self.hosts[node].damage_unseen && !image.is_recovering();
             self.hosts[node].image = Some(image);
             return true;
+        }
+        if self.options.witness && self.ledger.may_be_alone(node) {
+            return false;
         }
         if let Fault::Rollback { .. } | Fault::Replace { .. } = fault {
             return self.swap_disk(node, fault);

@@ -134,7 +134,7 @@ impl World {
         let opened = self.trace.said(BAD_BASE);
         let started = known.map_err(|error| error.to_string()).and_then(|known| {
             setup.born = known.born;
-            setup.kept = Arc::new([identity::kept(CLUSTER, id, known)]);
+            setup.kept = Arc::new(identity::kept(CLUSTER, id, known));
             let started = start(setup, now).map_err(|error| error.to_string())?;
             let born = identity::mark_born(&*disk, CLUSTER, id, known);
             born.map(|()| started).map_err(|error| error.to_string())

@@ -369,11 +369,11 @@ impl Context {
     pub fn poll_member_up(&mut self) {
         let Some(known) = self.control.member(self.setup.id) else { return };
         let me = &self.setup.me;
-        let is_told = known.name == me.name
-            && known.configured.as_ref().is_some_and(|told| {
-                (&*told.durus, &*told.peer, &*told.http) == (&*me.durus, &*me.peer, &*me.http)
-                    && (told.priority, told.may_be_master) == (me.priority, me.may_be_master)
-            });
+        let is_told = known.configured.as_ref().is_some_and(|told| {
+            told.name == me.name
+                && (&*told.durus, &*told.peer, &*told.http) == (&*me.durus, &*me.peer, &*me.http)
+                && (told.priority, told.may_be_master) == (me.priority, me.may_be_master)
+        });
         let is_known = known.disk_uuid == Some(self.setup.disk_uuid);
         if is_known && is_told {
             return self.tell_of_configuration();

@@ -30,6 +30,7 @@ impl Context {
                 Kind::Setting(_)
                 | Kind::Pause(_)
                 | Kind::DiskReplaced(_)
+                | Kind::LossAccepted(_)
                 | Kind::MemberAdded(_)
                 | Kind::MemberLeaves(_)
                 | Kind::MemberSet(_),

@@ -17,6 +17,14 @@ const BLANK: &str = "g00000001-blank.durus";
 /// The same if that file is damaged itself.
 const BLANK_AGAIN: &str = "g00000001-blank-again.durus";
 
+/// Whether the link points to this file, and the file ends at its tip.
+pub(super) fn is_current(disk: &dyn Disk, shelf: &Shelf) -> Result<bool, StartError> {
+    let name = shelf.name();
+    Ok(disk.read_link(CURRENT)?.as_deref() == Some(name)
+        && disk.exists(name)?
+        && disk.open(name)?.len()? == shelf.tip().offset)
+}
+
 /// Opens and verifies the current file, and cuts off an incomplete transaction at its end. Creates a file if the
 /// directory is empty.
 pub(super) fn open_current(

@@ -18,7 +18,7 @@ use crate::node::core::context::Context;
 use crate::node::core::context::Handled;
 use crate::node::core::events::Event;
 use crate::node::core::status::admin::members::{
-    ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
+    ask_accept_loss, ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
 };
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{AdminReply, AdminRequest, ConfigSet, Outcome, PackVerb};
@@ -325,6 +325,7 @@ fn answer_as_leader(
 ) -> Option<Result<String, Refusal>> {
     let asked_by = request.asked_by;
     let decided = match request.verb {
+        Some(Verb::Promote(it)) if it.accept_loss => ask_accept_loss(&it, asked_by, seen, own, cx),
         Some(Verb::Promote(promote)) => {
             return Some(ask_promote(promote, asked_by, seen, own, cx));
         }

@@ -1,17 +1,17 @@
-//! Requests that change the members: `ctl member add`, `set`, `remove` and `replace`. The Raft leader answers them.
+//! Requests that change the members: `ctl member add`, `set`, `remove` and `replace`, and `ctl promote --accept-loss`. The Raft leader answers them.
 
 use super::Asks;
-use crate::control::{PROVISIONAL_ID_MIN, Refusal, Role};
+use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::node::core::context::Context;
 
 use crate::node::core::status::admin::{member_named, try_out};
 use crate::policy::quorums::{self, Voters};
-use crate::proto::admin::{AddMember, RemoveMember, ReplaceDisk, SetMember};
+use crate::proto::admin::{AddMember, Promote, RemoveMember, ReplaceDisk, SetMember};
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::{
-    Beat, DiskReplaced, Member as MemberMessage, MemberAdded, MemberChange, MemberLeaves,
-    MemberSet, Seen,
+    Beat, DiskReplaced, LossAccepted, Member as MemberMessage, MemberAdded, MemberChange,
+    MemberLeaves, MemberSet, Seen,
 };
 use crate::types::{NodeId, Now};
 
@@ -76,6 +76,54 @@ pub(super) fn ask_replace_disk(
             cx,
         ),
     }
+}
+
+/// Only if no voter that answers has its data, and the target has a file that an election counts.
+pub(super) fn ask_accept_loss(
+    promote: &Promote,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Refusal> {
+    let (name, id, view) = (&promote.node, member_named(&promote.node, cx)?.id, cx.view(own));
+    let sound =
+        |id: NodeId| view.beat(id).filter(|beat| view.is_alive(id) && beat.quarantined.is_none());
+    if let Some(voter) = cx.control.voters().into_iter().find(|id| sound(*id).is_some()) {
+        let voter = cx.name_of(voter);
+        return Err(format!("{voter} runs and counts as a voter, so nothing needs to be given up: see `packmaster ctl status`").into());
+    }
+    if seen.epoch != cx.control.epoch().0 {
+        return Err(
+            "there was an election since this request was made: see `packmaster ctl status`".into(),
+        );
+    }
+    let is_current = |beat: &&Beat| {
+        let both = beat.position.as_ref().zip(cx.control.generation());
+        beat.takes_part && both.is_some_and(|(has, agreed)| has.base_hash[..] == agreed.base_hash.0)
+    };
+    let Some(beat) = sound(id).filter(is_current) else {
+        return Err(format!(
+            "{name} does not answer, or has no undamaged file of the current generation: see `packmaster ctl rescue show --help`"
+        ).into());
+    };
+    let (after, reason) = (seen.members_changed, promote.reason.clone());
+    let kind = CommandKind::LossAccepted(LossAccepted {
+        node: id.0,
+        boot: beat.boot,
+        after,
+        asked_by,
+        reason,
+    });
+    if !promote.dry_run {
+        return Ok(Asks::For(kind));
+    }
+    let what = format!(
+        "{name} would continue after seq {}. Every later commit would be lost, and nobody knows how many there are. Make sure that the \
+         last master has stopped: if it is only cut off, it still acknowledges commits. Then repeat this without --dry-run",
+        beat.written_seq
+    );
+    try_out(kind, what, cx)
 }
 
 pub(super) fn ask_add_member(
@@ -159,6 +207,17 @@ pub(super) fn ask_set_member(
     if steps_down && !set.force {
         survives_without(id, name, own, cx)?;
     }
+    let is_away = |it: &&Member| it.id != cx.setup.id && it.id != id && !cx.is_heard(it.id);
+    if let Some(away) =
+        cx.control.members().find(is_away).filter(|_| change.name.is_some() && !set.force)
+    {
+        return Err(format!(
+            "{} does not answer, and refuses a certificate with the new name until it has learned of it. Start it first, or use \
+             --force --reason TEXT",
+            away.name
+        )
+        .into());
+    }
     let moves = change.peer.as_ref().is_some_and(|peer| *peer != member.peer);
     if moves && (id == cx.setup.id || cx.is_heard(id)) && !set.force {
         return Err(format!(
@@ -217,10 +276,16 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
     Ok(())
 }
 
-const CAN_BE_SET: &str = "use --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl member set --help`)";
+const CAN_BE_SET: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl member set --help`)";
 
 /// The answer for the administrator who has changed a member.
 pub(super) fn what_was_set(set: &MemberSet) -> String {
+    if let Some(name) = set.change.as_ref().and_then(|change| change.name.as_deref()) {
+        return format!(
+            "the member is called {name} now. Its old name stays valid in its configuration and its certificate until it starts with \
+             the new one"
+        );
+    }
     match set.change.as_ref().and_then(|change| change.role.as_deref()) {
         Some(role) => format!(
             "the node becomes a {role}, step by step. `packmaster ctl member list` shows when that is complete"

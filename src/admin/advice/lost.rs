@@ -1,0 +1,53 @@
+//! Advice for a cluster that has lost disks or votes.
+
+use super::Advice;
+use crate::admin::model::Status;
+use crate::admin::view::ClusterView;
+use crate::policy::quorums::{self, Voters};
+use crate::proto::control::{Beat, Member, QuarantineCause};
+use crate::types::NodeId;
+
+/// Whether `ctl rescue` has begun a new cluster from the one that the answering node knows.
+pub fn has_successor(view: &ClusterView) -> bool {
+    let ours = view.state.rescues.len();
+    let beats = view.state.members.iter().filter_map(|it| view.fresh_beat(NodeId(it.id)));
+    beats.into_iter().any(|beat| beat.rescues.len() > ours && beat.raft_leader != 0)
+}
+
+/// Whether a majority can elect a Raft leader without this member, which has lost its memory.
+pub(super) fn others_suffice(view: &ClusterView, member: &Member) -> bool {
+    let remembers = |id: &NodeId| {
+        let forgotten = |beat: &Beat| {
+            let quarantined = beat.quarantined.as_ref();
+            beat.rejoins || quarantined.is_some_and(|it| it.cause() == QuarantineCause::Forgotten)
+        };
+        id.0 != member.id && view.fresh_beat(*id).is_some_and(|beat| !forgotten(beat))
+    };
+    let voters = view.raft_voters();
+    2 * voters.iter().filter(|id| remembers(id)).count() > voters.len()
+}
+
+/// The last resort, if the nodes that answer cannot elect a Raft leader or a master.
+pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
+    let raft = Voters::count(&view.raft_voters(), |id| view.takes_part(*id));
+    let has_data =
+        |id: &NodeId| view.fresh_beat(*id).is_some_and(|beat| beat.quarantined.is_none());
+    let data = Voters::count(&view.voters(), has_data);
+    let is_stuck = match &view.state.mastership {
+        Some(_) => quorums::survives(raft, data, view.has_witness()).is_none(),
+        // There was a cluster, but no Raft log remembers it.
+        None => {
+            view.raft_leader.is_none()
+                && view.beat(view.own).is_some_and(|it| it.rejoins && !it.raft_blank)
+        }
+    };
+    let peer = view.member(view.own)?.peer.clone();
+    (is_stuck && !has_successor(view)).then_some(Advice::Rescue { peer })
+}
+
+/// For a cluster that is stuck: a shorter way than a rescue, if two data nodes and a witness still have a Raft leader.
+pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice> {
+    let dropped = status.nodes.iter().find(|node| node.role == "dropped")?;
+    let is_possible = view.raft_leader.is_some() && view.raft_voters().len() == 3;
+    is_possible.then(|| Advice::AcceptLoss { name: dropped.name.clone() })
+}
