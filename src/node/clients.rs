@@ -98,7 +98,7 @@ impl Client {
         // Nothing waits and nothing is being written: only this thread adds data, and the task subtracts it after
         // writing.
         let idle = self.unsent.bytes.load(Ordering::Acquire) == 0;
-        let mut written = match idle && bytes <= COLLECT_BYTES {
+        let written = match idle && bytes <= COLLECT_BYTES {
             true => self.stream.try_write(&parts),
             false => 0,
         };
@@ -110,15 +110,21 @@ impl Client {
         if wait > self.unsent.bytes_max {
             self.unsent.overflow(format!("it reads too slowly: {wait} bytes are waiting for it"));
         }
-        for mut part in parts {
-            part.advance(written.min(part.len()));
-            written -= written.min(part.len());
-            if !part.is_empty() {
-                // Fails only if the connection's task is ending.
-                let _ = self.queue.send(Outgoing::Data(part));
-            }
+        for part in unwritten(parts, written) {
+            // Fails only if the connection's task is ending.
+            let _ = self.queue.send(Outgoing::Data(part));
         }
     }
+}
+
+/// What follows the first `written` bytes.
+fn unwritten(parts: Vec<Bytes>, mut written: usize) -> impl Iterator<Item = Bytes> {
+    parts.into_iter().filter_map(move |mut part| {
+        let gone = written.min(part.len());
+        part.advance(gone);
+        written -= gone;
+        (!part.is_empty()).then_some(part)
+    })
 }
 
 /// The core's answers. All answers of one round are sent together.
@@ -457,4 +463,20 @@ async fn push(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// There was a bug: when a socket took only some of several parts, bytes of the later parts were left out.
+    #[test]
+    fn a_short_write_loses_no_byte() {
+        let parts = ["head", "a longer record", "", "end"].map(Bytes::from).to_vec();
+        let all = parts.concat();
+        for written in 0..=all.len() {
+            let rest: Vec<Bytes> = unwritten(parts.clone(), written).collect();
+            assert_eq!(rest.concat(), all[written..], "after {written} bytes");
+        }
+    }
 }
