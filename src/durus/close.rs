@@ -85,6 +85,28 @@ impl Limits {
     }
 }
 
+/// What a listener allows its clients. The default is everything that the node's [`Limits`] allow.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    /// A command that could change anything closes the connection.
+    pub read_only: bool,
+    /// In place of the node's limit.
+    pub transaction_bytes_max: Option<u64>,
+    /// In place of the node's limit.
+    pub bulk_oids_max: Option<u32>,
+}
+
+impl Access {
+    /// The limits for the input of such a client.
+    pub(super) fn limits(&self, node: &Limits) -> Limits {
+        Limits {
+            transaction_bytes_max: self.transaction_bytes_max.unwrap_or(node.transaction_bytes_max),
+            bulk_oids_max: self.bulk_oids_max.unwrap_or(node.bulk_oids_max),
+            ..*node
+        }
+    }
+}
+
 /// Upper bound for `transaction_bytes_max`: a commit is sent in one message, and the length of messages is limited.
 pub const TRANSACTION_BYTES_MOST: u64 = 1 << 30;
 
@@ -111,6 +133,9 @@ pub enum CloseReason {
     /// The client has sent `Q`, and `limits.allow_quit` is off.
     #[error("client asked the server to quit, which is not allowed here (limits.allow_quit)")]
     QuitNotAllowed,
+    /// The protocol has no answer for this. A conflict would make the client try again for ever.
+    #[error("client tried to write, but this listener is read-only (listener.read_only)")]
+    ReadOnly,
     /// The client has exceeded one of the [`Limits`].
     #[error("limits.{name} = {limit} exceeded: {what}")]
     Limit {

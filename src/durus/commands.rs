@@ -133,14 +133,18 @@ impl Sessions {
             session.waiting = Some(Waiting::Commands);
             return Ok(false);
         }
+        let limits = session.access.limits(&self.limits);
         if session.commit_base.is_some() {
-            let Some(data) = wire::take_commit_data(&mut session.buffer, &self.limits)? else {
+            let Some(data) = wire::take_commit_data(&mut session.buffer, &limits)? else {
                 return Ok(false);
             };
             self.begin_commit(conn, data, now, out)?;
             return Ok(true);
         }
-        match wire::take_command(&mut session.buffer, &self.limits)? {
+        match wire::take_command(&mut session.buffer, &limits)? {
+            Some(command) if session.access.read_only && !command.only_reads() => {
+                Err(CloseReason::ReadOnly)
+            }
             Some(command) => {
                 session.pipelines |= !session.buffer.is_empty();
                 session.spent.commands += 1;

@@ -356,7 +356,12 @@ impl Bank {
         };
         for conn in 0..4 {
             let member = &mut bank.members[conn % 2];
-            member.sessions.opened(ConnId(conn as u64), Now::default(), &mut member.out);
+            member.sessions.opened(
+                ConnId(conn as u64),
+                Default::default(),
+                Now::default(),
+                &mut member.out,
+            );
             bank.settle(conn);
         }
         bank

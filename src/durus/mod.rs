@@ -49,7 +49,7 @@ mod session_tests;
 #[cfg(test)]
 mod testing;
 
-pub use close::{COMMAND_MAX, CloseReason, Limits, TRANSACTION_BYTES_MOST, WAIT_MAX};
+pub use close::{Access, COMMAND_MAX, CloseReason, Limits, TRANSACTION_BYTES_MOST, WAIT_MAX};
 pub(crate) use commit::{CommitCheck, CommitChecker, CommitRequest, Ground};
 pub(crate) use first_root::FirstRoot;
 pub use invalidating::INVALIDATIONS_AT_ONCE;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use roaring::RoaringTreemap;
 
-use super::close::{CloseReason, Limits};
+use super::close::{Access, CloseReason, Limits};
 use super::invalidations::{ChangeLog, Invalidations};
 use super::node::SessionAction;
 use super::unused::UnusedOids;
@@ -134,6 +134,7 @@ impl Spent {
 }
 
 pub(super) struct Session {
+    pub access: Access,
     pub buffer: BytesMut,
     /// When the client last sent something, or the session last answered or continued.
     pub last_input: Now,
@@ -207,8 +208,9 @@ const RESERVATIONS_MAX: u32 = 64;
 const TOUCHED_NOTED_MAX: u64 = 1 << 16;
 
 impl Session {
-    pub fn new(now: Now, log: &ChangeLog) -> Session {
+    pub fn new(access: Access, now: Now, log: &ChangeLog) -> Session {
         Session {
+            access,
             buffer: BytesMut::new(),
             last_input: now,
             arriving: (now, 0),

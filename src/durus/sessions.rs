@@ -38,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 
-use super::close::{CloseReason, Limits};
+use super::close::{Access, CloseReason, Limits};
 use super::invalidations::ChangeLog;
 use super::node::SessionAction;
 use super::requests::Ask;
@@ -126,7 +126,7 @@ impl Sessions {
     }
 
     /// A client has connected. `conn` must not be reused.
-    pub fn opened(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
+    pub fn opened(&mut self, conn: ConnId, access: Access, now: Now, out: &mut Vec<SessionAction>) {
         if self.live >= self.limits.clients_max {
             let limit = self.limits.clients_max as u64;
             let what = "one more connection".to_string();
@@ -134,7 +134,7 @@ impl Sessions {
             out.push(SessionAction::Close { conn, reason });
             return;
         }
-        let session = Session::new(now, &self.log);
+        let session = Session::new(access, now, &self.log);
         *self.generations.entry(session.invalid.generation()).or_default() += 1;
         let before = self.sessions.insert(conn, session);
         assert!(before.is_none(), "connection {conn} opened twice");
@@ -160,11 +160,8 @@ impl Sessions {
 
     /// How many bytes the client may send at once: a whole commit, if its `C` was answered.
     pub fn awaited_bytes(&self, conn: ConnId) -> u64 {
-        let is_awaited = |session: &Session| session.commit_base.is_some();
-        match self.sessions.get(&conn).is_some_and(is_awaited) {
-            true => self.limits.transaction_bytes_max,
-            false => 0,
-        }
+        let session = self.sessions.get(&conn).filter(|session| session.commit_base.is_some());
+        session.map_or(0, |session| session.access.limits(&self.limits).transaction_bytes_max)
     }
 
     /// Whether this connection has a session that is open.

@@ -145,7 +145,7 @@ impl Node {
     }
 
     pub fn open(&mut self, conn: ConnId) {
-        self.sessions.opened(conn, self.now, &mut self.out);
+        self.sessions.opened(conn, Default::default(), self.now, &mut self.out);
     }
 
     pub fn send(&mut self, conn: ConnId, bytes: &[u8]) {

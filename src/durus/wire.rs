@@ -49,6 +49,14 @@ pub enum Command {
     Goodbye,
 }
 
+impl Command {
+    /// Whether a read-only client may send it. A stock client sends no `C` for a commit without changes.
+    pub(super) fn only_reads(&self) -> bool {
+        use Command::{Bulk, Goodbye, Load, Sync, Version};
+        matches!(self, Version(_) | Load(_) | Bulk(_) | Sync | Goodbye)
+    }
+}
+
 /// Takes one complete command from the front of `buffer`; None if it has not arrived completely.
 pub fn take_command(
     buffer: &mut BytesMut,

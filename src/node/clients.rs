@@ -312,7 +312,7 @@ async fn converse(port: &DurusPort, conn: ConnId, stream: Stream) -> End {
         unread: unread.clone(),
     };
     port.clients.table().insert(conn, client);
-    port.to_core.put(Input::ClientOpened { conn });
+    port.to_core.put(Input::ClientOpened { conn, access: Default::default() });
     let (says_end, end_said) = oneshot::channel();
     let heard = Hearing {
         conn,

@@ -190,7 +190,7 @@ mod tests {
                     out.push(Action::Exit { reason: "tick".into(), failed: false });
                 }
                 Input::Stop => out.push(Action::Exit { reason: "stop".into(), failed: false }),
-                Input::ClientOpened { conn } => {
+                Input::ClientOpened { conn, .. } => {
                     let reason = String::new();
                     out.push(Action::ClientClose { conn, reason, limit: None });
                 }
@@ -237,7 +237,7 @@ mod tests {
     fn the_actions_of_a_batch_are_passed_on_together() {
         let (to_core, mut inputs) = InputSender::channel().unwrap();
         let conn = ConnId(1);
-        to_core.put(Input::ClientOpened { conn });
+        to_core.put(Input::ClientOpened { conn, access: Default::default() });
         to_core.put(Input::ClientClosed { conn });
         to_core.put(Input::Stop);
         let mut machine = Notes::default();

@@ -57,7 +57,7 @@ impl Machine for Echo {
             Input::PeerUp { peer } => Event::Up(peer),
             Input::PeerDown { peer, refused } => Event::Down { peer, refused },
             Input::Peer { from, from_disk, message } => heard(from, from_disk[0], &message),
-            Input::ClientOpened { conn } => Event::Opened(conn),
+            Input::ClientOpened { conn, .. } => Event::Opened(conn),
             Input::ClientClosed { conn } => Event::Closed(conn),
             Input::ClientData { conn, bytes } => {
                 let bye = bytes.ends_with(b"bye");

@@ -190,7 +190,9 @@ impl Machine {
             Event::PeerDown(peer, refused) => {
                 self.step(Input::PeerDown { peer: NodeId(peer), refused });
             }
-            Event::ClientOpened(conn) => self.step(Input::ClientOpened { conn: ConnId(conn) }),
+            Event::ClientOpened(conn) => {
+                self.step(Input::ClientOpened { conn: ConnId(conn), access: Default::default() })
+            }
             Event::ClientData(conn, bytes) => {
                 self.step(Input::ClientData { conn: ConnId(conn), bytes });
             }

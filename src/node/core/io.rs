@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 
+use crate::durus::Access;
 use crate::pack;
 use crate::proto::admin::{AdminReply, AdminRequest};
 use crate::proto::control::peer_message::Kind;
@@ -78,6 +79,8 @@ pub enum Input {
     ClientOpened {
         /// The shell's number for the connection, which all further inputs and actions use.
         conn: ConnId,
+        /// What its listener allows.
+        access: Access,
     },
     /// Bytes have arrived from a client.
     ClientData {

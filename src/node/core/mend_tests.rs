@@ -57,7 +57,7 @@ impl Fixture {
         let good = disk.bytes(FIRST);
         let mut fixture = Fixture { core, disk, good, now: at(1) };
         for conn in [CLIENT, OTHER] {
-            let opened = Input::ClientOpened { conn };
+            let opened = Input::ClientOpened { conn, access: Default::default() };
             fixture.step(opened);
             // The first command of a session that reads makes it ask the master for the committed position. After that,
             // it reads here.

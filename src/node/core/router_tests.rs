@@ -21,7 +21,7 @@ fn requests_that_a_client_sends_together_are_answered_without_a_pause() {
     }
     let conn = ConnId(1);
     let mut out = Vec::new();
-    core.step(now, Input::ClientOpened { conn }, &mut out);
+    core.step(now, Input::ClientOpened { conn, access: Default::default() }, &mut out);
     let asked = b"M\x01".repeat(REQUESTS);
     core.step(now, Input::ClientData { conn, bytes: Bytes::from(asked) }, &mut out);
     while core.deadline() <= now.mono_us {

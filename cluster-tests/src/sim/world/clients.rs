@@ -81,7 +81,7 @@ impl World {
         self.process(node).conns.insert(conn, client);
         let id = self.clients[client].id;
         self.trace.line(format_args!("c{id} connects to n{} as {conn}", node + 1));
-        self.put(node, Input::ClientOpened { conn: ConnId(conn) });
+        self.put(node, Input::ClientOpened { conn: ConnId(conn), access: Default::default() });
         let hello = self.clients[client].connected(node, conn, &mut self.book);
         self.say(client, hello);
     }

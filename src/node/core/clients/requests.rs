@@ -130,7 +130,7 @@ impl durus::View for ShelfView<'_> {
 
 /// Rejects new clients, since a quarantined node will not serve them. They should connect to another node.
 fn turn_away(input: Input, cx: &mut Context) {
-    if let Input::ClientOpened { conn } = input {
+    if let Input::ClientOpened { conn, .. } = input {
         let reason = match cx.is_witness() {
             true => "this node is a witness, and has no data: connect to another node".to_owned(),
             false => format!("this node is quarantined: {}", cx.voter.why_quarantined()),
@@ -186,9 +186,9 @@ impl Clients {
         }
     }
 
-    fn on_client_opened(&mut self, conn: ConnId, cx: &mut Context) {
+    fn on_client_opened(&mut self, conn: ConnId, access: durus::Access, cx: &mut Context) {
         let mut actions = Vec::new();
-        self.sessions.opened(conn, cx.now, &mut actions);
+        self.sessions.opened(conn, access, cx.now, &mut actions);
         self.on_session_actions(actions, cx);
     }
 
@@ -393,7 +393,7 @@ impl Clients {
         }
         match input {
             Input::ClientOpened { .. } if cx.voter.quarantined.is_some() => turn_away(input, cx),
-            Input::ClientOpened { conn } => self.on_client_opened(conn, cx),
+            Input::ClientOpened { conn, access } => self.on_client_opened(conn, access, cx),
             Input::ClientData { conn, bytes } => self.on_client_data(conn, bytes, cx),
             Input::ClientDrained { conn } => self.on_client_drained(conn, cx),
             Input::ClientFinished { conn } => self.on_client_finished(conn, cx),

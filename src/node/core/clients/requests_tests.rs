@@ -23,7 +23,7 @@ fn serving() -> Core {
 }
 
 fn opens(core: &mut Core, conn: ConnId) -> Vec<Action> {
-    core.clients.on_client(Input::ClientOpened { conn }, &mut core.cx);
+    core.clients.on_client(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
     asked_for(core)
 }
 
@@ -123,7 +123,7 @@ fn a_bulk_load_continues_at_once_and_its_deadline_is_not_in_the_past() {
     assert!(core.deadline() > now.mono_us);
     let conn = ConnId(1);
     core.clients.serving = true;
-    core.clients.on_client(Input::ClientOpened { conn }, &mut core.cx);
+    core.clients.on_client(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
     let oids = (0..300u64).flat_map(u64::to_be_bytes);
     let bulk = [&b"B"[..], &300u32.to_be_bytes()].concat().into_iter().chain(oids);
     core.clients.on_client(Input::ClientData { conn, bytes: bulk.collect() }, &mut core.cx);

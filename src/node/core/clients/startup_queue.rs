@@ -98,7 +98,7 @@ impl StartupQueue {
     fn forget(&mut self, conn: ConnId) {
         self.bytes -= self.asked.remove(&conn).map_or(0, |(_, sent)| sent);
         self.inputs.retain(|(_, input)| match input {
-            Input::ClientOpened { conn: of }
+            Input::ClientOpened { conn: of, .. }
             | Input::ClientData { conn: of, .. }
             | Input::ClientFinished { conn: of } => *of != conn,
             _ => true,
@@ -123,7 +123,7 @@ mod tests {
     }
 
     fn opened(conn: u64) -> Input {
-        Input::ClientOpened { conn: ConnId(conn) }
+        Input::ClientOpened { conn: ConnId(conn), access: Default::default() }
     }
 
     fn data(conn: u64, len: usize) -> Input {
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(closed(&out), [(2, Some("wait_max"))]);
         assert_eq!(early.deadline_us(&limits), None);
         let left: Vec<Input> = early.take().collect();
-        assert!(matches!(left[..], [Input::ClientOpened { conn: ConnId(1) }]));
+        assert!(matches!(left[..], [Input::ClientOpened { conn: ConnId(1), .. }]));
     }
 
     #[test]

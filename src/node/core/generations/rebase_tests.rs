@@ -206,7 +206,7 @@ fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_remove
     core.cx.voter.promised = Epoch(1);
     core.clients.serve_at_once();
     let (conn, mut out) = (ConnId(1), Vec::new());
-    core.clients.on_client(Input::ClientOpened { conn }, &mut core.cx);
+    core.clients.on_client(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
     let base = Shelf::open(&disk, "base.durus").unwrap().shelf;
     core.generations.rebase_onto(base, record, None, &mut core.cx);
     out.append(&mut asked_for(&mut core));
