@@ -212,7 +212,7 @@ fn certificates_of_openssl_alone_are_accepted() {
     with_openssl(&dir);
     for i in 0..3 {
         let certificate = dir.join(&cluster.nodes[i].name);
-        cluster.protect_with(i, &certificate, "required");
+        cluster.protect_with(i, &certificate, "tls");
         cluster.launch(i);
     }
     cluster.certificate = Some(dir.join("ann"));
@@ -244,7 +244,7 @@ fn a_running_cluster_changes_to_tls_node_by_node() {
     let certs = Certificates::make(&cluster.dir().join("certs"));
     let admin = certs.issue(Role::Admin, "tester");
     let load = Load::start(&cluster, false);
-    for mode in ["both", "required"] {
+    for mode in ["both", "tls"] {
         for i in 0..3 {
             cluster.protect(i, &certs, mode);
             assert!(cluster.terminate(i).success());

@@ -170,11 +170,12 @@ fn check_tls(raw: RawTls) -> Result<Tls> {
     };
     match mode.as_deref() {
         None if !has_files => Ok(Tls::Absent),
-        None | Some("required") => Ok(Tls::Required(files()?)),
+        // Earlier builds called it "required".
+        None | Some("tls" | "required") => Ok(Tls::Required(files()?)),
         Some("both") => Ok(Tls::Both(files()?)),
         Some("unprotected") => Ok(Tls::Unprotected),
         Some(other) => {
-            let why = format!("{other:?} is not one of required, both and unprotected");
+            let why = format!("{other:?} is not one of tls, both and unprotected");
             Err(invalid("tls.mode", why))
         }
     }
@@ -536,7 +537,7 @@ mod tests {
                 "peer = \"::1:3972\"",
                 "listen.peer: \"::1:3972\" is not HOST:PORT",
             ),
-            ("# mode = \"required\"", "mode = \"on\"", "tls.mode: \"on\" is not one of"),
+            ("# mode = \"tls\"", "mode = \"on\"", "tls.mode: \"on\" is not one of"),
             ("key = \"/etc", "# key = \"/etc", "tls.key: is missing: name the PEM file"),
             (
                 "# umask = \"0007\"",

@@ -96,7 +96,7 @@ impl Config {
                 if is_open {
                     found.push(Finding::Odd(format!(
                         "tls.mode: {address} still accepts connections without TLS, and anyone who can connect can destroy \
-                         this cluster. When all nodes have [tls], set tls.mode to required"
+                         this cluster. When all nodes have [tls], set tls.mode to tls"
                     )));
                 }
                 self.inspect_certificate(files, found);

@@ -197,7 +197,7 @@ impl Builder {
         let mut cluster = Cluster { nodes, settings, dir, net, lines, certificate: None, ports };
         if self.tls {
             let certs = Certificates::make(&cluster.dir().join("certs"));
-            (0..count).for_each(|i| cluster.protect(i, &certs, "required"));
+            (0..count).for_each(|i| cluster.protect(i, &certs, "tls"));
             cluster.certificate = Some(certs.issue(Role::Admin, "tester"));
         }
         cluster
