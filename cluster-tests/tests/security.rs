@@ -183,7 +183,7 @@ fn roles(cluster: &mut Cluster, certs: &Certificates) {
     cluster.ctl(&["promote", &slave]).done();
     let history = cluster.ctl(&["history"]).done().stdout;
     assert!(
-        history.contains("\"oskar\""),
+        history.contains("\"oskar from 127.0.0.1\""),
         "the history has the name of the certificate: {history}"
     );
     let copy = cluster.dir().join("copy.durus");

@@ -118,7 +118,7 @@ async fn converse(
     send(frames.stream(), &Hello { refused, ..port.me.hello(Lane::Control) }).await?;
     let shown = shown.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
     tokio::select! {
-        ended = answer_admin(port, frames, Some(Shown::User(shown))) => ended,
+        ended = answer_admin(port, frames, Shown::User(shown, user)) => ended,
         _ = place => Err(ProtocolError::Crowded),
     }
 }

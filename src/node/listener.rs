@@ -244,6 +244,8 @@ async fn converse(
     let refused_text = refused.clone().unwrap_or_default();
     let answer = Hello { refused: refused_text, members, ..hello_back };
     send(frames.stream(), &answer).await?;
+    let address = from.ip().to_canonical();
+    let shown = shown.map_or(Shown::Address(address), |it| Shown::Certificate(it, address));
     match admitted? {
         Visitor::Newcomer(member) => {
             // Its ids say something about this cluster only if it belongs to it.
@@ -254,7 +256,7 @@ async fn converse(
         }
         Visitor::Peer { .. } if refused.is_some() => Ok(()),
         Visitor::Admin => tokio::select! {
-            ended = answer_admin(port, frames, shown.map(Shown::Certificate)) => ended,
+            ended = answer_admin(port, frames, shown) => ended,
             why = port.guard.until_refused(&certificate, false) => {
                 Err(ProtocolError::WrongCertificate(why))
             }
@@ -464,19 +466,15 @@ impl Source for Hearing {
 pub(super) async fn answer_admin(
     port: &PeerPort,
     mut frames: FrameReader<impl AsyncRead + AsyncWrite + Unpin>,
-    shown: Option<Shown>,
+    shown: Shown,
 ) -> Result<(), ProtocolError> {
     // A tool that sends no request for this long is gone, or will connect again.
     while let Ok(frame) = timeout(TOOL_IDLE, frames.next(ADMIN_BYTES_MAX)).await
         && let Some(frame) = frame?
     {
         let mut request: AdminRequest = frame::decode("admin request", frame)?;
-        let refused = shown.as_ref().and_then(|shown| shown.refuse(&request));
-        if let Some(shown) = &shown {
-            // The history shows who it was, not who it claims to be.
-            request.asked_by.clone_from(&shown.identity().name);
-        }
-        let reply = match refused {
+        request.asked_by = shown.asked_by(&request.asked_by);
+        let reply = match shown.refuse(&request) {
             None => port.gateway.ask(request).await,
             Some(message) => {
                 info!(port.log, "refused a request for lack of permission"; "asked_by" => request.asked_by, "why" => &message);

@@ -1,8 +1,14 @@
 //! Which role a request of an administrator needs.
 
+use std::net::IpAddr;
+
 use super::{Identity, Role};
+use crate::admin::shell::printable;
 use crate::proto::admin::AdminRequest;
 use crate::proto::admin::admin_request::Verb;
+
+/// How much of a name that nothing proves is kept, in characters.
+const CLAIM_MAX: usize = 64;
 
 fn needed(verb: &Verb) -> (Role, &'static str) {
     match verb {
@@ -28,31 +34,42 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
 
 /// What shows who an administrator is.
 pub enum Shown {
-    Certificate(Identity),
-    /// The kernel names the user of this host.
-    User(Identity),
+    Certificate(Identity, IpAddr),
+    /// The kernel names the user of this host, who has this uid.
+    User(Identity, u32),
+    /// Nothing but the address, on a peer port without TLS. Everything is allowed.
+    Address(IpAddr),
 }
 
 impl Shown {
-    pub fn identity(&self) -> &Identity {
+    /// Who has asked, for the history and the log. `claimed` is what the request says.
+    pub fn asked_by(&self, claimed: &str) -> String {
         match self {
-            Shown::Certificate(identity) | Shown::User(identity) => identity,
+            Shown::Certificate(identity, from) => format!("{} from {from}", identity.name),
+            Shown::User(identity, uid) => format!("{} (uid {uid})", identity.name),
+            Shown::Address(from) => {
+                let claimed: String = claimed.chars().take(CLAIM_MAX).collect();
+                format!("{from} (claims {})", printable(&claimed))
+            }
         }
     }
 
     /// Why this administrator may not send this request; None if it is allowed.
     pub fn refuse(&self, request: &AdminRequest) -> Option<String> {
         let (role, what) = needed(request.verb.as_ref()?);
-        let Identity { name, role: has, .. } = self.identity();
+        let (Shown::Certificate(identity, _) | Shown::User(identity, _)) = self else {
+            return None;
+        };
+        let Identity { name, role: has, .. } = identity;
         if *has >= role {
             return None;
         }
         let (has, role) = (has.name(), role.name());
         let remedy = match self {
-            Shown::Certificate(_) => {
+            Shown::Certificate(..) => {
                 format!("make another certificate: packmaster cert admin {name} --role {role}")
             }
-            Shown::User(_) => format!(
+            _ => format!(
                 "use sudo, or name one of the user's groups in [ctl] {role}s in the node's configuration"
             ),
         };
@@ -76,7 +93,7 @@ mod tests {
         ];
         for (role, allowed) in [(Role::Viewer, 1), (Role::Operator, 2), (Role::Admin, 3)] {
             let ann = Identity { cluster: "shop".into(), role, name: "ann".into() };
-            let ann = Shown::Certificate(ann);
+            let ann = Shown::Certificate(ann, [10, 0, 0, 7].into());
             let refused = verbs.clone().map(|verb| {
                 ann.refuse(&AdminRequest { verb: Some(verb), ..AdminRequest::default() })
             });

@@ -36,7 +36,7 @@ fn users_of_the_host_need_no_certificate() {
     assert!(done.status.success(), "{done:?}");
     let history = ctl(&packmaster(), None, &socket, &["history"]);
     let host = fs::read_to_string("/proc/sys/kernel/hostname").expect("the name of this host");
-    let asked_by = format!("@{}", host.trim());
+    let asked_by = format!("@{} (uid {})", host.trim(), rustix::process::geteuid().as_raw());
     let told = String::from_utf8_lossy(&history.stdout);
     assert!(told.contains("pause ") && told.contains(&asked_by), "{told}");
 
