@@ -13,7 +13,7 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 
-use super::files::{LISTS, certificates};
+use super::files::{LISTS, certificates, forbid_core_dumps, no_key, refuse_exposed};
 use super::identity::{authority_uri, check_name, cluster_of_authority};
 use super::revoke::ISSUED;
 use super::{Files, Identity, Role, SecurityError};
@@ -70,9 +70,12 @@ impl Authority {
                 why: format!("{error}. `packmaster cert init CLUSTER` makes an authority"),
             })
         };
+        forbid_core_dumps();
         let (certificate, secret) = (read(&cert)?, read(&key)?);
+        refuse_exposed(&key)?;
+        let secret = KeyPair::from_pem(&secret).map_err(|_| no_key(&key))?;
         let cluster = cluster_of_authority(&certificates(&cert)?[0])?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate, KeyPair::from_pem(&secret)?)?;
+        let issuer = Issuer::from_ca_cert_pem(&certificate, secret)?;
         Ok(Authority { directory: directory.to_owned(), cluster, certificate, issuer })
     }
 
@@ -128,6 +131,7 @@ fn directory_name(role: Role, name: &str) -> String {
 
 /// P-256 has the fastest signatures that all libraries know.
 fn new_key() -> Result<KeyPair, rcgen::Error> {
+    forbid_core_dumps();
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
@@ -65,12 +66,11 @@ impl Files {
     /// the other files count nevertheless, since they say whom to trust.
     pub fn load_after(&self, present: Option<&Keys>) -> Result<Keys, SecurityError> {
         let chain = certificates(&self.cert)?;
-        refuse_exposed(&self.key)?;
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|why| unread(&self.key, &why))?;
+        let key = private_key(&self.key)?;
         let in_cert = |why: String| SecurityError::Invalid { path: self.cert.clone(), why };
         let identity = Identity::of(&chain[0]).map_err(|why| in_cert(why.to_string()))?;
 
-        let (trust, is_node) = (self.trust()?, identity.role == Role::Node);
+        let (trust, is_node) = (trust(&self.ca)?, identity.role == Role::Node);
         let is_present = present.is_some_and(|present| present.certificate == chain[0]);
         let mut is_revoked = false;
         match trust.check_own(&chain, is_node) {
@@ -104,28 +104,56 @@ impl Files {
         let certificate = chain[0].clone();
         Ok(Keys { identity, expires, is_revoked, trust, certificate, client, server })
     }
-
-    fn trust(&self) -> Result<Trust, SecurityError> {
-        let mut roots = RootCertStore::empty();
-        for authority in certificates(&self.ca)? {
-            roots.add(authority).map_err(|error| SecurityError::Invalid {
-                path: self.ca.clone(),
-                why: words::of_tls(&error),
-            })?;
-        }
-        let path = self.lists();
-        let lists = revocation_lists(&path)?;
-        Trust::new(roots, lists)
-            .map_err(|error| SecurityError::Invalid { path, why: words::of_own(&error) })
-    }
 }
 
 impl Keys {
     /// Full days until the certificate expires; negative afterwards.
     pub fn days_left(&self) -> i64 {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        days_left(self.expires, i64::try_from(now).unwrap_or(i64::MAX))
+        days_until(self.expires)
     }
+}
+
+/// Full days until this time in seconds since 1970; negative afterwards.
+pub fn days_until(expires: i64) -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    days_left(expires, i64::try_from(now).unwrap_or(i64::MAX))
+}
+
+/// The authorities in this file, with the revocation lists beside it.
+pub fn trust(ca: &Path) -> Result<Trust, SecurityError> {
+    let mut roots = RootCertStore::empty();
+    for authority in certificates(ca)? {
+        roots.add(authority).map_err(|error| SecurityError::Invalid {
+            path: ca.to_owned(),
+            why: words::of_tls(&error),
+        })?;
+    }
+    let path = ca.with_file_name(LISTS);
+    let lists = revocation_lists(&path)?;
+    Trust::new(roots, lists)
+        .map_err(|error| SecurityError::Invalid { path, why: words::of_own(&error) })
+}
+
+pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, SecurityError> {
+    refuse_exposed(path)?;
+    forbid_core_dumps();
+    PrivateKeyDer::from_pem_file(path).map_err(|why| match why {
+        pem::Error::Io(_) => unread(path, &why),
+        _ => no_key(path),
+    })
+}
+
+/// In place of a parser's error, which may quote the file.
+pub fn no_key(path: &Path) -> SecurityError {
+    let why =
+        "there is no valid private key in it: it must be in PEM format, without a password".into();
+    SecurityError::Invalid { path: path.to_owned(), why }
+}
+
+/// Called before a key is in memory. It also keeps debuggers of the same user out of this process.
+pub fn forbid_core_dumps() {
+    // Fails only in a sandbox without prctl, which is no reason not to work.
+    let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
 }
 
 /// Empty if the file does not exist.
@@ -161,13 +189,14 @@ fn unread(path: &Path, why: &pem::Error) -> SecurityError {
     let why = match why {
         pem::Error::Io(error) => error.to_string(),
         pem::Error::NoItemsFound => "there is no PEM block in it".to_owned(),
-        other => other.to_string(),
+        // Its text may quote the file, which may contain a key as well.
+        _ => "it is not in PEM format".to_owned(),
     };
     SecurityError::Read { path: path.to_owned(), why }
 }
 
 /// As with PostgreSQL: a key is readable for its owner only, or if that is root, for a group as well.
-fn refuse_exposed(key: &Path) -> Result<(), SecurityError> {
+pub fn refuse_exposed(key: &Path) -> Result<(), SecurityError> {
     let read = fs::metadata(key)
         .map_err(|error| SecurityError::Read { path: key.to_owned(), why: error.to_string() })?;
     let of_root = read.uid() == 0 && !rustix::process::getuid().is_root();
@@ -175,5 +204,32 @@ fn refuse_exposed(key: &Path) -> Result<(), SecurityError> {
     match read.mode() & forbidden {
         0 => Ok(()),
         _ => Err(SecurityError::Exposed { path: key.to_owned(), mode }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+    use crate::security::{Authority, DAY};
+
+    #[test]
+    fn keys_stay_out_of_errors_and_core_dumps() {
+        let home = tempfile::tempdir().unwrap();
+        Authority::create(home.path(), "shop").unwrap();
+        let made = Authority::open(home.path()).unwrap().certify(Role::Node, "n1", DAY).unwrap();
+        let files = Files::of_directory(&made.directory);
+        set_dumpable_behavior(DumpableBehavior::Dumpable).unwrap();
+        files.load().unwrap();
+        assert_eq!(rustix::process::dumpable_behavior(), Ok(DumpableBehavior::NotDumpable));
+
+        // The parser's error for a key without line ends has the whole key.
+        let one_line = fs::read_to_string(&files.key).unwrap().replace('\n', "");
+        fs::write(&files.key, one_line).unwrap();
+        assert_eq!(files.load().unwrap_err().to_string(), no_key(&files.key).to_string());
+
+        fs::set_permissions(home.path().join("ca.key"), fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(matches!(Authority::open(home.path()), Err(SecurityError::Exposed { .. })));
     }
 }
