@@ -201,7 +201,7 @@ impl Me {
                 self.check_certificate(shown, &book.certified_name(*node, &shown.name))
             }
             Visitor::Newcomer(member) => self.check_certificate(shown, &member.name),
-            Visitor::Admin if shown.role == Role::Node || shown.cluster != self.cluster => {
+            Visitor::Admin if !shown.role.is_administrator() || shown.cluster != self.cluster => {
                 Err(HelloError::NotAdministrator {
                     shown: shown.clone(),
                     cluster: self.cluster.clone(),

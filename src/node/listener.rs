@@ -36,7 +36,7 @@ use crate::admin::shell::{printable, quoted};
 use crate::config::host_and_port;
 use crate::proto::admin::{AdminReply, AdminRequest, Outcome};
 use crate::proto::control::{Hello, Lane, OddityKind, PeerMessage};
-use crate::security::{Guard, HandshakeError, Identity, Opener, Shown, Socket};
+use crate::security::{Guard, HandshakeError, Identity, Opener, Role, Shown, Socket};
 use crate::types::NodeId;
 
 pub(super) const HELLO_WITHIN: Duration = Duration::from_secs(5);
@@ -307,6 +307,10 @@ fn identify(port: &PeerPort, socket: &Socket) -> Result<Option<Identity>, (Strin
                 .to_owned(),
             true,
         )),
+        Ok(Some(it)) if it.role == Role::Client || it.cluster != port.me.cluster => {
+            let cluster = &port.me.cluster;
+            Err((format!("this certificate is that of {it}, not of a node or an administrator of cluster {cluster}"), false))
+        }
         Ok(shown) => Ok(shown),
         Err(why) => Err((why.to_string(), false)),
     }

@@ -12,6 +12,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
+use rustls::pki_types::ServerName;
 
 use super::files::{LISTS, certificates, forbid_core_dumps, no_key, refuse_exposed};
 use super::identity::{authority_uri, check_name, cluster_of_authority};
@@ -90,12 +91,29 @@ impl Authority {
         name: &str,
         validity: Duration,
     ) -> Result<Made, SecurityError> {
+        self.certify_at(role, name, &[], validity)
+    }
+
+    /// The same with host names or addresses, which browsers and Python compare with the one that they have connected to.
+    pub fn certify_at(
+        &self,
+        role: Role,
+        name: &str,
+        hosts: &[String],
+        validity: Duration,
+    ) -> Result<Made, SecurityError> {
         check_name("a cluster", &self.cluster)?;
-        check_name(if role == Role::Node { "a member" } else { "an administrator" }, name)?;
+        check_name(
+            if role == Role::Node { "a member" } else { "an administrator or client" },
+            name,
+        )?;
         let identity = Identity { cluster: self.cluster.clone(), role, name: name.to_owned() };
         let key = new_key()?;
         let mut params = params(name, validity);
         params.subject_alt_names = vec![uri(&identity.uri())?];
+        for name in hosts {
+            params.subject_alt_names.push(host(name)?);
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if role == Role::Node {
@@ -125,8 +143,7 @@ pub fn certificate_of(directory: &Path, role: Role, name: &str) -> Files {
 }
 
 fn directory_name(role: Role, name: &str) -> String {
-    let kind = if role == Role::Node { "node" } else { "admin" };
-    format!("{kind}-{name}")
+    format!("{}-{name}", role.kind())
 }
 
 /// P-256 has the fastest signatures that all libraries know.
@@ -148,6 +165,16 @@ fn params(common_name: &str, validity: Duration) -> CertificateParams {
 
 fn uri(text: &str) -> Result<SanType, SecurityError> {
     Ok(SanType::URI(Ia5String::try_from(text)?))
+}
+
+fn host(text: &str) -> Result<SanType, SecurityError> {
+    match ServerName::try_from(text) {
+        Ok(ServerName::IpAddress(address)) => Ok(SanType::IpAddress(address.into())),
+        Ok(_) => Ok(SanType::DnsName(Ia5String::try_from(text)?)),
+        Err(_) => Err(SecurityError::Name(format!(
+            "{text:?} is no host: give a name or an address without a port, such as db1.example.com or 10.0.0.1"
+        ))),
+    }
 }
 
 fn make_directory(path: &Path) -> Result<(), SecurityError> {

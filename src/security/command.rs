@@ -34,6 +34,9 @@ enum Verb {
     Node {
         /// Its `name` in the configuration
         name: String,
+        /// A name or address by which Durus clients and browsers reach the node with TLS; can be repeated
+        #[arg(long = "host", value_name = "HOST")]
+        hosts: Vec<String>,
         /// Validity in days
         #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
@@ -48,18 +51,26 @@ enum Verb {
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
     },
+    /// Make the certificate of a Durus client, or renew it
+    Client {
+        /// The application, as the log will show it
+        name: String,
+        /// Validity in days
+        #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+        days: u32,
+    },
     /// Make a new certificate with a new key for the owner of an old one
     Renew {
-        /// The name of a member or administrator, or a file with the old certificate
+        /// The name of a member, administrator or client, or a file with the old certificate
         #[arg(value_name = "NAME|FILE")]
         of: String,
         /// Validity in days; default: as long as the old one
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: Option<u32>,
     },
-    /// Revoke all certificates of a member or administrator, or a single one
+    /// Revoke all certificates of a member, administrator or client, or a single one
     Revoke {
-        /// The name of a member or administrator, or a file with a single certificate
+        /// The name of a member, administrator or client, or a file with a single certificate
         #[arg(value_name = "NAME|FILE")]
         of: String,
     },
@@ -74,8 +85,9 @@ enum Verb {
 pub fn run(args: Args) -> ExitCode {
     let done = match &args.verb {
         Verb::Init { cluster } => init(&args.dir, cluster),
-        Verb::Node { name, days } => certify(&args.dir, Role::Node, name, *days),
-        Verb::Admin { name, role, days } => certify(&args.dir, *role, name, *days),
+        Verb::Node { name, hosts, days } => certify(&args.dir, Role::Node, name, hosts, *days),
+        Verb::Client { name, days } => certify(&args.dir, Role::Client, name, &[], *days),
+        Verb::Admin { name, role, days } => certify(&args.dir, *role, name, &[], *days),
         Verb::Renew { of, days } => renew(&args.dir, of, *days),
         Verb::Revoke { of } => revoke(&args.dir, of),
         Verb::Show { path: Some(path) } => show(path),
@@ -112,9 +124,15 @@ fn init(dir: &Path, cluster: &str) -> Result<String, SecurityError> {
     ))
 }
 
-fn certify(dir: &Path, role: Role, name: &str, days: u32) -> Result<String, SecurityError> {
+fn certify(
+    dir: &Path,
+    role: Role,
+    name: &str,
+    hosts: &[String],
+    days: u32,
+) -> Result<String, SecurityError> {
     let is_first = !certificate_of(dir, role, name).cert.exists();
-    let made = Authority::open(dir)?.certify(role, name, DAY * days)?;
+    let made = Authority::open(dir)?.certify_at(role, name, hosts, DAY * days)?;
     Ok(told(&made, days, is_first))
 }
 
@@ -127,6 +145,10 @@ fn told(Made { identity, directory }: &Made, days: u32, is_first: bool) -> Strin
         Role::Node => format!(
             "Copy the files to the host of {name}, which uses them within seconds: scp {shown}/* HOST:/etc/packmaster/tls/"
         ),
+        Role::Client => {
+            "Copy it to the host of the application. deploy/CLIENTS.md shows how Python uses it."
+                .to_owned()
+        }
         _ => format!("To use it: export PACKMASTER_TLS={shown}"),
     };
     format!("{} has the certificate of {identity}, for {days} days.\n{next}", directory.display())
@@ -145,7 +167,7 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityErro
     // Certificates begin a day before they are made.
     let old = u32::try_from(owner.valid_s / 86_400 - 1).unwrap_or(1).clamp(1, 3650);
     let days = days.unwrap_or(old);
-    let made = authority.certify(identity.role, &identity.name, DAY * days)?;
+    let made = authority.certify_at(identity.role, &identity.name, &owner.hosts, DAY * days)?;
     Ok(told(&made, days, false))
 }
 

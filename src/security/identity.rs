@@ -2,6 +2,7 @@
 //! names. The other fields are not used.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
@@ -14,6 +15,9 @@ const SCHEME: &str = "spiffe://";
 /// What the owner of a certificate may do. A later administrative role includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Role {
+    /// A Durus client, which is no administrator.
+    #[value(skip)]
+    Client,
     /// Reads status, history and settings
     Viewer,
     /// Also promotes, packs, pauses, changes settings, verifies, and copies the database
@@ -28,6 +32,7 @@ pub enum Role {
 impl Role {
     pub fn name(self) -> &'static str {
         match self {
+            Role::Client => "client",
             Role::Viewer => "viewer",
             Role::Operator => "operator",
             Role::Admin => "admin",
@@ -35,8 +40,17 @@ impl Role {
         }
     }
 
+    pub fn is_administrator(self) -> bool {
+        matches!(self, Role::Viewer | Role::Operator | Role::Admin)
+    }
+
+    /// Members, clients and administrators may have the same name, and are different owners then.
+    pub(super) fn kind(self) -> &'static str {
+        if self.is_administrator() { "admin" } else { self.name() }
+    }
+
     fn of(name: &str) -> Option<Role> {
-        [Role::Viewer, Role::Operator, Role::Admin, Role::Node]
+        [Role::Client, Role::Viewer, Role::Operator, Role::Admin, Role::Node]
             .into_iter()
             .find(|role| role.name() == name)
     }
@@ -72,7 +86,7 @@ impl Identity {
         let uri = spiffe_uri(&parse(certificate)?)?;
         Identity::of_uri(&uri).ok_or_else(|| {
             SecurityError::Name(format!(
-                "the certificate is for {uri:?}, which is not spiffe://CLUSTER/ROLE/NAME with the role node, viewer, \
+                "the certificate is for {uri:?}, which is not spiffe://CLUSTER/ROLE/NAME with the role node, client, viewer, \
                  operator or admin"
             ))
         })
@@ -114,6 +128,21 @@ pub fn expires(certificate: &CertificateDer<'_>) -> Result<i64, SecurityError> {
     Ok(parse(certificate)?.validity().not_after.timestamp())
 }
 
+/// The host names and addresses among the subject alternative names.
+pub fn hosts(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let Ok(Some(names)) = certificate.subject_alternative_name() else { return Vec::new() };
+    let host = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let any = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            any.ok().map(|address| address.to_string())
+        }
+        _ => None,
+    };
+    names.value.general_names.iter().filter_map(host).collect()
+}
+
 pub fn parse<'a>(
     certificate: &'a CertificateDer<'_>,
 ) -> Result<X509Certificate<'a>, SecurityError> {
@@ -137,7 +166,7 @@ fn spiffe_uri(certificate: &X509Certificate<'_>) -> Result<String, SecurityError
                 .into(),
         )),
         (Some(one), Some(two)) => {
-            Err(SecurityError::Name(format!("the certificate has two names, {one} and {two}")))
+            Err(SecurityError::Name(format!("the certificate has two names, {one:?} and {two:?}")))
         }
     }
 }

@@ -13,10 +13,10 @@ use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, Ser
 use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 
+use super::SecurityError;
 use super::authority::{AUTHORITY_DAYS, Authority, DAY, replace};
 use super::files::{LISTS, certificates, revocation_lists};
-use super::identity::{Identity, parse};
-use super::{Role, SecurityError};
+use super::identity::{Identity, hosts, parse};
 
 /// All certificates that the authority has made, in its directory.
 pub const ISSUED: &str = "issued.pem";
@@ -28,6 +28,7 @@ pub struct Owner {
     certificate: Option<CertificateDer<'static>>,
     /// How long the certificate is valid in all, in seconds.
     pub valid_s: i64,
+    pub hosts: Vec<String>,
 }
 
 impl Owner {
@@ -35,21 +36,20 @@ impl Owner {
     /// the directory that contains it.
     pub fn find(authority: &Path, text: &str) -> Result<Owner, SecurityError> {
         let of_name = |kind| authority.join(format!("{kind}-{text}")).join("cert.pem");
-        let (node, admin) = (of_name("node"), of_name("admin"));
-        let is_name = !text.contains('/');
-        let (path, is_file) = match (is_name && node.exists(), is_name && admin.exists()) {
-            (true, true) => {
+        let mut named = Vec::from(["node", "admin", "client"].map(of_name));
+        named.retain(|path| !text.contains('/') && path.exists());
+        let (path, is_file) = match &named[..] {
+            [one, other, ..] => {
                 return Err(SecurityError::Name(format!(
-                    "{text:?} is the name of a member and of an administrator: name the file {} or {}",
-                    node.display(),
-                    admin.display()
+                    "several owners have the name {text:?}: name the file {} or {}",
+                    one.display(),
+                    other.display()
                 )));
             }
-            (true, false) => (node, false),
-            (false, true) => (admin, false),
-            (false, false) if Path::new(text).is_dir() => (Path::new(text).join("cert.pem"), true),
-            (false, false) if Path::new(text).exists() => (PathBuf::from(text), true),
-            (false, false) => {
+            [one] => (one.clone(), false),
+            [] if Path::new(text).is_dir() => (Path::new(text).join("cert.pem"), true),
+            [] if Path::new(text).exists() => (PathBuf::from(text), true),
+            [] => {
                 return Err(SecurityError::Name(format!(
                     "there is no file {text:?}, and {} has no certificate with this name: `packmaster cert show` lists \
                      them",
@@ -61,7 +61,8 @@ impl Owner {
         let validity = parse(&certificate)?.validity().clone();
         let valid_s = validity.not_after.timestamp() - validity.not_before.timestamp();
         let identity = Identity::of(&certificate)?;
-        Ok(Owner { identity, certificate: Some(certificate).filter(|_| is_file), valid_s })
+        let hosts = hosts(&parse(&certificate)?);
+        Ok(Owner { identity, certificate: Some(certificate).filter(|_| is_file), valid_s, hosts })
     }
 }
 
@@ -135,9 +136,8 @@ impl Authority {
         let mut serials = BTreeSet::new();
         for certificate in &all {
             let (parsed, identity) = (parse(certificate)?, Identity::of(certificate)?);
-            let (of_node, same_name) =
-                (identity.role == Role::Node, identity.name == owner.identity.name);
-            let is_owners = same_name && of_node == (owner.identity.role == Role::Node);
+            let is_owners = identity.name == owner.identity.name
+                && identity.role.kind() == owner.identity.role.kind();
             if is_owners && parsed.issuer().as_raw() == ours.subject().as_raw() {
                 serials.insert(parsed.raw_serial().to_vec());
             }
