@@ -97,7 +97,9 @@ impl Files {
             why: words::of_own(&error),
         };
         let server = match is_node {
-            true => Some(verify::server(&trust, chain.clone(), key).map_err(invalid_key)?),
+            true => Some(
+                verify::server(trust.clients.clone(), chain.clone(), key).map_err(invalid_key)?,
+            ),
             false => None,
         };
         let (client, expires) = (client.map_err(invalid_key)?, expires(&chain[0])?);

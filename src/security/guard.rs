@@ -46,7 +46,7 @@ pub enum HandshakeError {
 }
 
 impl HandshakeError {
-    fn of(error: io::Error) -> HandshakeError {
+    pub(super) fn of(error: io::Error) -> HandshakeError {
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             Some(rustls::Error::InvalidMessage(_)) => HandshakeError::Missing,
             Some(tls) => HandshakeError::Refused(words::of_tls(tls)),
@@ -107,14 +107,14 @@ impl Guard {
 }
 
 /// The certificate of the other side, followed by intermediate ones; empty without TLS.
-pub struct PeerCertificate(Vec<CertificateDer<'static>>);
+pub struct PeerCertificate(pub(super) Vec<CertificateDer<'static>>);
 
 /// rustls asks for a name, but `verify` does not use it.
 pub fn any_name() -> ServerName<'static> {
     ServerName::try_from("node").expect("it is a valid name")
 }
 
-/// A connection on the peer port.
+/// A connection with or without TLS.
 pub enum Socket {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),

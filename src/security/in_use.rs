@@ -7,7 +7,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use super::{Files, Keys, SecurityError, words};
 
 /// How often an open connection is checked. This plus the time in which changed files are noticed must be less than the
 /// minute that deploy/SECURITY.md promises.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
+pub(super) const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// For the handshakes of a node. Reading new files never changes whose certificate it is.
 #[derive(Debug)]
@@ -31,16 +31,20 @@ pub struct KeysInUse {
 
 /// What the file system says about the files of a certificate. It differs after each change.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Stamp([Option<(u64, u64, i64, i64)>; 4]);
+pub struct Stamp(Vec<Option<(u64, u64, i64, i64)>>);
 
 impl Stamp {
     pub fn of(files: &Files) -> Stamp {
+        Stamp::of_paths([&files.ca, &files.cert, &files.key, &files.lists()])
+    }
+
+    pub(super) fn of_paths<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Stamp {
         // The time of the last change of the inode also shows new permissions.
-        let of = |path: &Path| {
+        let of = |path: &PathBuf| {
             let it = fs::metadata(path).ok()?;
             Some((it.ino(), it.len(), it.ctime(), it.ctime_nsec()))
         };
-        Stamp([of(&files.ca), of(&files.cert), of(&files.key), of(&files.lists())])
+        Stamp(paths.into_iter().map(of).collect())
     }
 }
 

@@ -4,7 +4,8 @@
 //! of a cluster, and everybody has the PEM files of [`Files`]. `guard` does the handshakes of a node, `records` then
 //! encrypts and decrypts between sockets and the core's thread, and `tool` is the side of `ctl`. `in_use` replaces the
 //! certificate of a running node, and checks open connections again. `permissions` says which role a request needs.
-//! `authority` makes and `revoke` revokes certificates, for `packmaster cert` and the playground.
+//! `authority` makes and `revoke` revokes certificates, for `packmaster cert` and the playground. `port` is
+//! TLS for Durus listeners and the HTTP port.
 //!
 //! Nothing here decides who is a member: the caller compares the names. No certificate is accepted for a name that it
 //! does not have, and nothing falls back to plain TCP unless the configuration says so.
@@ -17,6 +18,7 @@ mod identity;
 mod in_use;
 mod permissions;
 mod playground;
+mod port;
 mod records;
 mod revoke;
 mod tool;
@@ -31,6 +33,7 @@ pub use identity::{Identity, Role};
 pub use in_use::{KeysInUse, Stamp};
 pub use permissions::Shown;
 pub use playground::{Published, published};
+pub use port::{Callers, PortFiles, PortTls};
 pub use records::{Opener, Sealer};
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;

@@ -49,7 +49,10 @@ fn provider() -> Arc<CryptoProvider> {
 #[derive(Clone, Debug)]
 pub struct Trust {
     roots: Arc<RootCertStore>,
-    clients: Arc<dyn ClientCertVerifier>,
+    /// Refuses a connection without a certificate.
+    pub clients: Arc<dyn ClientCertVerifier>,
+    /// Accepts a connection without a certificate, but none with an invalid one.
+    pub clients_or_anonymous: Arc<dyn ClientCertVerifier>,
     has_lists: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -60,16 +63,17 @@ impl Trust {
         lists: Vec<CertificateRevocationListDer<'static>>,
     ) -> Result<Trust, Error> {
         let (roots, has_lists) = (Arc::new(roots), !lists.is_empty());
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
+        let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
             .with_crls(lists)
-            .allow_unknown_revocation_status()
-            .build();
-        let clients = clients.map_err(|error| match error {
+            .allow_unknown_revocation_status();
+        let invalid = |error| match error {
             VerifierBuilderError::InvalidCrl(why) => Error::InvalidCertRevocationList(why),
             other => Error::General(other.to_string()),
-        })?;
+        };
+        let clients = builder.clone().build().map_err(invalid)?;
+        let clients_or_anonymous = builder.allow_unauthenticated().build().map_err(invalid)?;
         let algorithms = provider().signature_verification_algorithms;
-        Ok(Trust { roots, clients, has_lists, algorithms })
+        Ok(Trust { roots, clients, clients_or_anonymous, has_lists, algorithms })
     }
 
     /// Checks a certificate, followed by intermediate ones, as that of a connecting side.
@@ -100,15 +104,16 @@ impl Trust {
 }
 
 pub fn server(
-    trust: &Trust,
+    clients: Arc<dyn ClientCertVerifier>,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ServerConfig>, Error> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&version::TLS13])?
-        .with_client_cert_verifier(trust.clients.clone())
+        .with_client_cert_verifier(clients)
         .with_single_cert(chain, key)?;
-    // A connection between nodes carries data in one direction only, and nobody reads the other one.
+    // A connection between nodes carries data in one direction only, and nobody reads the other one. Besides, a resumed
+    // session would skip the check of its certificate.
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }

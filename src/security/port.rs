@@ -1,0 +1,162 @@
+//! TLS for a Durus listener or the HTTP port.
+//!
+//! The callers are Python and browsers, which compare host names. So the port's own certificate may be any, of any
+//! authority. A caller's certificate must name this cluster and a role that fits the port: sharing an authority gives
+//! no viewer the data, and no application the status.
+
+use std::path::PathBuf;
+use std::sync::{Arc, RwLock};
+
+use rustls::ServerConfig;
+use rustls::pki_types::UnixTime;
+use rustls::server::WebPkiClientVerifier;
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+use tokio_rustls::TlsAcceptor;
+
+use super::files::{LISTS, certificates, days_until, private_key, trust};
+use super::identity::expires;
+use super::in_use::CHECK_EVERY;
+use super::verify::{self, Trust};
+use super::{HandshakeError, Identity, PeerCertificate, Role, SecurityError, Socket, Stamp, words};
+
+/// The PEM files of a port, as the configuration names them.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct PortFiles {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+    /// The authorities of callers. None: callers are not asked for a certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+}
+
+/// Whose certificates a port with authorities accepts.
+#[derive(Clone, Copy, Debug)]
+pub enum Callers {
+    /// Those of Durus clients. Everybody must show one.
+    Clients,
+    /// Those of administrators. Callers without a certificate are accepted as well.
+    Administrators,
+}
+
+pub struct PortTls {
+    files: PortFiles,
+    callers: Callers,
+    cluster: String,
+    /// Replaced while connections use it.
+    loaded: RwLock<Arc<Loaded>>,
+}
+
+struct Loaded {
+    server: Arc<ServerConfig>,
+    trust: Option<Trust>,
+    /// In seconds since 1970.
+    expires: i64,
+    stamp: Stamp,
+}
+
+impl PortFiles {
+    pub fn stamp(&self) -> Stamp {
+        let lists = self.ca.as_ref().map(|ca| ca.with_file_name(LISTS));
+        Stamp::of_paths([&self.cert, &self.key].into_iter().chain(&self.ca).chain(&lists))
+    }
+
+    fn load(&self, callers: Callers) -> Result<Arc<Loaded>, SecurityError> {
+        // First, so that a change while they are read is noticed later.
+        let stamp = self.stamp();
+        let chain = certificates(&self.cert)?;
+        let expires = expires(&chain[0])?;
+        let trust = self.ca.as_deref().map(trust).transpose()?;
+        let verifier = match (&trust, callers) {
+            (None, _) => WebPkiClientVerifier::no_client_auth(),
+            (Some(trust), Callers::Clients) => trust.clients.clone(),
+            (Some(trust), Callers::Administrators) => trust.clients_or_anonymous.clone(),
+        };
+        let server = verify::server(verifier, chain, private_key(&self.key)?).map_err(|error| {
+            SecurityError::Invalid { path: self.key.clone(), why: words::of_own(&error) }
+        })?;
+        Ok(Arc::new(Loaded { server, trust, expires, stamp }))
+    }
+}
+
+impl PortTls {
+    pub fn open(
+        files: &PortFiles,
+        callers: Callers,
+        cluster: &str,
+    ) -> Result<PortTls, SecurityError> {
+        let loaded = RwLock::new(files.load(callers)?);
+        Ok(PortTls { files: files.clone(), callers, cluster: cluster.to_owned(), loaded })
+    }
+
+    pub fn files(&self) -> &PortFiles {
+        &self.files
+    }
+
+    /// The state of the files that are in use.
+    pub fn stamp(&self) -> Stamp {
+        self.loaded().stamp.clone()
+    }
+
+    /// Full days until the port's certificate expires; negative afterwards.
+    pub fn days_left(&self) -> i64 {
+        days_until(self.loaded().expires)
+    }
+
+    /// Reads the files again. After an error the present ones stay in use.
+    pub fn reload(&self) -> Result<(), SecurityError> {
+        let new = self.files.load(self.callers)?;
+        *self.loaded.write().expect("a thread panicked while it replaced the keys") = new;
+        Ok(())
+    }
+
+    /// Also returns whom the caller's certificate names, if it has shown one. The caller limits the time.
+    pub async fn accept(
+        &self,
+        stream: TcpStream,
+    ) -> Result<(Socket, Option<Identity>), HandshakeError> {
+        let accepted = TlsAcceptor::from(self.loaded().server.clone()).accept(stream).await;
+        let socket = Socket::Tls(Box::new(accepted.map_err(HandshakeError::of)?.into()));
+        let shown = socket.peer_certificate().0.first().map(Identity::of).transpose();
+        let shown = shown.map_err(|why| HandshakeError::Refused(why.to_string()))?;
+        let Some(it) = shown else { return Ok((socket, None)) };
+        let (fits, wanted, verb) = match self.callers {
+            Callers::Clients => (it.role == Role::Client, "a client", "client NAME"),
+            Callers::Administrators => {
+                (it.role.is_administrator(), "an administrator", "admin NAME --role viewer")
+            }
+        };
+        if fits && it.cluster == self.cluster {
+            return Ok((socket, Some(it)));
+        }
+        Err(HandshakeError::Refused(format!(
+            "its certificate is that of {it}, not of {wanted} of cluster {}. To make one: packmaster cert {verb}",
+            self.cluster
+        )))
+    }
+
+    /// Returns the reason when the certificate of an open connection would no longer be accepted.
+    pub async fn until_refused(&self, shown: PeerCertificate) -> String {
+        let ends = shown.0.iter().filter_map(|it| u64::try_from(expires(it).ok()?).ok()).min();
+        let Some(ends) = ends else { return std::future::pending().await };
+        let mut checked_by = None;
+        loop {
+            sleep(CHECK_EVERY).await;
+            let (loaded, now) = (self.loaded(), UnixTime::now());
+            // There may be thousands of connections, so signatures are verified only if the result can be another one.
+            let is_same = checked_by.is_some_and(|by| Arc::ptr_eq(&by, &loaded));
+            if (!is_same || ends < now.as_secs())
+                && let Some(trust) = &loaded.trust
+                && let Err(error) = trust.check(&shown.0, now)
+            {
+                return words::of_tls(&error);
+            }
+            checked_by = Some(loaded);
+        }
+    }
+
+    fn loaded(&self) -> Arc<Loaded> {
+        self.loaded.read().expect("a thread panicked while it replaced the keys").clone()
+    }
+}
