@@ -9,7 +9,7 @@ use super::units::Span;
 use super::{Allow, HostSocket, RawCtl};
 use super::{Config, ConfigError, DurusAddress, Limits, Listen, Log, LogFormat, Member, RawConfig};
 use super::{RawLimits, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix};
-use super::{Tls, UnixSockets};
+use super::{Tls, UnixSockets, ports};
 use crate::control::{self, MEMBERS_MAX};
 use crate::durus;
 use crate::node::core::Timing;
@@ -46,9 +46,14 @@ impl RawConfig {
                 "must be at least 1: a node that was down during a pack needs the file from before it",
             ));
         }
+        let nodes = members.len() + self.join.as_ref().map_or(0, Vec::len);
+        let limits = check_limits(self.limits, nodes)?;
+        let listen = check_listen(self.listen, me, !self.listener.is_empty())?;
         Ok(Config {
             node: me.id,
-            listen: check_listen(self.listen, me)?,
+            listeners: ports::check_listeners(self.listener, &listen, &limits.clients)?,
+            listen,
+            http: ports::check_http(self.http)?,
             ctl: check_ctl(self.ctl)?,
             tls: check_tls(self.tls)?,
             cluster: self.cluster,
@@ -56,10 +61,7 @@ impl RawConfig {
             import: self.import,
             keep_generations,
             timing: check_timing(self.timing)?,
-            limits: check_limits(
-                self.limits,
-                members.len() + self.join.as_ref().map_or(0, Vec::len),
-            )?,
+            limits,
             join: self.join,
             log: check_log(self.log)?,
             members,
@@ -130,9 +132,11 @@ fn check_members(raw: &[RawMember]) -> Result<Vec<Member>> {
     Ok(members.into_values().collect())
 }
 
-fn check_listen(raw: RawListen, me: &Member) -> Result<Listen> {
-    let durus = raw.durus.map_or_else(|| vec![me.durus.clone()], |given| given.0);
-    if durus.is_empty() {
+fn check_listen(raw: RawListen, me: &Member, has_listeners: bool) -> Result<Listen> {
+    // No address without rules is opened by default beside those with rules.
+    let usual = if has_listeners { Vec::new() } else { vec![me.durus.clone()] };
+    let durus = raw.durus.map_or(usual, |given| given.0);
+    if durus.is_empty() && !has_listeners {
         return Err(invalid("listen.durus", "is an empty list: name at least one address"));
     }
     let mut checked = Vec::new();
@@ -402,7 +406,7 @@ pub(super) fn check_address(key: &str, address: &str) -> Result<()> {
     check_tcp(address).map_err(|why| invalid(key, why.to_string()))
 }
 
-fn check_durus(key: &str, address: &str) -> Result<DurusAddress> {
+pub(super) fn check_durus(key: &str, address: &str) -> Result<DurusAddress> {
     address.parse().map_err(|why: AddressError| invalid(key, why.to_string()))
 }
 
@@ -522,13 +526,13 @@ mod tests {
             ),
             ("# wait_max = \"60s\"", "wait_max = 60", "with its unit, such as \"60s\""),
             (
-                "durus = \"0.0.0.0:2972\"",
+                "durus = \"127.0.0.1:2972\"",
                 "durus = [\"0.0.0.0:2972\", \"[::]:2972\"]",
                 "listen.durus: [::]:2972 accepts IPv4 connections as well: remove 0.0.0.0:2972",
             ),
-            ("durus = \"0.0.0.0:2972\"", "durus = []", "listen.durus: is an empty list"),
+            ("durus = \"127.0.0.1:2972\"", "durus = []", "listen.durus: is an empty list"),
             (
-                "durus = \"0.0.0.0:2972\"",
+                "durus = \"127.0.0.1:2972\"",
                 "durus = [\"@a\", \"@a\"]",
                 "listen.durus: @a is in the list twice",
             ),
@@ -538,7 +542,7 @@ mod tests {
                 "listen.peer: \"::1:3972\" is not HOST:PORT",
             ),
             ("# mode = \"tls\"", "mode = \"on\"", "tls.mode: \"on\" is not one of"),
-            ("key = \"/etc", "# key = \"/etc", "tls.key: is missing: name the PEM file"),
+            ("\nkey = \"/etc", "\n# key = \"/etc", "tls.key: is missing: name the PEM file"),
             (
                 "# umask = \"0007\"",
                 "umask = \"0o7\"",

@@ -56,7 +56,7 @@ impl Host {
     }
 
     /// Recognises numeric addresses, and names in /etc/hosts.
-    fn is_loopback(&self, host: &str) -> bool {
+    pub(super) fn is_loopback(&self, host: &str) -> bool {
         let address = host.parse().ok().or_else(|| self.address_of(host));
         address.is_some_and(|address: IpAddr| address.is_loopback())
     }
@@ -68,6 +68,8 @@ impl Config {
         self.inspect_directories(host, &mut found);
         self.inspect_addresses(host, &mut found);
         self.inspect_protection(host, &mut found);
+        self.inspect_ports(host, &mut found);
+        self.inspect_permissions(&mut found);
         found
     }
 
@@ -286,6 +288,37 @@ mod tests {
             config.tls = Tls::Unprotected;
         };
         one(&findings("", decided), "odd: tls.mode: the peer port is unprotected");
+    }
+
+    #[test]
+    fn open_durus_ports_and_the_files_of_ports_are_reported() {
+        let open =
+            |config: &mut Config| config.listen.durus = vec!["0.0.0.0:2972".parse().unwrap()];
+        one(&findings("", open), "odd: listen.allow.durus: is missing");
+        let with = |set: &str| {
+            let given = Config::parse(EXAMPLE, "example", &[set.into()]).unwrap();
+            findings("", |it| {
+                (it.listeners, it.http) = (given.listeners.clone(), given.http.clone())
+            })
+        };
+        one(&with("listener=[{address='db2:1'}]"), "odd: listener \"db2:1\", allow: is missing");
+        assert_eq!(with("listener=[{address='db2:1', allow='10.0.0.7'}]"), [""; 0]);
+        one(&with("http.tls={cert='/no/c', key='/no/k'}"), "wrong: http.tls: cannot read /no/c");
+    }
+
+    #[test]
+    fn permissions_are_checked() {
+        let home = tempfile::tempdir().unwrap();
+        let chmod = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
+        chmod(home.path(), 0o755).unwrap();
+        one(&findings("", |config| config.data = home.path().into()), "chmod 700");
+        Authority::create(home.path(), "shop").unwrap();
+        let made = Authority::open(home.path()).unwrap().certify(Role::Node, "n1", DAY * 99);
+        let files = Files::of_directory(&made.unwrap().directory);
+        chmod(&files.ca, 0o666).unwrap();
+        one(&findings("", |config| config.tls = Tls::Required(files.clone())), "chmod o-w");
+        let files = Files { ca: home.path().join("ca.pem"), ..files };
+        one(&findings("", |config| config.tls = Tls::Required(files.clone())), "a safe machine");
     }
 
     #[test]

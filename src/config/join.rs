@@ -32,10 +32,11 @@ pub(super) fn members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
         })
     };
     let listen = &raw.listen;
+    let durus = listen.durus.as_ref().and_then(|all| all.0.first());
     Ok(vec![RawMember {
         id: 1,
         name: raw.node.clone(),
-        durus: own("listen.durus", listen.durus.as_ref().and_then(|all| all.0.first()))?,
+        durus: own("listen.durus", durus.or(raw.listener.first().map(|it| &it.address)))?,
         peer: own("listen.peer", listen.peer.as_ref())?,
         http: own("listen.http", listen.http.as_ref())?,
         priority: 0,

@@ -10,6 +10,8 @@ mod command;
 mod host;
 mod join;
 mod networks;
+mod ports;
+mod protection;
 mod raw;
 mod single;
 mod units;
@@ -20,9 +22,10 @@ pub use address::{DurusAddress, host_and_port};
 pub use command::{Args, run};
 pub use host::{Finding, Host};
 pub use networks::{Allow, Networks};
+pub use ports::{Http, Listener};
 pub use raw::{
-    RawAllow, RawConfig, RawCtl, RawLimits, RawListen, RawLog, RawMember, RawTiming, RawTls,
-    RawUnix,
+    RawAllow, RawConfig, RawCtl, RawHttp, RawLimits, RawListen, RawListener, RawListenerLimits,
+    RawLog, RawMember, RawTiming, RawTls, RawUnix,
 };
 pub use units::{ByteSize, OneOrMore, Span};
 
@@ -57,6 +60,9 @@ pub struct Config {
     /// Number of older generations to keep.
     pub keep_generations: u32,
     pub listen: Listen,
+    /// Further addresses for Durus clients, each with its own rules.
+    pub listeners: Vec<Listener>,
+    pub http: Http,
     pub ctl: HostSocket,
     pub tls: Tls,
     /// All members in the order of their ids, including this node.
@@ -72,7 +78,7 @@ pub struct Config {
 /// Addresses to listen on.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Listen {
-    /// At least one. All of them serve the same sessions. Sockets passed by systemd replace them.
+    /// Empty only if there are `Config::listeners`. Sockets passed by systemd replace them.
     pub durus: Vec<DurusAddress>,
     /// The two addresses are HOST:PORT.
     pub peer: String,

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
+use super::check::invalid;
 use super::{ConfigError, OneOrMore, RawAllow};
 
 /// Whose connections each port accepts.
@@ -25,19 +26,27 @@ impl Networks {
         self.0.as_ref().is_none_or(|all| all.iter().any(|network| network.contains(&address)))
     }
 
-    fn check(key: &str, given: Option<OneOrMore>) -> Result<Networks, ConfigError> {
+    /// Whether there is no list.
+    pub fn is_everybody(&self) -> bool {
+        self.0.is_none()
+    }
+
+    pub(super) fn check(key: &str, given: Option<OneOrMore>) -> Result<Networks, ConfigError> {
         let Some(OneOrMore(given)) = given else { return Ok(Networks(None)) };
-        let invalid =
-            |why: String| ConfigError::Invalid { key: format!("listen.allow.{key}"), why };
         if given.is_empty() {
             return Err(invalid(
-                "is an empty list, so nobody could connect: remove it to allow everybody".into(),
+                key,
+                "is an empty list, so nobody could connect: remove it to allow everybody",
             ));
         }
+        Networks::listed(key, &given)
+    }
+
+    pub(super) fn listed(key: &str, given: &[String]) -> Result<Networks, ConfigError> {
         let network = |text: &String| {
             let alone = text.parse().map(|address: IpAddr| IpNet::from(address));
             alone.or_else(|_| text.parse()).map_err(|_| {
-                invalid(format!(
+                invalid(key, format!(
                     "{text:?} is neither an address such as 10.0.0.7 nor a network such as 10.0.0.0/24"
                 ))
             })
@@ -49,9 +58,9 @@ impl Networks {
 impl Allow {
     pub(super) fn check(raw: RawAllow) -> Result<Allow, ConfigError> {
         Ok(Allow {
-            durus: Networks::check("durus", raw.durus)?,
-            peer: Networks::check("peer", raw.peer)?,
-            http: Networks::check("http", raw.http)?,
+            durus: Networks::check("listen.allow.durus", raw.durus)?,
+            peer: Networks::check("listen.allow.peer", raw.peer)?,
+            http: Networks::check("listen.allow.http", raw.http)?,
         })
     }
 }

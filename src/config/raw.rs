@@ -9,6 +9,7 @@ use toml::{Table, Value};
 
 use super::ConfigError;
 use super::units::{ByteSize, OneOrMore, Span};
+use crate::security::PortFiles;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -28,6 +29,10 @@ pub struct RawConfig {
     pub keep_generations: Option<u32>,
     #[serde(default, skip_serializing_if = "is_empty")]
     pub listen: RawListen,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub listener: Vec<RawListener>,
+    #[serde(default, skip_serializing_if = "is_empty")]
+    pub http: RawHttp,
     #[serde(default, skip_serializing_if = "is_empty")]
     pub ctl: RawCtl,
     #[serde(default, skip_serializing_if = "is_empty")]
@@ -55,6 +60,44 @@ pub struct RawListen {
     pub unix: Option<RawUnix>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow: Option<RawAllow>,
+}
+
+/// An address for Durus clients with rules of its own.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct RawListener {
+    pub address: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allow: Option<OneOrMore>,
+    #[serde(default)]
+    pub read_only: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<PortFiles>,
+    #[serde(default, skip_serializing_if = "is_empty")]
+    pub limits: RawListenerLimits,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct RawListenerLimits {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clients_max: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transaction_bytes_max: Option<ByteSize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bulk_oids_max: Option<u32>,
+}
+
+/// Who may read which pages.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct RawHttp {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub open: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub administrators: Option<OneOrMore>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<PortFiles>,
 }
 
 /// The networks and addresses that may connect to each port.
@@ -236,16 +279,14 @@ fn set(table: &mut Table, given: &str) -> Result<(), &'static str> {
     let last = path.pop().filter(|last| !last.is_empty()).ok_or("there is no key before the =")?;
     let mut at = table;
     for part in path {
-        at = at
-            .entry(part)
-            .or_insert_with(|| Value::Table(Table::new()))
-            .as_table_mut()
-            .ok_or("only keys of tables can be set: edit the file to change members")?;
+        at = at.entry(part).or_insert_with(|| Value::Table(Table::new())).as_table_mut().ok_or(
+            "only keys of tables can be set: edit the file to change members or listeners",
+        )?;
     }
     let tables =
         |value: &Value| value.as_array().is_some_and(|all| all.iter().any(Value::is_table));
     if last == "member" || at.get(last).is_some_and(tables) {
-        return Err("members cannot be set: edit the file");
+        return Err("members and listeners cannot be set: edit the file");
     }
     let value = value.trim();
     let parsed = toml::from_str::<Table>(&format!("v = {value}")).ok();

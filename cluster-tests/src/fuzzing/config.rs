@@ -34,7 +34,7 @@ fn check(config: &Config, text: &str, overrides: &[String]) {
             None
         }
     });
-    assert!(!config.listen.durus.is_empty());
+    assert!(!config.listen.durus.is_empty() || !config.listeners.is_empty());
     for address in members.chain(addresses).chain(clients) {
         let (host, port) = address.rsplit_once(':').expect("HOST:PORT");
         assert!(!host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0), "{address:?}");
