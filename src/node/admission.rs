@@ -1,5 +1,7 @@
-//! Which hosts may connect to each port (`[listen.allow]`). Others are closed at once, counted and logged.
+//! Which hosts may connect to each port (`[listen.allow]`). Others are closed at once. They are counted and logged, like
+//! connections that TLS refuses.
 
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -38,6 +40,8 @@ struct Rule {
     networks: Networks,
     denied: AtomicU64,
     lines: Seldom,
+    /// Separate, so that a scanner does not hide why an application is refused.
+    tls_lines: Seldom,
 }
 
 impl Admission {
@@ -46,22 +50,48 @@ impl Admission {
             networks: networks.clone(),
             denied: AtomicU64::new(0),
             lines: Seldom::default(),
+            tls_lines: Seldom::default(),
         };
         Admission { log, rules: [rule(&allow.durus), rule(&allow.peer), rule(&allow.http)] }
     }
 
     /// Whether a host may connect. If not, the caller closes the connection.
     pub fn admits(&self, port: Port, from: IpAddr) -> bool {
-        let rule = &self.rules[port as usize];
-        if rule.networks.contains(from) {
+        let networks = &self.rules[port as usize].networks;
+        self.admits_by(port, from, networks, &format_args!("listen.allow.{}", port.name()))
+    }
+
+    /// The same by a listener's own list, which the log calls `list`.
+    pub fn admits_by(
+        &self,
+        port: Port,
+        from: IpAddr,
+        networks: &Networks,
+        list: &dyn Display,
+    ) -> bool {
+        if networks.contains(from) {
             return true;
         }
-        rule.denied.fetch_add(1, Ordering::Relaxed);
-        if let Some(left_out) = rule.lines.line() {
+        self.count(port);
+        if let Some(left_out) = self.rules[port as usize].lines.line() {
             warn!(self.log, "a connection was denied: its address is not in the list";
-                "from" => from.to_string(), "list" => format!("listen.allow.{}", port.name()), "lines_left_out" => left_out);
+                "from" => from.to_string(), "list" => %list, "lines_left_out" => left_out);
         }
         false
+    }
+
+    /// A connection has no TLS that this port accepts.
+    pub fn deny(&self, port: Port, from: &str, why: &str) {
+        self.count(port);
+        if let Some(left_out) = self.rules[port as usize].tls_lines.line() {
+            warn!(self.log, "a connection was denied"; "port" => port.name(), "from" => from, "why" => why,
+                "lines_left_out" => left_out);
+        }
+    }
+
+    /// Counts a denied connection that the caller logs.
+    pub fn count(&self, port: Port) {
+        self.rules[port as usize].denied.fetch_add(1, Ordering::Relaxed);
     }
 
     /// How many connections each port has denied since this process started.

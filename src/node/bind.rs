@@ -70,15 +70,18 @@ pub async fn tcp(key: &'static str, address: &str) -> Result<TcpListener, BindEr
 }
 
 /// Binds an address for Durus clients.
-pub async fn durus(address: &DurusAddress, as_: &UnixSockets) -> Result<Bound, BindError> {
-    const KEY: &str = "listen.durus";
+pub async fn durus(
+    key: &'static str,
+    address: &DurusAddress,
+    as_: &UnixSockets,
+) -> Result<Bound, BindError> {
     let name = address.to_string();
-    let failed = |source| BindError::Socket { key: KEY, name: address.to_string(), source };
+    let failed = |source| BindError::Socket { key, name: address.to_string(), source };
     let (socket, file) = match address {
-        DurusAddress::Tcp(address) => (Socket::Tcp(tcp(KEY, address).await?), None),
+        DurusAddress::Tcp(address) => (Socket::Tcp(tcp(key, address).await?), None),
         DurusAddress::Path(path) => {
             let (listener, file) = unix_socket::listen(path, as_)
-                .map_err(|source| BindError::Unix { key: KEY, name: name.clone(), source })?;
+                .map_err(|source| BindError::Unix { key, name: name.clone(), source })?;
             (Socket::Unix(unix(listener).map_err(failed)?), Some(file))
         }
         DurusAddress::Abstract(abstract_name) => {
@@ -133,11 +136,12 @@ pub(super) fn unix(listener: std::os::unix::net::UnixListener) -> io::Result<Uni
 
 impl Bound {
     /// Returns the next client, its address unless it is on this host, and a description of it for the log.
-    pub async fn accept(&self) -> io::Result<(Stream, Option<IpAddr>, String)> {
+    pub async fn accept(&self) -> io::Result<(Accepted, Option<IpAddr>, String)> {
         match &self.socket {
             Socket::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
-                Ok((Stream::tcp(stream)?, Some(from.ip()), from.to_string()))
+                tune_client(&stream)?;
+                Ok((Accepted::Tcp(stream), Some(from.ip()), from.to_string()))
             }
             Socket::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
@@ -148,10 +152,16 @@ impl Bound {
                     },
                     Err(_) => "a process of this machine".into(),
                 };
-                Ok((Stream::unix(stream)?, None, from))
+                Ok((Accepted::Unix(stream), None, from))
             }
         }
     }
+}
+
+/// A connection of which nothing was read yet.
+pub enum Accepted {
+    Tcp(TcpStream),
+    Unix(UnixStream),
 }
 
 /// A client's connection. The core's thread reads it and writes short answers. A task writes what the connection does
@@ -159,13 +169,11 @@ impl Bound {
 pub struct Stream(AsyncFd<OwnedFd>);
 
 impl Stream {
-    fn tcp(stream: TcpStream) -> io::Result<Stream> {
-        tune_client(&stream)?;
-        Stream::new(stream.into_std()?.into())
-    }
-
-    fn unix(stream: UnixStream) -> io::Result<Stream> {
-        Stream::new(stream.into_std()?.into())
+    pub fn of(accepted: Accepted) -> io::Result<Stream> {
+        Stream::new(match accepted {
+            Accepted::Tcp(stream) => stream.into_std()?.into(),
+            Accepted::Unix(stream) => stream.into_std()?.into(),
+        })
     }
 
     #[expect(

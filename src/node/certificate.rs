@@ -20,7 +20,7 @@ use crate::security::{DAY, Files, KeysInUse, SecurityError, Stamp};
 
 /// Changed files are read when they have stayed the same from one look to the next, since several of them are copied one
 /// after the other.
-const POLL_EVERY: Duration = Duration::from_secs(2);
+pub(super) const POLL_EVERY: Duration = Duration::from_secs(2);
 
 pub struct CertificateWatch {
     keys: Arc<KeysInUse>,

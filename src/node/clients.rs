@@ -16,19 +16,18 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use slog::{Logger, debug, info, warn};
+use slog::{Logger, debug, info};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::admission::{Admission, Port};
-use super::bind::{Bound, Stream};
+use super::admission::Admission;
+use super::bind::Stream;
 use super::core::io::Input;
-use super::limits::{self, Limits};
-use super::listener::ACCEPT_PAUSE;
+use super::limits::{self, Limits, Quota};
 use super::reactor::{self, InputSender, ReadStatus, Source, SourceId};
 use super::sockets::StopSeen;
+use crate::durus::Access;
 use crate::types::ConnId;
 
 /// Short answers are collected up to this length in bytes and sent with one write.
@@ -209,7 +208,7 @@ impl Clients {
         }
     }
 
-    fn close_all(&self) {
+    pub(super) fn close_all(&self) {
         self.table().clear();
     }
 
@@ -221,7 +220,6 @@ impl Clients {
 /// What all connections share.
 pub struct DurusPort {
     pub clients: Clients,
-    pub clients_max: usize,
     /// Limit for the data that waits for one client, in bytes.
     pub session_bytes_max: usize,
     /// How long a client may read nothing while data waits for it.
@@ -230,69 +228,40 @@ pub struct DurusPort {
     pub to_core: InputSender,
     pub log: Logger,
     pub stop: StopSeen,
-    /// Counts the connections of all listeners together.
-    pub connected: AtomicUsize,
+    /// For the connections of all listeners together.
+    pub quota: Quota,
     pub accepted: AtomicU64,
     pub admission: Arc<Admission>,
 }
 
-/// Accepts connections until the node stops, then waits for them to end.
-pub async fn accept(port: Arc<DurusPort>, listener: Bound) {
-    let name: Arc<str> = listener.name.as_str().into();
-    let mut connections = JoinSet::new();
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            Some(_) = connections.join_next() => continue,
-            () = port.stop.seen() => break,
-        };
-        match accepted {
-            Ok((_, Some(from), _)) if !port.admission.admits(Port::Durus, from) => {}
-            Ok((_, _, from)) if port.connected.load(Ordering::Relaxed) >= port.clients_max => {
-                let why = format!("there are already {}", port.clients_max);
-                port.limits.bit(limits::CLIENTS_MAX, &format!("{from} at {name}"), &why);
-            }
-            Ok((stream, _, from)) => {
-                port.connected.fetch_add(1, Ordering::Relaxed);
-                connections.spawn(serve(port.clone(), stream, from, name.clone()));
-            }
-            Err(error) => {
-                warn!(port.log, "cannot accept Durus clients"; "listener" => &*name, "why" => %error);
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-    // From now on no new client can connect and expect to be served.
-    drop(listener);
-    // A connection that was accepted just now is not in the table until its task runs.
-    while !connections.is_empty() {
-        port.clients.close_all();
-        let _ = timeout(Duration::from_millis(10), connections.join_next()).await;
-    }
-}
-
-async fn serve(port: Arc<DurusPort>, stream: Stream, from: String, listener: Arc<str>) {
+/// Serves a client that was let in, until its connection ends.
+pub(super) async fn serve(
+    port: &DurusPort,
+    stream: Stream,
+    access: Access,
+    from: &str,
+    listener: &str,
+) {
     let conn = ConnId(1 + port.accepted.fetch_add(1, Ordering::Relaxed));
-    let ended = converse(&port, conn, stream).await;
-    port.connected.fetch_sub(1, Ordering::Relaxed);
+    let ended = converse(port, conn, access, stream).await;
     let limit = |key, why: &str| port.limits.bit(key, &format!("{from} at {listener}"), why);
     match ended {
         End::Left => {
-            debug!(port.log, "client left"; "from" => from, "listener" => &*listener, "conn" => conn.0)
+            debug!(port.log, "client left"; "from" => from, "listener" => listener, "conn" => conn.0)
         }
         End::Lost(why) => {
-            debug!(port.log, "client lost"; "from" => from, "listener" => &*listener, "conn" => conn.0, "why" => why)
+            debug!(port.log, "client lost"; "from" => from, "listener" => listener, "conn" => conn.0, "why" => why)
         }
         End::Closed(Closing { reason, limit: Some(key) }) => limit(key, &reason),
         End::Closed(Closing { reason, limit: None }) => {
-            info!(port.log, "client closed"; "from" => from, "listener" => &*listener, "conn" => conn.0, "why" => reason)
+            info!(port.log, "client closed"; "from" => from, "listener" => listener, "conn" => conn.0, "why" => reason)
         }
         End::Stalled => limit(limits::COMMAND_MAX, "it does not read the data that waits for it"),
         End::Full(why) => limit(limits::SESSION_BYTES_MAX, &why),
     }
 }
 
-async fn converse(port: &DurusPort, conn: ConnId, stream: Stream) -> End {
+async fn converse(port: &DurusPort, conn: ConnId, access: Access, stream: Stream) -> End {
     let (queue, queued) = unbounded_channel();
     let unsent = Arc::new(Unsent {
         bytes: AtomicUsize::new(0),
@@ -312,7 +281,7 @@ async fn converse(port: &DurusPort, conn: ConnId, stream: Stream) -> End {
         unread: unread.clone(),
     };
     port.clients.table().insert(conn, client);
-    port.to_core.put(Input::ClientOpened { conn, access: Default::default() });
+    port.to_core.put(Input::ClientOpened { conn, access });
     let (says_end, end_said) = oneshot::channel();
     let heard = Hearing {
         conn,

@@ -276,8 +276,9 @@ fn run_core(
         runtime.block_on(join::complete(&mut config, new_disk, &guard, log))?;
     }
     let open = config.peer_port_is_open(&host).then(|| (config.node, config.listen.peer.clone()));
+    let tls_listeners = config.listeners.iter().filter(|it| it.tls.is_some()).count();
     config.limits.clients.clients_max =
-        limits::provide_files(config.limits.clients.clients_max, log);
+        limits::provide_files(config.limits.clients.clients_max, tls_listeners, log);
     let limits = Limits::new(&config.limits, log.clone());
     let admission = Arc::new(Admission::new(&config.listen.allow, log.clone()));
     let clock = Clock::start();

@@ -18,7 +18,8 @@ use axum::http::StatusCode;
 use slog::{Logger, info, warn};
 use tokio::runtime::Runtime;
 
-use super::bind;
+use super::admission::Admission;
+use super::http_port::HttpPort;
 use super::server::runtime;
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
@@ -89,7 +90,7 @@ impl Waiting {
         if ends_with_stdin {
             end_with_stdin(goes_on.clone());
         }
-        let pages = serve_word(&config.listen.http, word);
+        let pages = serve_word(config, word, log);
         let pages =
             pages.inspect_err(|why| info!(log, "no pages while waiting"; "why" => %why)).ok();
         Waiting { pages, goes_on }
@@ -107,16 +108,17 @@ impl Drop for Waiting {
 }
 
 /// Every page returns the same text, with status 503.
-fn serve_word(address: &str, word: String) -> io::Result<Runtime> {
+fn serve_word(config: &Config, word: String, log: &Logger) -> io::Result<Runtime> {
     let runtime = runtime().map_err(io::Error::other)?;
-    let listener = runtime.block_on(bind::tcp("listen.http", address));
+    let admission = Arc::new(Admission::new(&config.listen.allow, log.clone()));
+    let listener = runtime.block_on(HttpPort::bind(config, admission, log));
     let listener = listener.map_err(io::Error::other)?;
     let answer = move || {
         let word = format!("{word}\n");
         async move { (StatusCode::SERVICE_UNAVAILABLE, word) }
     };
     let pages = axum::Router::new().fallback(answer);
-    runtime.spawn(async move { axum::serve(listener, pages).await });
+    runtime.spawn(listener.serve(pages, std::future::pending()));
     Ok(runtime)
 }
 

@@ -82,7 +82,9 @@ fn the_start_waits_for_the_recorded_space() {
 #[test]
 fn the_pages_show_what_the_node_waits_for() {
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let pages = serve_word(&port.to_string(), "no room: 17 bytes".into()).unwrap();
+    let config = Config::parse(EXAMPLE, "example", &[format!("listen.http={port}")]).unwrap();
+    let pages =
+        serve_word(&config, "no room: 17 bytes".into(), &Lines::default().logger()).unwrap();
     let ask = |path: &str| {
         let mut stream = TcpStream::connect(port).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n").unwrap();

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, setrlimit};
 use slog::{Logger, info, warn};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::durus_listener::{FILES_PER_TLS_CLIENT, HANDSHAKES_MAX};
 use super::strangers::PLACES;
 use crate::config;
 
@@ -60,6 +62,23 @@ impl Seldom {
     }
 }
 
+/// A limit for the number of connected clients.
+pub struct Quota {
+    free: Arc<Semaphore>,
+    pub max: usize,
+}
+
+impl Quota {
+    pub fn new(max: usize) -> Quota {
+        Quota { free: Arc::new(Semaphore::new(max)), max }
+    }
+
+    /// Counts a client until the result is dropped. None if there are too many.
+    pub fn take(&self) -> Option<OwnedSemaphorePermit> {
+        self.free.clone().try_acquire_owned().ok()
+    }
+}
+
 impl Limits {
     pub fn new(limits: &config::Limits, log: Logger) -> Arc<Limits> {
         let peers = (PEER_QUEUE_BYTES_MAX, limits.peer_queue_bytes_max as f64);
@@ -89,12 +108,14 @@ impl Limits {
 
 /// Raises the number of files that this process may open, so that it is enough for `clients_max`. If the system does
 /// not allow so many, returns a lower number of clients and logs that.
-pub fn provide_files(clients_max: usize, log: &Logger) -> usize {
+pub fn provide_files(clients_max: usize, tls_listeners: usize, log: &Logger) -> usize {
     let Some((may, most)) = files_allowed() else {
         warn!(log, "cannot find out how many files this process may open: no /proc/self/limits");
         return clients_max;
     };
-    let needed = clients_max as u64 + OTHER_FILES;
+    let each = if tls_listeners > 0 { FILES_PER_TLS_CLIENT } else { 1 };
+    let others = OTHER_FILES + (tls_listeners * HANDSHAKES_MAX) as u64;
+    let needed = clients_max as u64 * each + others;
     let mut have = may;
     if may < needed {
         let wanted = needed.min(most);
@@ -110,7 +131,7 @@ pub fn provide_files(clients_max: usize, log: &Logger) -> usize {
     if have >= needed {
         return clients_max;
     }
-    let fits = usize::try_from(have.saturating_sub(OTHER_FILES)).unwrap_or(clients_max).max(1);
+    let fits = usize::try_from(have.saturating_sub(others) / each).unwrap_or(clients_max).max(1);
     warn!(log, "limits.clients_max cannot be met: this process may not open that many files. Raise its hard limit \
                 (LimitNOFILE= in its systemd unit, `ulimit -Hn`), or lower limits.clients_max";
         "clients_max" => clients_max, "files_allowed" => have, "files_needed" => needed, "clients_let_in" => fits);
@@ -158,6 +179,6 @@ mod tests {
         let log = Logger::root(slog::Discard, slog::o!());
         let (may, most) = files_allowed().unwrap();
         assert!(0 < may && may <= most);
-        assert_eq!(provide_files(3, &log), 3);
+        assert_eq!(provide_files(3, 0, &log), 3);
     }
 }

@@ -174,6 +174,10 @@ async fn serve(port: Arc<PeerPort>, stream: TcpStream, from: SocketAddr, place: 
             debug!(port.log, "connection on the peer port lost"; "from" => from, "why" => %error);
         }
         Err(wrong) => {
+            // Invalid frames also come from members that were let in.
+            if !matches!(wrong, ProtocolError::Frame(_) | ProtocolError::UnknownKind) {
+                port.admission.count(Port::Peer);
+            }
             if let Some(left_out) = port.refusals.of(&wrong).line() {
                 warn!(port.log, "connection on the peer port closed"; "from" => from, "why" => %wrong,
                     "lines_left_out" => left_out);

@@ -7,7 +7,8 @@
 //!
 //! The core's thread reads the sockets (`reactor`), and tokio serves them on two more threads. `bind` opens them, or
 //! `activation` takes them from systemd. `links` connects to the other nodes, `listener` accepts their connections and
-//! those of administrators, and `clients` serves Durus clients. `strangers` limits connections of unknown origin,
+//! those of administrators, `durus_listener` lets Durus clients in and `clients` serves them, and `http_port` accepts readers of
+//! pages. `tls_port` is TLS for clients and readers. `strangers` limits connections of unknown origin,
 //! `route` finds the address of a peer, and `tokens` checks that a connection comes from the member that it names.
 //! `agreed` compares configurations, `limits` counts exceeded limits, and `step_times` measures the core.
 //!
@@ -25,9 +26,11 @@ mod certificate;
 pub mod clients;
 mod command;
 mod disk_space;
+mod durus_listener;
 pub mod frame;
 pub mod hello;
 mod host_socket;
+mod http_port;
 pub mod identity;
 pub mod init;
 mod join;
@@ -46,6 +49,7 @@ pub mod sockets;
 pub mod step_times;
 mod strangers;
 pub mod threads;
+mod tls_port;
 mod tokens;
 mod unix_socket;
 mod whereabouts;

@@ -22,11 +22,13 @@ use super::admin_gateway::AdminGateway;
 use super::admission::Admission;
 use super::bind::{self, BindError, Bound};
 use super::book::{Book, has_moved};
-use super::clients::{self, Clients, Closing, DurusPort, Replies};
+use super::clients::{Clients, Closing, DurusPort, Replies};
 use super::core::io::Action;
+use super::durus_listener::{self, Rules};
 use super::hello::Me;
 use super::host_socket::{self, HostListener};
-use super::limits::Limits;
+use super::http_port::HttpPort;
+use super::limits::{Limits, Quota};
 use super::links::{Links, Wiring};
 use super::listener::{self, Current, PeerPort};
 use super::reactor::{InputSender, Reactor};
@@ -34,11 +36,10 @@ use super::readers::{self, Readers};
 use super::run_loop::{self, Clock, Machine, Outlet};
 use super::sockets::{Stop, StopSeen};
 use super::step_times::StepTimes;
-use super::strangers::{HttpPort, Places};
 use super::threads::{self, Jobs, RaftWork, Worker};
 use crate::config::Config;
 use crate::proto::control::RaftRecord;
-use crate::security::Guard;
+use crate::security::{Guard, SecurityError};
 use crate::storage::task::DiskTask;
 use crate::storage::{Disk, DiskError};
 use crate::telemetry::Reopen;
@@ -59,6 +60,8 @@ const ORPHAN_STOPS_WITHIN: Duration = Duration::from_secs(10);
 pub enum ServeError {
     #[error(transparent)]
     Bind(#[from] BindError),
+    #[error("tls: {0}")]
+    Security(#[from] SecurityError),
     #[error("cannot start {what}: {source}")]
     Start { what: &'static str, source: io::Error },
 }
@@ -255,7 +258,7 @@ impl Outlets {
             config, limits, admission, passed, me, guard, disk, raft_log, pages, log, ..
         } = parts;
         let Bindings { durus, peer, http, host } =
-            runtime.block_on(bind_all(&config, passed, &log))?;
+            runtime.block_on(bind_all(&config, passed, &admission, &log))?;
         let threads = |source| ServeError::Start { what: "a thread", source };
         let syncs = Default::default();
         let readers = readers::start(&to_core, &syncs).map_err(threads)?;
@@ -279,19 +282,18 @@ impl Outlets {
         let taken = &config.limits.clients;
         let durus_port = Arc::new(DurusPort {
             clients: clients.clone(),
-            clients_max: taken.clients_max,
+            quota: Quota::new(taken.clients_max),
             session_bytes_max: usize::try_from(taken.session_bytes_max).unwrap_or(usize::MAX),
             stalled: Duration::from_millis(taken.command_max_ms),
             limits,
             to_core: to_core.clone(),
             log: log.clone(),
             stop: stop.clone(),
-            connected: Default::default(),
             accepted: Default::default(),
             admission: admission.clone(),
         });
-        for bound in durus {
-            tasks.spawn(clients::accept(durus_port.clone(), bound));
+        for (bound, rules) in durus {
+            tasks.spawn(durus_listener::accept(durus_port.clone(), bound, rules));
         }
         let peer_port = PeerPort {
             book: book.clone(),
@@ -311,8 +313,6 @@ impl Outlets {
             tasks.spawn(host_socket::accept(peer_port.clone(), host));
         }
         tasks.spawn(listener::accept(peer_port, peer));
-        let http =
-            HttpPort { listener: http, places: Places::default(), admission, log: log.clone() };
         tasks.spawn(serve_pages(pages(gateway.clone()), http, stop.clone(), log.clone()));
         let clients = Replies::new(clients, to_core.clone());
         let jobs = Jobs::new(disk, to_core, log.clone());
@@ -393,34 +393,42 @@ fn ends(reason: String, failed: bool, again: bool) -> ControlFlow<Exit> {
 
 /// All listening sockets of this node.
 struct Bindings {
-    durus: Vec<Bound>,
+    durus: Vec<(Bound, Rules)>,
     peer: TcpListener,
-    http: TcpListener,
+    http: HttpPort,
     host: Option<HostListener>,
 }
 
 async fn bind_all(
     config: &Config,
     passed: Vec<Passed>,
+    admission: &Arc<Admission>,
     log: &Logger,
-) -> Result<Bindings, BindError> {
+) -> Result<Bindings, ServeError> {
     let listen = &config.listen;
     let peer = bind::tcp("listen.peer", &listen.peer).await?;
-    let http = bind::tcp("listen.http", &listen.http).await?;
+    let http = HttpPort::bind(config, admission.clone(), log).await?;
     let host = host_socket::bind(config, log)?;
     let mut durus = Vec::new();
     if !passed.is_empty() {
         info!(log, "systemd has opened the sockets for Durus clients: listen.durus is not used");
     }
     for (number, one) in (1..).zip(passed) {
-        durus.push(bind::passed(number, one)?);
+        durus.push((bind::passed(number, one)?, Rules::default()));
     }
     if durus.is_empty() {
         for address in &listen.durus {
-            durus.push(bind::durus(address, &listen.unix).await?);
+            durus.push((
+                bind::durus("listen.durus", address, &listen.unix).await?,
+                Rules::default(),
+            ));
         }
     }
-    for bound in &durus {
+    for listener in &config.listeners {
+        let bound = bind::durus("listener.address", &listener.address, &listen.unix).await?;
+        durus.push((bound, Rules::of(listener, &config.cluster, log)?));
+    }
+    for (bound, _) in &durus {
         info!(log, "listening for Durus clients"; "listener" => &bound.name);
     }
     info!(log, "listening for nodes and ctl"; "listener" => &listen.peer);
@@ -430,9 +438,7 @@ async fn bind_all(
 
 async fn serve_pages(pages: axum::Router, readers: HttpPort, stop: StopSeen, log: Logger) {
     let stopped = stop.clone();
-    let serving = axum::serve(readers, pages)
-        .with_graceful_shutdown(async move { stopped.seen().await })
-        .into_future();
+    let serving = readers.serve(pages, async move { stopped.seen().await });
     // A reader that does not read its page must not keep the node running, so serving ends a moment after the node was
     // told to stop.
     let result = tokio::select! {

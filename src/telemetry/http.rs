@@ -21,8 +21,11 @@ use crate::proto::admin::{self, AdminReply, AdminRequest};
 
 /// Load balancers ask often and give up early, so a core that needs longer counts as failed.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Needs no other files, since nothing else may be available when somebody looks at it.
+/// Needs no other server, since nothing else may be available when somebody looks at it.
 const PAGE: &str = include_str!("page.html");
+/// Not inside the page, so that browsers can be told to run nothing that is inside it.
+const SCRIPT: &str = include_str!("page.js");
+const STYLE: &str = include_str!("page.css");
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The pages. `ask` sends a request to this node's core. `more` returns further metrics of this process.
@@ -40,6 +43,11 @@ where
     };
     Router::new()
         .route("/", page(async |_: State<A>| Html(PAGE)))
+        .route(
+            "/page.js",
+            page(async || ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], SCRIPT)),
+        )
+        .route("/page.css", page(async || ([(header::CONTENT_TYPE, "text/css")], STYLE)))
         .route("/status", page(async |State(ask): State<A>| raw_status(ask).await))
         .route("/metrics", page(metrics))
         .route("/master", page(async |State(ask): State<A>| judge(ask, is_master).await))

@@ -145,11 +145,12 @@ async fn metrics_are_prometheus_text() {
 }
 
 #[tokio::test]
-async fn the_page_needs_no_other_files() {
+async fn the_page_needs_no_other_server() {
     let (code_, head, body) = get(&view(2), "/").await;
     assert_eq!(code_, 200);
     assert!(head.contains("content-type: text/html"), "{head}");
-    assert!(body.contains("fetch(\"/status\""));
+    let body = body + &get(&view(2), "/page.js").await.2 + &get(&view(2), "/page.css").await.2;
+    assert!(body.contains("color-scheme") && body.contains("fetch(\"/status\""));
     assert!(!body.contains("http://") && !body.contains("https://"));
 }
 

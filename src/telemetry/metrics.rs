@@ -279,7 +279,8 @@ pub fn limits(all: &[(&'static str, f64, u64)]) -> String {
 pub fn denied(all: &[(&'static str, u64)]) -> String {
     let mut out = Exposition::default();
     const DENIED: &str = "packmaster_denied_connections_total";
-    let help = "Connections from addresses that [listen.allow] does not list.";
+    let help =
+        "Connections that were refused for their address, their certificate or their greeting.";
     let _ = writeln!(out.0, "# HELP {DENIED} {help}\n# TYPE {DENIED} counter");
     for (port, count) in all {
         out.labelled(DENIED, "port", port, *count as f64);

@@ -4,6 +4,7 @@
 //! full, the caller waits. Libraries log through `log`, which slog's global scope brings into the same place, but only
 //! warnings and errors.
 
+pub mod access;
 pub mod http;
 mod metrics;
 #[cfg(test)]

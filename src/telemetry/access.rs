@@ -1,0 +1,60 @@
+//! Which reader gets which page, and the headers of all answers.
+//!
+//! A page is for administrators unless the configuration lists it as open, so a new page is closed by default.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::{HeaderValue, StatusCode};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+
+/// Strict-Transport-Security is missing on purpose: it would apply to all other ports of the host as well.
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; base-uri 'none'; \
+         form-action 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("x-frame-options", "DENY"),
+    ("referrer-policy", "no-referrer"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+
+const FORBIDDEN: &str = "This page is for administrators. Add your address to http.administrators in the node's \
+    configuration, or show an administrator's certificate (deploy/CLIENTS.md).\n";
+
+/// What the connection says about a reader. No header of a request changes it.
+#[derive(Clone, Copy)]
+pub struct Reader {
+    pub is_administrator: bool,
+}
+
+/// `open` are the paths that everybody may read.
+pub fn protect(pages: Router, open: &[String]) -> Router {
+    pages.layer(from_fn_with_state(Arc::<[String]>::from(open), answer))
+}
+
+async fn answer(
+    State(open): State<Arc<[String]>>,
+    ConnectInfo(reader): ConnectInfo<Reader>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let is_open = open.iter().any(|path| path == request.uri().path());
+    let mut response = match reader.is_administrator || is_open {
+        true => next.run(request).await,
+        false => (StatusCode::FORBIDDEN, FORBIDDEN).into_response(),
+    };
+    // The reason may contain chains, addresses and paths.
+    if !reader.is_administrator && response.status().is_server_error() {
+        response = (response.status(), "unavailable\n").into_response();
+    }
+    for (name, value) in HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
