@@ -34,6 +34,7 @@ use super::sockets::{StopSeen, tune};
 use super::strangers::{PLACES, Place, Places};
 use crate::admin::shell::{printable, quoted};
 use crate::config::host_and_port;
+use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{AdminReply, AdminRequest, Outcome};
 use crate::proto::control::{Hello, Lane, OddityKind, PeerMessage};
 use crate::security::{Guard, HandshakeError, Identity, Opener, Role, Shown, Socket};
@@ -482,6 +483,7 @@ pub(super) async fn answer_admin(
     {
         let mut request: AdminRequest = frame::decode("admin request", frame)?;
         request.asked_by = shown.asked_by(&request.asked_by);
+        make_printable(&mut request);
         let reply = match shown.refuse(&request) {
             None => port.gateway.ask(request).await,
             Some(message) => {
@@ -493,6 +495,19 @@ pub(super) async fn answer_admin(
         send(frames.stream(), &reply).await?;
     }
     Ok(())
+}
+
+/// A reason goes into the history and the logs, where control characters could forge lines or command a terminal.
+fn make_printable(request: &mut AdminRequest) {
+    let reason = match &mut request.verb {
+        Some(Verb::Promote(it)) => &mut it.reason,
+        Some(Verb::AddMember(it)) => &mut it.reason,
+        Some(Verb::RemoveMember(it)) => &mut it.reason,
+        Some(Verb::SetMember(it)) => &mut it.reason,
+        Some(Verb::ReplaceDisk(it)) => &mut it.reason,
+        _ => return,
+    };
+    *reason = printable(reason);
 }
 
 pub(super) async fn send(
