@@ -59,3 +59,13 @@ fn raft_log() {
 fn shelf() {
     replay("shelf");
 }
+
+#[test]
+fn certificate() {
+    replay("certificate");
+}
+
+#[test]
+fn greeting() {
+    replay("greeting");
+}

@@ -13,6 +13,7 @@ use super::agreed;
 use super::book::{self, Book};
 use super::identity::IdentityError;
 use super::tokens::Tokens;
+use crate::admin::shell::printable;
 use crate::config::{Config, Member, host_and_port};
 use crate::proto::control;
 use crate::proto::control::{Hello, Lane};
@@ -184,7 +185,8 @@ impl Me {
         }
         Err(HelloError::NotThatNode {
             shown: shown.clone(),
-            name: name.to_owned(),
+            // A node that is no member has chosen it.
+            name: printable(name),
             cluster: cluster.clone(),
         })
     }

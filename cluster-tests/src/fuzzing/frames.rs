@@ -110,14 +110,10 @@ fn split(mut stream: &[u8]) -> (Vec<&[u8]>, &[u8]) {
     (frames, stream)
 }
 
-fn check_hello(frame: &Bytes) {
-    let Ok(hello) = frame::decode::<Hello>("hello", frame.clone()) else { return };
-    static CONFIG: OnceLock<Config> = OnceLock::new();
-    let config =
-        CONFIG.get_or_init(|| Config::parse(EXAMPLE, "example", &[]).expect("the example"));
+pub(super) fn first_node(config: &Config) -> Me {
     let (node, boot) = (NodeId(1), BootId(7));
     let (cluster, agreed) = (config.cluster.clone(), Arc::default());
-    let me = Me {
+    Me {
         cluster,
         node,
         name: String::new(),
@@ -129,7 +125,15 @@ fn check_hello(frame: &Bytes) {
         tokens: Default::default(),
         member: Arc::default(),
         moved: Arc::default(),
-    };
+    }
+}
+
+fn check_hello(frame: &Bytes) {
+    let Ok(hello) = frame::decode::<Hello>("hello", frame.clone()) else { return };
+    static CONFIG: OnceLock<Config> = OnceLock::new();
+    let config =
+        CONFIG.get_or_init(|| Config::parse(EXAMPLE, "example", &[]).expect("the example"));
+    let me = first_node(config);
     match me.admit(&hello, &Book::new(config)) {
         Ok(Visitor::Peer { node, disk_uuid, .. }) => {
             assert!(node.0 == 2 || node.0 == 3, "node {node} was admitted");

@@ -8,15 +8,18 @@
 //! * `peer`: messages of peers to one node of three, at any moment of that cluster's recorded life
 //! * `shelf`: data files of any bytes, and damaged valid ones, compared with a separate reader (`judge`)
 //! * `frames`: frames, hello, and every message by itself
+//! * `certificate`, `greeting`: whom a certificate names, and as whom its owner is accepted
 //! * `raft_log`: the two files of the Raft log and the promise, damaged
 //! * `config`: configuration files
 //!
 //! `machine` is a shell around a production core that does only what it is told. Nothing here draws a random number or
 //! reads a clock, so the same input always does the same. The checkers share no code with what they check.
 
+pub mod certificate;
 pub mod config;
 pub mod durus;
 pub mod frames;
+pub mod greeting;
 pub mod judge;
 pub mod machine;
 pub mod peer;
@@ -30,10 +33,12 @@ pub mod shelf;
 pub type Target = fn(&[u8]);
 
 /// Every target, with the name of its corpus.
-pub const TARGETS: [(&str, Target); 6] = [
+pub const TARGETS: [(&str, Target); 8] = [
+    ("certificate", certificate::run),
     ("config", config::run),
     ("durus", durus::run),
     ("frames", frames::run),
+    ("greeting", greeting::run),
     ("peer", peer::run),
     ("raft_log", raft_log::run),
     ("shelf", shelf::run),

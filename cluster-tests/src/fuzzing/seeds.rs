@@ -23,9 +23,11 @@ pub type Seed = (String, Vec<u8>);
 /// All seeds, by the name of their target.
 pub fn all() -> BTreeMap<&'static str, Vec<Seed>> {
     BTreeMap::from([
+        ("certificate", super::certificate::seeds()),
         ("config", config()),
         ("durus", durus()),
         ("frames", frames()),
+        ("greeting", super::greeting::seeds()),
         ("peer", peer()),
         ("raft_log", raft_log()),
         ("shelf", files()),
