@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::clock::monotonic;
-use cluster_tests::cluster::Cluster;
+use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::load::Load;
 use cluster_tests::status::Status;
 
@@ -19,7 +19,7 @@ const BETWEEN: Duration = Duration::from_millis(400);
 
 #[test]
 fn twenty_kills_lose_no_acknowledged_commit() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().tls().start();
     let mut load = Load::start(&cluster, false);
     for round in 1..=20 {
         let master = cluster.master();
@@ -75,7 +75,7 @@ fn a_frozen_master_acknowledges_nothing() {
 
 #[test]
 fn clients_do_not_notice_promotes() {
-    let cluster = Cluster::start();
+    let cluster = Builder::default().tls().start();
     let mut load = Load::start(&cluster, true);
     for round in 0..6 {
         let master = cluster.master();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use cluster_tests::chaincheck::{Kind, assert_same_bytes, check_file};
 use cluster_tests::clock::monotonic;
-use cluster_tests::cluster::Cluster;
+use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::load::Load;
 use cluster_tests::python;
 use cluster_tests::status::Status;
@@ -204,7 +204,7 @@ fn load_some(cluster: &Cluster, node: usize) {
 
 #[test]
 fn a_pack_completes_although_the_master_is_killed() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Builder::default().tls().start();
     let made = garbage(&cluster, 0, GARBAGE);
     let load = Load::start(&cluster, false);
     for number in 2..5 {
