@@ -1,0 +1,149 @@
+//! What TLS between the nodes costs: `cargo bench --workspace --bench tls [-- PART...]`.
+//!
+//! * `clients`: commits and loads at the master of a cluster without TLS (A) and of one with it (B)
+//! * `failover`: the pause after kill -9 of the master, in the same two clusters
+//! * `storm`: clients of a cluster with TLS, without (A) and with (B) 1,000 handshakes a second on the master's peer port
+//!
+//! A and B take turns, in changing order. Printed are their medians, and the median, least and greatest ratio of the
+//! pairs. The last line of the output has all figures as JSON.
+
+#[expect(dead_code, reason = "the bench `failover` uses the other kinds of faults")]
+mod pause;
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use cluster_tests::binary::packmaster;
+use cluster_tests::client::Busy;
+use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::journal::median;
+use packmaster::security::Credentials;
+use serde_json::{Value, json};
+
+const CLIENT_PAIRS: usize = 9;
+const FAILOVER_PAIRS: usize = 15;
+const STORM_PAIRS: usize = 3;
+const STORM_THREADS: usize = 8;
+const HANDSHAKE_EVERY: Duration = Duration::from_millis(1);
+
+fn main() {
+    // cargo adds the argument --bench.
+    let parts: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
+    let is_wanted = |part: &str| parts.is_empty() || parts.iter().any(|it| it == part);
+    let mut clusters = [Cluster::start(), Builder::default().tls().start()];
+    clusters.iter().for_each(pause::make_root);
+    println!(
+        "{:<34} {:>10} {:>10} {:>6} {:>6} {:>6}  target",
+        "medians", "A", "B", "B/A", "min", "max"
+    );
+    let mut rows = Vec::new();
+    // First, while the files are small and a node starts fast.
+    if is_wanted("failover") {
+        rows.push(paired("failover, ms", "B-A <= 2", FAILOVER_PAIRS, |which| {
+            let round = pause::round(&mut clusters[which], pause::Mode::Kill);
+            assert_eq!(round.errors, 0, "a client of another node has failed");
+            round.pause * 1e3
+        }));
+    }
+    if is_wanted("clients") {
+        for (what, target, workload, clients) in [
+            ("commits/s, 1 client", ">= 0.90", "commit", 1),
+            ("commits/s, 16 clients", ">= 0.85", "commit", 16),
+            ("loads/s, 16 clients", "1", "load", 16),
+        ] {
+            rows.push(paired(what, target, CLIENT_PAIRS, |which| {
+                drive(&clusters[which], workload, clients, 1, "/requests_per_second")
+            }));
+        }
+    }
+    if is_wanted("storm") {
+        for workload in ["commit", "load"] {
+            let what = format!("storm: {workload}, 4 clients, 99 % ms");
+            let p99 = |seconds| drive(&clusters[1], workload, 4, seconds, "/latency_ms/p99");
+            rows.push(paired(&what, "<= 2", STORM_PAIRS, |which| match which {
+                0 => p99(4),
+                _ => in_storm(&clusters[1], || p99(10)),
+            }));
+        }
+    }
+    clusters.into_iter().for_each(Cluster::finish);
+    println!("{}", json!({ "benchmark": "tls", "rows": rows }));
+}
+
+/// `measure` gets 0 for A and 1 for B.
+fn paired(what: &str, target: &str, pairs: usize, mut measure: impl FnMut(usize) -> f64) -> Value {
+    let mut figures = [Vec::new(), Vec::new()];
+    for which in (0..pairs).flat_map(|pair| [pair % 2, (pair + 1) % 2]) {
+        figures[which].push(measure(which));
+    }
+    let [a, b] = figures;
+    let mut ratios: Vec<f64> = a.iter().zip(&b).map(|(a, b)| b / a).collect();
+    ratios.sort_by(f64::total_cmp);
+    let (least, most) = (ratios[0], ratios[pairs - 1]);
+    let [a, b, ratio] = [a, b, ratios].map(median);
+    println!("{what:<34} {a:>10.3} {b:>10.3} {ratio:>6.2} {least:>6.2} {most:>6.2}  {target}");
+    json!({ "what": what, "a": a, "b": b, "ratio": ratio, "least": least, "most": most })
+}
+
+fn drive(cluster: &Cluster, workload: &str, clients: u32, seconds: u32, figure: &str) -> f64 {
+    let master = cluster.nodes[cluster.master()].durus;
+    let output = Command::new(packmaster())
+        .args(["bench", "--output=json", "--objects=1000", "--workload", workload])
+        .args([
+            format!("--address={master}"),
+            format!("--clients={clients}"),
+            format!("--time={seconds}s"),
+        ])
+        .output()
+        .expect("start the driver");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let answer: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    answer.pointer(figure).and_then(Value::as_f64).expect("the figure")
+}
+
+/// Strangers repeat one ClientHello. The node exchanges keys and signs for each, while the strangers compute nothing, and
+/// so take little from the processors that they share with it here.
+fn in_storm(cluster: &Cluster, measure: impl FnOnce() -> f64) -> f64 {
+    let (to, hello) = (cluster.nodes[cluster.master()].peer, client_hello(cluster));
+    let (began, count) = (Instant::now(), Arc::new(AtomicU32::new(0)));
+    let storm = Busy::start((0..STORM_THREADS).map(|_| {
+        let (hello, count) = (hello.clone(), count.clone());
+        move || {
+            let due = HANDSHAKE_EVERY * count.fetch_add(1, Ordering::Relaxed);
+            thread::sleep(due.saturating_sub(began.elapsed()));
+            begin_handshake(to, &hello);
+        }
+    }));
+    let figure = measure();
+    storm.finish();
+    let rate = f64::from(count.load(Ordering::Relaxed)) / began.elapsed().as_secs_f64();
+    eprintln!("  the node answered {rate:.0} handshakes a second");
+    figure
+}
+
+fn begin_handshake(to: SocketAddr, hello: &[u8]) {
+    let mut stream = TcpStream::connect(to).expect("connect");
+    stream.write_all(hello).expect("send a ClientHello");
+    let mut first = [0];
+    stream.read_exact(&mut first).expect("read the answer");
+    assert_eq!(first, [0x16], "the answer is no handshake");
+}
+
+/// What `ctl` sends first.
+fn client_hello(cluster: &Cluster) -> Vec<u8> {
+    let credentials = Credentials::load(cluster.certificate.as_deref()).expect("a certificate");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("listen");
+    let stream = TcpStream::connect(listener.local_addr().expect("an address")).expect("connect");
+    // It fails when this function returns.
+    thread::spawn(move || credentials.connect("", stream).is_ok());
+    let (mut stream, mut hello) = (listener.accept().expect("accept").0, vec![0; 5]);
+    stream.read_exact(&mut hello).expect("read the head of a record");
+    hello.resize(5 + usize::from(u16::from_be_bytes([hello[3], hello[4]])), 0);
+    stream.read_exact(&mut hello[5..]).expect("read the record");
+    hello
+}
