@@ -1,5 +1,7 @@
 //! Who may speak on the peer port: clusters with TLS and stock clients, and everybody who must be refused, with the reason.
 
+mod attacks;
+
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -195,7 +197,7 @@ fn roles(cluster: &mut Cluster, certs: &Certificates) {
 
 /// The commands of deploy/SECURITY.md for other authorities, and another administrator.
 fn with_openssl(dir: &Path) {
-    let guide = include_str!("../../deploy/SECURITY.md");
+    let guide = include_str!("../../../deploy/SECURITY.md");
     let script = guide.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next());
     let script = script.expect("the guide has a script").replace("shop", "test");
     let script = script + "certify bob spiffe://test/viewer/bob clientAuth\n";
