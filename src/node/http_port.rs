@@ -1,7 +1,7 @@
 //! The connections of the HTTP port: who may connect, TLS, and who is an administrator. `telemetry::access` decides what
 //! each reader gets.
 //!
-//! Load balancers may keep their connections open, but a connection without any traffic is closed after two minutes.
+//! Load balancers may keep their connections open, but a connection is closed after two minutes without an answer.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ use crate::config::{Config, Http};
 use crate::security::{Callers, PortTls, Socket};
 use crate::telemetry::access::{self, Reader};
 
-/// Time limit for an HTTP connection without traffic. Longer than the interval of any monitoring.
+/// Time limit for an HTTP connection without an answer. Longer than the interval of any monitoring.
 const IDLE: Duration = Duration::from_secs(120);
 
 /// The HTTP port, which accepts connections according to `Places`.
@@ -167,7 +167,7 @@ impl HttpStream {
         }
     }
 
-    /// Data was sent or received.
+    /// Data was sent. What is received does not count, or a request that never ends would keep its connection.
     fn moves(&mut self) {
         self.idle.as_mut().reset(Instant::now() + IDLE);
     }
@@ -180,11 +180,7 @@ impl AsyncRead for HttpStream {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.may_stay(task)?;
-        let read = Pin::new(&mut self.stream).poll_read(task, into);
-        if read.is_ready() {
-            self.moves();
-        }
-        read
+        Pin::new(&mut self.stream).poll_read(task, into)
     }
 }
 
