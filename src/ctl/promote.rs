@@ -185,7 +185,7 @@ mod tests {
     }
 
     fn args(node: &str, dry_run: bool) -> Args {
-        Args { node: node.into(), dry_run, force: false, reason: String::new() }
+        Args { node: node.into(), dry_run, force: false, accept_loss: false, reason: String::new() }
     }
 
     #[test]
