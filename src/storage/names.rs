@@ -147,6 +147,7 @@ fn put_back(
     let again = format!("{name}{AGAIN}");
     // An earlier check may have led the handles to the copy, and failed after that.
     if !file.is_named(&again)? {
+        make_room(disk, &again, file.len()?)?;
         copy(disk, file, &again)?;
         file.lead_to(&again)?;
     }
@@ -156,6 +157,21 @@ fn put_back(
     disk.rename(&again, name)?;
     disk.sync_dir()?;
     Ok(true)
+}
+
+/// A copy that does not fit must not be begun. It would fill the disk, and the next append would stop the process that has the last handle.
+fn make_room(disk: &dyn Disk, copy: &str, bytes: u64) -> Result<(), DiskError> {
+    if disk.exists(copy)? {
+        disk.remove(copy)?;
+    }
+    if disk.free_bytes().unwrap_or(u64::MAX) >= bytes {
+        return Ok(());
+    }
+    Err(DiskError::Io {
+        verb: "write",
+        name: copy.into(),
+        source: std::io::ErrorKind::StorageFull.into(),
+    })
 }
 
 /// Copies the file and compares the copy. The content is durable when this returns, but not the name.
