@@ -67,8 +67,6 @@ pub const SLAVE_STALLED_MS: u64 = 1000;
 pub const VOTER_AGAIN_MS: u64 = 30_000;
 /// A node that was asked to stop hands over first, and stops after this long in any case.
 pub const STOP_PATIENCE_MS: u64 = 5000;
-/// Decisions older than this are not logged: a node that starts reads old ones again.
-pub const OLD_DECISION_US: u64 = 60_000_000;
 
 // ---- heartbeats, status and administrators' requests ----
 

@@ -10,6 +10,7 @@ pub mod control;
 pub mod delays;
 pub mod durus;
 mod failover;
+pub mod milestones;
 pub mod mutants;
 pub mod node {
     //! The process around the core is in the other crate.

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const PURE: [&str; 15] = [
+const PURE: [&str; 16] = [
     "admin",
     "control",
     "delays.rs",
     "durus",
     "failover",
+    "milestones.rs",
     "node/core",
     "pack",
     "plausible.rs",
@@ -82,7 +83,7 @@ fn pure_modules_are_pure() {
 /// The table of pure modules in ARCHITECTURE.md says which others each of them uses.
 #[test]
 fn the_table_names_what_each_module_uses() {
-    const ALL_USE: [&str; 3] = ["delays", "mutants", "work"];
+    const ALL_USE: [&str; 4] = ["delays", "milestones", "mutants", "work"];
     let src = src();
     let text = fs::read_to_string(src.join("ARCHITECTURE.md")).expect("the architecture");
     let table = text.lines().skip_while(|line| !line.ends_with("| uses |")).skip(2);

@@ -11,6 +11,7 @@ use super::requests::Answer;
 use super::session::{Commit, Reading, Waiting};
 use super::sessions::{Sessions, Waiter};
 use super::wire;
+use crate::milestones::{self, Command, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Oid, Seq};
 
@@ -175,6 +176,8 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
+        let command = Command::Commit(self.commit_id(commit.id), commit.seq);
+        milestones::reach(Milestone::Answered(command, self.sessions[&conn].waiting_since));
         self.requests.remove(&commit.id);
         self.commit_bytes -= commit.bytes;
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");

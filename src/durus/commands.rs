@@ -12,8 +12,9 @@ use super::session::{Commit, Reading, Spent, Unanswered, Waiting};
 use super::sessions::{Sessions, Waiter};
 use super::wire::{self, Command};
 use crate::delays::PROMPT_MS;
+use crate::milestones::{self, Conflict, Milestone};
 use crate::mutants::{self, Mutant};
-use crate::types::{ConnId, Now, Oid};
+use crate::types::{CommitId, ConnId, Now, Oid};
 use crate::work;
 
 /// While a session waits for its next share of work, nothing more is read from its client if it has sent this much.
@@ -128,6 +129,9 @@ impl Sessions {
         else {
             return Ok(false);
         };
+        if let Some((command, since)) = session.timed.take() {
+            milestones::reach(Milestone::Answered(command, since));
+        }
         let held = session.draining.is_some() || session.must_drain(&self.limits);
         if (held || session.spent.is_all()) && !session.buffer.is_empty() {
             session.waiting = Some(Waiting::Commands);
@@ -149,6 +153,12 @@ impl Sessions {
                 session.pipelines |= !session.buffer.is_empty();
                 session.spent.commands += 1;
                 session.arriving = (now, session.buffer.len() as u64);
+                session.timed = match &command {
+                    Command::Load(_) => Some((milestones::Command::Load(1), now)),
+                    Command::Bulk(oids) => Some((milestones::Command::Load(oids.len()), now)),
+                    Command::Sync => Some((milestones::Command::Sync, now)),
+                    _ => None,
+                };
                 self.execute(conn, command, now, view, out).map(|()| true)
             }
             None => {
@@ -420,6 +430,7 @@ impl Sessions {
             }
             session.invalid.forget_ahead(conn, &self.log);
             self.release(conn, out);
+            milestones::conflict(CommitId::NONE, Conflict::Aborted);
             return Ok(());
         }
         let records = Arc::new(wire::split_records(&data, &self.limits)?);

@@ -21,6 +21,7 @@ use roaring::RoaringTreemap;
 
 use super::close::Malformed;
 use super::oids::{Exists, OidPool, OidUse, SessionKey};
+use crate::milestones::{self, Conflict};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{self, RecordError, ShelfError};
 use crate::types::{CommitId, Oid, Seq};
@@ -255,6 +256,7 @@ impl CommitChecker {
         };
         let gone = gone(request, &oids, ground)?;
         if !gone.is_empty() {
+            milestones::conflict(request.commit_id, Conflict::Packed);
             let why = format!("uses {} objects that a pack removed", gone.len());
             return Ok(CommitCheck::Conflict { why, dead: gone, changed_by: Seq(0) });
         }
@@ -281,6 +283,7 @@ impl CommitChecker {
     fn changed(&self, request: &CommitRequest<'_>, writes: &RoaringTreemap) -> Option<CommitCheck> {
         let base = request.ahead.map_or(request.base, |ahead| ahead.max(request.base));
         if base < self.changes_after {
+            milestones::conflict(request.commit_id, Conflict::TooOld);
             let after = self.changes_after;
             let why = format!("based on {base}, changes are remembered after {after}");
             return Some(conflict(&why, Seq(0)));
@@ -295,8 +298,10 @@ impl CommitChecker {
             work::records(oids.len());
             for oid in oids.iter() {
                 let hit = if writes.contains(oid.0) {
+                    milestones::conflict(request.commit_id, Conflict::Write);
                     "writes"
                 } else if read.is_some_and(|read| read.contains(oid.0)) {
+                    milestones::conflict(request.commit_id, Conflict::Read);
                     "may have read"
                 } else {
                     continue;

@@ -10,8 +10,9 @@ use super::node::{SessionAction, Unread, View};
 use super::session::{Bulk, OIDS_AT_ONCE, Reading, Session, Unanswered, Waiting};
 use super::sessions::Sessions;
 use super::wire;
+use crate::milestones::{self, Conflict};
 use crate::mutants::{self, Mutant};
-use crate::types::{ConnId, Now, Oid};
+use crate::types::{CommitId, ConnId, Now, Oid};
 use crate::work;
 
 /// Longer records are sent in a buffer of their own, not copied.
@@ -130,6 +131,9 @@ impl Answers {
     }
 
     fn miss(&mut self, status: u8) {
+        if status == wire::INVALID {
+            milestones::conflict(CommitId::NONE, Conflict::StaleLoad);
+        }
         self.last.extend_from_slice(&[status]);
     }
 

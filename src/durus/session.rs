@@ -9,6 +9,7 @@ use super::close::{Access, CloseReason, Limits};
 use super::invalidations::{ChangeLog, Invalidations};
 use super::node::SessionAction;
 use super::unused::UnusedOids;
+use crate::milestones;
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
 
@@ -144,6 +145,8 @@ pub(super) struct Session {
     pub counted: u64,
     pub waiting: Option<Waiting>,
     pub waiting_since: Now,
+    /// The load or sync that is not answered completely yet, and when it began.
+    pub timed: Option<(milestones::Command, Now)>,
     /// `C` was answered as of this seq, and the client's data has not arrived yet.
     pub commit_base: Option<Seq>,
     /// Epoch and seq of the newest uncommitted transaction that the client was told of with this answer.
@@ -217,6 +220,7 @@ impl Session {
             counted: 0,
             waiting: None,
             waiting_since: now,
+            timed: None,
             commit_base: None,
             commit_ahead: None,
             ahead_touches: false,

@@ -461,7 +461,7 @@ impl Core {
         self.cx.decide_soon();
         self.cx.beat_soon();
         self.role.on_control_changed(before, &mut self.cx);
-        self.cx.tell_of_packs(before);
+        self.cx.tell_of_decisions(before);
         self.cx.check_elected_on_me();
         self.adopt_phase(before.mastership().map(|old| old.epoch));
         self.generations.on_pack_changed(&mut self.cx);

@@ -3,9 +3,10 @@
 use prost::Message;
 
 use crate::control::{self, Refusal, State};
-use crate::delays::{CAMPAIGN_STEP_MS, OLD_DECISION_US, PROPOSE_AGAIN_MS, Retry, YIELD_AGAIN_MS};
+use crate::delays::{CAMPAIGN_STEP_MS, PROPOSE_AGAIN_MS, Retry, YIELD_AGAIN_MS};
 use crate::failover::controller::View;
 use crate::failover::health::PeerStatus;
+use crate::milestones::{self, Decided, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::context::{Handled, bad};
@@ -285,23 +286,27 @@ impl Context {
         }
     }
 
-    /// Logs how a pack has ended, as the history says.
-    pub fn tell_of_packs(&self, before: &State) {
+    /// Reports what was decided since the state `before`.
+    pub fn tell_of_decisions(&self, before: &State) {
         self.tell_of_bases(before);
         if before.pack_again().is_none() && self.control.pack_again().is_some() {
             slog::info!(self.log, "pack: an election cancelled it; it starts again automatically");
         }
-        if self.control.rested() == before.rested() {
-            return;
-        }
-        let is_end = |what: &str| matches!(what, "generation" | "pack cancel");
-        let ended = self.control.history().rev().find(|decision| is_end(&decision.what));
-        // After its start a process applies old decisions again. They are not logged.
-        let age_us = |wall_us: u64| self.now.wall_us.saturating_sub(wall_us);
-        if let Some(decision) = ended.filter(|decision| age_us(decision.wall_us) < OLD_DECISION_US)
-        {
-            slog::info!(self.log, "pack: ended"; "what" => &decision.what, "why" => &decision.why,
-                "asked_by" => &decision.asked_by, "decision" => decision.number);
+        let known = before.history().next_back().map_or(0, |entry| entry.number);
+        for entry in self.control.history().filter(|entry| entry.number > known) {
+            let fencing = self.control.fencing().filter(|it| it.epoch == entry.epoch);
+            let member = entry.node.and_then(|id| self.control.member(id).or(before.member(id)));
+            milestones::reach(Milestone::Decided(Box::new(Decided {
+                number: entry.number,
+                wall_us: entry.wall_us,
+                epoch: entry.epoch,
+                what: entry.what.clone(),
+                why: entry.why.clone(),
+                asked_by: entry.asked_by.clone(),
+                node: member.map(|member| member.name.clone()),
+                clients_waited_us: entry.clients_waited_us,
+                reason: fencing.map(|it| it.reason),
+            })));
         }
     }
 

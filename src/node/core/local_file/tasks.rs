@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
+use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::events::Event;
@@ -125,6 +126,7 @@ impl Context {
         let oids: Vec<_> = tx.records.iter().map(|record| record.oid).collect();
         self.file.checker.noted(tx.meta.seq, tx.meta.commit_id, &oids);
         self.file.shelf.append(tx, bytes);
+        milestones::reach(Milestone::Appended(tx.meta.commit_id, tx.meta.seq));
     }
 
     /// Writes `bytes`, which must be everything that was appended since `offset`.
@@ -173,6 +175,7 @@ impl Context {
         }
         self.file.shelf.written_to(tip.offset);
         self.file.durable = tip;
+        milestones::reach(Milestone::Durable(tip.seq));
         self.tell(Event::Durable);
     }
 

@@ -2,6 +2,7 @@
 //! (`local_file::acknowledged`).
 
 use crate::durus::Answer;
+use crate::milestones::{self, Milestone};
 use crate::mutants;
 use crate::mutants::Mutant;
 use crate::node::core::context::Context;
@@ -38,6 +39,7 @@ impl Role {
         let done = master.in_flight.range(..=self.visible(cx)).filter(done);
         let done: Vec<(Seq, Asker)> = done.map(|(seq, asker)| (*seq, *asker)).collect();
         for (seq, asker) in done {
+            milestones::reach(Milestone::Acknowledged(seq));
             if let Some(master) = self.master() {
                 master.in_flight.remove(&seq);
             }

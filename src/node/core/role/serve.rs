@@ -9,6 +9,7 @@ use crate::delays::{ASK_AGAIN_MS, REGISTER_MS, Retry};
 use crate::durus::{
     Allocation, Answer, Ask, CommitAsk, CommitCheck, CommitRequest, Ground, Reservation, SessionKey,
 };
+use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::context::Handled;
@@ -349,6 +350,7 @@ impl Role {
         if self.answer_refused(&asker, cx) {
             return Ok(());
         }
+        milestones::reach(Milestone::Arrived(commit.commit_id));
         match self.unless_held(asker, commit, cx) {
             Some(commit) => self.judge_and_append(asker, commit, None, cx),
             None => Ok(()),
@@ -404,7 +406,7 @@ impl Role {
             CommitCheck::AlreadyCommitted(seq) => Answer::Committed(seq),
             CommitCheck::SendTouched => Answer::SendTouched,
             CommitCheck::Conflict { why, dead, changed_by } => {
-                slog::debug!(cx.log, "conflict"; "node" => asker.node.0, "why" => &why);
+                slog::debug!(cx.log, "conflict"; "trace" => %commit.commit_id, "node" => asker.node.0, "why" => &why);
                 Answer::Conflict { why, dead, changed_by }
             }
             CommitCheck::Refused(why) => Answer::Refused(why),
