@@ -1,0 +1,302 @@
+# promtool test rules alerts.test.yml
+# In each test the trouble begins at minute 20. The alert must be silent a minute before it is due, then fire, and clear in the end.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_verdict{job="packmaster",instance="db1"}
+        values: 1+0x19 2+0x39 1+0x120
+    alert_rule_test:
+      - {alertname: PackmasterUnavailable, eval_time: 20m}
+      - alertname: PackmasterUnavailable
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: packmaster}
+            exp_annotations:
+              summary: "packmaster takes no commits."
+              runbook_url: deploy/RUNBOOK.md#packmasterunavailable
+      - {alertname: PackmasterUnavailable, eval_time: 91m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_verdict{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x39 0+0x120
+    alert_rule_test:
+      - {alertname: PackmasterDegraded, eval_time: 24m}
+      - alertname: PackmasterDegraded
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "packmaster takes commits, but something is wrong."
+              runbook_url: deploy/RUNBOOK.md#packmasterdegraded
+      - {alertname: PackmasterDegraded, eval_time: 95m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: up{job="packmaster",instance="db1"}
+        values: 1+0x19 0+0x39 1+0x120
+    alert_rule_test:
+      - {alertname: PackmasterNodeDown, eval_time: 20m}
+      - alertname: PackmasterNodeDown
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: db1}
+            exp_annotations:
+              summary: "db1 does not answer Prometheus."
+              runbook_url: deploy/RUNBOOK.md#packmasternodedown
+      - {alertname: PackmasterNodeDown, eval_time: 91m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_elections_total{job="packmaster",instance="db1",reason="master_dead"}
+        values: 0+0x19 1+0x180
+      - series: packmaster_elections_total{job="packmaster",instance="db1",reason="promote"}
+        values: 0+1x200
+    alert_rule_test:
+      - {alertname: PackmasterFailover, eval_time: 19m}
+      - alertname: PackmasterFailover
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: info, job: packmaster, reason: master_dead}
+            exp_annotations:
+              summary: "The master of packmaster has failed: master_dead."
+              runbook_url: deploy/RUNBOOK.md#packmasterfailover
+      - {alertname: PackmasterFailover, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_failing{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x39 0+0x120
+    alert_rule_test:
+      - {alertname: PackmasterNodeFailing, eval_time: 20m}
+      - alertname: PackmasterNodeFailing
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: db1}
+            exp_annotations:
+              summary: "The disk of db1 is nearly full, hangs or is broken."
+              runbook_url: deploy/RUNBOOK.md#packmasternodefailing
+      - {alertname: PackmasterNodeFailing, eval_time: 91m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_peer_disk_full{job="packmaster",instance="db1",node="n3"}
+        values: 0+0x19 1+0x39 0+0x120
+    alert_rule_test:
+      - {alertname: PackmasterDiskFull, eval_time: 19m}
+      - alertname: PackmasterDiskFull
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: packmaster, node: n3}
+            exp_annotations:
+              summary: "n3 of packmaster has stopped because its disk is full."
+              runbook_url: deploy/RUNBOOK.md#packmasterdiskfull
+      - {alertname: PackmasterDiskFull, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_disk_free_bytes{job="packmaster",instance="db1"}
+        values: 101+0x19 99+0x39 101+0x120
+      - series: packmaster_pack_needs_bytes{job="packmaster",instance="db1"}
+        values: 100+0x200
+    alert_rule_test:
+      - {alertname: PackmasterNoSpaceForPack, eval_time: 34m}
+      - alertname: PackmasterNoSpaceForPack
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: db1}
+            exp_annotations:
+              summary: "db1 has too little free space for a pack."
+              runbook_url: deploy/RUNBOOK.md#packmasternospaceforpack
+      - {alertname: PackmasterNoSpaceForPack, eval_time: 105m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_packs_total{job="packmaster",instance="db1",outcome="cancelled"}
+        values: 0+0x19 1+0x180
+      - series: packmaster_packs_total{job="packmaster",instance="db1",outcome="done"}
+        values: 0+1x200
+    alert_rule_test:
+      - {alertname: PackmasterPackCancelled, eval_time: 19m}
+      - alertname: PackmasterPackCancelled
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: info, job: packmaster}
+            exp_annotations:
+              summary: "A pack of packmaster has failed or was cancelled."
+              runbook_url: deploy/RUNBOOK.md#packmasterpackcancelled
+      - {alertname: PackmasterPackCancelled, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_packing{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x399 0+0x120
+    alert_rule_test:
+      - {alertname: PackmasterPackSlow, eval_time: 379m}
+      - alertname: PackmasterPackSlow
+        eval_time: 380m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "A pack of packmaster has run for hours."
+              runbook_url: deploy/RUNBOOK.md#packmasterpackslow
+      - {alertname: PackmasterPackSlow, eval_time: 450m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_paused{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x89 0+0x120
+    alert_rule_test:
+      - {alertname: PackmasterPaused, eval_time: 79m}
+      - alertname: PackmasterPaused
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "Automatic failover of packmaster is still off."
+              runbook_url: deploy/RUNBOOK.md#packmasterpaused
+      - {alertname: PackmasterPaused, eval_time: 150m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_quarantined{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x39 0+0x120
+    alert_rule_test:
+      - {alertname: PackmasterQuarantined, eval_time: 24m}
+      - alertname: PackmasterQuarantined
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: db1}
+            exp_annotations:
+              summary: "db1 neither votes nor acknowledges."
+              runbook_url: deploy/RUNBOOK.md#packmasterquarantined
+      - {alertname: PackmasterQuarantined, eval_time: 95m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_rot_blocks_found_total{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x180
+    alert_rule_test:
+      - {alertname: PackmasterDamagedBlocks, eval_time: 19m}
+      - alertname: PackmasterDamagedBlocks
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: db1}
+            exp_annotations:
+              summary: "db1 has found damaged blocks in its file."
+              runbook_url: deploy/RUNBOOK.md#packmasterdamagedblocks
+      - {alertname: PackmasterDamagedBlocks, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_data_file_nameless{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x39 0+0x120
+    alert_rule_test:
+      - {alertname: PackmasterDataFileRemoved, eval_time: 19m}
+      - alertname: PackmasterDataFileRemoved
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: packmaster, instance: db1}
+            exp_annotations:
+              summary: "The data file of db1 was removed. Do not stop this node."
+              runbook_url: deploy/RUNBOOK.md#packmasterdatafileremoved
+      - {alertname: PackmasterDataFileRemoved, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_lost_transactions_total{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x180
+    alert_rule_test:
+      - {alertname: PackmasterTransactionsLost, eval_time: 19m}
+      - alertname: PackmasterTransactionsLost
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: packmaster}
+            exp_annotations:
+              summary: "packmaster has lost acknowledged transactions."
+              runbook_url: deploy/RUNBOOK.md#packmastertransactionslost
+      - {alertname: PackmasterTransactionsLost, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_fsync_duration_seconds_count{job="packmaster",instance="db1",file="data"}
+        values: 0+100x200
+      - series: packmaster_fsync_duration_seconds_bucket{job="packmaster",instance="db1",file="data",le="0.1"}
+        values: 0+95x19 1855+50x39 3900+95x140
+    alert_rule_test:
+      - {alertname: PackmasterSlowDisk, eval_time: 29m}
+      - alertname: PackmasterSlowDisk
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: db1}
+            exp_annotations:
+              summary: "More than a tenth of the syncs on db1 take over 100 ms."
+              runbook_url: deploy/RUNBOOK.md#packmasterslowdisk
+      - {alertname: PackmasterSlowDisk, eval_time: 100m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_commit_duration_seconds_count{job="packmaster",instance="db1"}
+        values: 0+100x200
+      - series: packmaster_commit_duration_seconds_bucket{job="packmaster",instance="db1",le="0.25"}
+        values: 0+95x19 1855+50x39 3900+95x140
+    alert_rule_test:
+      - {alertname: PackmasterSlowCommits, eval_time: 29m}
+      - alertname: PackmasterSlowCommits
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: db1}
+            exp_annotations:
+              summary: "More than a tenth of the commits through db1 take over 250 ms."
+              runbook_url: deploy/RUNBOOK.md#packmasterslowcommits
+      - {alertname: PackmasterSlowCommits, eval_time: 100m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_conflicts_total{job="packmaster",instance="db1",reason="write"}
+        values: 0+600x19 12400+1000x39 52000+600x140
+      - series: packmaster_commits_total{job="packmaster",instance="db1"}
+        values: 0+600x200
+    alert_rule_test:
+      - {alertname: PackmasterConflicts, eval_time: 29m}
+      - alertname: PackmasterConflicts
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "Clients of packmaster have more conflicts than commits."
+              runbook_url: deploy/RUNBOOK.md#packmasterconflicts
+      - {alertname: PackmasterConflicts, eval_time: 100m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_limit_hits_total{job="packmaster",instance="db1",limit="clients_max"}
+        values: 0+0x19 1+0x180
+    alert_rule_test:
+      - {alertname: PackmasterLimitExceeded, eval_time: 19m}
+      - alertname: PackmasterLimitExceeded
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: db1, limit: clients_max}
+            exp_annotations:
+              summary: "db1 has closed connections because of limits.clients_max."
+              runbook_url: deploy/RUNBOOK.md#packmasterlimitexceeded
+      - {alertname: PackmasterLimitExceeded, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_certificate_expires_seconds{job="packmaster",instance="db1"}
+        values: 2678400+0x19 2505600+0x39 2678400+0x120
+    alert_rule_test:
+      - {alertname: PackmasterCertificateExpires, eval_time: 19m}
+      - alertname: PackmasterCertificateExpires
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: db1}
+            exp_annotations:
+              summary: "The certificate of db1 expires within 30 days."
+              runbook_url: deploy/RUNBOOK.md#packmastercertificateexpires
+      - {alertname: PackmasterCertificateExpires, eval_time: 90m}

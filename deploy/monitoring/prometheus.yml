@@ -1,0 +1,13 @@
+# Scrapes a playground: prometheus --config.file deploy/monitoring/prometheus.yml --web.listen-address 127.0.0.1:9090
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+  external_labels:
+    # Where your people can read the directory deploy/. Alerts link to RUNBOOK.md in it.
+    runbooks: https://git.example.org/packmaster/deploy
+rule_files: [alerts.yml]
+scrape_configs:
+  # One job for each cluster, such as packmaster-shop.
+  - job_name: packmaster
+    static_configs:
+      - targets: ["127.0.0.1:4972", "127.0.0.1:4973", "127.0.0.1:4974"]
