@@ -124,7 +124,9 @@ fn forged_numbers_do_no_harm_and_their_sender_is_named() {
         assert!(!told.is_empty(), "{node}");
     }
     assert!(
-        cluster.metric(0, "packmaster_disbelieved{node=\"n2\"}").is_some_and(|times| times > 0)
+        cluster
+            .metric(0, "packmaster_disbelieved_total{node=\"n2\"}")
+            .is_some_and(|times| times > 0)
     );
     restart_all(&mut cluster);
     let after = cluster.wait_healthy();

@@ -67,8 +67,8 @@ fn large_commits_reach_all_nodes_also_one_that_was_down() {
         let flipped = status.nodes.iter().all(|node| node.generation == 2);
         (flipped && status.is_healthy() && status.is_level()).then_some(())
     });
-    let tail = cluster.metric(other, "packmaster_rebase_wire_bytes{method=\"tail\"}");
-    let base = cluster.metric(other, "packmaster_rebase_wire_bytes{method=\"base\"}");
+    let tail = cluster.metric(other, "packmaster_rebase_wire_bytes_total{method=\"tail\"}");
+    let base = cluster.metric(other, "packmaster_rebase_wire_bytes_total{method=\"base\"}");
     assert!(tail >= Some(21 * MIB), "only {tail:?} bytes of the old generation were fetched");
     assert_eq!(base, Some(0));
     cluster.finish();

@@ -40,7 +40,7 @@ fn commit_some(cluster: &Cluster, node: usize) {
 }
 
 fn wire(cluster: &Cluster, node: usize, method: &str) -> u64 {
-    let name = format!("packmaster_rebase_wire_bytes{{method=\"{method}\"}}");
+    let name = format!("packmaster_rebase_wire_bytes_total{{method=\"{method}\"}}");
     cluster.metric(node, &name).unwrap_or_else(|| panic!("no metric {name}"))
 }
 
@@ -104,7 +104,7 @@ impl Late {
         let wanted = self.base_len * permille / 1000;
         self.cluster.wait_for("a part of the base", PATIENCE_S, |cluster| {
             let bytes = cluster
-                .metric(self.late, "packmaster_rebase_wire_bytes{method=\"base\"}")
+                .metric(self.late, "packmaster_rebase_wire_bytes_total{method=\"base\"}")
                 .filter(|bytes| *bytes >= wanted)?;
             assert!(bytes < self.base_len, "the fetch ended too early for the test");
             Some(bytes)
@@ -123,7 +123,10 @@ impl Late {
         let status = wait_together(&self.cluster, 2);
         let last = status.nodes[self.late].rebases.last.clone().expect("a rebase");
         assert_eq!((last.method.as_str(), last.generation), ("base", 2), "{last:?}");
-        assert_eq!(self.cluster.metric(self.late, "packmaster_rebases{method=\"base\"}"), Some(1));
+        assert_eq!(
+            self.cluster.metric(self.late, "packmaster_rebases_total{method=\"base\"}"),
+            Some(1)
+        );
         assert_eq!(self.partials(), [""; 0]);
         commit_some(&self.cluster, self.late);
         self.cluster.wait_level();
@@ -195,7 +198,8 @@ fn a_node_killed_during_a_fetch_then_fetches_only_the_rest() {
     fixture.cluster.launch(late);
     fixture.arrives();
     let rest = wire(&fixture.cluster, late, "base");
-    let reused = fixture.cluster.metric(late, "packmaster_rebase_reused_bytes").expect("a metric");
+    let reused =
+        fixture.cluster.metric(late, "packmaster_rebase_reused_bytes_total").expect("a metric");
     println!("{fetched} bytes fetched before the kill; {reused} reused, {rest} fetched afterwards");
     assert_eq!(reused + rest, fixture.base_len, "every byte once");
     assert!(reused + UNDER_WAY * BLOCK >= fetched, "only {reused} of {fetched} bytes were reused");
@@ -238,7 +242,7 @@ fn a_fetch_continues_from_the_master_if_the_slave_is_killed() {
     let master = fixture.cluster.master();
     let slave = (0..3).find(|&i| i != master && i != fixture.late).expect("three nodes");
     let given = |fixture: &Late| {
-        fixture.cluster.metric(master, "packmaster_rebase_given_bytes").expect("a metric")
+        fixture.cluster.metric(master, "packmaster_rebase_given_bytes_total").expect("a metric")
     };
     assert_eq!(given(&fixture), 0);
     a_source_dies(&mut fixture, slave);

@@ -384,7 +384,7 @@ fn check_log(raw: RawLog) -> Result<Log> {
         "json" => LogFormat::Json,
         other => return Err(invalid("log.format", format!("{other:?} is neither text nor json"))),
     };
-    Ok(Log { level, format, file: raw.file })
+    Ok(Log { level, format, otlp: super::otlp::check(&raw)?, file: raw.file })
 }
 
 fn check_durability(durability: &str) -> Result<()> {

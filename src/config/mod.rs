@@ -10,6 +10,7 @@ mod command;
 mod host;
 mod join;
 mod networks;
+mod otlp;
 mod ports;
 mod protection;
 mod raw;
@@ -22,6 +23,7 @@ pub use address::{DurusAddress, host_and_port};
 pub use command::{Args, run};
 pub use host::{Finding, Host};
 pub use networks::{Allow, Networks};
+pub use otlp::Otlp;
 pub use ports::{Http, Listener};
 pub use raw::{
     RawAllow, RawConfig, RawCtl, RawHttp, RawLimits, RawListen, RawListener, RawListenerLimits,
@@ -153,6 +155,8 @@ pub struct Log {
     pub format: LogFormat,
     /// The log is appended to this file; None: standard error.
     pub file: Option<PathBuf>,
+    /// None: no traces are exported.
+    pub otlp: Option<Otlp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

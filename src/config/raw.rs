@@ -234,6 +234,10 @@ pub struct RawLog {
     pub format: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub otlp_endpoint: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub otlp_commits_one_in: Option<u64>,
 }
 
 /// Whether nothing in the table is set, so that it can be omitted.

@@ -10,6 +10,7 @@ pub mod client;
 mod config;
 mod generations;
 mod history;
+mod log;
 mod member;
 mod orphans;
 mod other_port;
@@ -87,6 +88,8 @@ enum Verb {
     Generations,
     /// Verify the nodes' files now, by their hash chains
     Verify(verify::Args),
+    /// Show the nodes' logs, or let them log more for a while
+    Log(log::Args),
     /// Copy the database, as it is or was, while commits continue
     Backup(backup::Args),
     /// Serve the database of an earlier moment, read-only
@@ -193,6 +196,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Config(verb) => config::run(&client, &verb),
         Verb::Generations => generations::run(&client),
         Verb::Verify(args) => verify::run(&client, &args),
+        Verb::Log(args) => log::run(&client, &args, output),
         Verb::Backup(args) => backup::run(&client, &args),
         Verb::At(args) => backup::at(&client, &args),
         Verb::Orphans(verb) => orphans::run(&client, &verb),

@@ -60,7 +60,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     Ok(answer(&asked, args.wait))
 }
 
-fn wanted<'a>(status: &'a Status, node: Option<&str>) -> Result<Vec<&'a NodeStatus>, Failure> {
+pub(super) fn wanted<'a>(
+    status: &'a Status,
+    node: Option<&str>,
+) -> Result<Vec<&'a NodeStatus>, Failure> {
     let Some(name) = node else {
         return Ok(status.nodes.iter().filter(|row| row.role != "witness").collect());
     };

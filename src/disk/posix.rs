@@ -524,7 +524,10 @@ impl DiskFile for PosixFile {
 
     fn sync(&self) -> Result<(), DiskError> {
         self.not_failed("sync")?;
-        self.inner.file().sync_data().map_err(|error| {
+        let began = std::time::Instant::now();
+        let synced = self.inner.file().sync_data();
+        crate::telemetry::metrics::note_fsync(&self.name, began.elapsed());
+        synced.map_err(|error| {
             self.inner.failed.store(true, Ordering::Release);
             failed("sync", &self.name)(error)
         })

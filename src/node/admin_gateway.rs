@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::core::io::Input;
 use super::reactor::InputSender;
 use crate::proto::admin::{AdminReply, AdminRequest, Outcome};
+use crate::telemetry::monitor::Monitor;
 
 /// The core normally answers much earlier, if only with an error. This limit is for a core that hangs.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -20,6 +21,7 @@ pub struct AdminGateway(Arc<Inner>);
 
 struct Inner {
     to_core: InputSender,
+    monitor: OnceLock<Arc<Monitor>>,
     next: AtomicU64,
     waiting: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
 }
@@ -44,13 +46,24 @@ impl Inner {
 
 impl AdminGateway {
     pub fn new(to_core: InputSender) -> AdminGateway {
-        let waiting = Mutex::default();
-        AdminGateway(Arc::new(Inner { to_core, next: AtomicU64::new(1), waiting }))
+        let (monitor, waiting) = Default::default();
+        AdminGateway(Arc::new(Inner { to_core, monitor, next: AtomicU64::new(1), waiting }))
+    }
+
+    /// From now on, `monitor` answers requests for the log and the metrics.
+    pub fn set_monitor(&self, monitor: Arc<Monitor>) {
+        self.0.monitor.get_or_init(|| monitor);
     }
 
     /// Sends a request to the core and waits for the answer.
     pub async fn ask(&self, message: AdminRequest) -> AdminReply {
-        self.ask_within(message, ANSWER_WITHIN).await
+        let ask_core = |message| self.ask_within(message, ANSWER_WITHIN);
+        if let Some(monitor) = self.0.monitor.get()
+            && let Some(reply) = monitor.answer(&message, ask_core).await
+        {
+            return reply;
+        }
+        ask_core(message).await
     }
 
     async fn ask_within(&self, message: AdminRequest, within: Duration) -> AdminReply {

@@ -32,7 +32,6 @@ use super::server::{
     stop_on_signals, stop_with_stdin,
 };
 use super::sockets::{Stop, StopSeen};
-use super::step_times::StepTimes;
 use super::threads;
 use super::whereabouts;
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
@@ -47,6 +46,8 @@ use crate::security::{Guard, SecurityError};
 use crate::shelf::Shelf;
 use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskError, synced};
+use crate::telemetry::metrics::{self, Exposition};
+use crate::telemetry::monitor::Monitor;
 use crate::telemetry::{self, Logging, TelemetryError};
 use crate::types::{BootId, Generation, NodeId, Now};
 use crate::work::Work;
@@ -97,9 +98,10 @@ pub(super) enum NodeError {
 }
 
 pub fn run(args: Args) -> ExitCode {
-    let begun = Config::load(&args.config, &args.overrides)
-        .map_err(NodeError::from)
-        .and_then(|config| Ok((activation::passed()?, telemetry::start(&config.log)?, config)));
+    let begun =
+        Config::load(&args.config, &args.overrides).map_err(NodeError::from).and_then(|config| {
+            Ok((activation::passed()?, telemetry::start(&config.log, &config.me().name)?, config))
+        });
     let (passed, logging, config) = match begun {
         Ok(all) => all,
         Err(error) => {
@@ -282,13 +284,20 @@ fn run_core(
     let limits = Limits::new(&config.limits, log.clone());
     let admission = Arc::new(Admission::new(&config.listen.allow, log.clone()));
     let clock = Clock::start();
-    let times = Arc::new(StepTimes::default());
-    let told_times = times.clone();
+    let (monitor, observer) = {
+        let (limits, admission, _inside) = (limits.clone(), admission.clone(), runtime.enter());
+        let more = move |out: &mut Exposition| {
+            metrics::process::limits(&limits.told(), out);
+            metrics::process::denied(&admission.denied(), out);
+        };
+        Monitor::start(&config, logging, Box::new(more))?
+    };
     let begin = || begin(&config, &process, (forming, new_disk), kept.take(), clock, log);
     let begun = when_there_is_space(&config, exit_with_stdin, log, begin)?;
     let Begun { prepared, boot, mut core, raft_log } = begun;
 
     let me = Me::new(&config, boot, prepared.known.disk_uuid)?;
+    let (_samples, sampling_ends) = tokio::sync::oneshot::channel();
     let parts = Parts {
         config: Arc::new(config),
         limits: limits.clone(),
@@ -299,19 +308,16 @@ fn run_core(
         disk: prepared.disk.clone(),
         raft_log: Box::new(raft_log),
         pages: Box::new(|gateway| {
+            gateway.set_monitor(monitor.clone());
             let ask = move |request| {
                 let gateway = gateway.clone();
                 async move { gateway.ask(request).await }
             };
-            let process = move || {
-                telemetry::limits_text(&limits.told())
-                    + &telemetry::denied_text(&admission.denied())
-                    + &telemetry::steps_text(&told_times.told())
-            };
-            telemetry::http::router(ask, process)
+            tokio::spawn(monitor.clone().sample(ask.clone(), sampling_ends));
+            telemetry::http::router(ask, monitor)
         }),
         clock,
-        times,
+        observer,
         log: log.clone(),
     };
     let inlet = Inlet::new()?;

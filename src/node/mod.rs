@@ -10,7 +10,7 @@
 //! those of administrators, `durus_listener` lets Durus clients in and `clients` serves them, and `http_port` accepts readers of
 //! pages. `tls_port` is TLS for clients and readers. `strangers` limits connections of unknown origin,
 //! `route` finds the address of a peer, and `tokens` checks that a connection comes from the member that it names.
-//! `agreed` compares configurations, `limits` counts exceeded limits, and `step_times` measures the core.
+//! `agreed` compares configurations, and `limits` counts exceeded limits.
 //!
 //! Nothing here looks into a message, except for its sender and the connection that it needs. Nothing here decides what
 //! is durable, who is master, or what a client is told. No lock is held across a wait. Queues into the core are limited
@@ -46,7 +46,6 @@ mod route;
 pub mod run_loop;
 pub mod server;
 pub mod sockets;
-pub mod step_times;
 mod strangers;
 pub mod threads;
 mod tls_port;

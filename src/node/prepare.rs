@@ -355,7 +355,7 @@ mod tests {
                     "node/identity.rs",
                     "node/prepare.rs",
                     "security/authority.rs",
-                    "telemetry/mod.rs",
+                    "telemetry/log.rs",
                 ];
                 let is_tool = user.starts_with("tools/") || user.starts_with("ctl/");
                 assert!(is_tool || may.contains(&user.as_str()), "{user}: {word}");

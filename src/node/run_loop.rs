@@ -10,8 +10,8 @@ use slog::{Logger, debug, warn};
 
 use super::core::io::{Action, Input};
 use super::reactor::Reactor;
-use super::step_times::{STEP_MAX, StepTimes};
 use crate::proto::control::peer_message::Kind;
+use crate::telemetry::observer::Observer;
 use crate::types::Now;
 use crate::work::Work;
 
@@ -19,6 +19,8 @@ use crate::work::Work;
 /// it first reads what has arrived in the meantime, so that no peer counts as silent while its messages are unread.
 const AWAY: Duration = Duration::from_millis(200);
 const CATCH_UP: Duration = Duration::from_millis(10);
+/// No step should take longer, whatever clients and peers send.
+const STEP_MAX: Duration = Duration::from_millis(10);
 /// Longer steps are logged, since nothing else happens on this node in the meantime.
 const SLOW_STEP: Duration = Duration::from_millis(100);
 
@@ -76,10 +78,11 @@ pub fn run<M: Machine, E>(
     machine: &mut M,
     clock: Clock,
     reactor: &mut Reactor,
-    times: &StepTimes,
+    observer: &mut Observer,
     log: &Logger,
     outlet: &mut impl Outlet<E>,
 ) -> Option<E> {
+    crate::milestones::listen();
     let (mut inputs, mut out) = (Vec::new(), Vec::new());
     loop {
         let deadline = machine.deadline();
@@ -93,10 +96,10 @@ pub fn run<M: Machine, E>(
             reactor.poll_inputs(Duration::ZERO, &mut inputs);
         }
         for input in inputs.drain(..) {
-            step(machine, clock, input, &mut out, times, log);
+            step(machine, clock, input, &mut out, observer, log);
         }
         if clock.now().mono_us >= machine.deadline() {
-            step(machine, clock, Input::Tick, &mut out, times, log);
+            step(machine, clock, Input::Tick, &mut out, observer, log);
         }
         for action in out.drain(..) {
             if let ControlFlow::Break(end) = outlet.dispatch(action) {
@@ -113,14 +116,15 @@ fn step<M: Machine>(
     clock: Clock,
     input: Input,
     out: &mut Vec<Action>,
-    times: &StepTimes,
+    observer: &mut Observer,
     log: &Logger,
 ) {
     let now = clock.now();
     let kind = kind(&input);
     machine.step(now, input, out);
-    let took = Duration::from_micros(clock.now().mono_us.saturating_sub(now.mono_us));
-    times.took(kind, took);
+    let ended = clock.now();
+    observer.on_step(kind, now, ended);
+    let took = Duration::from_micros(ended.mono_us.saturating_sub(now.mono_us));
     if took <= STEP_MAX {
         return;
     }
@@ -212,7 +216,7 @@ mod tests {
             Action::Exit { reason, .. } => ControlFlow::Break(reason),
             _ => ControlFlow::Continue(()),
         };
-        run(machine, Clock::start(), inputs, &StepTimes::default(), &log(), &mut outlet)
+        run(machine, Clock::start(), inputs, &mut Observer::default(), &log(), &mut outlet)
     }
 
     #[test]

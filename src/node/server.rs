@@ -35,7 +35,6 @@ use super::reactor::{InputSender, Reactor};
 use super::readers::{self, Readers};
 use super::run_loop::{self, Clock, Machine, Outlet};
 use super::sockets::{Stop, StopSeen};
-use super::step_times::StepTimes;
 use super::threads::{self, Jobs, RaftWork, Worker};
 use crate::config::Config;
 use crate::proto::control::RaftRecord;
@@ -43,6 +42,7 @@ use crate::security::{Guard, SecurityError};
 use crate::storage::task::DiskTask;
 use crate::storage::{Disk, DiskError};
 use crate::telemetry::Reopen;
+use crate::telemetry::observer::Observer;
 
 /// Sockets need little time, and everything slow has its own thread.
 const SOCKET_THREADS: usize = 2;
@@ -101,7 +101,7 @@ pub struct Parts {
     pub raft_log: Box<dyn RaftStore>,
     pub pages: Pages,
     pub clock: Clock,
-    pub times: Arc<StepTimes>,
+    pub observer: Observer,
     pub log: Logger,
 }
 
@@ -122,13 +122,14 @@ impl Inlet {
 
 /// Runs the node until the core returns the action `Exit`.
 pub fn serve<M: Machine>(
-    parts: Parts,
+    mut parts: Parts,
     machine: &mut M,
     inlet: Inlet,
     runtime: &Runtime,
 ) -> Result<Exit, ServeError> {
     let Inlet { to_core, mut reactor } = inlet;
-    let (clock, times, log) = (parts.clock, parts.times.clone(), parts.log.clone());
+    let (clock, log) = (parts.clock, parts.log.clone());
+    let mut observer = std::mem::take(&mut parts.observer);
     let busy_poll_us = parts.config.timing.busy_poll_us.unwrap_or(BUSY_POLL_US);
     reactor.set_busy_poll(Duration::from_micros(busy_poll_us));
     let (stop, seen) = Stop::pair();
@@ -138,7 +139,7 @@ pub fn serve<M: Machine>(
         Outlets::open(parts, to_core, runtime, &seen, &mut tasks)?
     };
     info!(log, "node is up");
-    let exit = run_loop::run(machine, clock, &mut reactor, &times, &log, &mut outlets);
+    let exit = run_loop::run(machine, clock, &mut reactor, &mut observer, &log, &mut outlets);
     let exit = exit.expect("the outlets hold a sender, so the loop ends only by an exit");
     match exit.failed {
         true => error!(log, "node has failed and stops"; "why" => &exit.reason),
@@ -265,6 +266,7 @@ impl Outlets {
         let disk_worker = threads::disk(disk.clone(), to_core.clone(), syncs).map_err(threads)?;
         let raft = threads::raft(raft_log, to_core.clone()).map_err(threads)?;
         let gateway = AdminGateway::new(to_core.clone());
+        let pages = pages(gateway.clone());
         let clients = Clients::default();
         let book = Book::new(&config);
         let wiring = Wiring {
@@ -313,7 +315,7 @@ impl Outlets {
             tasks.spawn(host_socket::accept(peer_port.clone(), host));
         }
         tasks.spawn(listener::accept(peer_port, peer));
-        tasks.spawn(serve_pages(pages(gateway.clone()), http, stop.clone(), log.clone()));
+        tasks.spawn(serve_pages(pages, http, stop.clone(), log.clone()));
         let clients = Replies::new(clients, to_core.clone());
         let jobs = Jobs::new(disk, to_core, log.clone());
         let disk = disk_worker;

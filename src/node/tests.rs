@@ -172,7 +172,7 @@ impl Node {
             raft_log: Box::new(Forgets),
             pages: Box::new(|_| axum::Router::new()),
             clock: Clock::start(),
-            times: Arc::default(),
+            observer: Default::default(),
             log: log.logger(),
         };
         let members = config.members.iter().map(book::message).collect();

@@ -273,7 +273,6 @@ mod tests {
     use crate::disk::posix::PosixDisk;
     use crate::node::core::io::Action;
     use crate::node::run_loop::{Clock, Machine, run};
-    use crate::node::step_times::StepTimes;
     use crate::pack::Mark;
     use crate::storage::{DiskError, DiskFile};
     use crate::telemetry::testing::Lines;
@@ -309,8 +308,8 @@ mod tests {
     fn collect(inputs: &mut crate::node::reactor::Reactor, wanted: usize) -> Vec<(u64, bool)> {
         let mut machine = Collect { done: Vec::new(), wanted };
         let log = Logger::root(slog::Discard, slog::o!());
-        let times = StepTimes::default();
-        run(&mut machine, Clock::start(), inputs, &times, &log, &mut |_| ControlFlow::Break(()));
+        let observer = &mut Default::default();
+        run(&mut machine, Clock::start(), inputs, observer, &log, &mut |_| ControlFlow::Break(()));
         machine.done
     }
 

@@ -21,6 +21,8 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
         Verb::Pack(_) => (Role::Operator, "pack"),
         Verb::SetPause(_) => (Role::Operator, "pause and resume"),
         Verb::ConfigSet(_) => (Role::Operator, "config set"),
+        Verb::Metrics(_) => (Role::Viewer, "metrics"),
+        Verb::ReadLog(_) | Verb::SetLogLevel(_) => (Role::Operator, "log"),
         Verb::Verify(_) => (Role::Operator, "verify"),
         Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
             (Role::Operator, "copying the database")

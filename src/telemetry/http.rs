@@ -5,6 +5,7 @@
 //! node does not provide its status in time, all pages report that. No page changes anything.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -13,36 +14,36 @@ use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::MethodRouter;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
-use super::metrics;
+use super::monitor::Monitor;
+use super::page::{self as html, Page};
 use crate::admin::model::{NodeStatus, Status};
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{self, AdminReply, AdminRequest};
 
 /// Load balancers ask often and give up early, so a core that needs longer counts as failed.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Needs no other server, since nothing else may be available when somebody looks at it.
-const PAGE: &str = include_str!("page.html");
 /// Not inside the page, so that browsers can be told to run nothing that is inside it.
 const SCRIPT: &str = include_str!("page.js");
 const STYLE: &str = include_str!("page.css");
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The pages. `ask` sends a request to this node's core. `more` returns further metrics of this process.
+/// The pages. `ask` sends a request to this node's core.
 ///
 /// The caller limits how long a slow reader can delay a shutdown.
-pub fn router<A, F, M>(ask: A, more: M) -> Router
+pub fn router<A, F>(ask: A, monitor: Arc<Monitor>) -> Router
 where
     A: Fn(AdminRequest) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = AdminReply> + Send + 'static,
-    M: Fn() -> String + Clone + Send + Sync + 'static,
 {
-    let metrics = move |State(ask): State<A>| {
-        let more = more();
-        async move { metrics_page(ask, more).await }
+    let measured = monitor.clone();
+    let metrics = move |State(ask): State<A>| metrics_page(ask, measured);
+    let front = move |State(ask): State<A>, Query(shown): Query<Shown>| {
+        front_page(ask, monitor, shown.minutes)
     };
     Router::new()
-        .route("/", page(async |_: State<A>| Html(PAGE)))
+        .route("/", page(front))
         .route(
             "/page.js",
             page(async || ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], SCRIPT)),
@@ -78,12 +79,18 @@ struct Wanted {
     lag_bytes: Option<u64>,
 }
 
+#[derive(Deserialize)]
+struct Shown {
+    /// The length of the time axis.
+    minutes: Option<u64>,
+}
+
 /// `Ok` gives status 200 and `Err` 503. The text is for people.
 type Judgement = Result<&'static str, Unavailable>;
 
 /// Why a page has status 503.
 #[derive(Debug, thiserror::Error)]
-enum Unavailable {
+pub(super) enum Unavailable {
     #[error("this node is a witness, and serves no clients")]
     Witness,
     #[error("the core of this node does not answer")]
@@ -183,42 +190,68 @@ where
     A: Fn(AdminRequest) -> F,
     F: Future<Output = AdminReply>,
 {
-    match reply(ask).await {
+    match reply(ask, Verb::Status(admin::Status {})).await {
         Ok(reply) => ([(header::CONTENT_TYPE, "application/json")], reply.json).into_response(),
         Err(why) => unavailable(why),
     }
 }
 
-async fn metrics_page<A, F>(ask: A, more: String) -> Response
+async fn metrics_page<A, F>(ask: A, monitor: Arc<Monitor>) -> Response
 where
     A: Fn(AdminRequest) -> F,
     F: Future<Output = AdminReply>,
 {
     match status(ask).await {
         Ok(status) => {
-            let text = metrics::text(&status) + &more;
+            let text = monitor.metrics(Some(&status));
             ([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response()
         }
         Err(why) => unavailable(why),
     }
 }
 
-async fn status<A, F>(ask: A) -> Result<Status, Unavailable>
+async fn front_page<A, F>(ask: A, monitor: Arc<Monitor>, minutes: Option<u64>) -> Response
 where
     A: Fn(AdminRequest) -> F,
     F: Future<Output = AdminReply>,
 {
-    let json = reply(ask).await?.json;
+    let history = read(&ask, Verb::History(admin::History::default()));
+    let settings = read(&ask, Verb::ConfigShow(admin::ConfigShow {}));
+    match tokio::try_join!(status(&ask), history, settings) {
+        Ok((status, history, settings)) => {
+            let (samples, wall_us) = (super::lock(&monitor.timeline).samples(), super::wall_us());
+            Html(Page { status, history, settings, samples, wall_us, minutes }.html())
+                .into_response()
+        }
+        Err(why) => {
+            (StatusCode::SERVICE_UNAVAILABLE, Html(html::failure(&why.to_string()))).into_response()
+        }
+    }
+}
+
+pub(super) async fn status<A, F>(ask: A) -> Result<Status, Unavailable>
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    read(ask, Verb::Status(admin::Status {})).await
+}
+
+async fn read<T: DeserializeOwned, A, F>(ask: A, verb: Verb) -> Result<T, Unavailable>
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    let json = reply(ask, verb).await?.json;
     serde_json::from_slice(&json).map_err(Unavailable::Unreadable)
 }
 
-async fn reply<A, F>(ask: A) -> Result<AdminReply, Unavailable>
+async fn reply<A, F>(ask: A, verb: Verb) -> Result<AdminReply, Unavailable>
 where
     A: Fn(AdminRequest) -> F,
     F: Future<Output = AdminReply>,
 {
-    let verb = Some(Verb::Status(admin::Status {}));
-    let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb };
+    let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb: Some(verb) };
     let in_time = tokio::time::timeout(ANSWER_MAX, ask(request)).await;
     let reply = in_time.map_err(|_| Unavailable::NoAnswer)?;
     match reply.json.is_empty() {

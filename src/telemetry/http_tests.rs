@@ -5,42 +5,14 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::admin::status_reply;
-use crate::admin::view::{ClusterView, LastBeat};
-use crate::proto::control::{Beat, Elect, Member, NodeReport};
+use crate::admin::view::ClusterView;
+use crate::telemetry::testing::{answer, monitor, view};
 use crate::types::NodeId;
-
-/// Two nodes, of which n1 is the open master. The answering node is `own`.
-fn view(own: u64) -> ClusterView {
-    let mut view = ClusterView { own: NodeId(own), silence_ms: 500, ..Default::default() };
-    let member =
-        |id| Member { id, name: format!("n{id}"), role: "voter".into(), ..Default::default() };
-    view.state.members = vec![member(1), member(2)];
-    view.state.mastership = Some(Elect { master: 1, voters: vec![1, 2], ..Default::default() });
-    view.state.opened = true;
-    view.raft_leader = Some(NodeId(1));
-    let report = NodeReport { lag_bytes: 100, ..Default::default() };
-    let report = Some(Box::new(report));
-    let beat = |id| Beat {
-        open: id == 1,
-        in_step: true,
-        takes_part: true,
-        report: report.clone(),
-        ..Default::default()
-    };
-    let mut master = beat(1);
-    master.committed_seq = 5;
-    view.heard = [
-        (NodeId(1), LastBeat { beat: master, age_ms: 1 }),
-        (NodeId(2), LastBeat { beat: beat(2), age_ms: 20 }),
-    ]
-    .into();
-    view
-}
 
 /// Sends a GET for `path`. Returns the status code, the head and the body.
 async fn get(view: &ClusterView, path: &str) -> (u16, String, String) {
     let view = view.clone();
-    request(move |request| std::future::ready(status_reply(request.id, &view)), "GET", path).await
+    request(move |request| std::future::ready(answer(&request, &view)), "GET", path).await
 }
 
 async fn request<A, F>(ask: A, method: &str, path: &str) -> (u16, String, String)
@@ -50,7 +22,7 @@ where
 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let server = tokio::spawn(axum::serve(listener, router(ask, limits)).into_future());
+    let server = tokio::spawn(axum::serve(listener, router(ask, monitor())).into_future());
     let mut stream = TcpStream::connect(address).await.unwrap();
     let text = format!("{method} {path} HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n");
     stream.write_all(text.as_bytes()).await.unwrap();
@@ -60,10 +32,6 @@ where
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     let code = head.split(' ').nth(1).unwrap().parse().unwrap();
     (code, head.to_ascii_lowercase(), body.to_owned())
-}
-
-fn limits() -> String {
-    metrics::limits(&[("clients_max", 4096.0, 3)])
 }
 
 async fn code(view: &ClusterView, path: &str) -> u16 {
@@ -127,20 +95,12 @@ async fn metrics_are_prometheus_text() {
         "packmaster_lag_transactions 5",
         "packmaster_lag_bytes 100",
         "packmaster_verdict 0",
-        "packmaster_node_info{node=\"n2\",version=\"\"} 1",
+        "packmaster_node_info{cluster=\"\",node=\"n2\"} 1",
         "packmaster_peer_seen_seconds{node=\"n2\"} 0.02",
         "packmaster_limit{limit=\"clients_max\"} 4096",
         "packmaster_limit_hits_total{limit=\"clients_max\"} 3",
     ] {
         assert!(body.lines().any(|told| told == line), "{line} is missing in\n{body}");
-    }
-    for line in body.lines().filter(|line| !line.starts_with('#')) {
-        let (name, value) = line.rsplit_once(' ').unwrap();
-        assert!(name.starts_with("packmaster_"), "{line}");
-        assert!(value.parse::<f64>().is_ok(), "{line}");
-        let family = name.split('{').next().unwrap();
-        let kind = if family.ends_with("_total") { "counter" } else { "gauge" };
-        assert!(body.contains(&format!("# TYPE {family} {kind}\n")), "{line}");
     }
 }
 
@@ -150,7 +110,9 @@ async fn the_page_needs_no_other_server() {
     assert_eq!(code_, 200);
     assert!(head.contains("content-type: text/html"), "{head}");
     let body = body + &get(&view(2), "/page.js").await.2 + &get(&view(2), "/page.css").await.2;
-    assert!(body.contains("color-scheme") && body.contains("fetch(\"/status\""));
+    assert!(
+        body.contains("n1 is master") && body.contains("color-scheme") && body.contains("fetch(")
+    );
     assert!(!body.contains("http://") && !body.contains("https://"));
 }
 

@@ -20,3 +20,4 @@ mod rescue;
 mod restored;
 mod shelf_commands;
 mod shelf_interop;
+mod telemetry;

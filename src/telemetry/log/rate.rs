@@ -1,0 +1,53 @@
+//! Limits the lines of each kind, so that one repeated event neither fills the disk nor hides other events.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use slog::Level;
+
+/// A kind that was quiet may log at once what its rate allows in this time.
+const BURST: Duration = Duration::from_secs(20);
+const EVERY: Duration = Duration::from_millis(100);
+/// Somebody has asked for details, and wants to see them.
+const DEBUG_EVERY: Duration = Duration::from_millis(1);
+
+/// The file and the line of the statement that logs. So the number of kinds is fixed.
+type Kind = (&'static str, u32);
+
+#[derive(Default)]
+pub(super) struct Rates {
+    /// Up to when the lines so far have used the rate, and how many were dropped since the last one.
+    kinds: HashMap<Kind, (Instant, u64)>,
+    pub suppressed: u64,
+}
+
+impl Rates {
+    /// None if the line must be dropped; otherwise how many of its kind were dropped before it.
+    pub fn admit(&mut self, kind: Kind, level: Level, now: Instant) -> Option<u64> {
+        let (used, dropped) = self.kinds.entry(kind).or_insert((now, 0));
+        if *used >= now + BURST {
+            *dropped += 1;
+            self.suppressed += 1;
+            return None;
+        }
+        *used = now.max(*used) + if level.is_at_least(Level::Info) { EVERY } else { DEBUG_EVERY };
+        Some(std::mem::take(dropped))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_passes_and_the_next_line_counts_the_rest() {
+        let (mut rates, start) = (Rates::default(), Instant::now());
+        let mut flood = |seconds| -> Vec<u64> {
+            let now = start + Duration::from_secs(seconds);
+            (0..1000).filter_map(|_| rates.admit(("a.rs", 1), Level::Warning, now)).collect()
+        };
+        assert_eq!(flood(0), [0; 200]);
+        assert_eq!(flood(1), [800, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(flood(3600).len(), 200);
+    }
+}

@@ -1,0 +1,88 @@
+//! The metrics that only this process knows. Those of the system have the names that all Prometheus clients use.
+
+use std::fs;
+
+use rustix::process::{Resource, getrlimit};
+
+use super::Exposition;
+
+/// The unit of times in /proc, which is part of Linux's interface.
+const TICKS_PER_S: f64 = 100.0;
+
+/// What /proc does not provide is left out.
+pub(in crate::telemetry) fn put(started_wall_us: u64, out: &mut Exposition) {
+    out.family("packmaster_build_info", "Which program this is; the value is always 1.");
+    let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
+    out.sample(
+        &[
+            ("version", env!("CARGO_PKG_VERSION")),
+            ("profile", profile),
+            ("arch", std::env::consts::ARCH),
+        ],
+        1.0,
+    );
+
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let number = |key: &str| -> Option<f64> {
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix(key))?
+            .split_whitespace()
+            .next()?
+            .parse()
+            .ok()
+    };
+    let bytes = |key| number(key).map(|kib| kib * 1024.0);
+    let cpu = fs::read_to_string("/proc/self/stat").ok().and_then(|stat| cpu_seconds(&stat));
+    let open = fs::read_dir("/proc/self/fd").ok().map(|all| all.count() as f64);
+    let allowed = getrlimit(Resource::Nofile).current.map(|most| most as f64);
+    let started = Some(started_wall_us as f64 / 1e6);
+    for (name, help, value) in [
+        ("process_cpu_seconds_total", "User and system processor time.", cpu),
+        ("process_resident_memory_bytes", "Resident memory.", bytes("VmRSS:")),
+        ("process_virtual_memory_bytes", "Virtual memory.", bytes("VmSize:")),
+        ("process_threads", "Number of threads.", number("Threads:")),
+        ("process_open_fds", "Open files and sockets.", open),
+        ("process_max_fds", "Limit of open files and sockets.", allowed),
+        ("process_start_time_seconds", "Start of the node, in seconds since 1970.", started),
+    ] {
+        if let Some(value) = value {
+            out.family(name, help);
+            out.sample(&[], value);
+        }
+    }
+}
+
+/// Fields 14 and 15 of proc_pid_stat(5). Field 2 is the name of the program, which may contain anything.
+fn cpu_seconds(stat: &str) -> Option<f64> {
+    let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    Some(ticks.map(|it| it.parse::<f64>().ok()).sum::<Option<f64>>()? / TICKS_PER_S)
+}
+
+/// The limits: key, value (a count, bytes or seconds), and how often each was exceeded since the process started.
+pub fn limits(all: &[(&'static str, f64, u64)], out: &mut Exposition) {
+    out.family(
+        "packmaster_limit",
+        "A key of [limits] in the configuration: a count, bytes, or seconds.",
+    );
+    all.iter().for_each(|(key, value, _)| out.sample(&[("limit", key)], *value));
+    out.family("packmaster_limit_hits_total", "Connections that the limit has refused or closed.");
+    all.iter().for_each(|(key, _, hits)| out.sample(&[("limit", key)], *hits));
+}
+
+/// How many connections each port has denied since the process started.
+pub fn denied(all: &[(&'static str, u64)], out: &mut Exposition) {
+    let help =
+        "Connections that were refused for their address, their certificate or their greeting.";
+    out.family("packmaster_denied_connections_total", help);
+    all.iter().for_each(|(port, count)| out.sample(&[("port", port)], *count));
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn processor_time_is_that_of_user_and_system() {
+        let stat = "7 (a) b) R 1 7 1 0 -1 4194304 81 0 0 0 150 25 3 4 20 0 1";
+        assert_eq!(super::cpu_seconds(stat), Some(1.75));
+    }
+}
