@@ -197,6 +197,13 @@ pub const DAMAGED_TAIL_PATIENCE_MS: u64 = 5000;
 /// A report to an election waits this long for the repair of damage that was just found.
 pub const REPAIR_BEFORE_REPORT_MS: u64 = 500;
 
+/// A drained master whose heir was not elected tries again after this time. Clients wait in every attempt.
+pub const DRAIN_AGAIN_MS: u64 = 5000;
+/// `promote --when-idle` waits until nothing was committed for this long.
+pub const IDLE_MS: u64 = 2000;
+/// A promote that could not begin for this long after its time is cancelled: it must not surprise anybody hours later.
+pub const SCHEDULE_MISSED_MS: u64 = 600_000;
+
 #[cfg(test)]
 mod tests {
     use super::*;

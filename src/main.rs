@@ -43,7 +43,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    match Cli::parse().command {
+    match Cli::parse_from(ctl::member_as_argument(std::env::args_os().collect())).command {
         Command::Playground(args) => tools::playground::run(args),
         Command::Node(args) => node::run(args),
         Command::Cluster(verb) => node::init::run(verb),

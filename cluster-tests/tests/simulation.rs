@@ -350,6 +350,22 @@ fn members_join_and_leave_under_faults() {
 }
 
 #[test]
+fn planned_work_under_faults() {
+    let options = Options { maintenance: true, siege_permille: 0, ..Options::default() };
+    let wanted = [
+        "election: drain",
+        "election: scheduled promote",
+        "pause expired",
+        "node's pause expired",
+        "paused master is gone",
+        "drained node is empty",
+    ];
+    all_happen(&options, 16, &wanted);
+    all_happen(&Options { spares: 2, ..options }, 3, &[]);
+    all_happen(&Options { maintenance: true, ..Options::with_witness() }, 5, &[]);
+}
+
+#[test]
 fn two_data_nodes_and_a_witness_under_faults() {
     all_happen(
         &Options::with_witness(),

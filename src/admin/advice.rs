@@ -163,6 +163,16 @@ pub enum Advice {
     ReadHistory,
     /// Elections are paused.
     Resume,
+    /// One node is paused.
+    ResumeNode {
+        /// The member's name.
+        name: String,
+    },
+    /// A node is drained.
+    UndoDrain {
+        /// The member's name.
+        name: String,
+    },
     /// A node has failed in the present pack.
     CancelPack,
     /// A pack is in progress.
@@ -225,6 +235,8 @@ impl Advice {
             Advice::Rescue { peer } => format!("packmaster ctl rescue show {}", quoted(peer)),
             Advice::ReadHistory => "packmaster ctl history".to_owned(),
             Advice::Resume => "packmaster ctl resume".to_owned(),
+            Advice::ResumeNode { name } => format!("packmaster ctl resume {}", quoted(name)),
+            Advice::UndoDrain { name } => format!("packmaster ctl drain {} --undo", quoted(name)),
             Advice::CancelPack => "packmaster ctl pack --cancel".to_owned(),
             Advice::FollowPack => "packmaster ctl pack --wait".to_owned(),
             Advice::ListGenerations => "packmaster ctl generations".to_owned(),
@@ -291,6 +303,8 @@ impl Advice {
             Advice::Rescue { .. } => "only if the missing disks are gone for good: shows what is left, and changes nothing".to_owned(),
             Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),
+            Advice::ResumeNode { name } => format!("lets automatic elections replace or choose {name}"),
+            Advice::UndoDrain { name } => format!("when the work on {name} is done"),
             Advice::CancelPack => "a node failed to pack, see its log".to_owned(),
             Advice::FollowPack => "follow the pack".to_owned(),
             Advice::ListGenerations => {
@@ -408,9 +422,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     }
     given.extend(rescue(view).and_then(|_| accept_loss(view, status)));
     given.extend(rescue(view));
-    if status.paused {
-        given.push(Advice::Resume);
-    }
+    super::maintenance::add_advice(view, &mut given);
     if let Some(pack) = &status.pack {
         // A pack continues without a node whose base was outvoted.
         let is_odd = |name: &str| status.node(name).is_some_and(|node| node.odd_build.is_some());
@@ -534,59 +546,5 @@ fn better_master(view: &ClusterView, status: &Status) -> Option<Advice> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn at(process: Option<Process>) -> At {
-        let (name, host) = ("n3".to_owned(), "host3".to_owned());
-        At { name, host, peer: "host3:3972".to_owned(), process }
-    }
-
-    fn process(unit: &str) -> Process {
-        Process {
-            pid: 4711,
-            unit: unit.to_owned(),
-            config: "/etc/pack master/it's.toml".to_owned(),
-            overrides: vec!["node=n3".to_owned()],
-            data_dir: "/srv/data".to_owned(),
-        }
-    }
-
-    #[test]
-    fn units_are_started_by_systemd_and_processes_directly() {
-        let unit = at(Some(process("packmaster.service")));
-        assert_eq!(
-            Advice::Start { at: unit.clone() }.command(),
-            "systemctl start packmaster.service"
-        );
-        assert_eq!(Advice::Restart { at: unit }.command(), "systemctl restart packmaster.service");
-        let plain = at(Some(process("")));
-        let start = r"packmaster node --config '/etc/pack master/it'\''s.toml' --set node=n3";
-        assert_eq!(Advice::Start { at: plain.clone() }.command(), start);
-        assert_eq!(
-            Advice::Restart { at: plain.clone() }.command(),
-            format!("kill -9 4711; {start}")
-        );
-        let verify = Advice::VerifyFile { at: plain, why: "x".to_owned() };
-        assert_eq!(verify.command(), "packmaster shelf verify /srv/data/current.durus");
-        let never = Advice::AskIt { at: at(None) };
-        assert_eq!(never.command(), "packmaster ctl status --node host3:3972");
-    }
-
-    /// Anyone who can send as a node chooses these texts.
-    #[test]
-    fn values_from_nodes_cannot_add_commands_or_lines() {
-        let told = Process {
-            pid: 1,
-            unit: "a; rm -rf /\n".to_owned(),
-            data_dir: "$(reboot)\u{1b}[2J".to_owned(),
-            ..Process::default()
-        };
-        let start = Advice::Start { at: at(Some(told.clone())) };
-        assert_eq!(start.command(), "systemctl start 'a; rm -rf /'");
-        let room = Advice::LookAtDisk { at: at(Some(told)), why: "full\nrm -rf /".to_owned() };
-        let text = room.to_string();
-        assert!(text.starts_with("df -h '$(reboot)[2J'  # on host3: n3"), "{text}");
-        assert!(!text.contains('\n'), "{text}");
-    }
-}
+#[path = "advice_tests.rs"]
+mod tests;

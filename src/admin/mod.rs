@@ -17,6 +17,7 @@ pub mod durability;
 pub mod generations;
 pub mod history;
 mod lag;
+pub mod maintenance;
 pub mod model;
 pub mod render;
 mod safety;

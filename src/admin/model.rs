@@ -35,6 +35,9 @@ pub struct Status {
     pub durability_now: DurabilityStatus,
     /// No automatic elections until `ctl resume`.
     pub paused: bool,
+    /// Pauses, drained nodes and the scheduled promote.
+    #[serde(default)]
+    pub maintenance: super::maintenance::MaintenanceStatus,
     /// `null` unless a pack is in progress.
     pub pack: Option<PackStatus>,
     /// Who asked for a pack that an election cancelled and that starts again automatically.

@@ -15,9 +15,7 @@ const PHASE_CHARS_MAX: usize = 60;
 /// The output of `ctl status`: several lines that end in a newline. Colours only on a terminal.
 pub fn status(status: &Status) -> String {
     let mut out = format!("{} · {}\n", status.cluster, status.summary);
-    if status.paused {
-        out.push_str("!! PAUSED: no automatic failover until `packmaster ctl resume`\n");
-    }
+    out.push_str(&status.maintenance.lines(status.paused, status.master.as_deref()));
     out.push_str(&format!("{}\n{}\n", facts(status), nodes(status)));
     if let Some(pack) = &status.pack {
         out.push_str(&format!("{}{}\n", pack_line(pack), pack_nodes(pack)));
@@ -448,7 +446,8 @@ pub fn milliseconds(ms: f64) -> String {
     if ms < 1000.0 { format!("{ms:.1} ms") } else { format!("{:.1} s", ms / 1000.0) }
 }
 
-fn seconds(ms: u64) -> String {
+/// "12 ms", "61 s", "3 min", "2 h".
+pub fn seconds(ms: u64) -> String {
     match ms / 1000 {
         0 => format!("{ms} ms"),
         s @ 1..120 => format!("{s} s"),

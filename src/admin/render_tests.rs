@@ -32,6 +32,7 @@ fn three() -> Status {
         durability: "majority".into(),
         durability_now: Default::default(),
         paused: false,
+        maintenance: Default::default(),
         pack: None,
         pack_again: None,
         promote: None,
@@ -76,7 +77,7 @@ fn pause_risk_and_dead_nodes_stand_out() {
     told.nodes[2].in_step = false;
     told.nodes[2].seen_ms_ago = Some(61_000);
     let text = status(&told);
-    for part in ["!! PAUSED", "4 ACKNOWLEDGED COMMITS would be LOST", "seen 61 s ago"] {
+    for part in ["PAUSED  no automatic", "4 ACKNOWLEDGED COMMITS would be LOST", "seen 61 s ago"] {
         assert!(text.contains(part), "{part} is missing in\n{text}");
     }
     assert!(line(&told).contains("n3 down · PAUSED"), "{}", line(&told));

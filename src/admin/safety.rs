@@ -9,7 +9,7 @@ use super::lag::{lag, tip};
 use super::model::{IfMasterDied, Loser, Verdict};
 use super::view::ClusterView;
 use crate::policy::eligible::{
-    Candidate, Ineligible, counts, damage, electable, eligible, position_counts,
+    Candidate, Ineligible, best, counts, damage, electable, eligible, position_counts,
 };
 use crate::policy::quorums::{self, Voters};
 use crate::proto::control::{Beat, FenceCommand, Member, Reason};
@@ -99,7 +99,7 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
         if view.raft_leader.is_none() {
             found.push(Shortfall::NoRaftLeader);
         }
-        if view.state.paused {
+        if view.is_failover_paused() {
             found.push(Shortfall::Paused);
         }
     }
@@ -119,7 +119,7 @@ pub(super) fn survives_failures(view: &ClusterView) -> u32 {
         return 0;
     }
     // If the master fails, no other one can be elected.
-    if view.state.paused || view.raft_leader.is_none() {
+    if view.is_failover_paused() || view.raft_leader.is_none() {
         return 0;
     }
     // With durability `all`, the next failed voter stops commits.
@@ -161,7 +161,7 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
             Err(why) => others.push(Loser { name: member.name.clone(), why: why.to_string() }),
         }
     }
-    let won = candidates.iter().max();
+    let won = best(&candidates, next_reason(view));
     if let Some(won) = won {
         let name = view.name(won.node);
         for lost in candidates.iter().filter(|lost| lost.node != won.node) {
@@ -169,7 +169,9 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
         }
     }
     let prevented = match &reports {
-        _ if view.state.paused => Some("elections are paused; otherwise it would take over"),
+        _ if view.is_failover_paused() => {
+            Some("elections are paused; otherwise it would take over")
+        }
         None => Some("too few voters would be left to elect it"),
         Some(_) => None,
     };
@@ -209,6 +211,10 @@ fn order(beat: &Beat) -> (Epoch, Seq) {
     (Epoch(tip.epoch), Seq(tip.seq))
 }
 
+fn next_reason(view: &ClusterView) -> Reason {
+    view.state.fencing.as_ref().map_or(Reason::MasterDead, FenceCommand::reason)
+}
+
 fn candidate(
     view: &ClusterView,
     member: &Member,
@@ -216,7 +222,7 @@ fn candidate(
     greatest: (Epoch, Seq),
 ) -> Candidate {
     let fence = view.state.fencing.as_ref();
-    let reason = fence.map_or(Reason::MasterDead, FenceCommand::reason);
+    let reason = next_reason(view);
     let requested = fence.is_some_and(|fence| fence.target == member.id);
     let failing = !beat.failing.is_empty();
     Candidate {
@@ -226,7 +232,9 @@ fn candidate(
         requested,
         priority: member.priority,
         master: view.state.mastership.as_ref().is_some_and(|elect| elect.master == member.id),
+        passed_over: false,
     }
+    .during(view.state.maintenance())
 }
 
 /// With `majority` and `all`, every possible winner has all acknowledged transactions. With `local` the master

@@ -85,7 +85,13 @@ fn situation(dice: &mut Dice) -> ClusterView {
         ..Default::default()
     };
     let fencing = dice.one_in(2).then_some(fence);
+    let maintenance = crate::proto::control::Maintenance {
+        drained: (1..=nodes).filter(|_| dice.one_in(6)).map(|id| (id, "ann".into())).collect(),
+        paused: (2..=nodes).filter(|_| dice.one_in(6)).map(|id| (id, 0)).collect(),
+        ..Default::default()
+    };
     let state = ControlState {
+        maintenance: Some(maintenance),
         format: 1,
         members,
         epoch: if fencing.is_some() { 8 } else { 7 },

@@ -9,8 +9,9 @@ use super::model::{
 };
 use super::safety::{self, fit};
 use super::view::{ClusterView, LastBeat};
-use super::{certificate, durability, generations, hex, rfc3339, summary};
+use super::{certificate, durability, generations, hex, maintenance, rfc3339, summary};
 use crate::policy::disk_space;
+use crate::policy::eligible::undrained;
 use crate::proto::control::{
     Beat, Disbelief, FilesReport, GenerationRecord, Member, OddityKind, PackState, QuarantineCause,
     RebaseMethod, RebaseProgress, Rebases, Rot,
@@ -36,6 +37,7 @@ pub fn status(view: &ClusterView) -> Status {
         durability: view.durability.clone(),
         durability_now: durability::durability(view),
         paused: state.paused,
+        maintenance: maintenance::maintenance(view),
         pack: state.pack.as_ref().map(|pack| pack_status(view, pack)),
         pack_again: Some(state.pack_again.clone()).filter(|who| !who.is_empty()),
         promote: promote(view),
@@ -89,7 +91,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
     let position = position(beat);
     let tip = tip(beat);
     let answering = view.fresh_beat(id).is_some();
-    let fit = fit(view, member);
+    let fit = fit(view, member).and_then(|_| undrained(member, &view.state));
     NodeStatus {
         name: member.name.clone(),
         role: role(view, member),

@@ -23,7 +23,7 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
             " Up to {lost} acknowledged transactions were LOST so far with durability local."
         ));
     }
-    if status.paused {
+    if view.is_failover_paused() {
         line.insert_str(0, "PAUSED (no automatic failover). ");
     }
     for node in &status.nodes {

@@ -125,6 +125,14 @@ impl ClusterView {
         self.voters().len() / 2 + 1
     }
 
+    /// Whether a pause keeps the master from being replaced: that of the cluster, or its own.
+    pub(super) fn is_failover_paused(&self) -> bool {
+        self.state.paused
+            || self
+                .mastership()
+                .is_some_and(|it| self.state.maintenance().is_paused(NodeId(it.master)))
+    }
+
     /// The newest election, unless a newer epoch is fenced.
     pub fn mastership(&self) -> Option<&Elect> {
         self.state.mastership.as_ref().filter(|_| self.state.fencing.is_none())

@@ -111,6 +111,9 @@ impl State {
             Kind::PackCancel(cancel) => self.on_pack_cancel(at, cancel),
             Kind::OidBlock(block) => self.on_oid_block(block),
             Kind::Pause(pause) => self.on_pause(at, pause),
+            Kind::NodePause(pause) => self.on_node_pause(at, pause),
+            Kind::NodeDrain(drain) => self.on_node_drain(at, drain),
+            Kind::PromoteSchedule(schedule) => self.on_promote_schedule(at, schedule),
             Kind::Setting(setting) => self.on_setting(at, setting),
             Kind::Barrier(barrier) => self.on_barrier(at, barrier),
             Kind::Rejoin(rejoin) => self.on_rejoin(at, rejoin),
@@ -207,6 +210,7 @@ impl State {
                 or_none(running)
             )
         })?;
+        self.take_scheduled(fence.scheduled)?;
         self.epoch = epoch;
         self.fenced_wall_us = at;
         self.record(
@@ -399,22 +403,6 @@ impl State {
         Ok(())
     }
 
-    fn on_pause(&mut self, at: u64, pause: &pb::Pause) -> Decided {
-        let same = pause.paused == self.paused;
-        let (what, already) = match pause.paused {
-            true => ("pause", "automatic elections are paused already"),
-            false => ("resume", "automatic elections are not paused"),
-        };
-        refuse_if(same, || already.into())?;
-        let (after, changed) = (pause.after, self.pause_changed);
-        let stale = after != changed && !mutants::broken(Mutant::LateSettingTaken);
-        refuse_if(stale, || changed_since("paused or resumed", after, changed, "status"))?;
-        self.paused = pause.paused;
-        self.pause_changed = self.applied;
-        self.record(at, About { what, asked_by: &pause.asked_by, ..Default::default() });
-        Ok(())
-    }
-
     fn on_setting(&mut self, at: u64, setting: &pb::Setting) -> Decided {
         let pb::Setting { name, value, asked_by, after } = setting;
         let fits = value.len() <= TEXT_MAX;
@@ -448,7 +436,7 @@ impl State {
 }
 
 /// The refusal of a change that was decided before another change was applied, with what to do.
-fn changed_since(what: &str, after: u64, changed: u64, see: &str) -> String {
+pub(super) fn changed_since(what: &str, after: u64, changed: u64, see: &str) -> String {
     format!(
         "{what}: changed by another request in the meantime (at Raft index {changed}, known was {after}): look at \
          `packmaster ctl {see}`, and repeat the change if it is still wanted"

@@ -223,7 +223,7 @@ fn oids(epoch: u64, below: u64) -> Kind {
 }
 
 fn pause(paused: bool) -> Kind {
-    Kind::Pause(pb::Pause { paused, asked_by: "ann@desk".into(), after: 0 })
+    Kind::Pause(pb::Pause { paused, asked_by: "ann@desk".into(), after: 0, until_wall_us: 0 })
 }
 
 #[test]
@@ -916,5 +916,7 @@ fn a_replaced_disk_is_named_and_only_the_new_one_counts() {
     trace.no(replaced(9, 1), "belongs to n1");
 }
 
+#[path = "maintenance_tests.rs"]
+mod maintenance;
 #[path = "member_set_tests.rs"]
 mod member_set;

@@ -68,6 +68,7 @@ impl State {
             oid_limit: self.oid_limit.0,
             packed_oids: self.packed_oids.0,
             paused: self.paused,
+            maintenance: Some(self.maintenance.clone()).filter(|it| *it != Default::default()),
             settings: self.settings.clone(),
             history: self.history.iter().map(put_decision).collect(),
             decisions: self.decisions,
@@ -136,6 +137,7 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
         oid_limit: Oid(state.oid_limit),
         packed_oids: Oid(state.packed_oids),
         paused: state.paused,
+        maintenance: state.maintenance.unwrap_or_default(),
         settings: state.settings,
         history: state.history.into_iter().map(get_decision).collect(),
         decisions: state.decisions,
@@ -205,6 +207,10 @@ fn check(state: &State) -> Result<(), FieldError> {
     must(votes, "a Raft voter, or a member that leaves, is not a member")?;
     let given = state.members.keys().all(|id| *id <= state.last_node);
     must(given && state.last_node.0 < NUMBER_MAX, "a member has an id that was never given")?;
+    must(
+        state.maintenance.nodes().all(|id| known(&id)),
+        "maintenance is arranged for a node that is not a member",
+    )?;
     let builders = state.pack.iter().flat_map(|pack| pack.builds.keys());
     let members = builders.chain(state.odd_builds.keys()).all(known);
     must(members, "a node that is not a member has built a base")?;
@@ -323,6 +329,8 @@ fn put_fencing(fencing: &Fencing) -> pb::FenceCommand {
         asked_by: fencing.asked_by.clone(),
         why: fencing.why.clone(),
         pack: fencing.pack.0,
+        // Only needed when the command is applied.
+        scheduled: 0,
         voters: fencing.voters.iter().map(|id| id.0).collect(),
     }
 }

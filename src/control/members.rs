@@ -203,6 +203,7 @@ impl State {
                 self.leaving.remove(&node);
                 self.promises.remove(&node);
                 self.odd_builds.remove(&node);
+                self.maintenance.forget(node);
             }
         }
         self.members_changed = self.applied;

@@ -29,7 +29,8 @@
 //! | `PackSeal`, `PackBase`, `PackReady`, `PackCancel` | the pack | refused if another pack, or none, is in progress |
 //! | `PackReady` | also the base that the node has | refused if this base is no longer the agreed one |
 //! | `OidBlock` | the limit that it raises | refused if the limit has been raised |
-//! | `Pause` | the last pause or resume | refused after another one |
+//! | `Pause`, `NodePause`, `NodeDrain`, `PromoteSchedule` | the last of these commands | refused after another one |
+//! | `Fence` of a scheduled promote | also the schedule | refused if that was cancelled or carried out |
 //! | `Setting` | the last change of the same setting | refused after another one |
 //!
 //! A repeated `PackBase` replaces what the same node reported before. Each node has one vote, and the agreed base
@@ -42,6 +43,7 @@ mod apply;
 mod codec;
 pub(crate) mod legacy;
 mod losses;
+mod maintenance;
 mod member_set;
 mod members;
 mod packs;

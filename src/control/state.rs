@@ -345,6 +345,7 @@ pub struct State {
     /// `oid_limit` when the current generation began.
     pub(super) packed_oids: Oid,
     pub(super) paused: bool,
+    pub(super) maintenance: crate::proto::control::Maintenance,
     pub(super) settings: BTreeMap<String, String>,
     pub(super) history: VecDeque<HistoryEntry>,
     pub(super) decisions: u64,
@@ -500,7 +501,7 @@ impl State {
         self.packs_changed
     }
 
-    /// Raft index of the last pause or resume. The next one must name it.
+    /// Raft index of the last pause, resume, drain or schedule. The next one must name it.
     pub fn pause_changed(&self) -> u64 {
         self.pause_changed
     }

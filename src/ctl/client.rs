@@ -491,7 +491,7 @@ mod tests {
     }
 
     fn pause() -> Verb {
-        Verb::SetPause(admin::SetPause { paused: true })
+        Verb::SetPause(admin::SetPause { paused: true, ..Default::default() })
     }
 
     #[test]

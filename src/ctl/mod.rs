@@ -8,6 +8,7 @@
 mod backup;
 pub mod client;
 mod config;
+mod drain;
 mod generations;
 mod history;
 mod log;
@@ -18,6 +19,7 @@ mod pack;
 mod pause;
 mod promote;
 mod rescue;
+mod schedule;
 mod status;
 mod verify;
 
@@ -30,6 +32,7 @@ use crate::config::host_and_port;
 use crate::proto::admin::{AdminReply, Outcome};
 use crate::security::TlsOption;
 use client::Client;
+pub use pause::member_as_argument;
 
 /// The peer ports of a playground.
 const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
@@ -103,12 +106,12 @@ enum Verb {
     /// Begin a new cluster when a majority of the disks is lost for good
     #[command(subcommand)]
     Rescue(rescue::Verb),
-    /// Stop automatic elections until `resume`
-    #[command(after_help = pause::PAUSE_HELP)]
-    Pause,
+    /// Prepare a node for maintenance: hand over, send its clients away, pass it over in elections
+    Drain(drain::Args),
+    /// Stop automatic elections, of the cluster or for one node
+    Pause(pause::PauseArgs),
     /// Allow automatic elections again
-    #[command(after_help = pause::RESUME_HELP)]
-    Resume,
+    Resume(pause::ResumeArgs),
 }
 
 /// The result of a command.
@@ -202,8 +205,9 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Orphans(verb) => orphans::run(&client, &verb),
         Verb::Member(verb) => member::run(&client, &verb),
         Verb::Rescue(verb) => rescue::run(&client, &verb),
-        Verb::Pause => pause::run(&client, true),
-        Verb::Resume => pause::run(&client, false),
+        Verb::Drain(args) => drain::run(&client, &args),
+        Verb::Pause(args) => pause::pause(&client, args),
+        Verb::Resume(args) => pause::resume(&client, args),
     };
     match result {
         Ok(answer) => {

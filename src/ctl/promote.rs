@@ -12,6 +12,7 @@ use crate::proto::admin::admin_request::Verb;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples: packmaster ctl promote n2 --dry-run
+          packmaster ctl promote n2 --at '2027-01-09 02:00'
           packmaster ctl promote n2 --reason 'kernel update of n1'")]
 pub struct Args {
     /// Name of the member that becomes master
@@ -30,9 +31,14 @@ pub struct Args {
     /// Reason for the history
     #[arg(long, default_value = "", value_name = "TEXT")]
     reason: String,
+    #[command(flatten)]
+    when: super::schedule::When,
 }
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    if let Some(verb) = args.when.request(&args.node, args.dry_run, &args.reason) {
+        return client.change(verb).map(done);
+    }
     let started = Instant::now();
     let before = client.status()?;
     let reply = client.change(Verb::Promote(admin::Promote {
@@ -185,7 +191,14 @@ mod tests {
     }
 
     fn args(node: &str, dry_run: bool) -> Args {
-        Args { node: node.into(), dry_run, force: false, accept_loss: false, reason: String::new() }
+        Args {
+            accept_loss: false,
+            node: node.into(),
+            dry_run,
+            force: false,
+            reason: String::new(),
+            when: Default::default(),
+        }
     }
 
     #[test]

@@ -124,6 +124,9 @@ pub enum CloseReason {
     /// The client's input has ended, and nothing remains to be answered.
     #[error("client has closed its sending side, and all its commands are answered")]
     Finished,
+    /// An administrator has drained this node.
+    #[error("this node is drained: connect to another node")]
+    Drained,
     /// This byte begins no Durus command.
     #[error("unknown command byte {0:#04x}")]
     UnknownCommand(u8),

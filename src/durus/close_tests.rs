@@ -208,3 +208,21 @@ fn memory_for_all_clients_is_bounded() {
     node.send(ConnId(5), &[0; 200]);
     assert_eq!(closed(&mut node), 5);
 }
+
+#[test]
+fn a_drain_lets_a_commit_finish() {
+    let mut node = Node::with_two();
+    let open = |node: &mut Node| {
+        node.sessions.send_away(&mut Vec::new());
+        [A, B].map(|conn| node.sessions.is_open(conn))
+    };
+    node.send(A, b"C");
+    assert_eq!((node.sent(A), open(&mut node)), (told(&[]), [true, false]));
+    let records = [(1, record(1, b"x"))];
+    node.send(A, &commit_data(&records));
+    let (id, commit_id) = node.commit_id();
+    assert_eq!(open(&mut node), [true, false]);
+    node.apply(&records, commit_id);
+    node.committed(id, node.store.applied.0);
+    assert_eq!((node.sent(A), open(&mut node)), (b"O".to_vec(), [false, false]));
+}

@@ -461,6 +461,14 @@ impl Sessions {
         self.log.last()
     }
 
+    /// Closes the sessions that are between two commands. So no client is left in doubt about a commit.
+    pub fn send_away(&mut self, out: &mut Vec<SessionAction>) {
+        let idle =
+            self.sessions.iter().filter(|(_, it)| it.waiting.is_none() && it.commit_base.is_none());
+        let idle: Vec<ConnId> = idle.map(|(conn, _)| *conn).collect();
+        idle.into_iter().for_each(|conn| self.close(conn, CloseReason::Drained, out));
+    }
+
     /// The history that the sessions were shown is lost: closes all of them, and drops all their requests.
     pub fn end_all(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
         let open: Vec<ConnId> = self.sessions.keys().copied().collect();

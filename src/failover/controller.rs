@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use super::election::{self, ElectionOutcome, Report};
 use super::health::FailureVotes;
 use super::hold_down::HoldDown;
+use super::maintenance::Planned;
+pub use super::maintenance::may_drain;
 use super::packs::Packs;
 pub use super::packs::preflight;
 pub use super::progress::PromoteAsked;
@@ -19,7 +21,7 @@ use crate::control::{Phase, Refusal, Role};
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
-use crate::policy::eligible::eligible;
+use crate::policy::eligible::{eligible, undrained};
 use crate::policy::quorums::reports_needed;
 use crate::proto::control::command::Kind;
 use crate::proto::control::{Beat, ControlState, FenceCommand, Opened, PromoteProgress, Reason};
@@ -81,6 +83,7 @@ pub struct Controller {
     /// Since when clients have been waiting for a master.
     outage: Option<Now>,
     pub(super) packs: Packs,
+    pub(super) planned: Planned,
     alarmed: Option<String>,
     /// Why no master can be elected: data may be missing, and no report that is still expected can prove otherwise.
     blocked: Option<String>,
@@ -133,6 +136,7 @@ impl Controller {
                 }
             }
         }
+        self.end_expired(view, &mut out);
         out
     }
 
@@ -255,9 +259,10 @@ impl Controller {
         }
         let (master, boot) = view.state.master().expect("a master is open");
         let beat = view.beat(master);
+        let is_master_paused = view.state.maintenance().is_paused(master);
         if let Some(beat) = beat.filter(|beat| beat.boot != boot.0) {
             let why = format!("{} runs as a new process ({:016x})", name(view, master), beat.boot);
-            let target = view.state.paused().then_some(master);
+            let target = (view.state.paused() || is_master_paused).then_some(master);
             self.outage = Some(view.now);
             self.fence_now(view, Reason::MasterRestarted, target, "automatic", &why, out);
             return;
@@ -269,7 +274,7 @@ impl Controller {
         }
         if !view.state.paused()
             && (self.drop_absent(view, master, out)
-                || self.judge_master(view, master, out)
+                || (!is_master_paused && self.judge_master(view, master, out))
                 || self.end_broken_epoch(view, master, out)
                 || self.let_recovered_count(view, master, out)
                 || self.change_members(view, master, out))
@@ -277,6 +282,7 @@ impl Controller {
             return;
         }
         self.go_on_with_promote(view, master, out);
+        self.hand_over_as_planned(view, master, out);
     }
 
     /// Fences for a promote when its target lacks little. Until then the present master continues.
@@ -524,6 +530,7 @@ pub fn may_promote(
     }
     let beat = view.beat(target).expect("alive nodes have said something");
     let described = message.members.iter().find(|member| member.id == target.0).expect("a member");
+    undrained(described, message).map_err(|why| format!("{}: {why}", member.name))?;
     match eligible(described, beat, message) {
         Err(why) if !force => Err(format!("{}: {why}", member.name).into()),
         _ => Ok(()),

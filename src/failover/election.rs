@@ -27,7 +27,7 @@ mod damaged;
 use crate::control::{Fencing, State};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
-use crate::policy::eligible::{Candidate, is_meant_to_lead, position_counts};
+use crate::policy::eligible::{Candidate, best, is_meant_to_lead, position_counts};
 use crate::policy::quorums::reports_needed;
 use crate::proto::control::{Elect, GenerationRecord, Quarantine, Reason};
 use crate::replication::quorum::majority;
@@ -153,8 +153,11 @@ pub fn judge(
         let master = state.mastership().is_some_and(|before| before.master == id);
         let order = order(&position.tip);
         Candidate { order, requested, master, ..candidate(state, id, report) }
+            .during(state.maintenance())
     };
-    let Some((winner, report)) = candidates.max_by_key(|(id, report)| compared(**id, report))
+    let candidates: Vec<Candidate> = candidates.map(|(id, report)| compared(*id, report)).collect();
+    let Some((winner, report)) =
+        best(&candidates, fence.reason).map(|it| (&it.node, counted[&it.node]))
     else {
         // A node that is shutting down may become master after its restart.
         let stopping = |id: &NodeId| is_meant_to_lead(state, *id);

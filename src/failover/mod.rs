@@ -15,6 +15,7 @@ pub mod election;
 mod fixture;
 pub mod health;
 mod hold_down;
+mod maintenance;
 mod members;
 mod packs;
 mod progress;

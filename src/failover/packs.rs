@@ -64,7 +64,8 @@ impl Running {
         if !hands_over || tried_ms >= 3 * view.timing.straggler_ms {
             return None;
         }
-        view.best_in_step(master, |id| pack.ready.contains(&id))
+        let stays = view.state.maintenance().is_paused(master);
+        view.best_in_step(master, |id| pack.ready.contains(&id) && view.is_in_service(id) && !stays)
     }
 
     /// Notes the progress of the nodes that are building.

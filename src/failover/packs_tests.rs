@@ -106,13 +106,23 @@ fn no_automatic_pack_outside_its_hours_while_paused_or_after_an_election() {
     fixture.set("pack.hours", "22-3");
     assert_eq!(fixture.started(), None, "it is three");
     fixture.set("pack.hours", "3-4");
-    fixture.ok(Kind::Pause(pb::Pause { paused: true, asked_by: "ann".into(), after: 0 }));
+    fixture.ok(Kind::Pause(pb::Pause {
+        paused: true,
+        asked_by: "ann".into(),
+        after: 0,
+        until_wall_us: 0,
+    }));
     let waits: Vec<ControllerAction> = fixture.decide();
     assert!(
         matches!(&waits[..], [ControllerAction::PackWaits { why, .. }] if why.contains("ctl resume"))
     );
     assert_eq!(fixture.decide(), [], "said once");
-    fixture.ok(Kind::Pause(pb::Pause { paused: false, asked_by: "ann".into(), after: 0 }));
+    fixture.ok(Kind::Pause(pb::Pause {
+        paused: false,
+        asked_by: "ann".into(),
+        after: 0,
+        until_wall_us: 0,
+    }));
     assert!(fixture.started().is_some());
     fixture.elect(2);
     assert_eq!(fixture.started(), None);
@@ -304,7 +314,8 @@ fn impossible_packs_are_refused_with_the_reason() {
         why(&|it| it.beat(3).free_bytes = 1 << 30).starts_with("n3 has 1.0 GiB free and needs")
     );
     assert!(why(&Fixture::start_pack).contains("a pack to generation 2 is in progress"));
-    let pause = Kind::Pause(pb::Pause { paused: true, asked_by: "ann".into(), after: 0 });
+    let pause =
+        Kind::Pause(pb::Pause { paused: true, asked_by: "ann".into(), after: 0, until_wall_us: 0 });
     assert!(why(&|it| it.ok(pause.clone())).contains("ctl resume"));
     let alone = why(&|it| {
         it.beat(2).in_step = false;

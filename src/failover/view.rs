@@ -35,6 +35,12 @@ impl View<'_> {
         self.peer_status(id) == PeerStatus::Alive && self.beat(id).is_some()
     }
 
+    /// Whether the node is neither drained nor paused.
+    pub(super) fn is_in_service(&self, id: NodeId) -> bool {
+        let maintenance = self.state.maintenance();
+        !maintenance.is_drained(id) && !maintenance.is_paused(id)
+    }
+
     /// The heir, which takes over from a master that continues until then: the best of the voters that are in step
     /// and may be master.
     pub(super) fn best_in_step(
@@ -53,7 +59,7 @@ impl View<'_> {
         // Positions do not count, since the node has everything before it takes over.
         let candidate = |node: NodeId| {
             let priority = self.state.member(node).map_or(0, |member| member.priority);
-            Candidate { node, priority, ..Candidate::default() }
+            Candidate { node, priority, ..Candidate::default() }.during(self.state.maintenance())
         };
         let ready = self.state.voters().into_iter().filter(can_take_over);
         ready.map(candidate).max().map(|best| best.node)

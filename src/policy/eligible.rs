@@ -9,15 +9,19 @@
 //!
 //! 1. the greater position (epoch, then seq), unless [`position_counts`] says that it does not matter;
 //! 2. a node that reports no failure;
-//! 3. the node that was asked for;
-//! 4. the greater priority;
-//! 5. the present master;
-//! 6. the lower node number.
+//! 3. a node that is not passed over;
+//! 4. the node that was asked for;
+//! 5. the greater priority;
+//! 6. the present master;
+//! 7. the lower node number.
+//!
+//! **Passed over.** Drained and paused nodes are the last resort: [`best`] leaves them out while another candidate works. Their reports
+//! count as ever, so the elected node fetches what only they have.
 
 use std::cmp::{Ordering, Reverse};
 
 use crate::control::State;
-use crate::proto::control::{BadBlocks, Beat, ControlState, Member, Reason};
+use crate::proto::control::{BadBlocks, Beat, ControlState, Maintenance, Member, Reason};
 use crate::types::{Epoch, NodeId, Seq};
 
 /// Why a node cannot become master. The texts are ends of sentences such as "n2 cannot be master: ...".
@@ -33,6 +37,8 @@ pub enum Ineligible {
     NotCounted,
     #[error("may_be_master = no: it is not meant to be master")]
     Barred,
+    #[error("it is drained; `packmaster ctl drain {0} --undo` ends that")]
+    Drained(String),
     /// The reason begins with "recovering".
     #[error("it is {0}")]
     Recovering(String),
@@ -80,6 +86,14 @@ pub fn eligible(member: &Member, beat: &Beat, state: &ControlState) -> Result<()
     match beat.failing.is_empty() {
         true => Ok(()),
         false => Err(Ineligible::Failing(beat.failing.clone())),
+    }
+}
+
+/// A drained node is never promoted, since it would hand over again.
+pub fn undrained(member: &Member, state: &ControlState) -> Result<(), Ineligible> {
+    match state.maintenance().is_drained(NodeId(member.id)) {
+        true => Err(Ineligible::Drained(member.name.clone())),
+        false => Ok(()),
     }
 }
 
@@ -168,6 +182,8 @@ pub struct Candidate {
     pub order: (Epoch, Seq),
     /// It reports a failure, such as a full disk.
     pub failing: bool,
+    /// It is drained or paused (see [`Candidate::during`]).
+    pub passed_over: bool,
     /// The fence names this node.
     pub requested: bool,
     pub priority: i64,
@@ -178,7 +194,15 @@ pub struct Candidate {
 impl Ord for Candidate {
     fn cmp(&self, other: &Candidate) -> Ordering {
         let key = |it: &Candidate| {
-            (it.order, !it.failing, it.requested, it.priority, it.master, Reverse(it.node))
+            (
+                it.order,
+                !it.failing,
+                !it.passed_over,
+                it.requested,
+                it.priority,
+                it.master,
+                Reverse(it.node),
+            )
         };
         key(self).cmp(&key(other))
     }
@@ -190,10 +214,26 @@ impl PartialOrd for Candidate {
     }
 }
 
+/// The winner of an election for `reason`.
+pub fn best(candidates: &[Candidate], reason: Reason) -> Option<&Candidate> {
+    // A new generation must begin on a node that has everything. And after a master that did not open, clients have waited long enough.
+    let may_fetch = !matches!(reason, Reason::GenerationSwitch | Reason::NotOpened);
+    let has_choice = may_fetch && candidates.iter().any(|it| !it.passed_over && !it.failing);
+    candidates.iter().filter(|it| !(has_choice && it.passed_over)).max()
+}
+
 impl Candidate {
+    /// Fills in `passed_over`. A paused node may stay master, and may be promoted.
+    pub fn during(self, maintenance: &Maintenance) -> Candidate {
+        let stays_slave = maintenance.is_paused(self.node) && !self.master && !self.requested;
+        Candidate { passed_over: stays_slave || maintenance.is_drained(self.node), ..self }
+    }
+
     /// Why `winner` is preferred to this node. `winner_name` is its name.
     pub fn loses_because(&self, winner: &Candidate, winner_name: &str) -> String {
-        if self.order != winner.order {
+        if self.passed_over && !winner.passed_over {
+            "it is drained or paused, and elected only if no other node can be".to_owned()
+        } else if self.order != winner.order {
             let behind = winner.order.1.0.saturating_sub(self.order.1.0);
             if self.order.0 != winner.order.0 {
                 format!("{winner_name} has data of a later epoch ({})", winner.order.0)

@@ -18,6 +18,8 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
         Verb::Generations(_) => (Role::Viewer, "generations"),
         Verb::Promote(it) if it.accept_loss => (Role::Admin, "promote --accept-loss"),
         Verb::Promote(_) => (Role::Operator, "promote"),
+        Verb::SchedulePromote(_) => (Role::Operator, "promote"),
+        Verb::Drain(_) => (Role::Operator, "drain"),
         Verb::Pack(_) => (Role::Operator, "pack"),
         Verb::SetPause(_) => (Role::Operator, "pause and resume"),
         Verb::ConfigSet(_) => (Role::Operator, "config set"),

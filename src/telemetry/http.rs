@@ -106,6 +106,8 @@ pub(super) enum Unavailable {
     NoMaster,
     #[error("{0} is master")]
     OtherMaster(String),
+    #[error("this node is drained")]
+    Drained,
     #[error("this is the master")]
     IsMaster,
     #[error("not in step: {0}")]
@@ -156,6 +158,9 @@ fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     if own.role == "witness" {
         return Err(Unavailable::Witness);
     }
+    if is_drained(status) {
+        return Err(Unavailable::Drained);
+    }
     if !own.in_step {
         return Err(Unavailable::NotInStep(own.state.clone()));
     }
@@ -165,11 +170,17 @@ fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     }
 }
 
+/// A drained master serves until it has handed over.
+fn is_drained(status: &Status) -> bool {
+    status.maintenance.drained.contains(&status.answered_by) && is_master(status).is_err()
+}
+
 /// Whether this node serves its clients at present.
 fn is_ready(status: &Status) -> Judgement {
     let own = own(status)?;
     match (own.in_step, &status.master) {
         _ if own.role == "witness" => Err(Unavailable::Witness),
+        _ if is_drained(status) => Err(Unavailable::Drained),
         (true, Some(_)) => Ok("ready"),
         (_, None) => Err(Unavailable::NoMaster),
         (false, _) => Err(Unavailable::NotInStep(own.state.clone())),

@@ -13,6 +13,9 @@ use serde_json::Value;
 const NAME: &str = "asker ";
 /// Only so many requests of a run are checked, since a script may make hundreds to fill the Raft log.
 const LOOKED_INTO_MAX: u64 = 100;
+/// Decisions about planned work. Each must name the last of them.
+const PLANNED: [&str; 6] =
+    ["pause", "resume", "drain", "drain undone", "promote scheduled", "promote cancelled"];
 
 /// The changes in `done` that a history does not show. Empty if the history no longer goes back to its beginning.
 fn lacks_of(done: &BTreeSet<u64>, json: &[u8]) -> BTreeSet<u64> {
@@ -65,7 +68,14 @@ impl Askers {
     /// Numbers a new request, and returns the name under which it is made.
     pub fn ask(&mut self, verb: &Verb) -> (u64, String) {
         self.asked += 1;
-        let change = matches!(verb, Verb::Pack(_) | Verb::SetPause(_) | Verb::ConfigSet(_));
+        let change = matches!(
+            verb,
+            Verb::Pack(_)
+                | Verb::SetPause(_)
+                | Verb::ConfigSet(_)
+                | Verb::Drain(_)
+                | Verb::SchedulePromote(_)
+        );
         if change && self.asked <= LOOKED_INTO_MAX {
             self.changes.insert(self.asked);
         }
@@ -150,7 +160,8 @@ impl Askers {
             // A pack that an election has cancelled begins again for the same request.
             let told = done.entry(by).or_insert_with(Vec::new);
             assert!(
-                !matches!(what, "setting" | "pause" | "resume" | "pack cancel") || told.is_empty(),
+                !(matches!(what, "setting" | "pack cancel") || PLANNED.contains(&what))
+                    || told.is_empty(),
                 "violated ToldTheTruth: request {by} was done twice: {told:?}, {decision}"
             );
             told.push(what.to_string());
@@ -173,7 +184,7 @@ impl Askers {
             let (acts_on, saw) = match what.as_str() {
                 "pack start" if last.begun.insert(by) => (last.packs, seen.packs_changed),
                 "pack cancel" => (last.started, seen.pack),
-                "pause" | "resume" => (last.pause, seen.pause_changed),
+                what if PLANNED.contains(&what) => (last.pause, seen.pause_changed),
                 "setting" => {
                     (last.settings.get(&setting).copied().unwrap_or(0), seen.setting_changed)
                 }
@@ -190,7 +201,7 @@ impl Askers {
             "pack cancel" | "pack cancelled by election" => last.packs = index,
             // The first generation is not the result of a pack.
             "generation" if last.started != 0 => last.packs = index,
-            "pause" | "resume" => last.pause = index,
+            what if PLANNED.contains(&what) => last.pause = index,
             "setting" => _ = last.settings.insert(setting, index),
             "fence" => last.epoch = decision["epoch"].as_u64().expect("a fence has an epoch"),
             _ => {}

@@ -29,6 +29,8 @@ pub struct Options {
     pub faults_ms: u64,
     /// Whether to print the trace while it grows.
     pub echo: bool,
+    /// An administrator drains and pauses nodes, and schedules promotes.
+    pub maintenance: bool,
     /// Whether faults are injected at all.
     pub faults: bool,
     /// Weights for kinds of faults (see `weight`) that replace those of the seed.
@@ -95,6 +97,7 @@ impl Default for Options {
             clients: 4,
             faults_ms: 8000,
             echo: false,
+            maintenance: false,
             faults: true,
             favour: Vec::new(),
             every_us: None,

@@ -14,6 +14,7 @@ mod host;
 mod inject;
 mod liveness;
 mod machines;
+mod maintenance;
 mod members;
 mod most;
 mod network;
@@ -72,6 +73,7 @@ pub struct World {
     clients: Vec<Client>,
     conns_made: u64,
     askers: Askers,
+    maintainer: maintenance::Maintainer,
     ledger: Ledger,
     book: Book,
     schedule: Schedule,
@@ -206,6 +208,7 @@ impl World {
             clients: machines::clients(options, &mut rng),
             conns_made: 0,
             askers: Askers::default(),
+            maintainer: Default::default(),
             ledger: Ledger::new(nodes, options.data_nodes(), options.spares > 0 || options.rescue),
             status_asked: None,
             members: None,
@@ -285,6 +288,9 @@ impl World {
         if self.options.spares > 0 {
             self.at(1_500_000, Event::Members);
         }
+        if self.options.maintenance {
+            self.at(1_000_000, Event::Maintain);
+        }
         if self.options.faults {
             let first = match self.options.differing_files {
                 true => self.rng.between(50_000, 500_000),
@@ -310,6 +316,7 @@ impl World {
     /// Ends the run: all faults are healed, the cluster must settle, and the history is checked.
     fn come_to_rest(&mut self) {
         self.mend();
+        self.end_maintenance();
         self.settle_members();
         if self.options.faults && self.rng.chance(self.options.siege_permille) {
             self.siege();
@@ -428,6 +435,7 @@ impl World {
             Event::NoLate => self.late = Late::default(),
             Event::Ask { .. } if self.mending => {}
             Event::Ask { by, verb } | Event::Repair { by, verb } => _ = self.ask(by, verb),
+            Event::Maintain => self.maintain(),
             Event::Members => self.change_members(),
             Event::Wide if self.besieged => {}
             Event::Wide => self.widen(),
@@ -447,7 +455,7 @@ impl World {
             }
             Event::Scrub { by } => _ = self.ask(by, Verb::Verify(Verify {})),
             Event::Unhold { by } => {
-                self.ask(by, Verb::SetPause(SetPause { paused: false }));
+                self.ask(by, Verb::SetPause(SetPause { paused: false, ..Default::default() }));
             }
         }
     }

@@ -192,6 +192,7 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         Advice::Resume | Advice::GoOnWithMajority { .. } | Advice::ReadHistory => {
             Ok("advice_resumes_elections_and_commits")
         }
+        Advice::ResumeNode { .. } | Advice::UndoDrain { .. } => Ok("maintenance.rs"),
         Advice::FollowPack | Advice::ListGenerations => Ok("advice_shows_packs_and_kept_files"),
         Advice::PromoteBetter { .. } => Ok("advice_promotes_the_preferred_node"),
         Advice::ReplaceDisk { .. } => {
@@ -253,6 +254,8 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::Rescue { peer: "host3:3972".into() },
         Advice::ReadHistory,
         Advice::Resume,
+        Advice::ResumeNode { name: "n3".into() },
+        Advice::UndoDrain { name: "n3".into() },
         Advice::CancelPack,
         Advice::FollowPack,
         Advice::ListGenerations,

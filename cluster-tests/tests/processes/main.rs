@@ -13,6 +13,7 @@ mod garbage_input;
 mod host_socket;
 mod late_commands;
 mod listeners;
+mod maintenance;
 mod pack_objects;
 mod playground;
 mod replicate;

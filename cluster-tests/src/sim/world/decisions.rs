@@ -18,6 +18,8 @@ impl World {
                 Some(Command::Fence(fence)) => {
                     self.fences.push((self.now, fence.reason() == Reason::Promote));
                     match fence.reason() {
+                        Reason::Promote if fence.scheduled != 0 => "election: scheduled promote",
+                        Reason::Promote if fence.asked_by.ends_with("(drain)") => "election: drain",
                         Reason::Promote => "election: promote",
                         Reason::MasterDead => "election: closed connections",
                         Reason::MasterSilent => "election: silence",
@@ -62,6 +64,12 @@ impl World {
                     "pack started by itself"
                 }
                 Some(Command::PackStart(_)) => "pack started",
+                Some(Command::Pause(it)) if it.asked_by == "automatic" => "pause expired",
+                Some(Command::NodePause(control::NodePause { pause: Some(it), .. }))
+                    if it.asked_by == "automatic" =>
+                {
+                    "node's pause expired"
+                }
                 Some(Command::Setting(_)) => "setting changed",
                 Some(Command::PackSeal(_)) => "pack sealed",
                 // This is the second protection. The first is that such a seal is never agreed.

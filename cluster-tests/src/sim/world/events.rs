@@ -133,6 +133,8 @@ pub(super) enum Event {
     },
     /// An administrator adds or removes a member.
     Members,
+    /// An administrator reads the status, and arranges planned work.
+    Maintain,
     Wide,
     FastDisk {
         node: usize,

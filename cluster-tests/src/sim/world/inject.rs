@@ -182,7 +182,7 @@ impl World {
                 self.hosts[node].forge = messages;
             }
             Fault::Hold { by, us } => {
-                self.ask(by, Verb::SetPause(SetPause { paused: true }));
+                self.ask(by, Verb::SetPause(SetPause { paused: true, ..Default::default() }));
                 self.at(us, Event::Unhold { by });
             }
             Fault::KillClient { client } => {

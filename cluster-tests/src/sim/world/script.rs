@@ -424,7 +424,7 @@ impl World {
             let paused = !self.script().paused;
             self.script().paused = paused;
             let by = self.somebody();
-            let asked = self.ask(by, Verb::SetPause(SetPause { paused }));
+            let asked = self.ask(by, Verb::SetPause(SetPause { paused, ..Default::default() }));
             // If the same request were repeated before the last one is applied, it would have no effect.
             self.wait_for(300_000, |world| world.askers.is_answered(asked));
         }

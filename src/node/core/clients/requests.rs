@@ -188,7 +188,12 @@ impl Clients {
 
     fn on_client_opened(&mut self, conn: ConnId, access: durus::Access, cx: &mut Context) {
         let mut actions = Vec::new();
-        self.sessions.opened(conn, access, cx.now, &mut actions);
+        match cx.control.sends_clients_away(cx.setup.id) {
+            true => {
+                actions.push(SessionAction::Close { conn, reason: durus::CloseReason::Drained })
+            }
+            false => self.sessions.opened(conn, access, cx.now, &mut actions),
+        }
         self.on_session_actions(actions, cx);
     }
 
@@ -482,6 +487,9 @@ impl Clients {
         self.leave_held(before, cx);
         let mut actions = Vec::new();
         self.sessions.tick(cx.now, &mut actions);
+        if self.serving && cx.control.sends_clients_away(cx.setup.id) {
+            self.sessions.send_away(&mut actions);
+        }
         self.on_session_actions(actions, cx);
         if self.sessions.goes_on() {
             self.wake_sessions(cx);

@@ -38,7 +38,12 @@ fn an_unknown_command_stops_the_node() {
         assert_eq!(core.cx.control.applied(), applied);
     }
     let mut core = first_of_three(Arc::new(MemDisk::default()), NOW);
-    let kind = Some(CommandKind::Pause(Pause { after: 0, paused: true, asked_by: "test".into() }));
+    let kind = Some(CommandKind::Pause(Pause {
+        after: 0,
+        paused: true,
+        asked_by: "test".into(),
+        until_wall_us: 0,
+    }));
     let known = Command { kind, ..Command::default() };
     core.apply_command(1, &known.encode_to_vec());
     assert!(core.cx.control.paused() && !core.cx.is_exited());

@@ -29,6 +29,9 @@ impl Context {
             Some(
                 Kind::Setting(_)
                 | Kind::Pause(_)
+                | Kind::NodePause(_)
+                | Kind::NodeDrain(_)
+                | Kind::PromoteSchedule(_)
                 | Kind::DiskReplaced(_)
                 | Kind::LossAccepted(_)
                 | Kind::MemberAdded(_)

@@ -359,7 +359,7 @@ fn a_clients_pack_must_pass_the_same_checks_as_an_administrators() {
     let mut alone = Alone::open();
     let pause = |alone: &Alone, paused| {
         let after = alone.core.cx.control.pause_changed();
-        Command::Pause(Pause { paused, asked_by: "ann".into(), after })
+        Command::Pause(Pause { paused, asked_by: "ann".into(), after, until_wall_us: 0 })
     };
     let pauses = pause(&alone, true);
     alone.decide(pauses, "a pause", &|core| core.cx.control.paused());

@@ -25,14 +25,15 @@ use crate::proto::admin::{AdminReply, AdminRequest, ConfigSet, Outcome, PackVerb
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{
-    AdminForward, AdminForwardReply, Asked, Beat, Command, PackCancel, PackStart, Pause, Seen,
-    Setting,
+    AdminForward, AdminForwardReply, Asked, Beat, Command, PackCancel, PackStart, Seen, Setting,
 };
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now};
 
+mod maintenance;
 mod members;
 
+use maintenance::{ask_drain, ask_pause, ask_schedule};
 use members::what_was_set;
 
 /// Greatest number of requests that wait for the leader or for the log. Further ones are refused.
@@ -144,19 +145,6 @@ fn is_ours(asked: &Asked, cx: &Context) -> bool {
 // Only the state machine compares a request with what was seen: entries that are already in the log may change the
 // state before the request is applied.
 
-fn ask_pause(paused: bool, asked_by: String, seen: &Seen, cx: &Context) -> Result<Asks, Refusal> {
-    let after = seen.pause_changed;
-    let pause = CommandKind::Pause(Pause { paused, asked_by, after });
-    Ok(match paused == cx.control.paused() {
-        true => Asks::Already(if paused {
-            "automatic elections are paused already; `packmaster ctl resume` ends that".into()
-        } else {
-            "automatic elections are on already".into()
-        }),
-        false => Asks::For(pause),
-    })
-}
-
 fn ask_setting(
     set: ConfigSet,
     asked_by: String,
@@ -228,7 +216,7 @@ impl Admin {
             return;
         }
         match applied {
-            Applied::Changed => self.tell(asked.number, Ok(what_was_done(kind)), cx),
+            Applied::Changed => self.tell(asked.number, Ok(what_was_done(kind, cx)), cx),
             Applied::Refused(_) if outdated => {
                 if let Some(open) = self.open.get_mut(&asked.number) {
                     open.given = None;
@@ -330,7 +318,9 @@ fn answer_as_leader(
             return Some(ask_promote(promote, asked_by, seen, own, cx));
         }
         Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
-        Some(Verb::SetPause(pause)) => ask_pause(pause.paused, asked_by, seen, cx),
+        Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
+        Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
+        Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
         Some(Verb::ConfigSet(set)) => ask_setting(set, asked_by, seen, cx),
         Some(Verb::ReplaceDisk(replace)) => ask_replace_disk(&replace, asked_by, seen, own, cx),
         Some(Verb::AddMember(add)) => ask_add_member(&add, asked_by, seen, cx),
@@ -341,7 +331,7 @@ fn answer_as_leader(
     match decided {
         Ok(Asks::Already(done)) => Some(Ok(done)),
         Ok(Asks::For(kind)) => {
-            let done = what_was_done(&kind);
+            let done = what_was_done(&kind, cx);
             let refused = cx.propose_asked(asked, kind).err().map(Err);
             let early = mutants::broken(Mutant::SaidBeforeDone);
             refused.or_else(|| early.then_some(Ok(done)))
@@ -541,16 +531,16 @@ pub fn reply(id: u64, done: Result<String, Refusal>) -> AdminReply {
 }
 
 /// The answer for the administrator who has requested this command.
-fn what_was_done(kind: &CommandKind) -> String {
+fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
     match kind {
         CommandKind::PackStart(start) => format!("packing into generation {}", start.generation),
         CommandKind::PackCancel(cancel) => {
             format!("the pack into generation {} is cancelled", cancel.generation)
         }
-        CommandKind::Pause(Pause { paused: true, .. }) => {
-            "automatic elections are paused; `packmaster ctl resume` ends that".into()
-        }
-        CommandKind::Pause(_) => "automatic elections are on".into(),
+        CommandKind::Pause(pause) => maintenance::paused(pause),
+        CommandKind::NodePause(pause) => maintenance::node_paused(pause, cx),
+        CommandKind::NodeDrain(drain) => maintenance::drained(drain, cx),
+        CommandKind::PromoteSchedule(schedule) => maintenance::scheduled(schedule, cx),
         CommandKind::MemberAdded(added) => format!(
             "{} joins. `packmaster ctl member list` shows when it counts",
             added.member.as_ref().map_or("", |member| &member.name)

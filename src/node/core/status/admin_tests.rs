@@ -24,7 +24,7 @@ fn replies(actions: Vec<Action>) -> Vec<AdminReply> {
 fn without_a_leader_a_request_waits_and_is_then_refused() {
     let mut node = testing::first_of_three(Arc::new(MemDisk::default()), at(0));
     let mut out = Vec::new();
-    let verb = Some(Verb::SetPause(SetPause { paused: true }));
+    let verb = Some(Verb::SetPause(SetPause { paused: true, ..Default::default() }));
     let message = AdminRequest { id: 7, asked_by: "ann@host".into(), verb };
     node.step(at(0), Input::Admin { request: 70, message }, &mut out);
     for ms in (10..2000).step_by(10) {

@@ -1,0 +1,48 @@
+use super::*;
+
+fn at(process: Option<Process>) -> At {
+    let (name, host) = ("n3".to_owned(), "host3".to_owned());
+    At { name, host, peer: "host3:3972".to_owned(), process }
+}
+
+fn process(unit: &str) -> Process {
+    Process {
+        pid: 4711,
+        unit: unit.to_owned(),
+        config: "/etc/pack master/it's.toml".to_owned(),
+        overrides: vec!["node=n3".to_owned()],
+        data_dir: "/srv/data".to_owned(),
+    }
+}
+
+#[test]
+fn units_are_started_by_systemd_and_processes_directly() {
+    let unit = at(Some(process("packmaster.service")));
+    assert_eq!(Advice::Start { at: unit.clone() }.command(), "systemctl start packmaster.service");
+    assert_eq!(Advice::Restart { at: unit }.command(), "systemctl restart packmaster.service");
+    let plain = at(Some(process("")));
+    let start = r"packmaster node --config '/etc/pack master/it'\''s.toml' --set node=n3";
+    assert_eq!(Advice::Start { at: plain.clone() }.command(), start);
+    assert_eq!(Advice::Restart { at: plain.clone() }.command(), format!("kill -9 4711; {start}"));
+    let verify = Advice::VerifyFile { at: plain, why: "x".to_owned() };
+    assert_eq!(verify.command(), "packmaster shelf verify /srv/data/current.durus");
+    let never = Advice::AskIt { at: at(None) };
+    assert_eq!(never.command(), "packmaster ctl status --node host3:3972");
+}
+
+/// Anyone who can send as a node chooses these texts.
+#[test]
+fn values_from_nodes_cannot_add_commands_or_lines() {
+    let told = Process {
+        pid: 1,
+        unit: "a; rm -rf /\n".to_owned(),
+        data_dir: "$(reboot)\u{1b}[2J".to_owned(),
+        ..Process::default()
+    };
+    let start = Advice::Start { at: at(Some(told.clone())) };
+    assert_eq!(start.command(), "systemctl start 'a; rm -rf /'");
+    let room = Advice::LookAtDisk { at: at(Some(told)), why: "full\nrm -rf /".to_owned() };
+    let text = room.to_string();
+    assert!(text.starts_with("df -h '$(reboot)[2J'  # on host3: n3"), "{text}");
+    assert!(!text.contains('\n'), "{text}");
+}

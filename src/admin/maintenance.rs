@@ -1,0 +1,130 @@
+//! Planned work in the status: pauses, drained nodes and the scheduled promote.
+
+use serde::{Deserialize, Serialize};
+
+use super::advice::Advice;
+use super::render::seconds;
+use super::rfc3339;
+use super::view::ClusterView;
+use crate::types::NodeId;
+
+/// Part of `ctl status --output json`. Fields may be added, never changed.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct MaintenanceStatus {
+    /// When the pause of the whole cluster ends by itself; `null` if it does not, or if there is none.
+    pub pause_until: Option<Due>,
+    /// Nodes whose role automatic elections leave as it is.
+    pub paused: Vec<PausedNode>,
+    /// Names of the nodes that are to have neither the mastership nor clients.
+    pub drained: Vec<String>,
+    /// `null` if no promote is scheduled.
+    pub promote: Option<Scheduled>,
+}
+
+/// A moment at which something is to happen.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Due {
+    /// RFC 3339.
+    pub time: String,
+    /// By the clock of the answering node; 0 if it has passed.
+    pub seconds_left: u64,
+}
+
+/// A node of `ctl pause NODE`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PausedNode {
+    /// The member's name.
+    pub node: String,
+    /// `null`: until `ctl resume NODE`.
+    pub until: Option<Due>,
+}
+
+/// A promote that waits for its time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Scheduled {
+    /// The member that is to become master.
+    pub node: String,
+    /// `null`: when no client commits.
+    pub at: Option<Due>,
+    /// The administrator, as the history names them.
+    pub asked_by: String,
+}
+
+/// RFC 3339 in whole seconds.
+pub fn clock_time(wall_us: u64) -> String {
+    rfc3339(wall_us - wall_us % 1_000_000).unwrap_or_else(|| "a time out of range".to_owned())
+}
+
+pub(super) fn maintenance(view: &ClusterView) -> MaintenanceStatus {
+    let arranged = view.state.maintenance();
+    let name = |id: &u64| view.name(NodeId(*id));
+    let due = |wall_us: u64| {
+        let seconds_left = wall_us.saturating_sub(view.now_wall_us).div_ceil(1_000_000);
+        (wall_us != 0).then(|| Due { time: clock_time(wall_us), seconds_left })
+    };
+    let paused =
+        arranged.paused.iter().map(|(id, until)| PausedNode { node: name(id), until: due(*until) });
+    MaintenanceStatus {
+        pause_until: due(arranged.pause_until_wall_us),
+        paused: paused.collect(),
+        drained: arranged.drained.keys().map(name).collect(),
+        promote: arranged.promote.as_ref().map(|it| Scheduled {
+            node: name(&it.target),
+            at: due(it.at_wall_us),
+            asked_by: it.asked_by.clone(),
+        }),
+    }
+}
+
+/// Adds the commands that end planned work. A pause that keeps the cluster without a master comes before everything else.
+pub(super) fn add_advice(view: &ClusterView, given: &mut Vec<Advice>) {
+    let master = view.mastership().map(|elect| elect.master);
+    let blocks = master.is_some() && view.open_master().is_none() && view.raft_leader.is_some();
+    let mut add =
+        |is_urgent: bool, advice| given.insert(if is_urgent { 0 } else { given.len() }, advice);
+    if view.state.paused {
+        add(blocks, Advice::Resume);
+    }
+    for id in view.state.maintenance().paused.keys() {
+        add(blocks && master == Some(*id), Advice::ResumeNode { name: view.name(NodeId(*id)) });
+    }
+    for id in view.state.maintenance().drained.keys() {
+        add(false, Advice::UndoDrain { name: view.name(NodeId(*id)) });
+    }
+}
+
+impl Due {
+    fn text(&self) -> String {
+        match self.seconds_left {
+            0 => format!("{} (overdue)", self.time),
+            left => format!("{} (in {})", self.time, seconds(left.saturating_mul(1000))),
+        }
+    }
+}
+
+impl MaintenanceStatus {
+    /// Lines for `ctl status`. `paused`: the whole cluster is.
+    pub(super) fn lines(&self, paused: bool, master: Option<&str>) -> String {
+        let until = |due: &Option<Due>| due.as_ref().map_or("it is resumed".to_owned(), Due::text);
+        let mut out = String::new();
+        if paused {
+            out += &format!("PAUSED  no automatic failover until {}\n", until(&self.pause_until));
+        }
+        for it in &self.paused {
+            out += &format!("paused  {} keeps its role until {}\n", it.node, until(&it.until));
+        }
+        for node in &self.drained {
+            out += &match master == Some(node) {
+                true => format!("drained {node} stays master until another node can take over\n"),
+                false => {
+                    format!("drained {node} accepts no clients; it still replicates and votes\n")
+                }
+            };
+        }
+        if let Some(Scheduled { node, at, asked_by }) = &self.promote {
+            let when = at.as_ref().map_or("when idle".to_owned(), |at| format!("at {}", at.text()));
+            out += &format!("promote {node} {when}, asked for by {asked_by}\n");
+        }
+        out
+    }
+}
