@@ -24,6 +24,7 @@ mod safety;
 pub mod shell;
 pub mod status;
 mod summary;
+pub mod top;
 pub mod view;
 
 use time::OffsetDateTime;

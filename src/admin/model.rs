@@ -229,6 +229,12 @@ pub struct NodeStatus {
     pub raft: String,
     /// Open connections of Durus clients; 0 if it does not answer.
     pub clients: u64,
+    /// How long its clients waited for a commit, as the mean of the newest second with commits; `null` if there were none.
+    #[serde(default)]
+    pub commit_latency_ms: Option<f64>,
+    /// The age of that figure, in milliseconds.
+    #[serde(default)]
+    pub commit_latency_age_ms: Option<u64>,
     /// The size of its file, and its free space.
     pub disk: DiskStatus,
     /// `null` if the answering node has not received anything from it since it started.

@@ -144,7 +144,7 @@ pub fn members(status: &Status) -> Table {
 }
 
 /// A table without borders except one line under the header, to fit more rows on a screen.
-fn plain_table() -> Table {
+pub fn plain_table() -> Table {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
     table.set_style(TableComponent::HeaderLines, '─');
@@ -471,7 +471,8 @@ pub fn bytes(bytes: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
-fn shorten(text: &str, chars_max: usize) -> String {
+/// The text, or its beginning and an ellipsis.
+pub fn shorten(text: &str, chars_max: usize) -> String {
     if text.chars().count() <= chars_max {
         return text.to_owned();
     }

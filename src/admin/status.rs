@@ -92,6 +92,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
     let tip = tip(beat);
     let answering = view.fresh_beat(id).is_some();
     let fit = fit(view, member).and_then(|_| undrained(member, &view.state));
+    let latency = beat.report().commit_latency.as_ref().zip(view.heard.get(&id));
     NodeStatus {
         name: member.name.clone(),
         role: role(view, member),
@@ -115,6 +116,8 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         why_not: fit.err().map(|why| why.to_string()),
         raft: raft(view, id).to_owned(),
         clients: if answering { beat.report().clients } else { 0 },
+        commit_latency_ms: latency.map(|(it, _)| it.mean_us as f64 / 1000.0),
+        commit_latency_age_ms: latency.map(|(it, heard)| it.age_ms.saturating_add(heard.age_ms)),
         disk: DiskStatus {
             file_bytes: beat.file_bytes,
             free_bytes: beat.free_bytes,

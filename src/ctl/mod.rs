@@ -21,6 +21,7 @@ mod promote;
 mod rescue;
 mod schedule;
 mod status;
+mod top;
 mod verify;
 
 use std::io::Write;
@@ -77,6 +78,8 @@ pub enum Output {
 enum Verb {
     /// Show the cluster at a glance
     Status(status::Args),
+    /// Show the busiest clients, and the objects with most conflicts and loads
+    Top(top::Args),
     /// Hand the mastership over to a node
     Promote(promote::Args),
     /// Start, follow or cancel a pack
@@ -193,6 +196,7 @@ pub fn run(args: Args) -> ExitCode {
     };
     let result = match verb {
         Verb::Status(args) => status::run(&client, &args, output),
+        Verb::Top(args) => top::run(&client, &args),
         Verb::Promote(args) => promote::run(&client, &args),
         Verb::Pack(args) => pack::run(&client, &args),
         Verb::History(args) => history::run(&client, &args),

@@ -141,6 +141,10 @@ impl Sessions {
             }
             Some(Waiting::Commit(commit)) => {
                 session.pool.stored(&commit.records);
+                self.latency.add(session.waiting_since, now);
+                if let Some(activity) = &mut self.activity {
+                    activity.on_stored(conn, &commit.records, commit.bytes);
+                }
                 if !commit.reserved {
                     session.got_through();
                 }
@@ -259,6 +263,9 @@ impl Sessions {
         session.invalid.forget_ahead(conn, &self.log);
         session.invalid.add(dead);
         session.pool.refused(&commit.records);
+        if let Some(activity) = &mut self.activity {
+            activity.on_refused(conn);
+        }
         self.settle(conn, commit, wire::INVALID, now, out);
         self.judge_revoked(conn, out);
         self.go_on(conn, Ok(()), now, view, out);

@@ -423,6 +423,9 @@ impl Sessions {
         }
         let touches = std::mem::take(&mut session.ahead_touches);
         if data.is_empty() {
+            if let Some(activity) = &mut self.activity {
+                activity.on_aborted(conn);
+            }
             // The client may have aborted because of uncommitted changes that it was told of. It would load the old
             // state of these objects again, so its next sync waits until the changes are visible.
             if let Some((_, seq)) = ahead.filter(|_| touches) {

@@ -137,6 +137,9 @@ impl Sessions {
             session.invalid.told_ahead(ahead.seq);
             session.commit_ahead = Some((ahead.epoch, ahead.seq));
         }
+        if let Some(activity) = &mut self.activity {
+            activity.on_told(conn, &told, &session.touched);
+        }
         // The client drops these objects from its cache, or aborts its transaction if it has used one of them in it. So
         // they count as read only when it loads them again.
         if !told.is_empty() {

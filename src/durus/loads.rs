@@ -30,6 +30,10 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
+        if let Some(activity) = &mut self.activity {
+            let Session { invalid, touched, .. } = session;
+            activity.on_load(conn, &oids, |oid| invalid.contains(conn, *oid, touched, &self.log));
+        }
         let loaded = load(session, &self.log, conn, &oids, &self.limits, view)?;
         let (done, waits_for_disk) = match loaded {
             Loaded::Answers(answers, done) => {

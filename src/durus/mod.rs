@@ -17,6 +17,7 @@
 //! Nothing here waits, reads a clock, opens a file or a socket, or draws a random number. Nothing iterates in an order
 //! that could differ between runs.
 
+pub(crate) mod activity;
 mod answers;
 mod close;
 mod commands;

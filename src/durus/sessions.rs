@@ -38,6 +38,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 
+use super::activity::{Activity, Latency};
 use super::close::{Access, CloseReason, Limits};
 use super::invalidations::ChangeLog;
 use super::node::SessionAction;
@@ -90,6 +91,9 @@ pub struct Sessions {
     pub(super) commit_bytes: u64,
     /// Memory as limited by `clients_bytes_max`. Each session's part is updated when it does something.
     held_bytes: u64,
+    /// Only while an administrator asks.
+    pub(super) activity: Option<Box<Activity>>,
+    pub(super) latency: Latency,
 }
 
 impl Sessions {
@@ -122,6 +126,8 @@ impl Sessions {
             timers: BTreeSet::new(),
             commit_bytes: 0,
             held_bytes: 0,
+            activity: None,
+            latency: Latency::default(),
         }
     }
 

@@ -8,8 +8,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::client_names::ClientNames;
 use super::core::io::Input;
 use super::reactor::InputSender;
+use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{AdminReply, AdminRequest, Outcome};
 use crate::telemetry::monitor::Monitor;
 
@@ -23,6 +25,7 @@ struct Inner {
     to_core: InputSender,
     monitor: OnceLock<Arc<Monitor>>,
     next: AtomicU64,
+    names: ClientNames,
     waiting: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
 }
 
@@ -46,8 +49,8 @@ impl Inner {
 
 impl AdminGateway {
     pub fn new(to_core: InputSender) -> AdminGateway {
-        let (monitor, waiting) = Default::default();
-        AdminGateway(Arc::new(Inner { to_core, monitor, next: AtomicU64::new(1), waiting }))
+        let (monitor, names, waiting) = Default::default();
+        AdminGateway(Arc::new(Inner { to_core, monitor, names, next: AtomicU64::new(1), waiting }))
     }
 
     /// From now on, `monitor` answers requests for the log and the metrics.
@@ -69,11 +72,13 @@ impl AdminGateway {
     async fn ask_within(&self, message: AdminRequest, within: Duration) -> AdminReply {
         let request = self.0.next.fetch_add(1, Ordering::Relaxed);
         let id = message.id;
+        let is_top = matches!(message.verb, Some(Verb::Top(_)));
         let (answer, answered) = oneshot::channel();
         self.0.waiting().insert(request, answer);
         let _waiting = Waiting { inner: self.0.clone(), request };
         self.0.to_core.put(Input::Admin { request, message });
         match timeout(within, answered).await {
+            Ok(Ok(reply)) if is_top => self.0.names.complete(reply),
             Ok(Ok(reply)) => reply,
             // There was no answer, or the node is shutting down.
             _ => AdminReply {
@@ -95,6 +100,11 @@ impl AdminGateway {
             // Fails if the sender has just stopped waiting.
             let _ = answer.send(reply);
         }
+    }
+
+    /// The table that completes answers about clients.
+    pub fn client_names(&self) -> ClientNames {
+        self.0.names.clone()
     }
 
     /// Ends all waits at shutdown.

@@ -219,6 +219,7 @@ impl Clients {
 
 /// What all connections share.
 pub struct DurusPort {
+    pub names: super::client_names::ClientNames,
     pub clients: Clients,
     /// Limit for the data that waits for one client, in bytes.
     pub session_bytes_max: usize,
@@ -243,6 +244,7 @@ pub(super) async fn serve(
     listener: &str,
 ) {
     let conn = ConnId(1 + port.accepted.fetch_add(1, Ordering::Relaxed));
+    let _named = port.names.enter(conn, from);
     let ended = converse(port, conn, access, stream).await;
     let limit = |key, why: &str| port.limits.bit(key, &format!("{from} at {listener}"), why);
     match ended {

@@ -23,6 +23,7 @@ mod agreed;
 pub mod bind;
 pub mod book;
 mod certificate;
+pub mod client_names;
 pub mod clients;
 mod command;
 mod disk_space;

@@ -283,6 +283,7 @@ impl Outlets {
 
         let taken = &config.limits.clients;
         let durus_port = Arc::new(DurusPort {
+            names: gateway.client_names(),
             clients: clients.clone(),
             quota: Quota::new(taken.clients_max),
             session_bytes_max: usize::try_from(taken.session_bytes_max).unwrap_or(usize::MAX),

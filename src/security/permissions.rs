@@ -13,6 +13,7 @@ const CLAIM_MAX: usize = 64;
 fn needed(verb: &Verb) -> (Role, &'static str) {
     match verb {
         Verb::Status(_) => (Role::Viewer, "status"),
+        Verb::Top(_) => (Role::Viewer, "top"),
         Verb::History(_) => (Role::Viewer, "history"),
         Verb::ConfigShow(_) => (Role::Viewer, "config show"),
         Verb::Generations(_) => (Role::Viewer, "generations"),

@@ -22,3 +22,4 @@ mod restored;
 mod shelf_commands;
 mod shelf_interop;
 mod telemetry;
+mod terminal;

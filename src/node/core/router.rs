@@ -253,6 +253,9 @@ impl Core {
             let done = self.scrub.ask_scrub(self.generations.is_rebasing(), &mut self.cx);
             return self.cx.answer_request(request, admin::reply(message.id, done));
         }
+        if let Some(Verb::Top(top)) = message.verb {
+            return self.clients.ask_top(request, message.id, top.for_ms, &mut self.cx);
+        }
         let given = self.generations.given(&self.cx);
         if self.copies.on_copying(request, &message, given, &mut self.cx).is_none() {
             let own = full_beat(self);

@@ -119,13 +119,8 @@ pub fn oid(text: &str) -> Result<u64> {
 
 /// The class in a record's first pickle, such as "durus.persistent_dict.PersistentDict".
 pub fn class_of(record: &[u8]) -> Result<String> {
-    let data = record.get(12..).context("the record has no data")?;
-    let names = data.strip_prefix(b"\x80\x02c").unwrap_or_default();
-    let mut names = names.split(|byte| *byte == b'\n').map(String::from_utf8_lossy);
-    Ok(match (names.next(), names.next()) {
-        (Some(module), Some(name)) if !name.is_empty() => format!("{module}.{name}"),
-        _ => "?".to_owned(),
-    })
+    record.get(12..).context("the record has no data")?;
+    Ok(crate::admin::top::class_of(record).unwrap_or_else(|| "?".to_owned()))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 pub mod durability;
 pub mod requests;
 pub mod startup_queue;
+mod top;
 
 use roaring::RoaringTreemap;
 
@@ -28,6 +29,7 @@ pub struct Clients {
     held: bool,
     startup_queue: StartupQueue,
     requests: Requests,
+    counting: Option<top::Counting>,
 }
 
 impl Clients {
@@ -40,6 +42,7 @@ impl Clients {
             held: false,
             startup_queue: StartupQueue::default(),
             requests: Requests::default(),
+            counting: None,
         }
     }
 }

@@ -481,6 +481,7 @@ impl Clients {
     /// Applies the time limits for clients, and sends what is due to the master.
     pub fn poll_requests(&mut self, cx: &mut Context) {
         self.turn_away_queued(cx);
+        self.poll_top(cx);
         let before = cx.out.len();
         let Context { setup, now, out, .. } = cx;
         self.startup_queue.tick(&setup.limits, *now, out);

@@ -1,0 +1,83 @@
+//! What the clients of one node did in some seconds: the JSON of `ctl top`. Fields may be added, never changed.
+
+use serde::{Deserialize, Serialize};
+
+/// Longest time of a count, in milliseconds.
+pub const COUNT_MS_MAX: u32 = 30_000;
+/// A node names at most so many clients, and so many objects by each of their three counts.
+pub const ROWS_MAX: usize = 100;
+
+/// The answer of one node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NodeTop {
+    /// The member's name.
+    pub node: String,
+    /// For how long it has counted.
+    pub seconds: f64,
+    /// Open connections at the end of that time.
+    pub connected: u64,
+    /// Of all its clients, also those that are not listed.
+    pub total: Counts,
+    /// The busiest first.
+    pub clients: Vec<TopClient>,
+    /// Those with most conflicts, loads or commits. Their counts are lower bounds if thousands of objects were used.
+    pub objects: Vec<TopObject>,
+}
+
+/// How often something happened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Counts {
+    /// Commits that were stored.
+    pub commits: u64,
+    /// Commits that were refused or given up, and loads of objects that had changed.
+    pub conflicts: u64,
+    /// Objects that were asked for.
+    pub loads: u64,
+}
+
+impl std::ops::AddAssign for Counts {
+    fn add_assign(&mut self, other: Counts) {
+        self.commits += other.commits;
+        self.conflicts += other.conflicts;
+        self.loads += other.loads;
+    }
+}
+
+impl Counts {
+    /// All three together.
+    pub fn sum(&self) -> u64 {
+        self.commits + self.conflicts + self.loads
+    }
+}
+
+/// One connection.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TopClient {
+    /// Its number in the node's log.
+    pub connection: u64,
+    /// Where it comes from; `null` if it has ended.
+    pub from: Option<String>,
+    /// What it did.
+    pub counts: Counts,
+    /// The data of its stored commits.
+    pub written_bytes: u64,
+}
+
+/// One object.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct TopObject {
+    /// As `shelf show` takes it.
+    pub oid: u64,
+    /// Its Python class; `null` if the node did not read it.
+    pub class: Option<String>,
+    /// What it was involved in.
+    pub counts: Counts,
+}
+
+/// The class in a record's first pickle, such as "durus.persistent_dict.PersistentDict".
+pub fn class_of(record: &[u8]) -> Option<String> {
+    const NAMES_BYTES_MAX: usize = 1024;
+    let names = record.get(12..record.len().min(NAMES_BYTES_MAX))?.strip_prefix(b"\x80\x02c")?;
+    let mut names = names.split(|byte| *byte == b'\n').map(String::from_utf8_lossy);
+    Some(format!("{}.{}", names.next()?, names.next().filter(|name| !name.is_empty())?))
+}

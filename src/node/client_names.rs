@@ -1,0 +1,41 @@
+//! Where each Durus client comes from. The core knows only numbers, so the shell completes its answers to `ctl top`.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use crate::admin::data_reply;
+use crate::admin::top::NodeTop;
+use crate::proto::admin::AdminReply;
+use crate::types::ConnId;
+
+#[derive(Clone, Default)]
+pub struct ClientNames(Arc<Mutex<HashMap<ConnId, String>>>);
+
+/// The name is known until this is dropped.
+pub struct Named<'a>(&'a ClientNames, ConnId);
+
+impl Drop for Named<'_> {
+    fn drop(&mut self) {
+        self.0.table().remove(&self.1);
+    }
+}
+
+impl ClientNames {
+    pub fn enter(&self, conn: ConnId, from: &str) -> Named<'_> {
+        self.table().insert(conn, from.to_owned());
+        Named(self, conn)
+    }
+
+    /// A refusal stays as it is.
+    pub fn complete(&self, reply: AdminReply) -> AdminReply {
+        let Ok(mut top) = serde_json::from_slice::<NodeTop>(&reply.json) else { return reply };
+        for client in &mut top.clients {
+            client.from = self.table().get(&ConnId(client.connection)).cloned();
+        }
+        data_reply(reply.id, &top)
+    }
+
+    fn table(&self) -> MutexGuard<'_, HashMap<ConnId, String>> {
+        self.0.lock().expect("a thread panicked while it held the names of clients")
+    }
+}
