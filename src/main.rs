@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use packmaster::{config, ctl, node, security, tools};
 
 /// A highly available storage server for Durus
@@ -40,6 +40,10 @@ enum Command {
     Config(config::Args),
     /// Make certificates for TLS between nodes, and for administrators
     Cert(security::Args),
+    /// Print a script that lets a shell complete these commands
+    Completions(tools::manual::CompletionsArgs),
+    /// Write the manual pages
+    Man(tools::manual::ManArgs),
 }
 
 fn main() -> ExitCode {
@@ -54,5 +58,7 @@ fn main() -> ExitCode {
         Command::Bench(args) => tools::bench::run(args),
         Command::Config(args) => config::run(args),
         Command::Cert(args) => security::run(args),
+        Command::Completions(args) => tools::manual::completions(args, Cli::command()),
+        Command::Man(args) => tools::manual::man(args, Cli::command()),
     }
 }

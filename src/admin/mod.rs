@@ -15,6 +15,7 @@ pub mod certificate;
 pub mod config;
 pub mod durability;
 pub mod generations;
+pub mod glance;
 pub mod history;
 mod lag;
 pub mod maintenance;
@@ -26,6 +27,7 @@ pub mod status;
 mod summary;
 pub mod top;
 pub mod view;
+pub mod wrap;
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

@@ -1,24 +1,42 @@
 //! Tables for people: the most important first, and nothing that an administrator does not need in an emergency.
 
 use comfy_table::presets::NOTHING;
-use comfy_table::{Attribute, Cell, Color, ContentArrangement, Table, TableComponent};
+use comfy_table::{
+    Attribute, Cell, Color, ColumnConstraint, ContentArrangement, Table, TableComponent,
+};
 
 use super::generations::Generations;
 use super::history::{Decision, History};
 use super::model::{NodeStatus, PackNode, PackStatus, Status, Verdict};
+use super::{glance, wrap};
 
 /// Longest text in the `why` column of the history, in characters. `--explain` shows it in full.
 const WHY_CHARS_MAX: usize = 70;
 /// Longest phase in the table of a pack, in characters, since failures have long reasons.
 const PHASE_CHARS_MAX: usize = 60;
 
+/// The width of `ctl status`.
+const WIDTH: usize = 80;
+
 /// The output of `ctl status`: several lines that end in a newline. Colours only on a terminal.
 pub fn status(status: &Status) -> String {
-    let mut out = format!("{} · {}\n", status.cluster, status.summary);
-    out.push_str(&status.maintenance.lines(status.paused, status.master.as_deref()));
-    out.push_str(&format!("{}\n{}\n", facts(status), nodes(status)));
+    let (headline, nodes) = (glance::headline(status, WIDTH), nodes(status).trim_fmt());
+    format!(
+        "{headline}\n{}\n{nodes}\n\n{}",
+        wrap::paragraph(&status.summary, WIDTH),
+        details(status, WIDTH)
+    )
+}
+
+/// What follows the table of nodes, the suggested commands first.
+pub fn details(status: &Status, width: usize) -> String {
+    let mut out = status.maintenance.lines(status.paused, status.master.as_deref());
     if let Some(pack) = &status.pack {
-        out.push_str(&format!("{}{}\n", pack_line(pack), pack_nodes(pack)));
+        out.push_str(&format!(
+            "{}{}\n",
+            pack_line(pack),
+            pack_nodes(pack).set_width(width as u16).trim_fmt()
+        ));
     } else if let Some(who) = &status.pack_again {
         out.push_str(&format!(
             "pack    cancelled by an election; starts again automatically (asked for by: {who})\n"
@@ -26,14 +44,13 @@ pub fn status(status: &Status) -> String {
     }
     out.push_str(&if_master_died(status));
     out.push_str(&status.durability_now.lines(&status.durability));
+    out.push_str(&facts(status));
     out.push_str(&held_back(status));
     out.push_str(&scrubs(status));
     out.push_str(&open_ports(status));
     out.push_str(&certificates(status));
-    for command in &status.next {
-        out.push_str(&format!("next    {command}\n"));
-    }
-    out
+    let next: String = status.next.iter().map(|line| wrap::advice(line, width)).collect();
+    next + &wrap::labelled(&out, width)
 }
 
 /// The status in one line without a newline, for output that is refreshed in place.
@@ -91,31 +108,37 @@ fn facts(status: &Status) -> String {
     let garbage = garbage.map_or(String::new(), |node| {
         format!(" · garbage about {} %", node.disk.garbage_percent())
     });
-    format!(
-        "master {master} · epoch {} · generation {generation}{garbage} · durability {} · raft leader {leader}",
-        status.epoch, status.durability
-    )
+    let Status { cluster, epoch, durability, answered_by, .. } = status;
+    let mut out = format!(
+        "cluster {cluster}, as {answered_by} sees it · master {master} · epoch {epoch} · raft leader {leader}\n\
+         data    generation {generation}{garbage}\n        durability {durability}\n"
+    );
+    let mut label = "hosts";
+    for node in status.nodes.iter().filter(|node| node.role != "witness") {
+        out += &format!("{:8}{} {}", std::mem::take(&mut label), node.name, node.addresses.durus);
+        if node.seen_ms_ago.is_some() {
+            out += &format!(
+                " · file {} · free {}",
+                bytes(node.disk.file_bytes),
+                bytes(node.disk.free_bytes)
+            );
+        }
+        out.push('\n');
+    }
+    out
 }
 
 fn nodes(status: &Status) -> Table {
     let mut table = plain_table();
-    table.set_header([
-        "node", "role", "state", "lag", "seq", "file", "free", "clients", "raft", "durus",
-    ]);
+    table.set_width(WIDTH as u16).set_header(glance::COLUMNS);
     for node in &status.nodes {
-        let of_data = |text: String| Cell::new(if node.role == "witness" { "-" } else { &text });
-        table.add_row([
-            Cell::new(&node.name).add_attribute(Attribute::Bold),
-            Cell::new(&node.role),
-            Cell::new(&node.state).fg(colour(node)),
-            of_data(lag(node)),
-            of_data(node.seq.to_string()),
-            of_data(bytes(node.disk.file_bytes)),
-            Cell::new(bytes(node.disk.free_bytes)),
-            Cell::new(node.clients),
-            Cell::new(&node.raft),
-            of_data(node.addresses.durus.clone()),
-        ]);
+        let [name, figures @ .., state] = glance::row(node, 0).map(Cell::new);
+        let cells = [name.add_attribute(Attribute::Bold)].into_iter().chain(figures);
+        table.add_row(cells.chain([state.fg(colour(node))]));
+    }
+    // Only texts may be broken.
+    for figures in table.column_iter_mut().skip(2).take(5) {
+        figures.set_constraint(ColumnConstraint::ContentWidth);
     }
     table
 }
@@ -157,15 +180,6 @@ fn colour(node: &NodeStatus) -> Color {
         NodeStatus { in_step: true, .. } => Color::Green,
         NodeStatus { answering: true, quarantined: None, failing: None, .. } => Color::Yellow,
         _ => Color::Red,
-    }
-}
-
-fn lag(node: &NodeStatus) -> String {
-    match (node.answering, node.seen_ms_ago) {
-        (true, _) if node.lag.transactions == 0 => "-".to_owned(),
-        (true, _) => format!("{} tx, {}", node.lag.transactions, bytes(node.lag.bytes)),
-        (false, Some(ms)) => format!("seen {} ago", seconds(ms)),
-        (false, None) => "?".to_owned(),
     }
 }
 

@@ -1,6 +1,13 @@
 use super::*;
 use crate::admin::model::{Disbelieved, GenerationStatus, IfMasterDied, Loser, PackNode, Phase};
 
+/// The status with its broken lines joined. Each of them must fit.
+fn status(told: &Status) -> String {
+    let text = super::status(told);
+    assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+    text.replace("\n        ", " ")
+}
+
 fn node(name: &str) -> NodeStatus {
     let json = serde_json::json!({
         "name": name, "role": "slave", "state": "in step", "epoch": 7, "generation": 3,
@@ -54,8 +61,9 @@ fn three() -> Status {
 fn the_status_shows_everything_important() {
     let text = status(&three());
     for part in [
-        "shop · Healthy",
-        "master n1 · epoch 7 · generation 3 (abababab, cut at 10)",
+        "Healthy, data is safe. Next: packmaster ctl pack\n",
+        "shop, as n2 sees it · master n1 · epoch 7",
+        "generation 3 (abababab, cut at 10)",
         "raft leader n2",
         "1.5 KiB",
         "if n1 died, n2 would take over, and no acknowledged commit would be lost",
@@ -77,7 +85,7 @@ fn pause_risk_and_dead_nodes_stand_out() {
     told.nodes[2].in_step = false;
     told.nodes[2].seen_ms_ago = Some(61_000);
     let text = status(&told);
-    for part in ["PAUSED  no automatic", "4 ACKNOWLEDGED COMMITS would be LOST", "seen 61 s ago"] {
+    for part in ["PAUSED  no automatic", "4 ACKNOWLEDGED COMMITS would be LOST", " 61 s "] {
         assert!(text.contains(part), "{part} is missing in\n{text}");
     }
     assert!(line(&told).contains("n3 down · PAUSED"), "{}", line(&told));
@@ -85,6 +93,26 @@ fn pause_risk_and_dead_nodes_stand_out() {
     assert!(line(&told).contains("n2 not in step · n3"), "{}", line(&told));
     told.nodes[1].lag.transactions = 7;
     assert!(line(&told).contains("n2 7 tx behind · n3"), "{}", line(&told));
+}
+
+#[test]
+fn the_first_line_says_whether_data_is_safe_and_what_to_type() {
+    let first = |told: &Status| status(told).lines().next().unwrap().to_owned();
+    let mut told = three();
+    (told.verdict, told.nodes[0].answering) = (Verdict::Degraded, false);
+    told.next =
+        vec!["systemctl start packmaster.service  # on 10.0.0.1: n1 does not answer".into()];
+    assert_eq!(
+        first(&told),
+        "DEGRADED, data is safe. Type on 10.0.0.1: systemctl start packmaster.service"
+    );
+    (told.verdict, told.nodes[1].answering) = (Verdict::Unavailable, false);
+    told.nodes[1].name = "database-7.frankfurt.example.com".into();
+    (told.nodes[1].seq, told.nodes[1].state) = (12_345_678_901, "failing: it is slow ".repeat(9));
+    assert_eq!(first(&told), "UNAVAILABLE, data needs missing nodes. Type what `next` says below.");
+    assert!(status(&told).contains("12345678901"));
+    (told.verdict, told.durability, told.next) = (Verdict::Healthy, "local".into(), vec![]);
+    assert_eq!(first(&told), "Healthy, newest commits AT RISK. Nothing to do.");
 }
 
 #[test]

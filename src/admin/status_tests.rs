@@ -329,7 +329,7 @@ fn local_durability_shows_the_possible_loss() {
     assert!(told.summary.contains("4 acknowledged commits"), "{}", told.summary);
     let now = &told.durability_now;
     assert_eq!((now.only_on_master, now.only_on_master_ms), (4, 35));
-    let text = crate::admin::render::status(&told);
+    let text = render::details(&told, 200);
     assert!(text.contains("LOST if mastership moves"), "{text}");
     assert!(
         text.contains("4 transactions are only on the master now, the oldest for 35 ms"),
@@ -366,7 +366,7 @@ fn losses_are_shown_with_the_file_that_has_the_data() {
         "{}",
         told.summary
     );
-    let text = crate::admin::render::status(&told);
+    let text = render::details(&told, 200);
     assert!(text.contains("saved on n3 in orphans/g00000002-seq81-84-abababab.orphan"), "{text}");
 }
 

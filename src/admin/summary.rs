@@ -125,13 +125,13 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
 }
 
 /// At most half of the nodes are free of unrepaired damage, so there may be blocks that no node has intact.
-fn is_majority_damaged(status: &Status) -> bool {
+pub(super) fn is_majority_damaged(status: &Status) -> bool {
     let sound = status.nodes.iter().filter(|node| node.rot.unrepaired.is_empty()).count();
     sound <= status.nodes.len() / 2
 }
 
 /// The other members do not count yet.
-fn is_alone(status: &Status) -> bool {
+pub(super) fn is_alone(status: &Status) -> bool {
     let counts = |node: &&NodeStatus| node.role == "master" || node.role == "slave";
     status.nodes.len() > 1 && status.nodes.iter().filter(counts).count() == 1
 }

@@ -23,6 +23,7 @@ mod schedule;
 mod status;
 mod top;
 mod verify;
+mod watch;
 
 use std::io::Write;
 use std::path::Path;
@@ -199,7 +200,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Top(args) => top::run(&client, &args),
         Verb::Promote(args) => promote::run(&client, &args),
         Verb::Pack(args) => pack::run(&client, &args),
-        Verb::History(args) => history::run(&client, &args),
+        Verb::History(args) => history::run(&client, &args, output),
         Verb::Config(verb) => config::run(&client, &verb),
         Verb::Generations => generations::run(&client),
         Verb::Verify(args) => verify::run(&client, &args),
@@ -237,8 +238,13 @@ pub fn run(args: Args) -> ExitCode {
 
 /// Prints to standard output, with a newline. It is no error if the reader has closed the pipe (`| head`).
 fn print(text: &str) {
+    let _ = try_print(text);
+}
+
+/// The same for commands that run until nobody reads.
+fn try_print(text: &str) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "{text}").and_then(|()| out.flush());
+    writeln!(out, "{text}").and_then(|()| out.flush())
 }
 
 /// The answer of a command that only reports success.

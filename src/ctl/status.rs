@@ -1,18 +1,16 @@
 //! `ctl status`: the cluster at a glance.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use serde::Deserialize;
 
 use super::client::Client;
-use super::{Answer, Failure, Output, print};
+use super::{Answer, Failure, Output, try_print};
 use crate::admin::model::Status;
 use crate::admin::render;
 
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// Terminal codes: clear the screen, and move the cursor to its top left corner.
-const CLEAR: &str = "\x1b[2J\x1b[H";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -20,7 +18,7 @@ Examples: packmaster ctl status
           packmaster ctl status --watch
           packmaster ctl status --check --timeout 3s   # for monitoring plugins")]
 pub struct Args {
-    /// Repeat every second until interrupted
+    /// Show a live view, with ? for help; into a pipe or as JSON, repeat every second
     #[arg(long, conflicts_with = "check")]
     watch: bool,
     /// Print one line; exit status 0 healthy, 1 degraded, 2 unavailable, 3 no node could be reached
@@ -54,14 +52,17 @@ fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failure> {
 
 /// Runs forever and shows an unreachable cluster as such, since that is when people watch.
 fn watch(client: &Client, output: Output) -> Result<Answer, Failure> {
-    let clear = if std::io::stdout().is_terminal() { CLEAR } else { "" };
+    if output == Output::Table && std::io::stdout().is_terminal() {
+        return super::watch::run(client);
+    }
     loop {
-        match (ask(client), output) {
-            (Ok((_, json)), Output::Json) => print(&json.to_string()),
-            (Ok((status, _)), Output::Table) => {
-                print(&format!("{clear}{}", render::status(&status)));
-            }
-            (Err(failure), _) => eprintln!("{clear}packmaster ctl: {failure}"),
+        let printed = match (ask(client), output) {
+            (Ok((_, json)), Output::Json) => try_print(&json.to_string()),
+            (Ok((status, _)), Output::Table) => try_print(&render::status(&status)),
+            (Err(failure), _) => writeln!(std::io::stderr(), "packmaster ctl: {failure}"),
+        };
+        if printed.is_err() {
+            return Ok(Answer::silent());
         }
         std::thread::sleep(WATCH_EVERY);
     }

@@ -2,6 +2,7 @@
 
 pub mod bench;
 mod hash_behind;
+pub mod manual;
 pub mod playground;
 pub mod replicate;
 pub mod shelf;

@@ -1,5 +1,9 @@
 //! What administrators see in a terminal.
 
+use std::fs;
+use std::process::Command;
+
+use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Busy, Client, record};
 use cluster_tests::cluster::Cluster;
 
@@ -34,4 +38,47 @@ fn top_names_the_client_and_the_object_of_conflicts() {
         nodes[1]["commit_latency_ms"].as_f64()
     });
     cluster.finish();
+}
+
+#[test]
+fn the_history_is_followed_through_a_failover() {
+    let mut cluster = Cluster::start();
+    let decisions = |since| {
+        cluster.ctl(&["history", "--since", since]).json()["decisions"].as_array().unwrap().len()
+    };
+    assert!(decisions("1h") > 3 && decisions("2100-01-01") == 0);
+    let file = cluster.dir().join("followed");
+    let mut follower =
+        cluster.shell("exec timeout 60 packmaster ctl history --since 1h --follow --output json");
+    let mut follower = follower.stdout(fs::File::create(&file).unwrap()).spawn().unwrap();
+    let opened = |times: usize| {
+        fs::read_to_string(&file)
+            .ok()
+            .filter(|text| text.matches(r#""opened""#).count() >= times && text.ends_with('\n'))
+    };
+    cluster.wait_for("the first election", 20, |_| opened(1));
+    cluster.kill(cluster.master());
+    let text = cluster.wait_for("the failover", 20, |_| opened(2));
+    cluster.type_line(&format!("kill {}", follower.id())).done();
+    follower.wait().unwrap();
+    for (number, line) in (1..).zip(text.lines()) {
+        assert_eq!(
+            serde_json::from_str::<serde_json::Value>(line).unwrap()["number"],
+            number,
+            "{text}"
+        );
+    }
+    cluster.finish();
+}
+
+#[test]
+fn completions_and_manual_pages_have_the_flags() {
+    for shell in ["bash", "zsh", "fish"] {
+        let script = Command::new(packmaster()).args(["completions", shell]).output().unwrap();
+        assert!(String::from_utf8_lossy(&script.stdout).contains("when-idle"), "{script:?}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    assert!(Command::new(packmaster()).arg("man").arg(dir.path()).status().unwrap().success());
+    let page = fs::read_to_string(dir.path().join("packmaster-ctl-drain.1")).unwrap();
+    assert!(page.contains("undo") && page.contains("timeout"), "{page}");
 }

@@ -1,0 +1,87 @@
+//! What `ctl status` and its live view show first: the verdict in one line, and a row for each node.
+
+use super::model::{NodeStatus, Status, Verdict};
+use super::render::{milliseconds, seconds};
+use super::shell::printable;
+use super::summary::{is_alone, is_majority_damaged};
+use super::wrap::split_advice;
+
+/// The headings for [`row`]. `age` is that of the other figures in the row.
+pub const COLUMNS: [&str; 8] = ["node", "role", "seq", "lag", "clients", "commit", "age", "state"];
+
+/// An older latency is not shown: the node's clients do not commit at present.
+const LATENCY_AGE_MS_MAX: u64 = 1500;
+
+/// The verdict, whether the data is safe, and what to type. A command that does not fit is never cut, but left to the lines below.
+pub fn headline(status: &Status, width: usize) -> String {
+    let (verdict, verb) = match status.verdict {
+        Verdict::Healthy => ("Healthy", "Next"),
+        Verdict::Degraded => ("DEGRADED", "Type"),
+        Verdict::Unavailable => ("UNAVAILABLE", "Type"),
+    };
+    let verdict = format!("{verdict}, {}.", data(status));
+    let Some((command, why)) = status.next.first().map(|line| split_advice(line)) else {
+        return verdict
+            + if status.verdict == Verdict::Healthy {
+                " Nothing to do."
+            } else {
+                " The reason is below."
+            };
+    };
+    let host = why.strip_prefix("on ").and_then(|rest| rest.split_once(": "));
+    let place = host.map_or(String::new(), |(host, _)| format!(" on {host}"));
+    let line = printable(&format!("{verdict} {verb}{place}: {command}"));
+    if line.chars().count() <= width { line } else { verdict + " Type what `next` says below." }
+}
+
+/// Data is called safe only if the nodes that answer must have every acknowledged commit.
+fn data(status: &Status) -> &'static str {
+    let voters = || {
+        status
+            .nodes
+            .iter()
+            .filter(|node| ["master", "slave", "becoming-learner"].contains(&node.role.as_str()))
+    };
+    let sound = voters()
+        .filter(|node| node.answering && node.quarantined.is_none() && !node.has_no_votes)
+        .count();
+    if status.durability == "local" || status.durability_now.only_on_master > 0 {
+        "newest commits AT RISK"
+    } else if status.verdict == Verdict::Unavailable
+        && (status.generation.is_none() || 2 * sound < voters().count())
+    {
+        "data needs missing nodes"
+    } else if is_majority_damaged(status) {
+        "data may be DAMAGED"
+    } else if status.nodes.len() == 1 || is_alone(status) {
+        "data has one copy only"
+    } else {
+        "data is safe"
+    }
+}
+
+/// The node's commit latency in milliseconds, if its clients commit at present.
+pub fn recent_latency_ms(node: &NodeStatus) -> Option<f64> {
+    node.commit_latency_ms.filter(|_| node.commit_latency_age_ms <= Some(LATENCY_AGE_MS_MAX))
+}
+
+/// The cells for [`COLUMNS`]. `age_ms` is the age of the status itself.
+pub fn row(node: &NodeStatus, age_ms: u64) -> [String; 8] {
+    let has_data = node.role != "witness" && node.seen_ms_ago.is_some();
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let age = |ms: u64| match ms.saturating_add(age_ms) {
+        ms @ ..9950 => format!("{:.1} s", ms as f64 / 1000.0),
+        ms => seconds(ms),
+    };
+    [
+        printable(&node.name),
+        printable(&node.role),
+        or_dash(has_data.then(|| node.seq.to_string())),
+        // The master's heartbeat can only be older than those of its slaves.
+        or_dash((has_data && node.role != "master").then(|| node.lag.transactions.to_string())),
+        or_dash(node.answering.then(|| node.clients.to_string())),
+        or_dash(recent_latency_ms(node).map(milliseconds)),
+        or_dash(node.seen_ms_ago.map(age)),
+        printable(&node.state),
+    ]
+}

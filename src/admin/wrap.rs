@@ -1,0 +1,87 @@
+//! Breaks the lines of a status to the width of a terminal. A line is a label and a text, and continues under the text.
+//!
+//! A word that is longer than a line stays whole, so that a path can be copied.
+
+use super::shell::printable;
+
+/// Where the text begins after a label.
+const INDENT: &str = "        ";
+
+/// Each line of the text within `width`. The result ends in a newline, unless it is empty.
+pub fn labelled(text: &str, width: usize) -> String {
+    text.lines().map(|line| fill(printable(line).split(' '), "", INDENT, width)).collect()
+}
+
+/// The same for a text without a label.
+pub fn paragraph(text: &str, width: usize) -> String {
+    fill(printable(text).split(' '), "", "", width)
+}
+
+/// An entry of `next` as its command and its reason.
+pub fn split_advice(line: &str) -> (&str, &str) {
+    let mut outside = outside_quotes();
+    let comment =
+        line.char_indices().find(|(at, c)| outside(*c) && line[*at..].starts_with("  # "));
+    comment.map_or((line, ""), |(at, _)| (&line[..at], &line[at + 4..]))
+}
+
+/// An entry of `next`. What follows the label can still be pasted into a shell.
+pub fn advice(line: &str, width: usize) -> String {
+    let line = format!("next    {}", printable(line));
+    if line.chars().count() <= width {
+        return line + "\n";
+    }
+    let (command, why) = split_advice(&line);
+    let (mut outside, comment) = (outside_quotes(), format!("{INDENT}# "));
+    fill(command.split(|c| outside(c) && c == ' '), " \\", &format!("{INDENT}  "), width)
+        + &fill(format!("{comment}{why}").split(' '), "", &comment, width)
+}
+
+/// Is given the characters of a command in order, and says of each whether it is outside the quotes of `shell::quoted`.
+fn outside_quotes() -> impl FnMut(char) -> bool {
+    let (mut quoted, mut escaped) = (false, false);
+    move |c| {
+        quoted ^= c == '\'' && !escaped;
+        escaped = c == '\\' && !quoted;
+        !quoted
+    }
+}
+
+/// A broken line ends with `end`, and the next one begins with `begin`.
+fn fill<'a>(
+    mut words: impl Iterator<Item = &'a str>,
+    end: &str,
+    begin: &str,
+    width: usize,
+) -> String {
+    let mut out = words.next().unwrap_or_default().to_owned();
+    let mut used = out.chars().count();
+    for word in words {
+        let len = word.chars().count();
+        if used + 1 + len + end.len() > width && used > begin.len() {
+            out += &format!("{end}\n{begin}{word}");
+            used = begin.len() + len;
+        } else {
+            out += &format!(" {word}");
+            used += 1 + len;
+        }
+    }
+    out + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_broken_only_where_a_shell_joins_it_again() {
+        let line = r"packmaster node --config '/a  # b/it'\''s here' --set node=n3  # on h: n3's port refuses connections";
+        let broken = r"next    packmaster node --config \
+          '/a  # b/it'\''s here' --set \
+          node=n3
+        # on h: n3's port refuses
+        # connections
+";
+        assert_eq!(advice(line, 40), broken);
+    }
+}

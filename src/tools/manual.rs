@@ -1,0 +1,61 @@
+//! `packmaster completions` and `packmaster man`, both made from the definitions of the command line.
+
+use std::fs;
+use std::io::{self, ErrorKind, Write};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Command;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example: source <(packmaster completions bash)")]
+pub struct CompletionsArgs {
+    /// The shell that is to complete commands
+    shell: clap_complete::Shell,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Example: packmaster man /usr/local/share/man/man1 && man packmaster-ctl-drain"
+)]
+pub struct ManArgs {
+    /// Directory for the pages, one for each command; it is created if necessary
+    dir: PathBuf,
+}
+
+pub fn completions(args: CompletionsArgs, mut command: Command) -> ExitCode {
+    // The generator would panic at a closed pipe.
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut command, "packmaster", &mut script);
+    match io::stdout().write_all(&script) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            eprintln!("packmaster completions: cannot write the script: {error}");
+            ExitCode::FAILURE
+        }
+        _ => ExitCode::SUCCESS,
+    }
+}
+
+pub fn man(ManArgs { dir }: ManArgs, command: Command) -> ExitCode {
+    match fs::create_dir_all(&dir)
+        .and_then(|()| clap_mangen::generate_to(with_paragraphs(command), &dir))
+    {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!(
+                "packmaster man: cannot write to {}: {error}. Use sudo, or another directory",
+                dir.display()
+            );
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// A manual page joins lines, so the examples need a paragraph of their own.
+fn with_paragraphs(command: Command) -> Command {
+    let command = match command.get_after_help().map(ToString::to_string) {
+        Some(text) => command.after_help(text.replace("\nExample", "\n\nExample")),
+        None => command,
+    };
+    command.mut_subcommands(with_paragraphs)
+}
