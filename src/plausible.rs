@@ -36,7 +36,7 @@
 //! | `Propose`: `OidBlock.below` | from the epoch's master, at most [`OID_AHEAD_MAX`] above the limit and the leader's file |
 //! | `Propose`: seqs of `PackSeal` | from the epoch's master, at most [`SEQ_AHEAD_MAX`] after what it and the leader have |
 //! | `Propose`: node of `MemberUp`, `PackBase`, `PackReady`, `TailLost` | equal to the sender |
-//! | `Propose`: `Fence`, `Elect`, `Opened`, `Setting`, `Pause`, `NodePause`, `NodeDrain`, `PromoteSchedule` | never: only the leader decides these |
+//! | `Propose`: `Fence`, `Elect`, `Opened`, `Setting`, `Pause`, `NodePause`, `NodeDrain`, `PromoteSchedule`, `HookRan` | never: only the leader decides these |
 //! | offsets, lengths, counts, `file_len`, `base_len`, block numbers | as far as bytes with the right chain or block hash arrive |
 //! | time in a transaction | as part of a matching chain; it is for people only |
 //!

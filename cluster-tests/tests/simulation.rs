@@ -353,6 +353,7 @@ fn members_join_and_leave_under_faults() {
 fn planned_work_under_faults() {
     let options = Options { maintenance: true, siege_permille: 0, ..Options::default() };
     let wanted = [
+        "hook recorded",
         "election: drain",
         "election: scheduled promote",
         "pause expired",

@@ -14,6 +14,7 @@ pub mod advice;
 pub mod certificate;
 pub mod config;
 pub mod durability;
+pub mod events;
 pub mod generations;
 pub mod glance;
 pub mod history;

@@ -722,3 +722,6 @@ fn certificates_that_expire_are_named_with_the_remedy() {
     let wanted = "packmaster config check /n3.toml  # on host3: n3: n1 cannot connect to it";
     assert!(told.starts_with(wanted), "{told}");
 }
+
+#[path = "events_tests.rs"]
+mod events;

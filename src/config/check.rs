@@ -60,6 +60,7 @@ impl RawConfig {
             data: self.data,
             import: self.import,
             keep_generations,
+            hooks: super::hooks::check(self.hook)?,
             timing: check_timing(self.timing)?,
             limits,
             join: self.join,

@@ -7,6 +7,7 @@
 mod address;
 mod check;
 mod command;
+mod hooks;
 mod host;
 mod join;
 mod networks;
@@ -21,6 +22,7 @@ use std::path::{Path, PathBuf};
 
 pub use address::{DurusAddress, host_and_port};
 pub use command::{Args, run};
+pub use hooks::{Hook, HookAction, RawHook};
 pub use host::{Finding, Host};
 pub use networks::{Allow, Networks};
 pub use otlp::Otlp;
@@ -72,6 +74,7 @@ pub struct Config {
     /// Peer addresses at which this node finds its cluster, in place of a list of members. Then `members` has only this node, with the
     /// id 1, until `node::join` has filled in what the cluster says.
     pub join: Option<Vec<String>>,
+    pub hooks: Vec<Hook>,
     pub timing: RawTiming,
     pub limits: Limits,
     pub log: Log,

@@ -2,6 +2,7 @@
 //!
 //! It can also be written as TOML, so that programs which create configurations create readable ones.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,8 @@ pub struct RawConfig {
     pub tls: RawTls,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub member: Vec<RawMember>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hook: BTreeMap<String, super::RawHook>,
     #[serde(default, skip_serializing_if = "is_empty")]
     pub timing: RawTiming,
     #[serde(default, skip_serializing_if = "is_empty")]

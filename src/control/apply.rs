@@ -112,6 +112,7 @@ impl State {
             Kind::OidBlock(block) => self.on_oid_block(block),
             Kind::Pause(pause) => self.on_pause(at, pause),
             Kind::NodePause(pause) => self.on_node_pause(at, pause),
+            Kind::HookRan(ran) => self.on_hook_ran(at, ran),
             Kind::NodeDrain(drain) => self.on_node_drain(at, drain),
             Kind::PromoteSchedule(schedule) => self.on_promote_schedule(at, schedule),
             Kind::Setting(setting) => self.on_setting(at, setting),
@@ -400,6 +401,30 @@ impl State {
         let raises = below > limit && below < Oid::CHAIN;
         refuse_if(!raises, || format!("oid limit {below} does not raise {limit}"))?;
         self.oid_limit = below;
+        Ok(())
+    }
+
+    /// Hooks get at most a quarter of the history, so that they do not displace the decisions that caused them.
+    fn on_hook_ran(&mut self, at: u64, ran: &pb::HookRan) -> Decided {
+        let node = NodeId(ran.node);
+        self.known(node)?;
+        let hooks: Vec<usize> = (0..self.history.len())
+            .filter(|nth| self.history[*nth].what.starts_with("hook"))
+            .collect();
+        if hooks.len() >= HISTORY_MAX / 4 {
+            self.history.remove(hooks[0]);
+        }
+        let what = if ran.failed { "hook failed" } else { "hook" };
+        self.record(
+            at,
+            About {
+                what,
+                why: &ran.text,
+                asked_by: &ran.asked_by,
+                node: Some(node),
+                ..Default::default()
+            },
+        );
         Ok(())
     }
 

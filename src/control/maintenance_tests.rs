@@ -84,3 +84,13 @@ fn a_scheduled_promote_is_carried_out_once_and_not_after_it_was_cancelled() {
     trace.ok(fence(&trace, id));
     trace.no(fence(&trace, id), "no longer scheduled");
 }
+
+#[test]
+fn hooks_do_not_displace_decisions() {
+    let mut trace = running();
+    let ran = |node| Kind::HookRan(pb::HookRan { node, ..Default::default() });
+    trace.no(ran(9), "not a member");
+    (0..HISTORY_MAX).for_each(|_| trace.ok(ran(2)));
+    assert_eq!(trace.state.history().next().unwrap().number, 1);
+    assert_eq!(trace.state.history().filter(|it| it.what == "hook").count(), HISTORY_MAX / 4);
+}

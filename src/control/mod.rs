@@ -22,6 +22,7 @@
 //! | `MemberAdded`, `MemberLeaves`, `MemberStep`, `MemberSet`, `LossAccepted` | the last change of the members | refused after another one |
 //! | `DiskReplaced` | the node, its old and its new disk | refused if its disk is another one by then |
 //! | `Barrier`, `Rejoin` | a process of a node | changes nothing but the history |
+//! | `HookRan` | a node | changes nothing but the history |
 //! | `Fence` | `on_epoch`; for a generation switch also the pack | refused in the new epoch, or if the pack is gone |
 //! | `Elect` | the epoch of its fence | an epoch has one fence and one election: the second is refused |
 //! | `Opened` | its epoch, which has one master and one process of it | the second is refused |

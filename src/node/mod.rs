@@ -30,6 +30,7 @@ mod disk_space;
 mod durus_listener;
 pub mod frame;
 pub mod hello;
+mod hooks;
 mod host_socket;
 mod http_port;
 pub mod identity;

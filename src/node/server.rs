@@ -318,6 +318,7 @@ impl Outlets {
         tasks.spawn(listener::accept(peer_port, peer));
         tasks.spawn(serve_pages(pages, http, stop.clone(), log.clone()));
         let clients = Replies::new(clients, to_core.clone());
+        super::hooks::start(&config.hooks, &gateway, stop, &log, tasks);
         let jobs = Jobs::new(disk, to_core, log.clone());
         let disk = disk_worker;
         Ok(Outlets { config, book, links, clients, gateway, disk, raft, readers, jobs, log })

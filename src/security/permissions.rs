@@ -31,6 +31,7 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
             (Role::Operator, "copying the database")
         }
         Verb::ReplaceDisk(_) => (Role::Admin, "member replace"),
+        Verb::NoteHook(_) => (Role::Admin, "writing to the history"),
         Verb::AddMember(_) => (Role::Admin, "member add"),
         Verb::RemoveMember(_) => (Role::Admin, "member remove"),
         Verb::SetMember(_) => (Role::Admin, "member set"),

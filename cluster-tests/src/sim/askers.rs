@@ -73,6 +73,7 @@ impl Askers {
             Verb::Pack(_)
                 | Verb::SetPause(_)
                 | Verb::ConfigSet(_)
+                | Verb::NoteHook(_)
                 | Verb::Drain(_)
                 | Verb::SchedulePromote(_)
         );
@@ -160,7 +161,7 @@ impl Askers {
             // A pack that an election has cancelled begins again for the same request.
             let told = done.entry(by).or_insert_with(Vec::new);
             assert!(
-                !(matches!(what, "setting" | "pack cancel") || PLANNED.contains(&what))
+                !(matches!(what, "setting" | "pack cancel" | "hook") || PLANNED.contains(&what))
                     || told.is_empty(),
                 "violated ToldTheTruth: request {by} was done twice: {told:?}, {decision}"
             );

@@ -10,6 +10,7 @@ mod client_limits;
 mod deploy;
 mod durability;
 mod garbage_input;
+mod hooks;
 mod host_socket;
 mod late_commands;
 mod listeners;

@@ -70,6 +70,7 @@ impl World {
                 {
                     "node's pause expired"
                 }
+                Some(Command::HookRan(_)) => "hook recorded",
                 Some(Command::Setting(_)) => "setting changed",
                 Some(Command::PackSeal(_)) => "pack sealed",
                 // This is the second protection. The first is that such a seal is never agreed.

@@ -16,6 +16,8 @@ const STAGE_WITHIN_US: u64 = 60_000_000;
 pub(super) struct Maintainer {
     /// The last request for a status.
     asked: u64,
+    /// The master is killed in the next turn.
+    kills: bool,
     /// After the faults, a status has shown a master, and drained nodes without work.
     has_emptied: bool,
     /// After that, one has shown no planned work.
@@ -35,10 +37,17 @@ impl World {
         if self.mending {
             return;
         }
+        let kills = std::mem::take(&mut self.maintainer.kills) && self.now >= self.calm_until;
+        if let Some(master) =
+            self.ledger.master().filter(|it| kills && self.hosts[*it].process.is_some())
+        {
+            self.dies(master, false, 1_500_000);
+        }
         let node = format!("n{}", 1 + self.rng.index(self.hosts.len()));
         let for_ms = self.rng.between(100, 2000);
-        let verb = match self.rng.below(10) {
+        let verb = match self.rng.below(11) {
             kind @ 0..5 => Verb::Drain(Drain { node, undo: kind > 2, ..Drain::default() }),
+            10 => Verb::NoteHook(Default::default()),
             5 => Verb::SetPause(SetPause { paused: true, node, for_ms }),
             6 => Verb::SetPause(SetPause { paused: self.rng.chance(600), node, for_ms: 0 }),
             7 => Verb::SetPause(SetPause { paused: true, node: String::new(), for_ms }),
@@ -79,6 +88,9 @@ impl World {
             self.count("paused master is gone");
         }
         if !self.mending {
+            // Chance alone rarely kills a master just while it is paused.
+            let paused = nodes.iter().any(|node| node["role"] == "master" && is_paused(node));
+            self.maintainer.kills = (paused || status["paused"] == true) && self.rng.chance(500);
             return;
         }
         self.type_suggested(by, &status);

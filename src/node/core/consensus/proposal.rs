@@ -31,6 +31,7 @@ impl Context {
                 | Kind::Pause(_)
                 | Kind::NodePause(_)
                 | Kind::NodeDrain(_)
+                | Kind::HookRan(_)
                 | Kind::PromoteSchedule(_)
                 | Kind::DiskReplaced(_)
                 | Kind::LossAccepted(_)

@@ -25,7 +25,8 @@ use crate::proto::admin::{AdminReply, AdminRequest, ConfigSet, Outcome, PackVerb
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{
-    AdminForward, AdminForwardReply, Asked, Beat, Command, PackCancel, PackStart, Seen, Setting,
+    AdminForward, AdminForwardReply, Asked, Beat, Command, HookRan, PackCancel, PackStart, Seen,
+    Setting,
 };
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now};
@@ -319,6 +320,10 @@ fn answer_as_leader(
         }
         Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
         Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
+        Some(Verb::NoteHook(it)) => {
+            let ran = HookRan { node: asked.node, failed: it.failed, text: it.text, asked_by };
+            Ok(Asks::For(CommandKind::HookRan(ran)))
+        }
         Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
         Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
         Some(Verb::ConfigSet(set)) => ask_setting(set, asked_by, seen, cx),

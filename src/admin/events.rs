@@ -1,0 +1,205 @@
+//! The events for which hooks run. They are derived from the status and the history, so the core does not know of them.
+//!
+//! A decision gives its event once. Role, verdict and quarantine are states: an event says that the state differs from the last one
+//! that was reported.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::history::Decision;
+use super::model::Status;
+use super::rfc3339;
+use crate::types::Now;
+
+/// Every election changes the verdict, and leaves all nodes without a role, for a moment. These count when they have lasted so long.
+const SETTLE_MS: u64 = 1000;
+
+/// What a hook can wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EventKind {
+    /// This node's role has changed.
+    Role,
+    /// Another master than before has opened.
+    Promote,
+    /// A pack has begun or ended.
+    Pack,
+    /// A member is quarantined, or no longer.
+    Quarantine,
+    /// The members have changed.
+    Member,
+    /// The verdict of this node's status has changed.
+    Verdict,
+}
+
+impl EventKind {
+    /// The same word as in JSON.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
+/// The JSON that a hook is given. Fields may be added, never changed.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Event {
+    /// The same in each attempt; for a decision, also on each node.
+    pub id: String,
+    /// Its kind.
+    pub event: EventKind,
+    /// What is the case now, such as `master` or `degraded`.
+    pub state: String,
+    /// The member that it concerns.
+    pub node: Option<String>,
+    /// For people.
+    pub text: String,
+    /// RFC 3339.
+    pub time: Option<String>,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The node that runs the hook.
+    pub seen_by: String,
+    /// The open master, as that node knows it.
+    pub master: Option<String>,
+    /// The epoch in which it happened.
+    pub epoch: u64,
+}
+
+/// What one process has reported so far.
+#[derive(Default)]
+pub struct Events {
+    /// A starting node applies old decisions again. Until it is in step, those before its start are skipped.
+    started_wall_us: Option<u64>,
+    decision: u64,
+    opened: Option<String>,
+    states: BTreeMap<(EventKind, Option<String>), Reported>,
+}
+
+struct Reported {
+    state: String,
+    differs_since: Option<Now>,
+}
+
+impl Events {
+    /// For a process that starts now.
+    pub fn new(now: Now) -> Events {
+        Events { started_wall_us: Some(now.wall_us), ..Events::default() }
+    }
+
+    /// Whether [`Events::step`] needs the history with this status.
+    pub fn needs_history(&self, status: &Status) -> bool {
+        status.decisions > self.decision
+    }
+
+    /// What has happened since the last call.
+    pub fn step(&mut self, status: &Status, history: &[Decision], now: Now) -> Vec<Event> {
+        let new = self.decision + 1..=status.decisions;
+        let new = history.iter().filter(|it| new.contains(&it.number));
+        let mut events: Vec<Event> =
+            new.filter_map(|it| self.of_decision(status, it, now)).collect();
+        if status.own().is_some_and(|own| own.in_step) && !self.needs_history(status) {
+            self.started_wall_us = None;
+        }
+        // A master that is cut off knows of no Raft leader.
+        let own = status.own().filter(|_| status.master.is_some() && status.raft_leader.is_some());
+        let (me, role) = (&status.answered_by, own.map_or("none", |own| &own.role));
+        let event = |kind, node, state, text| event(status, kind, node, state, text, now);
+        let of_role =
+            event(EventKind::Role, Some(me), role, format!("the role of {me} is now: {role}"));
+        events.extend(self.if_changed(of_role, "", if own.is_some() { 0 } else { SETTLE_MS }, now));
+        for node in status.nodes.iter().filter(|node| node.answering) {
+            let (state, text) = match &node.quarantined {
+                Some(why) => ("quarantined", format!("{} is quarantined: {why}", node.name)),
+                None => ("released", format!("{} is no longer quarantined", node.name)),
+            };
+            events.extend(self.if_changed(
+                event(EventKind::Quarantine, Some(&node.name), state, text),
+                "released",
+                0,
+                now,
+            ));
+        }
+        let verdict =
+            event(EventKind::Verdict, None, status.verdict.as_str(), status.summary.clone());
+        events.extend(self.if_changed(verdict, "healthy", SETTLE_MS, now));
+        events
+    }
+
+    /// `first` is the state that is assumed at the start.
+    fn if_changed(&mut self, event: Event, first: &str, settle_ms: u64, now: Now) -> Option<Event> {
+        let first = || Reported { state: first.to_owned(), differs_since: None };
+        let reported = self.states.entry((event.event, event.node.clone())).or_insert_with(first);
+        let differs = reported.state != event.state;
+        if differs && now.since_ms(*reported.differs_since.get_or_insert(now)) < settle_ms {
+            return None;
+        }
+        *reported = Reported { state: event.state.clone(), differs_since: None };
+        differs.then_some(event)
+    }
+
+    fn of_decision(&mut self, status: &Status, decision: &Decision, now: Now) -> Option<Event> {
+        let Decision { number, what, why, node, time, epoch, .. } = decision;
+        self.decision = *number;
+        let (kind, state) = match what.as_str() {
+            "opened" if self.opened != *node => {
+                self.opened.clone_from(node);
+                (EventKind::Promote, "master")
+            }
+            "pack start" => (EventKind::Pack, "started"),
+            // The first generation comes before the first master.
+            "generation" if self.opened.is_some() || self.started_wall_us.is_none() => {
+                (EventKind::Pack, "done")
+            }
+            "pack cancel" | "pack cancelled by election" => (EventKind::Pack, "cancelled"),
+            "member added" => (EventKind::Member, "added"),
+            "member leaves" => (EventKind::Member, "leaving"),
+            "member" | "member set" => (EventKind::Member, "changed"),
+            "disk replaced" => (EventKind::Member, "replaced"),
+            "drain" => (EventKind::Member, "drained"),
+            "drain undone" => (EventKind::Member, "undrained"),
+            _ => return None,
+        };
+        let decided_us =
+            OffsetDateTime::parse(time.as_deref()?, &Rfc3339).ok()?.unix_timestamp_nanos() / 1000;
+        if self.started_wall_us.is_some_and(|started| decided_us < started.into()) {
+            return None;
+        }
+        let text = match (kind, node) {
+            (EventKind::Promote, Some(node)) => format!("{node} is master in epoch {epoch}"),
+            _ => format!("{what}: {why}"),
+        };
+        let (id, time, epoch) =
+            (format!("{}-{epoch}-{number}", status.cluster), time.clone(), *epoch);
+        Some(Event { id, time, epoch, ..event(status, kind, node.as_ref(), state, text, now) })
+    }
+}
+
+fn event(
+    status: &Status,
+    kind: EventKind,
+    node: Option<&String>,
+    state: &str,
+    text: String,
+    now: Now,
+) -> Event {
+    let (cluster, seen_by) = (status.cluster.clone(), status.answered_by.clone());
+    Event {
+        id: format!(
+            "{cluster}-{seen_by}-{}-{}-{}",
+            now.wall_us,
+            kind.name(),
+            node.unwrap_or(&seen_by)
+        ),
+        event: kind,
+        state: state.to_owned(),
+        node: node.cloned(),
+        text,
+        time: rfc3339(now.wall_us),
+        cluster,
+        seen_by,
+        master: status.master.clone(),
+        epoch: status.epoch,
+    }
+}
