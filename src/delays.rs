@@ -5,10 +5,12 @@
 //! not here, but in the node's configuration (`[timing]` and `[limits]`) or a setting of the cluster
 //! (`control::settings`).
 
+use serde::{Deserialize, Serialize};
+
 use crate::types::Now;
 
 /// Something that is repeated because it may have had no effect: a question, a proposal, a line in the log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Retry {
     last: Option<Now>,
 }

@@ -4,8 +4,8 @@
 //! of their own, `pure.rs`.
 
 pub use packmaster_pure::{
-    admin, control, delays, durus, milestones, mutants, pack, proto, raft, replica, replication,
-    shelf, storage, types, work,
+    admin, control, delays, durus, milestones, mutants, pack, proto, raft, recorder, replica,
+    replication, shelf, storage, types, work,
 };
 
 pub mod config;

@@ -34,6 +34,8 @@ enum Command {
     Source(tools::replicate::serve::Args),
     /// Work on database files
     Shelf(tools::shelf::Args),
+    /// Run a flight recording through the core again, and show what happened
+    Replay(tools::replay::Args),
     /// Measure a Durus server, packmaster or stock Durus
     Bench(tools::bench::Args),
     /// Print an example configuration, or check a file
@@ -55,6 +57,7 @@ fn main() -> ExitCode {
         Command::Replicate(args) => tools::replicate::run(args),
         Command::Source(args) => tools::replicate::serve::run(args),
         Command::Shelf(args) => tools::shelf::run(args),
+        Command::Replay(args) => tools::replay::run(&args),
         Command::Bench(args) => tools::bench::run(args),
         Command::Config(args) => config::run(args),
         Command::Cert(args) => security::run(args),

@@ -8,6 +8,8 @@
 
 use std::cell::RefCell;
 
+use serde::{Deserialize, Serialize};
+
 use crate::proto::control::Reason;
 use crate::types::{CommitId, Epoch, Now, Seq};
 
@@ -31,7 +33,7 @@ pub enum Milestone {
 }
 
 /// A command of a Durus client.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// A load of this many objects.
     Load(usize),

@@ -48,6 +48,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::proto::control::OddityKind;
 use crate::types::{NodeId, Now};
 
@@ -94,7 +96,7 @@ pub fn within(what: &'static str, theirs: u64, ours: u64, ahead: u64) -> Result<
 }
 
 /// A statement of a peer about this node or itself that a single message does not prove.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Claim {
     /// This node's Raft log lacks entries that it has acknowledged.
     RaftLogForgotten,
@@ -109,12 +111,12 @@ pub enum Claim {
 }
 
 /// The present claims by peer.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Claims {
     made: BTreeMap<(NodeId, Claim), Made>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Made {
     first: Now,
     last: Now,
@@ -161,7 +163,7 @@ impl Claims {
 }
 
 /// Something unusual about a peer, for people.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Remembered {
     pub text: String,
     pub last: Now,
@@ -170,7 +172,7 @@ pub struct Remembered {
 }
 
 /// By peer and kind.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Memory {
     peers: BTreeMap<(NodeId, i32), Remembered>,
 }

@@ -26,9 +26,11 @@ pub mod proto;
 #[cfg(test)]
 mod purity;
 pub mod raft;
+pub mod recorder;
 pub mod replica;
 pub mod replication;
 pub mod shelf;
 pub mod storage;
+mod tape;
 pub mod types;
 pub mod work;

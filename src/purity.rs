@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const PURE: [&str; 16] = [
+const PURE: [&str; 18] = [
     "admin",
     "control",
     "delays.rs",
@@ -17,10 +17,12 @@ const PURE: [&str; 16] = [
     "plausible.rs",
     "policy",
     "raft",
+    "recorder",
     "replica",
     "replication",
     "shelf",
     "storage",
+    "tape.rs",
     "types.rs",
 ];
 const IMPURE: [&str; 13] = [
@@ -83,7 +85,7 @@ fn pure_modules_are_pure() {
 /// The table of pure modules in ARCHITECTURE.md says which others each of them uses.
 #[test]
 fn the_table_names_what_each_module_uses() {
-    const ALL_USE: [&str; 4] = ["delays", "milestones", "mutants", "work"];
+    const ALL_USE: [&str; 5] = ["delays", "milestones", "mutants", "tape", "work"];
     let src = src();
     let text = fs::read_to_string(src.join("ARCHITECTURE.md")).expect("the architecture");
     let table = text.lines().skip_while(|line| !line.ends_with("| uses |")).skip(2);

@@ -5,10 +5,12 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
         pub struct $name(pub u64);
 
         impl $name {
@@ -76,7 +78,7 @@ impl Oid {
 }
 
 /// The last 20 bytes of a transaction: SHA-1 over the previous chain and the transaction's data.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Chain(pub [u8; 20]);
 
 impl Chain {
@@ -116,12 +118,12 @@ impl fmt::Debug for Chain {
 }
 
 /// The root of a base's block hashes (`pack::blocks`): 20 bytes that verify every block of the base.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BlockRoot(pub [u8; 20]);
 
 /// Identifies a commit request permanently: 8 bytes of the boot id of the node that received it, and 8 bytes of that
 /// node's counter, both big-endian. All zeros for transactions without a client.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct CommitId(pub [u8; 16]);
 
 impl CommitId {
@@ -152,7 +154,7 @@ impl fmt::Debug for CommitId {
 /// The end of a transaction in a file. `chain` covers everything up to here.
 ///
 /// (`epoch`, `seq`) orders positions in all histories. (`offset`, `chain`) proves them within one generation.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Tip {
     /// The epoch in which the transaction was written.
     pub epoch: Epoch,
@@ -182,7 +184,7 @@ impl fmt::Display for Tip {
 }
 
 /// The present time, as the shell or the simulator provides it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Now {
     /// Microseconds on a monotonic clock, for all timeouts.
     pub mono_us: u64,

@@ -8,8 +8,10 @@
 
 use std::cell::Cell;
 
+use serde::{Deserialize, Serialize};
+
 /// The work of one step. Only costs that grow with the input are counted.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Work {
     /// Bytes hashed with SHA-1.
     pub hashed_bytes: u64,

@@ -7,23 +7,22 @@
 //! A and B take turns, in changing order. Printed are their medians, and the median, least and greatest ratio of the
 //! pairs. The last line of the output has all figures as JSON.
 
+mod pairs;
 #[expect(dead_code, reason = "the bench `failover` uses the other kinds of faults")]
 mod pause;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cluster_tests::binary::packmaster;
 use cluster_tests::client::Busy;
 use cluster_tests::cluster::{Builder, Cluster};
-use cluster_tests::journal::median;
 use packmaster::security::Credentials;
-use serde_json::{Value, json};
+use pairs::{drive, paired};
+use serde_json::json;
 
 const CLIENT_PAIRS: usize = 9;
 const FAILOVER_PAIRS: usize = 15;
@@ -37,10 +36,7 @@ fn main() {
     let is_wanted = |part: &str| parts.is_empty() || parts.iter().any(|it| it == part);
     let mut clusters = [Cluster::start(), Builder::default().tls().start()];
     clusters.iter().for_each(pause::make_root);
-    println!(
-        "{:<34} {:>10} {:>10} {:>6} {:>6} {:>6}  target",
-        "medians", "A", "B", "B/A", "min", "max"
-    );
+    pairs::print_head();
     let mut rows = Vec::new();
     // First, while the files are small and a node starts fast.
     if is_wanted("failover") {
@@ -73,37 +69,6 @@ fn main() {
     }
     clusters.into_iter().for_each(Cluster::finish);
     println!("{}", json!({ "benchmark": "tls", "rows": rows }));
-}
-
-/// `measure` gets 0 for A and 1 for B.
-fn paired(what: &str, target: &str, pairs: usize, mut measure: impl FnMut(usize) -> f64) -> Value {
-    let mut figures = [Vec::new(), Vec::new()];
-    for which in (0..pairs).flat_map(|pair| [pair % 2, (pair + 1) % 2]) {
-        figures[which].push(measure(which));
-    }
-    let [a, b] = figures;
-    let mut ratios: Vec<f64> = a.iter().zip(&b).map(|(a, b)| b / a).collect();
-    ratios.sort_by(f64::total_cmp);
-    let (least, most) = (ratios[0], ratios[pairs - 1]);
-    let [a, b, ratio] = [a, b, ratios].map(median);
-    println!("{what:<34} {a:>10.3} {b:>10.3} {ratio:>6.2} {least:>6.2} {most:>6.2}  {target}");
-    json!({ "what": what, "a": a, "b": b, "ratio": ratio, "least": least, "most": most })
-}
-
-fn drive(cluster: &Cluster, workload: &str, clients: u32, seconds: u32, figure: &str) -> f64 {
-    let master = cluster.nodes[cluster.master()].durus;
-    let output = Command::new(packmaster())
-        .args(["bench", "--output=json", "--objects=1000", "--workload", workload])
-        .args([
-            format!("--address={master}"),
-            format!("--clients={clients}"),
-            format!("--time={seconds}s"),
-        ])
-        .output()
-        .expect("start the driver");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let answer: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    answer.pointer(figure).and_then(Value::as_f64).expect("the figure")
 }
 
 /// Strangers repeat one ClientHello. The node exchanges keys and signs for each, while the strangers compute nothing, and

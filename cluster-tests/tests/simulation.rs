@@ -420,6 +420,31 @@ fn a_loss_is_accepted_under_faults() {
     );
 }
 
+#[test]
+fn recordings_replay_to_the_same_actions() {
+    let first = number("SIM_FIRST").unwrap_or(0);
+    let options = |seed: u64| match seed % 4 {
+        0 => Options { spares: 2, siege_permille: 0, ..Options::default() },
+        1 => Options { live_rot_permille: 300, ..Options::default() },
+        _ => Options::of_seed(seed),
+    };
+    let seeds = first..first + number("SIM_COUNT").unwrap_or(12);
+    let total = run_seeds(seeds, |seed| Options { records: true, ..options(seed) });
+    println!("{} steps replayed", total.sometimes["step replayed"]);
+}
+
+/// Fails while the core panics at the end of the recording, or does something else before.
+#[test]
+#[ignore = "needs a file: RECORDING=/path/panic.rec"]
+fn one_recording() {
+    use packmaster::recorder::Outcome;
+    let file =
+        std::fs::read(std::env::var("RECORDING").expect("RECORDING is set")).expect("read it");
+    let outcome =
+        packmaster::tools::replay::trace(file, false, &mut std::io::stdout()).expect("replay it");
+    assert!(matches!(outcome, Outcome::Same | Outcome::Survived), "{outcome:?}");
+}
+
 /// Runs this many seeds, in which each of `wanted` must be counted. `SIM_FIRST` and `SIM_COUNT` select other seeds.
 fn all_happen(options: &Options, seeds: u64, wanted: &[&str]) {
     let echo = std::env::var("SIM_ECHO").is_ok();

@@ -286,7 +286,16 @@ fn check_limits(raw: RawLimits, members: usize) -> Result<Limits> {
     let peers = in_range("peer_queue_bytes_max", peers, KIB * KIB, BYTES_MOST)?;
     check_queue_fits(&clients, peers, members)?;
     let fetch = raw.fetch_bytes_per_s_max.map_or(0, |size| size.0);
-    Ok(Limits { peer_queue_bytes_max: peers as usize, fetch_bytes_per_s_max: fetch, clients })
+    let recording_bytes_max = match raw.recording_bytes_max.map_or(16 << 20, |size| size.0) {
+        0 => 0,
+        bytes => in_range("recording_bytes_max", bytes, 1 << 20, 1 << 30)? as usize,
+    };
+    Ok(Limits {
+        recording_bytes_max,
+        peer_queue_bytes_max: peers as usize,
+        fetch_bytes_per_s_max: fetch,
+        clients,
+    })
 }
 
 fn time(key: &str, given: Option<Span>, usual_ms: u64) -> Result<u64> {

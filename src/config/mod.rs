@@ -15,6 +15,7 @@ mod otlp;
 mod ports;
 mod protection;
 mod raw;
+pub mod redact;
 mod single;
 mod units;
 
@@ -150,6 +151,8 @@ pub struct Limits {
     pub peer_queue_bytes_max: usize,
     /// Limit for fetching a base; 0: no limit.
     pub fetch_bytes_per_s_max: u64,
+    /// Memory of the flight recorder; 0: it is off.
+    pub recording_bytes_max: usize,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -226,6 +226,8 @@ pub struct RawLimits {
     pub peer_queue_bytes_max: Option<ByteSize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fetch_bytes_per_s_max: Option<ByteSize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recording_bytes_max: Option<ByteSize>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]

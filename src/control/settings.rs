@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::State;
 use super::apply::AUTOMATIC;
 use crate::replication::quorum::{DURABILITIES, Durability};
@@ -176,7 +178,7 @@ pub const TABLE: [Definition; 15] = [
 ];
 
 /// All settings, typed.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Settings {
     /// Percent; 0: off.
     pub garbage_share: u64,
@@ -358,7 +360,7 @@ fn parse_seconds(text: &str) -> Option<u64> {
 }
 
 /// Hours of the day in UTC. An empty list means every hour.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Hours(Vec<(u8, u8)>);
 
 impl Hours {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use serde::{Deserialize, Serialize};
+
 pub use crate::proto::control::Reason;
 use crate::proto::replication;
 use crate::types::{BlockRoot, BootId, Chain, Epoch, Generation, NodeId, Oid, PackId, Seq};
@@ -12,7 +14,7 @@ pub const HISTORY_MAX: usize = 256;
 pub const GENERATIONS_MAX: usize = 64;
 
 /// What a member does. Only voters can become master.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Role {
     /// Has all data, and its acknowledgements count for commits.
     Voter,
@@ -40,7 +42,7 @@ impl Role {
 }
 
 /// A node that belongs to the cluster. Apart from id and role, it reports all of this itself when it starts.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
     /// Identifies it in Raft and in messages.
     pub id: NodeId,
@@ -67,7 +69,7 @@ pub struct Member {
 }
 
 /// The part of a member's configuration that administrators can change.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Configured {
     /// The name in its configuration and its certificate.
     pub name: String,
@@ -84,7 +86,7 @@ pub struct Configured {
 }
 
 /// An epoch that is fenced, and has no master yet.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Fencing {
     pub epoch: Epoch,
     pub reason: Reason,
@@ -98,7 +100,7 @@ pub struct Fencing {
 }
 
 /// The newest election. While a newer epoch is fenced, this is the past master.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Mastership {
     /// The epoch that this election began.
     pub epoch: Epoch,
@@ -122,7 +124,7 @@ pub struct Mastership {
 }
 
 /// What the cluster has agreed about one generation: its base, and where the pack took the objects.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct GenerationRecord {
     /// Each pack makes the next number.
     pub number: Generation,
@@ -151,7 +153,7 @@ impl GenerationRecord {
 }
 
 /// The pack in progress.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Pack {
     /// The identity that all commands and messages about this pack must name.
     pub id: PackId,
@@ -180,7 +182,7 @@ pub struct Pack {
 }
 
 /// A base that a node has built.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BuiltBase {
     pub base_hash: Chain,
     /// Root of its block hashes; None if an older version built it.
@@ -233,7 +235,7 @@ impl Pack {
 }
 
 /// A pack that an election cancelled, and that starts again automatically.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PackAgain {
     /// Identity of the cancelled pack.
     pub id: PackId,
@@ -241,7 +243,7 @@ pub struct PackAgain {
 }
 
 /// A node whose base was outvoted. Its disk or memory returned other bytes than those of two other nodes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OddBuild {
     /// The generation that was being made.
     pub generation: Generation,
@@ -250,7 +252,7 @@ pub struct OddBuild {
 }
 
 /// The result of a pack's mark, as the master has proposed it. From then on, every node can build the same base.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Seal {
     /// P.
     pub pack_seq: Seq,
@@ -267,7 +269,7 @@ pub struct Seal {
 }
 
 /// How and when the last pack ended, by its proposer's clock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Rested {
     /// 0: no pack has ended yet.
     pub since_wall_us: u64,
@@ -275,7 +277,7 @@ pub struct Rested {
 }
 
 /// An entry of the history, which `ctl history` shows.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryEntry {
     /// Counts from 1.
     pub number: u64,
@@ -293,7 +295,7 @@ pub struct HistoryEntry {
 }
 
 /// Transactions that a master acknowledged alone and that are lost (see `losses`).
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LostTail {
     pub node: NodeId,
     /// The epoch in which they were written.
@@ -326,7 +328,7 @@ pub enum Phase {
 }
 
 /// The state that Raft replicates. Only `apply` changes it.
-#[derive(Clone, PartialEq, Debug, Default)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct State {
     pub(super) members: BTreeMap<NodeId, Member>,
     pub(super) epoch: Epoch,

@@ -18,12 +18,15 @@ mod other_port;
 mod pack;
 mod pause;
 mod promote;
+mod record;
 mod rescue;
 mod schedule;
 mod status;
+mod support;
 mod top;
 mod verify;
 mod watch;
+mod what_if;
 
 use std::io::Write;
 use std::path::Path;
@@ -97,6 +100,12 @@ enum Verb {
     Verify(verify::Args),
     /// Show the nodes' logs, or let them log more for a while
     Log(log::Args),
+    /// Simulate a failure or a pack; the cluster is not touched
+    WhatIf(what_if::Args),
+    /// Save the last steps of a node for `packmaster replay`
+    Record(record::Args),
+    /// Collect everything for a bug report into one archive
+    Support(support::Args),
     /// Copy the database, as it is or was, while commits continue
     Backup(backup::Args),
     /// Serve the database of an earlier moment, read-only
@@ -205,6 +214,9 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Generations => generations::run(&client),
         Verb::Verify(args) => verify::run(&client, &args),
         Verb::Log(args) => log::run(&client, &args, output),
+        Verb::WhatIf(args) => what_if::run(&client, &args),
+        Verb::Record(args) => record::run(&client, &args),
+        Verb::Support(args) => support::run(&client, &args),
         Verb::Backup(args) => backup::run(&client, &args),
         Verb::At(args) => backup::at(&client, &args),
         Verb::Orphans(verb) => orphans::run(&client, &verb),

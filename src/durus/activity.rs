@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::sessions::Sessions;
 use crate::types::{ConnId, Now, Oid};
@@ -23,7 +24,7 @@ const LATENCY_WINDOW_MS: u64 = 1000;
 
 /// Finds the most frequent objects in bounded memory (Misra and Gries). A count is too low by at most the sum of all counts divided
 /// by `OBJECTS_MAX`.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Tally(BTreeMap<Oid, u64>);
 
 impl Tally {
@@ -50,7 +51,7 @@ impl Tally {
     }
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct ClientCounts {
     pub commits: u64,
     pub conflicts: u64,
@@ -63,7 +64,7 @@ pub struct ClientCounts {
 }
 
 /// One count.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Activity {
     pub clients: BTreeMap<ConnId, ClientCounts>,
     pub conflicts: Tally,
@@ -124,7 +125,7 @@ impl Activity {
     }
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Window {
     first: Now,
     last: Now,
@@ -133,7 +134,7 @@ struct Window {
 }
 
 /// The recent latency of commits.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Latency {
     present: Window,
     before: Window,

@@ -1,11 +1,13 @@
 //! The limits for clients, and the reasons for closing a connection. If a limit was exceeded, the reason names it.
 
+use serde::{Deserialize, Serialize};
+
 use crate::shelf::RecordError;
 use crate::types::{Oid, Seq};
 
 /// The most that this node accepts from, or keeps for, one client or all clients. `[limits]` in the
 /// configuration has a key for each field.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// Client connections to this node.
     pub clients_max: usize,
@@ -86,7 +88,7 @@ impl Limits {
 }
 
 /// What a listener allows its clients. The default is everything that the node's [`Limits`] allow.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     /// A command that could change anything closes the connection.
     pub read_only: bool,

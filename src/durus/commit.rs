@@ -18,12 +18,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::close::Malformed;
 use super::oids::{Exists, OidPool, OidUse, SessionKey};
 use crate::milestones::{self, Conflict};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{self, RecordError, ShelfError};
+use crate::tape;
 use crate::types::{CommitId, Oid, Seq};
 use crate::work;
 
@@ -65,7 +67,7 @@ pub struct Ground<'a> {
 }
 
 /// What to do with a commit.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommitCheck {
     /// Append it now, then call [`CommitChecker::noted`] and [`OidPool::used`].
     Accept,
@@ -94,17 +96,24 @@ pub enum CheckError {
 }
 
 /// The recent transactions of one node's chain.
+#[derive(Serialize, Deserialize)]
 pub struct CommitChecker {
+    #[serde(skip)]
     changes: VecDeque<(Seq, Arc<[Oid]>)>,
+    #[serde(skip)]
     oids: usize,
     /// All changes after this seq are in `changes`.
     changes_after: Seq,
+    #[serde(skip)]
     ids: BTreeMap<CommitId, Seq>,
+    #[serde(skip)]
     ids_in_order: VecDeque<(Seq, CommitId)>,
     /// All commits after this seq are in `ids`.
     ids_after: Seq,
     last: Seq,
+    #[serde(skip)]
     conflicts: BTreeSet<CommitId>,
+    #[serde(skip)]
     conflicts_in_order: VecDeque<CommitId>,
 }
 
@@ -129,6 +138,13 @@ impl CommitChecker {
         let last = self.last;
         assert!(seq == last.next(), "transaction {seq} appended after {last}");
         self.last = seq;
+        (self.changes_after, self.ids_after) = tape::read(|| {
+            self.remember(seq, commit_id, oids);
+            (self.changes_after, self.ids_after)
+        });
+    }
+
+    fn remember(&mut self, seq: Seq, commit_id: CommitId, oids: &[Oid]) {
         if !oids.is_empty() {
             self.oids += oids.len();
             self.changes.push_back((seq, oids.into()));
@@ -176,14 +192,16 @@ impl CommitChecker {
         if seq >= self.last || seq < self.changes_after {
             return None;
         }
-        let from = self.changes.partition_point(|(at, _)| *at <= seq);
-        let mut oids = RoaringTreemap::new();
-        let mut left = AHEAD_OIDS_MAX;
-        for (_, changed) in self.changes.range(from..) {
-            left = left.checked_sub(changed.len())?;
-            oids.extend(changed.iter().map(|oid| oid.0));
-        }
-        Some(oids)
+        tape::read(|| {
+            let from = self.changes.partition_point(|(at, _)| *at <= seq);
+            let mut oids = RoaringTreemap::new();
+            let mut left = AHEAD_OIDS_MAX;
+            for (_, changed) in self.changes.range(from..) {
+                left = left.checked_sub(changed.len())?;
+                oids.extend(changed.iter().map(|oid| oid.0));
+            }
+            Some(oids)
+        })
     }
 
     /// The newest known transaction.
@@ -194,7 +212,7 @@ impl CommitChecker {
 
     /// The position of the commit with this id, if it is remembered.
     pub fn find(&self, commit_id: CommitId) -> Option<Seq> {
-        self.ids.get(&commit_id).copied()
+        tape::read(|| self.ids.get(&commit_id).copied())
     }
 
     /// Decides about one commit.
@@ -238,7 +256,7 @@ impl CommitChecker {
             });
         }
         let (base, last) = (request.base, self.last);
-        if self.conflicts.contains(&request.commit_id) {
+        if tape::read(|| self.conflicts.contains(&request.commit_id)) {
             return Ok(conflict("an earlier copy of this request had a conflict", Seq(0)));
         }
         if base < self.ids_after {
@@ -260,7 +278,7 @@ impl CommitChecker {
             let why = format!("uses {} objects that a pack removed", gone.len());
             return Ok(CommitCheck::Conflict { why, dead: gone, changed_by: Seq(0) });
         }
-        if let Some(verdict) = self.changed(request, &oids) {
+        if let Some(verdict) = tape::read(|| self.changed(request, &oids)) {
             return Ok(verdict);
         }
         for (oid, _) in request.records {

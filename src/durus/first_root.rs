@@ -7,6 +7,8 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 use super::node::{SessionAction, View};
 use super::oids::SessionKey;
 use super::requests::Ask;
@@ -17,6 +19,7 @@ use crate::types::{ConnId, Now, Oid, Seq};
 
 /// On the master: which session may create the root, and which ones wait for it. `A` identifies the recipient of an
 /// answer.
+#[derive(Serialize, Deserialize)]
 pub struct FirstRoot<A> {
     maker: Option<(SessionKey, Now)>,
     waiting: VecDeque<(A, SessionKey, Now)>,

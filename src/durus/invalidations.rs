@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Generation, Oid, Seq};
@@ -37,6 +38,7 @@ const TRANSACTION_OIDS: usize = LOG_OIDS_MAX / LOG_TRANSACTIONS_MAX;
 /// 16,000 oids if they are far apart.
 pub(super) const IDLE_BYTES_MAX: u64 = 32 << 10;
 
+#[derive(Serialize, Deserialize)]
 struct Change {
     seq: Seq,
     /// The session of this node that made this commit.
@@ -45,6 +47,7 @@ struct Change {
 }
 
 /// The recent transactions that became visible on this node.
+#[derive(Serialize, Deserialize)]
 pub(super) struct ChangeLog {
     changes: VecDeque<Change>,
     oids: usize,
@@ -59,12 +62,14 @@ pub(super) struct ChangeLog {
 }
 
 /// The objects that one pack removed.
+#[derive(Serialize, Deserialize)]
 struct Removal {
     generation: Generation,
     oids: RoaringTreemap,
 }
 
 /// One pass over all sessions, in which each is brought forward.
+#[derive(Serialize, Deserialize)]
 struct Round {
     /// The changes that the sessions read in this round.
     first: Seq,
@@ -219,6 +224,7 @@ impl ChangeLog {
 }
 
 /// The invalidations of one session.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Invalidations {
     /// The log was read up to this seq.
     cursor: Seq,

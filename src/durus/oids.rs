@@ -21,6 +21,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::unused_ranges::{Holes, Ranges};
 use crate::mutants::{self, Mutant};
@@ -30,7 +31,7 @@ use crate::types::{BootId, NodeId, Oid};
 const HOLES_AT_ONCE: usize = 1000;
 
 /// A session of any node of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SessionKey {
     pub node: NodeId,
     /// The number of the session in that node's process.
@@ -67,7 +68,7 @@ pub enum Allocation {
     RegisterFirst,
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Node {
     boot: BootId,
     held: BTreeMap<u64, Held>,
@@ -75,7 +76,7 @@ struct Node {
     gone: RoaringTreemap,
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Held {
     oids: RoaringTreemap,
     /// The newest granted request and its oids, which a repeated request gets again.
@@ -96,7 +97,7 @@ pub struct BaseOids {
 }
 
 /// The state when the mastership began. It shows whether a missing object once existed.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Origin {
     /// The base's holes; `None` if they could not be read.
     unused: Option<RoaringTreemap>,
@@ -106,7 +107,7 @@ struct Origin {
 }
 
 /// The oids of one mastership.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct OidPool {
     nodes: BTreeMap<NodeId, Node>,
     owners: BTreeMap<Oid, SessionKey>,

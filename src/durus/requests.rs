@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 
 /// A request to the master. `session` is the connection's number on the asking node.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Ask {
     /// Up to which seq is everything committed? Answer: `Synced`.
     Sync,
@@ -36,7 +37,7 @@ pub enum Ask {
 }
 
 /// A client's commit, as its node sends it to the master.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CommitAsk {
     pub commit_id: CommitId,
     pub session: u64,
@@ -57,7 +58,7 @@ impl CommitAsk {
 }
 
 /// The master's answer to an `Ask`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
     /// Everything that was committed at the time of the request is in the file up to this seq.
     Synced(Seq),

@@ -15,6 +15,7 @@
 use std::collections::VecDeque;
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::oids::SessionKey;
 use crate::delays::RESERVATION_MS;
@@ -24,6 +25,7 @@ use crate::types::{Now, Oid};
 const WAITING_MAX: usize = 16_384;
 
 /// A session's request for a reservation. `A` identifies the recipient of the answer.
+#[derive(Serialize, Deserialize)]
 pub struct Reservation<A> {
     pub asker: A,
     pub session: SessionKey,
@@ -32,6 +34,7 @@ pub struct Reservation<A> {
 }
 
 /// Grants one reservation at a time, in the order of the requests.
+#[derive(Serialize, Deserialize)]
 pub struct Reservations<A> {
     current: Option<(Reservation<A>, Now)>,
     waiting: VecDeque<Reservation<A>>,

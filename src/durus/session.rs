@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::close::{Access, CloseReason, Limits};
 use super::invalidations::{ChangeLog, Invalidations};
@@ -14,7 +15,7 @@ use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
 
 /// What a session does when this node's state is new enough.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Reading {
     Load(Oid),
     /// Load the root, for a client that has waited until there is one.
@@ -25,7 +26,7 @@ pub(super) enum Reading {
 }
 
 /// A commit that was sent to the master.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Commit {
     pub id: u64,
     pub base: Seq,
@@ -42,7 +43,7 @@ pub(super) struct Commit {
 }
 
 /// What a session's current command waits for.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Waiting {
     /// The answer to a sync request: the committed position.
     Sync(Reading),
@@ -88,7 +89,7 @@ impl Waiting {
 }
 
 /// What to repeat after a repair.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Unanswered {
     /// The whole command; nothing of it was answered.
     All(Reading),
@@ -98,7 +99,7 @@ pub(super) enum Unanswered {
 
 /// A load that takes more than one share of work or waits for the disk. It is answered as of one state: no commit
 /// changes the result in between.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Bulk {
     pub oids: Vec<Oid>,
     /// How many of `oids` are answered.
@@ -111,7 +112,7 @@ pub(super) struct Bulk {
 }
 
 /// The work done for a session in its present share.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Spent {
     pub commands: usize,
     pub oids: usize,
@@ -134,6 +135,7 @@ impl Spent {
     }
 }
 
+#[derive(Serialize, Deserialize)]
 pub(super) struct Session {
     pub access: Access,
     pub buffer: BytesMut,

@@ -37,6 +37,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
 
 use super::activity::{Activity, Latency};
 use super::close::{Access, CloseReason, Limits};
@@ -49,7 +50,7 @@ use crate::mutants::{self, Mutant};
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
 
 /// Who waits for a committed position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Waiter {
     /// A session that was just opened.
     Start(ConnId),
@@ -58,6 +59,7 @@ pub(super) enum Waiter {
 }
 
 /// All client connections of one node.
+#[derive(Serialize, Deserialize)]
 pub struct Sessions {
     pub(super) limits: Limits,
     pub(super) invalidations_at_once: usize,

@@ -13,10 +13,11 @@
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use crate::types::Oid;
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct UnusedOids {
     /// All unused oids of the session.
     held: RoaringTreemap,

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::oids::BaseOids;
 use crate::types::Oid;
 
 /// Holes in the order in which stock Durus gives them out: descending, but the greatest one last.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Holes {
     descending: RoaringTreemap,
     last: Option<u64>,
@@ -30,7 +31,7 @@ impl Holes {
 }
 
 /// Ranges of oids, each as its first oid and the one after its last. Ranges without any object come first.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Ranges(VecDeque<(Oid, Oid)>);
 
 impl Ranges {

@@ -7,6 +7,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::close::{CloseReason, Limits, Malformed};
 use crate::shelf;
@@ -27,7 +28,7 @@ pub const KEY_ERROR: u8 = b'K';
 pub const INVALID: u8 = b'I';
 
 /// One complete command of a client.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// `V`, version:4
     Version(u32),

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::election::{self, ElectionOutcome, Report};
 use super::health::FailureVotes;
 use super::hold_down::HoldDown;
@@ -66,7 +68,7 @@ pub enum ControllerAction {
 }
 
 /// What the Raft leader remembers between two decisions. Other nodes have an empty one.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Controller {
     reports: BTreeMap<NodeId, Report>,
     /// The fence that `reports` answer, and when this leader first saw it.

@@ -21,6 +21,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 #[path = "damaged.rs"]
 mod damaged;
 
@@ -35,7 +37,7 @@ use crate::replication::wire::{Position, put_chain, put_position, put_root};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, PackId, Seq, Tip};
 
 /// What a voter reported after its promise was durable.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     pub epoch: Epoch,
     pub boot: BootId,

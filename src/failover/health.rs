@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::delays::VIEW_VALID_MS;
 use crate::proto::control::{Beat, PeerView};
 use crate::types::{NodeId, Now};
 
 /// What this node has seen of one other member.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Peer {
     pub connected: bool,
     /// When its port last refused a connection, if it has not accepted one since. So the process is gone.
@@ -27,7 +28,7 @@ pub struct Peer {
 }
 
 /// What this node has seen of all other members.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Health {
     peers: BTreeMap<NodeId, Peer>,
 }

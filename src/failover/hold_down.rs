@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::controller::View;
 use crate::types::{Epoch, NodeId, Now};
 
 /// For each node: its process, and in which epoch and when the leader last asked for such an election.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct HoldDown(BTreeMap<NodeId, (u64, Epoch, Now)>);
 
 impl HoldDown {

@@ -3,6 +3,8 @@
 //!
 //! Times are compared with this leader's wall clock. If that is wrong, these things happen early or late, which loses no data.
 
+use serde::{Deserialize, Serialize};
+
 use super::controller::{Controller, ControllerAction, View, name};
 use super::hold_down::HoldDown;
 use super::progress::lacks_little;
@@ -15,7 +17,7 @@ use crate::proto::control::{
 use crate::types::{NodeId, Now};
 
 /// What the leader remembers of planned work.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Planned {
     expiry: Retry,
     handed_over: HoldDown,

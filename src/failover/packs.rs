@@ -8,6 +8,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::controller::{Controller, ControllerAction, View, name};
 use crate::control::{Member, Pack, Phase, Refusal, Rested, Role, Settings};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, Retry};
@@ -21,7 +23,7 @@ use crate::types::{NodeId, Now, PackId};
 const AUTOMATIC: &str = "automatic";
 
 /// What this leader remembers about packs.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Packs {
     running: Running,
     /// The end of the last pack, and when this leader first saw it.
@@ -31,7 +33,7 @@ pub(super) struct Packs {
 }
 
 /// What the leader remembers about the pack in progress.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Running {
     /// The pack; None if there is none.
     of: Option<PackId>,
@@ -46,7 +48,7 @@ struct Running {
     hold_told: Retry,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Turn {
     told: Retry,
     /// The last progress of the node, and when it was made.

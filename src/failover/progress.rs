@@ -3,6 +3,8 @@
 //! An election or a promote may wait for a large transaction on a slow connection. As long as data moves, waiting is
 //! right: another election would not make it faster. Only when almost nothing moves does the leader try something else.
 
+use serde::{Deserialize, Serialize};
+
 use super::controller::View;
 use crate::mutants::{self, Mutant};
 use crate::policy::eligible::{is_meant_to_lead, is_ready};
@@ -16,7 +18,7 @@ pub const PROMOTE_LACKS_BYTES: u64 = 1 << 20;
 pub const PROMOTE_LACKS_TRANSACTIONS: u64 = 5000;
 
 /// How far something has come, and when it last made progress.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Progress {
     bytes: u64,
     at: Now,
@@ -34,7 +36,7 @@ impl Progress {
 
 // ---- an elected master that has not opened yet ----
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Opening {
     pub(super) epoch: Epoch,
     /// When this leader first saw the election.
@@ -96,14 +98,14 @@ impl Opening {
 // ---- a promote that waits for its target ----
 
 /// A request to make this node master.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PromoteAsked {
     pub target: NodeId,
     pub asked_by: String,
     pub why: String,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Promoting {
     pub(super) asked: PromoteAsked,
     /// The epoch and the time of the request. It concerns only this epoch's master.

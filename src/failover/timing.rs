@@ -1,7 +1,9 @@
 //! The time limits of failure detection, elections and packs, with their defaults.
 
+use serde::{Deserialize, Serialize};
+
 /// Time limits, in milliseconds unless the name says otherwise. Safety depends on none of them.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Timing {
     /// Time between two heartbeats of a node.
     pub beat_ms: u64,

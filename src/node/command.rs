@@ -5,9 +5,8 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{self, ExitCode};
 use std::sync::Arc;
-use std::time::Duration;
 
-use slog::{Logger, crit, error, info, warn};
+use slog::{Logger, error, info, warn};
 use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -26,7 +25,8 @@ use super::identity::{self, IdentityError, mark_born, new_boot};
 use super::join;
 use super::limits::{self, Limits};
 use super::prepare::{PrepareError, Prepared, prepare, prepare_locked};
-use super::run_loop::{Clock, Machine};
+use super::recording::{self, RecordedCore, end_on_panic};
+use super::run_loop::Clock;
 use super::server::{
     Exit, Inlet, Parts, RaftStore, STOP_WITHIN, ServeError, mind_signals, runtime, serve,
     stop_on_signals, stop_with_stdin,
@@ -37,10 +37,11 @@ use super::whereabouts;
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
 use crate::delays::FOUND_AFTER_MS;
 use crate::durus::INVALIDATIONS_AT_ONCE;
-use crate::node::core::io::{Action, Input, SMALL_COMMIT_BYTES_MAX};
+use crate::node::core::io::{Input, SMALL_COMMIT_BYTES_MAX};
 use crate::proto::control;
 use crate::proto::control::{OddityKind, RaftRecord};
 use crate::raft::{RaftLog, RaftLogError};
+use crate::recorder::recorded;
 use crate::replication::transfer::Pacing;
 use crate::security::{Guard, SecurityError};
 use crate::shelf::Shelf;
@@ -49,14 +50,11 @@ use crate::storage::{Disk, DiskError, synced};
 use crate::telemetry::metrics::{self, Exposition};
 use crate::telemetry::monitor::Monitor;
 use crate::telemetry::{self, Logging, TelemetryError};
-use crate::types::{BootId, Generation, NodeId, Now};
-use crate::work::Work;
+use crate::types::{BootId, Generation, NodeId};
 
 /// Greatest size of a commit that is repeated in full, in bytes. For a longer one the node first asks by its id, on the
 /// same lane.
 const SENT_AGAIN_BYTES_MAX: u64 = SMALL_COMMIT_BYTES_MAX;
-/// How long a panic's message has to reach the log.
-const LAST_WORDS: Duration = Duration::from_millis(50);
 
 /// Exit status: 0 stopped as requested; 1 could not start, or failed, with the reason.
 #[derive(Debug, clap::Args)]
@@ -160,7 +158,7 @@ impl NeedsSpace for NodeError {
 pub(super) struct Begun {
     prepared: Prepared,
     boot: BootId,
-    core: Core,
+    pub(super) core: Core,
     raft_log: RaftLog,
 }
 
@@ -294,7 +292,8 @@ fn run_core(
     };
     let begin = || begin(&config, &process, (forming, new_disk), kept.take(), clock, log);
     let begun = when_there_is_space(&config, exit_with_stdin, log, begin)?;
-    let Begun { prepared, boot, mut core, raft_log } = begun;
+    let Begun { prepared, boot, core, raft_log } = begun;
+    let mut recorded_core = RecordedCore::new(core, &config, &process, log.clone());
 
     let me = Me::new(&config, boot, prepared.known.disk_uuid)?;
     let (_samples, sampling_ends) = tokio::sync::oneshot::channel();
@@ -305,7 +304,7 @@ fn run_core(
         passed,
         me,
         guard,
-        disk: prepared.disk.clone(),
+        disk: recorded(prepared.disk.clone()),
         raft_log: Box::new(raft_log),
         pages: Box::new(|gateway| {
             gateway.set_monitor(monitor.clone());
@@ -345,11 +344,14 @@ fn run_core(
     }
     let tables = threads::tables(prepared.disk.clone(), log.clone());
     let tables = tables.map_err(|source| ServeError::Start { what: "a thread", source })?;
-    let exit = serve(parts, &mut core, inlet, runtime)?;
-    if !exit.failed {
+    let exit = serve(parts, &mut recorded_core, inlet, runtime)?;
+    if exit.failed {
+        recorded_core.save("failure", STOP_WITHIN);
+    } else {
         tables.give(());
         tables.finish(STOP_WITHIN);
     }
+    let core = recorded_core.core;
     if exit.is_durable {
         end_cleanly(&*prepared.disk, core.generation(), log);
     }
@@ -414,8 +416,8 @@ fn setup(
         pacing: Pacing::default(),
         // `mark_born` writes this before the node runs.
         kept: Arc::new(identity::kept(&config.cluster, config.node, *known)),
-        disk: disk.clone(),
-        log: log.clone(),
+        disk: recorded(disk.clone()),
+        log: recording::watched(log),
     }
 }
 
@@ -437,32 +439,6 @@ fn raft_log_error(error: RaftLogError) -> DiskError {
             name: "the Raft log".into(),
             source: io::Error::other(other),
         },
-    }
-}
-
-/// A panic on any thread is a bug. The process ends at once, which the other nodes notice immediately, instead of
-/// continuing without that thread.
-fn end_on_panic(log: Logger) {
-    let print = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        print(panic);
-        crit!(log, "panic: this node stops; please report this bug"; "what" => %panic);
-        std::thread::sleep(LAST_WORDS);
-        std::process::abort();
-    }));
-}
-
-impl Machine for Core {
-    fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
-        Core::step(self, now, input, out);
-    }
-
-    fn deadline(&self) -> u64 {
-        Core::deadline(self)
-    }
-
-    fn work(&self) -> Work {
-        Core::work(self)
     }
 }
 

@@ -43,6 +43,7 @@ pub mod listener;
 pub mod prepare;
 pub mod reactor;
 mod readers;
+mod recording;
 pub mod rescue;
 mod route;
 pub mod run_loop;

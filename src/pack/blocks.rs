@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use super::{JobError, JobOutcome, STEP_BYTES, Step, between};
@@ -29,7 +30,7 @@ const BLOCKS_MAX: u64 = 1 << 32;
 type Hash = [u8; HASH_LEN];
 
 /// The hashes of all blocks of one base.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Blocks {
     base_len: u64,
     block_bytes: u64,
@@ -148,6 +149,7 @@ pub(crate) enum PartError {
 
 /// A list that arrives from another node in parts. Memory is used only for hashes that have arrived, not for the
 /// announced number.
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Parts {
     base_len: u64,
     block_bytes: u64,
@@ -216,6 +218,7 @@ impl List {
 }
 
 /// The result of checking an unfinished copy.
+#[derive(Serialize, Deserialize)]
 pub struct Checked {
     /// The copy, open so that the fetch can continue.
     pub file: Arc<dyn DiskFile>,
@@ -266,6 +269,7 @@ impl Check {
 }
 
 /// Reads bytes for another node.
+#[derive(Serialize, Deserialize)]
 pub struct Read {
     pub(crate) name: String,
     pub(crate) offset: u64,

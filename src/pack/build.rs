@@ -179,6 +179,7 @@ impl Build {
         match mark.step(disk)? {
             Step::Done(JobOutcome::Marked(marked)) => {
                 let Marked { kept, dead, history, .. } = marked;
+                let history = history.expect("this job has made the mark");
                 self.read = mark.moved();
                 self.begin_walk(Base::begin(history, Some(kept), dead, disk, &self.to)?);
                 Ok(500)

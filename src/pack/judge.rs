@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use super::blocks::Blocks;
@@ -25,7 +26,7 @@ use crate::types::Chain;
 const READ: u64 = 64 << 10;
 
 /// One step of a check. The steps use a common value, the *current chain*.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 enum Item {
     /// Sets the current chain.
     Begin(Chain),
@@ -43,7 +44,7 @@ enum Item {
 
 /// What must be true for a part of a file, as a list of steps. It contains no data, so any bytes can be checked against
 /// it.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Proof {
     items: VecDeque<Item>,
 }
@@ -96,7 +97,7 @@ impl Proof {
 }
 
 /// The result of a check.
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct Judged {
     /// The bytes in question were proved to be correct.
     pub right: bool,

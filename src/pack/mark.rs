@@ -5,6 +5,7 @@
 //! stored or referred to since. Each extension follows the references of the second set again.
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::walk::{History, Records, Walk};
 use super::{JobError, JobOutcome, STEP_BYTES, STEP_OBJECTS, Step, between};
@@ -12,6 +13,7 @@ use crate::storage::Disk;
 use crate::types::{Oid, Seq};
 
 /// The result of a mark at (`p`, `f`).
+#[derive(Serialize, Deserialize)]
 pub struct Marked {
     /// The transaction as of which the walk from the root began.
     pub p: Seq,
@@ -23,7 +25,9 @@ pub struct Marked {
     pub dead: RoaringTreemap,
     /// Length of the kept records, approximately: some are counted as of P.
     pub kept_bytes: u64,
-    pub(super) history: Box<History>,
+    /// Only jobs use it. None in a replay, which runs no jobs.
+    #[serde(skip)]
+    pub(super) history: Option<Box<History>>,
     /// The objects that the root reaches as of P. The next field is the length of their records.
     reached: RoaringTreemap,
     reached_bytes: u64,
@@ -77,8 +81,9 @@ impl Mark {
     /// Extends a mark to a later F. `file` must be the same as for the first mark.
     pub fn extend(file: String, marked: Marked, f: Seq) -> Mark {
         assert!(marked.f <= f, "a mark at {} cannot be extended to {f}", marked.f);
-        let (reached_bytes, skipped) = (marked.reached_bytes, marked.history.position().0);
-        let stage = MarkStage::ReadOn(marked.history, marked.reached);
+        let Some(history) = marked.history else { return Mark::new(file, f) };
+        let (reached_bytes, skipped) = (marked.reached_bytes, history.position().0);
+        let stage = MarkStage::ReadOn(history, marked.reached);
         Mark { reached_bytes, skipped, ..Mark::begin(file, marked.p, f, stage) }
     }
 
@@ -182,7 +187,16 @@ impl Mark {
         let reached_bytes = self.reached_bytes;
         let kept_bytes = reached_bytes + self.touched_bytes;
         let Mark { p, f, .. } = *self;
-        Ok(Some(Marked { p, f, kept, dead, kept_bytes, history, reached, reached_bytes }))
+        Ok(Some(Marked {
+            p,
+            f,
+            kept,
+            dead,
+            kept_bytes,
+            history: Some(history),
+            reached,
+            reached_bytes,
+        }))
     }
 
     fn count(&mut self, history: &History, records: &Records) {

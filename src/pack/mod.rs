@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use crate::shelf::{Doubtful, Opened, Opening, ShelfError, Verified, Verify, blocks_of};
 use crate::storage::{Disk, DiskError};
@@ -72,7 +73,7 @@ pub enum Job {
 }
 
 /// Greatest rates of jobs in bytes per second, read and written; 0: unlimited.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Rates {
     /// For each job except scrubs.
     pub jobs: u64,
@@ -92,6 +93,7 @@ pub enum Step {
 }
 
 /// The result of a job.
+#[derive(Serialize, Deserialize)]
 pub enum JobOutcome {
     /// Of [`Job::Mark`].
     Marked(Marked),
@@ -112,7 +114,7 @@ pub enum JobOutcome {
 }
 
 /// A new base, complete and durable under its temporary name.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Built {
     /// The generation that begins with this base.
     pub generation: Generation,
@@ -149,7 +151,7 @@ impl Doubtful for JobError {
 }
 
 /// Why a job has failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum JobError {
     /// The database has no root object, so there is nothing to mark from.
     #[error(

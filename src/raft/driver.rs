@@ -37,6 +37,7 @@ use crate::proto::control::{RaftHardState, RaftMessage, RaftRecord};
 use crate::types::NodeId;
 
 mod checks;
+mod recorded;
 
 /// Limit for the entries in one message, in bytes.
 const MESSAGE_SIZE_MAX: u64 = 1 << 20;
@@ -272,13 +273,6 @@ impl Driver {
             return Ok(());
         }
         self.node.step(message).map_err(|error| refused(error.to_string()))
-    }
-
-    /// Whether the sender wants to become leader.
-    pub fn asks_for_vote(message: &RaftMessage) -> bool {
-        [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote]
-            .iter()
-            .any(|kind| *kind as u32 == message.msg_type)
     }
 
     /// Whether the message asks for a vote, or tells this node to start an election.
@@ -519,6 +513,13 @@ impl Driver {
             self.out.messages.push(convert::message_from_raft(&message));
         }
     }
+}
+
+/// Whether the sender wants to become leader.
+pub fn asks_for_vote(message: &RaftMessage) -> bool {
+    [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote]
+        .iter()
+        .any(|kind| *kind as u32 == message.msg_type)
 }
 
 fn greatest(members: &ConfState) -> NodeId {

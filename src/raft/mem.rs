@@ -28,6 +28,10 @@ impl MemLog {
         self.snapshot.get_metadata().index
     }
 
+    pub(super) fn content(&self) -> (&Snapshot, &[Entry]) {
+        (&self.snapshot, &self.entries)
+    }
+
     fn last(&self) -> u64 {
         self.snapshot_index() + self.entries.len() as u64
     }

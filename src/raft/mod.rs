@@ -37,5 +37,6 @@ mod mem;
 pub(crate) mod test_disk;
 
 pub use driver::Driver;
+pub use driver::asks_for_vote;
 pub(crate) use driver::{DriverError, HEARTBEAT};
 pub use log::{RaftLog, RaftLogError, Recovered};

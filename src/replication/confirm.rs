@@ -6,12 +6,14 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::quorum::majority;
 use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
 /// The rounds of one epoch. `W` identifies a waiting read.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Confirm<W> {
     me: NodeId,
     voters: BTreeSet<NodeId>,

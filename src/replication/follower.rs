@@ -11,6 +11,8 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 use super::transfer::{Moved, Pacing};
 use super::window::Window;
 use crate::delays::{PROBE_PAUSE_MS, PROBE_RETRY_MS, STALL_MS, STALL_MS_MAX};
@@ -24,7 +26,7 @@ const PROBE_BYTES: u64 = 64 << 10;
 const BATCH_BYTES: u64 = 1 << 20;
 const PROBE_RETRY_DOUBLINGS_MAX: u32 = 4;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum State {
     Probing {
         /// When the last probe was sent, and how many were sent before it.
@@ -70,7 +72,7 @@ pub struct AppendAck {
     pub incoming: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct InFlight {
     number: u64,
     /// The last transaction in this append, or the one that it has a piece of.
@@ -82,7 +84,7 @@ struct InFlight {
 }
 
 /// A transaction that is being sent in pieces.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Partial {
     /// This many bytes of it have arrived or are on their way.
     upto: u64,
@@ -91,7 +93,7 @@ struct Partial {
 }
 
 /// What the master knows about one slave in its epoch.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Follower {
     state: State,
     /// Everything up to here is in the slave's file or on its way.

@@ -22,11 +22,13 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::mutants::{self, Mutant};
 use crate::types::{NodeId, Seq};
 
 /// The cluster setting `durability`: which voters must have a transaction before its client gets the answer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Durability {
     /// More than half of the epoch's voters have it durably.
     Majority,
@@ -81,7 +83,7 @@ pub fn majority(voters: usize) -> usize {
 }
 
 /// What each voter of one epoch has durably.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Quorum {
     acked: BTreeMap<NodeId, Option<Seq>>,
     /// The epoch start. Nothing commits before it.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::wire::{self, WireError};
 use crate::durus::{Answer, Ask, CommitAsk};
@@ -13,7 +14,7 @@ use crate::proto::replication::client_request::Ask as PbAsk;
 use crate::types::{BootId, Epoch, Generation, Oid, Seq};
 
 /// A request from the sessions of one node.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Request {
     /// The epoch of the master that is asked.
     pub epoch: Epoch,
@@ -24,7 +25,7 @@ pub struct Request {
 }
 
 /// The master's answer to a `Request`, with the same `id`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Reply {
     /// The epoch of the master that answers.
     pub epoch: Epoch,

@@ -13,6 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use crate::delays::{
     Retry, SOURCE_PATIENCE_MS, SOURCE_PATIENCE_MS_MAX, SOURCE_PROBE_AGAIN_MS, SOURCE_REFUSED_MS,
     SOURCE_REFUSED_MS_MAX,
@@ -28,11 +30,13 @@ const PROBES_MAX: u32 = 3;
 const ABSENT_MAX: u32 = 3;
 
 /// The members that may have the base.
+#[derive(Serialize, Deserialize)]
 pub struct Sources {
     peers: BTreeMap<NodeId, Source>,
     master: Option<NodeId>,
 }
 
+#[derive(Serialize, Deserialize)]
 struct Source {
     /// None: it has not answered.
     has: Option<bool>,
@@ -171,7 +175,7 @@ impl Sources {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Block {
     Missing,
     Asked {
@@ -193,6 +197,7 @@ pub struct Ask {
 }
 
 /// Which blocks are here, and which are requested.
+#[derive(Serialize, Deserialize)]
 pub struct Plan {
     blocks: Vec<Block>,
     /// Every block before this one was requested at least once.

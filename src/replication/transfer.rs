@@ -7,6 +7,7 @@
 //! transaction is verified by its chain, like any other, and then taken or dropped.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::shelf::ChainSoFar;
 use crate::types::{Chain, Generation, Tip};
@@ -17,7 +18,7 @@ use crate::work;
 const BYTES_MAX: u64 = 2 << 30;
 
 /// How transfers are divided and paced. The simulator uses smaller numbers than production.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Pacing {
     /// Bytes that may be on their way to one slave without an acknowledgement: at the start, at least and at most.
     /// `window` adapts the number to the connection.
@@ -49,7 +50,7 @@ impl Default for Pacing {
 }
 
 /// Identifies one transaction.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Key {
     pub generation: Generation,
     pub base_hash: Chain,
@@ -81,11 +82,12 @@ pub(crate) enum PieceError {
 }
 
 /// The beginning of one transaction.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Incoming {
     held: Option<Held>,
 }
 
+#[derive(Serialize, Deserialize)]
 struct Held {
     key: Key,
     bytes: Vec<u8>,
@@ -175,7 +177,7 @@ impl Incoming {
 }
 
 /// Counts transferred bytes by the greatest position reached. Data that is transferred twice counts once.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Moved {
     best: Option<u64>,
     bytes: u64,

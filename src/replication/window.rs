@@ -4,6 +4,8 @@
 //! everything behind it, above all the first append of the next epoch. So the window grows while acknowledgements are
 //! about as fast as the fastest one, and shrinks when they take longer, since the difference is time spent in a queue.
 
+use serde::{Deserialize, Serialize};
+
 use super::transfer::Pacing;
 use crate::types::Now;
 
@@ -17,7 +19,7 @@ const IDLE_MS: u64 = 1000;
 const FASTEST_VALID_MS: u64 = 10_000;
 
 /// The number of bytes that may be on their way to one slave, and the measurements that it depends on.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Window {
     pacing: Pacing,
     bytes: u64,

@@ -1,6 +1,7 @@
 //! Converts protobuf messages to checked values and back. Invalid ones are refused with the reason.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::proto::replication as pb;
 use crate::types::{BlockRoot, Chain, CommitId, Epoch, Generation, Oid, Seq, Tip};
@@ -17,7 +18,7 @@ pub(crate) enum WireError {
 }
 
 /// A position in a file: which file, and its tip.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Position {
     /// Offsets and chains can be compared only within one generation.
     pub generation: Generation,

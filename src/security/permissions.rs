@@ -26,6 +26,8 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
         Verb::ConfigSet(_) => (Role::Operator, "config set"),
         Verb::Metrics(_) => (Role::Viewer, "metrics"),
         Verb::ReadLog(_) | Verb::SetLogLevel(_) => (Role::Operator, "log"),
+        Verb::Record(_) => (Role::Operator, "record"),
+        Verb::NodeConfig(_) => (Role::Operator, "support and what-if"),
         Verb::Verify(_) => (Role::Operator, "verify"),
         Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
             (Role::Operator, "copying the database")

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use serde::{Deserialize, Serialize};
+
 use crate::types::{Oid, Seq};
 
 /// Greatest number of places that are kept. Beyond it, earlier states cannot be read any more.
@@ -10,6 +12,7 @@ const PLACES_MAX: usize = 1_000_000;
 /// Greatest number of places that are dropped in one call.
 const FORGOTTEN_MAX: usize = 4096;
 
+#[derive(Serialize, Deserialize)]
 pub(super) struct Before {
     /// The oldest state that can be read.
     since: Seq,

@@ -42,6 +42,8 @@ mod verify;
 
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
+
 use crate::storage::DiskError;
 use crate::types::Seq;
 
@@ -73,7 +75,7 @@ pub(crate) use verify::Verified;
 pub use verify::Verify;
 
 /// Why a file cannot be used.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum ShelfError {
     /// The file does not have the format SHELF-1.
     #[error("{name} {what}")]
@@ -81,7 +83,8 @@ pub enum ShelfError {
         /// The file's name.
         name: String,
         /// What it is instead, as the rest of a sentence.
-        what: &'static str,
+        #[serde(deserialize_with = "crate::tape::literal")]
+        what: crate::tape::Literal,
     },
     /// The file has no seal, and must be adopted first.
     #[error("{name} is a plain Durus file without chains; next: packmaster shelf adopt {name}")]

@@ -13,6 +13,7 @@
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::reader::Reader;
 use super::transaction::u64_at;
@@ -29,7 +30,7 @@ const BLOCK: usize = 4096;
 const READ: u64 = 1 << 16;
 
 /// Position and size of an offset map.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MapShape {
     /// Offset of the map in its file, which is the end of the base transaction.
     pub start: u64,
@@ -167,7 +168,7 @@ impl Stitch {
 }
 
 /// An offset map in a file.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct OffsetMap {
     file: Arc<dyn DiskFile>,
     shape: MapShape,

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::ShelfError;
 use super::offset_map::OffsetMap;
@@ -41,7 +42,7 @@ pub struct Prefetch {
 }
 
 /// The result of a [`Prefetch`].
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Prefetched {
     pub(super) lineage: Arc<()>,
     /// The places of objects according to the base's offset map.

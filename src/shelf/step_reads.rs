@@ -11,6 +11,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::ShelfError;
 use super::prefetch::Prefetched;
@@ -29,11 +30,11 @@ pub(super) enum Wait {
 }
 
 /// None outside of a step.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct StepReads(Mutex<Option<Kept>>);
 
 /// What is kept during one step.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Kept {
     /// The last read; empty if there was none.
     offset: u64,

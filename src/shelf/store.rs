@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::before::Before;
 use super::doubts::Doubts;
@@ -26,6 +27,7 @@ use super::transaction::{
 };
 use super::{RecordAt, ShelfError};
 use crate::storage::DiskFile;
+use crate::tape;
 use crate::types::{Chain, Epoch, Generation, Oid, Seq, Tip};
 
 mod load;
@@ -56,7 +58,8 @@ pub enum OutOfOrder {
     Time { time_us: u64, seq: Seq, after: u64 },
 }
 
-/// An open data file with its index.
+/// An open data file with its index. `ends` and `index` grow with the file, so every access to them goes through `tape`.
+#[derive(Serialize, Deserialize)]
 pub struct Shelf {
     name: String,
     file: Arc<dyn DiskFile>,
@@ -69,11 +72,13 @@ pub struct Shelf {
     base_unused: Option<RoaringTreemap>,
     /// The end of each chained transaction, beginning with the seal. The transaction of seq `cut + i` ends at
     /// `ends[i]`.
+    #[serde(skip)]
     ends: Vec<u64>,
     tip: Tip,
     /// Time of the tip.
     time_us: u64,
     indexed: Seq,
+    #[serde(skip)]
     index: Index,
     /// Earlier versions of objects, while a client reads a state before `indexed`.
     before: Option<Before>,
@@ -90,12 +95,14 @@ pub struct Shelf {
     lineage: Arc<()>,
 }
 
+#[derive(Serialize, Deserialize)]
 struct Unindexed {
     offset: u64,
     meta: TxMeta,
     records: Vec<RecordAt>,
 }
 
+#[derive(Serialize, Deserialize)]
 struct Pending {
     offset: u64,
     bytes: Bytes,
@@ -125,6 +132,7 @@ pub(super) struct Parts {
 }
 
 /// The result of `Shelf::open`.
+#[derive(Serialize, Deserialize)]
 pub struct Opened {
     /// The file with its index, up to its last complete transaction.
     pub shelf: Shelf,
@@ -205,7 +213,7 @@ impl Shelf {
 
     /// Offset of the end of the seal, where the first transaction after it begins.
     pub fn base_end(&self) -> u64 {
-        self.ends[0]
+        tape::read(|| self.ends[0])
     }
 
     /// The end of the newest transaction that was appended.
@@ -215,7 +223,7 @@ impl Shelf {
 
     /// Approximate number of visible bytes that a pack would drop, as far as the records show (see `index`).
     pub fn garbage_bytes(&self) -> u64 {
-        self.index.garbage
+        tape::read(|| self.index.garbage)
     }
 
     /// The newest transaction that loads see.
@@ -231,7 +239,7 @@ impl Shelf {
     /// Whether the file contains no object at all, visible or not.
     pub fn is_blank(&self) -> bool {
         self.base_records == 0
-            && self.index.map.is_empty()
+            && tape::read(|| self.index.map.is_empty())
             && self.unindexed.iter().all(|tx| tx.records.is_empty())
     }
 
@@ -246,7 +254,7 @@ impl Shelf {
 
     /// The tip after the transaction that ends at `offset`; None if none does. The seal counts, too.
     pub fn tip_ending_at(&self, offset: u64) -> Result<Option<Tip>, ShelfError> {
-        match self.ends.binary_search(&offset) {
+        match tape::read(|| self.ends.binary_search(&offset)) {
             Ok(nth) => self.tip_at(Seq(self.seal.cut.0 + nth as u64)),
             Err(_) => Ok(None),
         }
@@ -268,7 +276,7 @@ impl Shelf {
     /// The offset at which the transaction of this seq ends; None if it is not between the seal and the tip.
     pub fn end_of(&self, seq: Seq) -> Option<u64> {
         let nth = seq.0.checked_sub(self.seal.cut.0)?;
-        self.ends.get(usize::try_from(nth).ok()?).copied()
+        tape::read(|| self.ends.get(usize::try_from(nth).ok()?).copied())
     }
 
     fn chain_record(&self, seq: Seq) -> Result<Option<(u64, TxMeta, Chain)>, ShelfError> {
@@ -368,12 +376,13 @@ impl Shelf {
     /// Whole transactions from `offset` on, where one must begin: at least one, and as many as fit into `max_len`
     /// bytes. Empty at the tip.
     pub fn read_range(&self, offset: u64, max_len: u64) -> Result<Bytes, ShelfError> {
-        let Ok(first) = self.ends.binary_search(&offset) else {
+        let Ok(first) = tape::read(|| self.ends.binary_search(&offset)) else {
             return Err(ShelfError::NotBoundary { name: self.name.clone(), offset });
         };
-        let fitting = self.ends[first..].partition_point(|end| *end - offset <= max_len);
-        let last = (first + fitting.max(2) - 1).min(self.ends.len() - 1);
-        self.bytes_onward(offset, self.ends[last] - offset)
+        let fitting =
+            tape::read(|| self.ends[first..].partition_point(|end| *end - offset <= max_len));
+        let last = (first + fitting.max(2) - 1).min(tape::read(|| self.ends.len()) - 1);
+        self.bytes_onward(offset, tape::read(|| self.ends[last]) - offset)
     }
 
     /// Bytes from any offset after the base, without checking for whole transactions, up to the tip.
@@ -402,9 +411,9 @@ impl Shelf {
 
     /// Whether a transaction begins at `offset` and is at most `len_max` bytes long.
     pub fn has_short(&self, offset: u64, len_max: u64) -> bool {
-        let first = self.ends.binary_search(&offset);
-        let end = first.ok().and_then(|first| self.ends.get(first + 1));
-        end.is_some_and(|end| *end - offset <= len_max)
+        let first = tape::read(|| self.ends.binary_search(&offset));
+        let end = first.ok().and_then(|first| tape::read(|| self.ends.get(first + 1).copied()));
+        end.is_some_and(|end| end - offset <= len_max)
     }
 
     /// Keeps what is needed to read all states from `oldest`, or from the present one, on (`load_before`). None: keeps
@@ -426,10 +435,10 @@ impl Shelf {
             let Some(tx) = self.unindexed.pop_front() else { break };
             for record in &tx.records {
                 if let Some(before) = &mut self.before {
-                    before.note(record.oid, tx.meta.seq, self.index.get(record.oid));
+                    before.note(record.oid, tx.meta.seq, tape::read(|| self.index.get(record.oid)));
                 }
             }
-            self.index.add(tx.offset, &tx.records);
+            tape::read(|| self.index.add(tx.offset, &tx.records));
             let oids = tx.records.iter().map(|record| record.oid).collect();
             self.indexed = tx.meta.seq;
             applied.push(Applied { seq: tx.meta.seq, meta: tx.meta, oids });
@@ -446,7 +455,7 @@ impl Shelf {
         let time_us = self.meta_at(seq)?.map_or(0, |meta| meta.time_us);
         // All reads come first, so that nothing has changed after an error.
         let shown = self.indexed > seq;
-        let anew = shown && !self.index.knows_before(tip.offset);
+        let anew = shown && !tape::read(|| self.index.knows_before(tip.offset));
         let index = if anew { Some(self.index_before(tip.offset)?) } else { None };
         self.lineage = Arc::default();
         self.ends.truncate((seq.0 - self.seal.cut.0) as usize + 1);
@@ -464,7 +473,7 @@ impl Shelf {
         if shown {
             match index {
                 Some(index) => self.index = index,
-                None => self.index.take_back(tip.offset),
+                None => tape::read(|| self.index.take_back(tip.offset)),
             }
             self.indexed = seq;
             self.before = None;
@@ -508,7 +517,7 @@ impl Shelf {
 
     /// The oids of all objects, visible or not.
     pub fn oids(&self) -> RoaringTreemap {
-        let mut oids = self.index.oids();
+        let mut oids = tape::read(|| self.index.oids());
         oids.extend(self.unindexed.iter().flat_map(|tx| &tx.records).map(|record| record.oid.0));
         oids
     }
@@ -516,7 +525,8 @@ impl Shelf {
     /// The first oid above all that the file uses or has a slot for.
     pub fn next_free(&self) -> Oid {
         let not_indexed = self.unindexed.iter().flat_map(|tx| &tx.records);
-        let used = not_indexed.map(|record| record.oid).chain(self.index.map.last()).max();
+        let used =
+            not_indexed.map(|record| record.oid).chain(tape::read(|| self.index.map.last())).max();
         let above = used.map_or(0, |oid| oid.0.saturating_add(1));
         Oid(above.max(self.map.len()))
     }
@@ -540,7 +550,7 @@ impl Shelf {
         for record in self.unindexed.iter().flat_map(|tx| &tx.records) {
             used.insert(record.oid, 1);
         }
-        holes.retain(|oid| !self.index.map.contains(*oid) && !used.contains(*oid));
+        holes.retain(|oid| !tape::read(|| self.index.map.contains(*oid)) && !used.contains(*oid));
         Ok(holes)
     }
 

@@ -10,6 +10,7 @@ use std::fmt;
 use std::ops::Range;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use crate::types::{Chain, CommitId, Epoch, Generation, Oid, Seq, Tip};
@@ -35,7 +36,7 @@ pub const CHAIN_RECORD_LEN: usize = RECORD_HEAD + PREAMBLE.len() + META_LEN + Ch
 pub const SEAL_RECORD_LEN: usize = RECORD_HEAD + PREAMBLE.len() + SEAL_META_LEN + Chain::LEN;
 
 /// The additional fields of a seal.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SealInfo {
     /// The generation that begins with this seal.
     pub generation: Generation,
@@ -46,7 +47,7 @@ pub struct SealInfo {
 }
 
 /// The kind of a transaction.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Kind {
     /// Its chain covers everything before it in the file. It contains no objects.
     Seal(SealInfo),
@@ -57,7 +58,7 @@ pub enum Kind {
 }
 
 /// The fields of a chain record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TxMeta {
     /// Whether it is a commit, an epoch start or a seal.
     pub kind: Kind,
@@ -81,7 +82,7 @@ pub struct BuiltTx {
 }
 
 /// The place of an object record in its transaction.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RecordAt {
     /// The object whose state the record has.
     pub oid: Oid,
@@ -175,6 +176,7 @@ pub fn build(prev: &Chain, meta: &TxMeta, records: &[(Oid, Bytes)]) -> BuiltTx {
 }
 
 /// A transaction that is built in steps. Its meta data, which are known only when it is appended, come last.
+#[derive(Serialize, Deserialize)]
 pub struct Building {
     prev: Chain,
     bytes: Vec<u8>,
@@ -276,7 +278,9 @@ fn chain_of(prev: &Chain, data: &[u8]) -> Chain {
 }
 
 /// The chain of a transaction that arrives in pieces.
+#[derive(Serialize, Deserialize)]
 pub struct ChainSoFar {
+    #[serde(with = "crate::tape::hasher")]
     hash: Sha1,
     /// The range of the transaction that is not hashed yet.
     unhashed: Range<usize>,

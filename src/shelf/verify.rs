@@ -1,5 +1,7 @@
 //! Verifies a file that is in use by its chain, as a scrub does.
 
+use serde::{Deserialize, Serialize};
+
 use super::ShelfError;
 use super::scan::{Found, Progress, Scan};
 use crate::storage::Disk;
@@ -14,7 +16,7 @@ pub struct Verify {
 }
 
 /// The result of a successful verification.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Verified {
     pub generation: Generation,
     /// The chain is correct up to the end of this transaction.

@@ -14,6 +14,8 @@
 //! CRC32C of all these. In version 1, without a bound, it is not known. The file is durable before the damaged bytes
 //! are cut off.
 
+use serde::{Deserialize, Serialize};
+
 use super::task::RECOVERING;
 use super::{Disk, DiskError, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
@@ -25,7 +27,7 @@ const OLD_LEN: usize = 24 + SUM;
 const LEN: usize = 56 + Chain::LEN + SUM;
 
 /// What a damaged data file may have contained at most. This node may have acknowledged all of it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LossBound {
     /// The promised epoch when the loss was found. Nothing was acknowledged in later ones.
     pub epoch: Epoch,

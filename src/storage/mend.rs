@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::{CHECK_BLOCK, Disk, DiskError, DiskFile, whole};
 
@@ -25,7 +26,7 @@ pub struct Mend {
 }
 
 /// The result of a repair.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Mended {
     /// The blocks were written, and read back correctly.
     Done,

@@ -17,6 +17,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 pub(crate) mod again;
 mod block_table;
 pub mod checked;
@@ -38,23 +40,26 @@ pub use block_table::BlockSums;
 use table_file::{BadBlocks, Identity};
 
 /// Why a disk operation has failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum DiskError {
     /// A system call has failed.
     #[error("{verb} {name}: {source}")]
     Io {
         /// The operation, such as "read".
-        verb: &'static str,
+        #[serde(deserialize_with = "crate::tape::literal")]
+        verb: crate::tape::Literal,
         /// The file's name on the disk.
         name: String,
         /// The error of the operating system.
+        #[serde(with = "crate::tape::io_error")]
         source: std::io::Error,
     },
     /// No file has this name.
     #[error("{verb} {name}: no such file")]
     Missing {
         /// The operation, such as "read".
-        verb: &'static str,
+        #[serde(deserialize_with = "crate::tape::literal")]
+        verb: crate::tape::Literal,
         /// The file's name on the disk.
         name: String,
     },

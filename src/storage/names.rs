@@ -24,6 +24,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::loss::{self, LossBound};
 use super::task::{CURRENT, RECOVERING};
 use super::{Disk, DiskError, DiskFile, promise, synced, whole};
@@ -58,7 +60,7 @@ pub struct Expected {
 }
 
 /// The result of a check.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Looked {
     /// Names that were missing or led to another file, and are restored.
     pub restored: Vec<String>,

@@ -8,6 +8,7 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::loss::{self, LossBound};
 use super::mend::{self, Mend, Mended};
@@ -108,7 +109,7 @@ pub enum DiskTask {
 }
 
 /// The result of a task.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub enum TaskDone {
     /// The task has no result other than being durable.
     Nothing,

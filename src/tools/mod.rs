@@ -4,6 +4,7 @@ pub mod bench;
 mod hash_behind;
 pub mod manual;
 pub mod playground;
+pub mod replay;
 pub mod replicate;
 pub mod shelf;
 

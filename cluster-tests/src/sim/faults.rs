@@ -24,6 +24,8 @@ pub struct Options {
     pub rescue: bool,
     /// Commits are given up: by the rescue of a disk that is behind, or beside a witness by `promote --accept-loss`.
     pub gives_up: bool,
+    /// Every process has a flight recorder, and its recording is replayed when it ends.
+    pub records: bool,
     pub clients: usize,
     /// Simulated milliseconds with faults. Afterwards all faults end, and the cluster must settle.
     pub faults_ms: u64,
@@ -94,6 +96,7 @@ impl Default for Options {
             two_stay: false,
             rescue: false,
             gives_up: false,
+            records: false,
             clients: 4,
             faults_ms: 8000,
             echo: false,

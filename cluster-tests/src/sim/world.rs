@@ -326,6 +326,7 @@ impl World {
         self.last_large();
         self.last_pack();
         self.check_told();
+        (0..self.hosts.len()).for_each(|node| self.check_replay(node));
         let node = (0..self.hosts.len()).find(|node| self.takes_part(*node));
         let (_, tip) = self
             .ledger

@@ -17,6 +17,7 @@ mod listeners;
 mod maintenance;
 mod pack_objects;
 mod playground;
+mod recorder;
 mod replicate;
 mod rescue;
 mod restored;

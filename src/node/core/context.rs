@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
 use slog::Logger;
 
 use crate::admin::rfc3339;
@@ -50,11 +51,14 @@ impl<E: ToString> From<E> for BadMessage {
     }
 }
 
+#[derive(Serialize, Deserialize)]
 pub(super) struct Context {
     pub(super) setup: Setup,
+    #[serde(skip, default = "crate::tape::no_log")]
     pub(super) log: Logger,
     pub(super) now: Now,
     /// The actions for the shell, in order.
+    #[serde(skip)]
     pub(super) out: Vec<Action>,
     /// The replicated state, as far as this node has applied it, and its settings.
     pub(super) control: State,
@@ -73,7 +77,7 @@ pub(super) struct Context {
 }
 
 /// State that only `Context` itself uses.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Own {
     /// What the disk is doing.
     tasks: Tasks,
@@ -91,10 +95,12 @@ pub(super) struct Own {
     certificate: Option<CertificateReport>,
     events: VecDeque<Event>,
     exited: bool,
+    #[serde(skip)]
     end: Option<End>,
 }
 
 /// A message from this node to itself. Requests of its own clients to the master, and the answers, are not encoded.
+#[derive(Serialize, Deserialize)]
 pub(super) enum FromUs {
     Message(PeerMessage),
     Request(Request),

@@ -2,6 +2,7 @@
 //! in which they were emitted, before anything else happens.
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use crate::failover::controller::PromoteAsked;
 use crate::failover::election::Report;
@@ -9,6 +10,7 @@ use crate::replication::wire::Position;
 use crate::shelf::Shelf;
 use crate::types::{Epoch, NodeId, Seq, Tip};
 
+#[derive(Serialize, Deserialize)]
 pub(super) enum Event {
     /// The node has heard enough of the others after its start, and takes part now.
     TakesPart,
@@ -46,6 +48,7 @@ pub(super) enum Event {
     EndHold,
 }
 
+#[derive(Serialize, Deserialize)]
 pub(super) struct Rebased {
     pub(super) shelf: Shelf,
     pub(super) durable: Tip,

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use serde::{Deserialize, Serialize};
 
 use crate::durus::Access;
 use crate::pack;
@@ -15,6 +16,7 @@ use crate::storage::task::{DiskTask, TaskDone};
 use crate::types::{ConnId, NodeId};
 
 /// Something that has happened outside the core.
+#[derive(Serialize, Deserialize)]
 pub enum Input {
     /// The deadline has passed.
     Tick,

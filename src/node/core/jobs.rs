@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::node::core::Action;
 use crate::node::core::context::Context;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::shelf::ShelfError;
 
 /// Why a job was started.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub enum JobPurpose {
     Generations(GenerationJob),
     /// Checks bytes for a repair of this node's file.
@@ -21,7 +23,7 @@ pub enum JobPurpose {
 }
 
 /// The jobs of the machine `generations`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub enum GenerationJob {
     Mark,
     /// Builds or opens a new base, for a pack or a rebase.
@@ -49,7 +51,7 @@ pub struct JobDone {
 }
 
 /// The jobs that have neither ended nor been cancelled, by number. A process never uses a number twice.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Jobs {
     begun: u64,
     running: BTreeMap<u64, JobPurpose>,

@@ -1,5 +1,7 @@
 //! The decisions of this node while it is the Raft leader: elections, promotes and packs (`failover::controller`).
 
+use serde::{Deserialize, Serialize};
+
 use crate::delays::CONTROLLER_EVERY_US;
 use crate::failover::controller::{Controller, ControllerAction, PromoteAsked, preflight};
 use crate::failover::election::Report;
@@ -8,7 +10,7 @@ use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{Beat, FenceRequest, NodeReport, PackTurn};
 use crate::types::{Epoch, NodeId};
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Leading {
     controller: Controller,
     /// When the controller runs next, in microseconds of the monotonic clock.

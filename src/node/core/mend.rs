@@ -27,6 +27,8 @@ mod lend;
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use crate::node::core::context::Context;
 use crate::node::core::events::Event;
 use crate::node::core::local_file::damage::Why;
@@ -39,7 +41,7 @@ use case::{Case, new_case};
 use lend::Lending;
 
 /// The present repair, and the reads for other nodes.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Mending {
     case: Option<Case>,
     lending: Lending,

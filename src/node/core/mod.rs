@@ -45,6 +45,7 @@ mod voter;
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use slog::Logger;
 
 use crate::durus;
@@ -71,6 +72,7 @@ const REMEDY: &str = "Stop this node, put its data directory back as it was when
     `packmaster ctl member replace`";
 
 /// What a node needs to start.
+#[derive(Serialize, Deserialize)]
 pub struct Setup {
     /// Identifies this node in Raft and in messages.
     pub id: NodeId,
@@ -118,5 +120,6 @@ pub struct Setup {
     /// The data directory.
     pub disk: Arc<dyn Disk>,
     /// Gets all log records of the core.
+    #[serde(skip, default = "crate::tape::no_log")]
     pub log: Logger,
 }

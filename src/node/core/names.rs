@@ -7,6 +7,8 @@
 //! The other nodes continue without this one, which reports the reason, and hands over if it is master. It does not
 //! stop by itself, since its open file may be the last copy.
 
+use serde::{Deserialize, Serialize};
+
 use crate::delays::{NAMES_EVERY_MS, Retry, SAY_AGAIN_MS};
 use crate::node::core::Action;
 use crate::node::core::context::Context;
@@ -18,7 +20,7 @@ use crate::storage::names::{Expected, Looked};
 use crate::storage::task::{AMNESIAC, CURRENT, DiskTask, REJOINING};
 use crate::types::Now;
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Names {
     /// When the next check begins, in microseconds of the monotonic clock.
     due_us: u64,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::failover::health::Health;
 use crate::plausible::{Claims, Memory};
 use crate::proto::control::peer_message::Kind;
@@ -9,6 +11,7 @@ use crate::proto::control::{Member, PeerMessage};
 use crate::proto::replication::Register;
 use crate::types::{NodeId, Now};
 
+#[derive(Serialize, Deserialize)]
 pub(super) struct Peers {
     pub(super) health: Health,
     /// What peers claim, if a single message does not prove it.
@@ -34,7 +37,7 @@ pub(super) struct Peers {
 /// Greatest number of remembered newcomers, since anybody can claim to be one.
 pub(super) const NEWCOMERS_MAX: usize = 16;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct OtherDisk {
     pub(super) uuid: [u8; 16],
     /// The node has no memory of what was said under its id, so the disk can replace the known one.
@@ -43,6 +46,7 @@ pub(super) struct OtherDisk {
     pub(super) heard: Now,
 }
 
+#[derive(Serialize, Deserialize)]
 pub(super) struct Moved {
     pub(super) peer: String,
     /// Its certificate proves that it is this member.

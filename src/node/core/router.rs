@@ -6,6 +6,7 @@
 use std::mem;
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use super::clients::Clients;
 use super::context::{BadMessage, Context, FromUs};
@@ -44,6 +45,7 @@ use crate::work::{self, Work};
 const ROUNDS_MAX: usize = 8;
 
 /// One node. See the module `core`.
+#[derive(Serialize, Deserialize)]
 pub struct Core {
     pub(super) cx: Context,
     /// The last step has left something over.
@@ -63,6 +65,15 @@ pub struct Core {
 }
 
 impl Core {
+    /// Whether its serialized form would have everything that a replay needs.
+    pub(crate) fn can_be_recorded(&self) -> bool {
+        self.cx.raft.driver.is_at_rest()
+    }
+
+    pub(crate) fn log_to(&mut self, log: slog::Logger) {
+        self.cx.log = log;
+    }
+
     /// Handles one input. Time must never go back between calls.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
         self.work = Work::default();

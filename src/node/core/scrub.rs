@@ -8,6 +8,8 @@
 //!
 //! A pass also begins again when the next generation's file becomes the current one.
 
+use serde::{Deserialize, Serialize};
+
 use crate::control::Refusal;
 use crate::delays::SCRUB_AGAIN_MS;
 use crate::node::core::Action;
@@ -18,7 +20,7 @@ use crate::proto::control::Scrubbing;
 use crate::shelf::{ShelfError, Verified, Verify};
 use crate::types::{Generation, Now, Tip};
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Scrub {
     running: Option<Running>,
     /// When the file was last verified, or when that was last tried.
@@ -35,6 +37,7 @@ pub(super) struct Scrub {
     rates: Option<Rates>,
 }
 
+#[derive(Serialize, Deserialize)]
 struct Running {
     job: u64,
     generation: Generation,

@@ -11,6 +11,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::Scan;
 use crate::shelf::ShelfError;
 use crate::shelf::reader::{READ, Reader};
@@ -23,7 +25,7 @@ use crate::storage::{DiskError, DiskFile};
 pub(super) const SECTOR: u64 = 512;
 
 /// An incomplete transaction at the end of a file: `len` bytes from `offset`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Torn {
     /// Where it begins, which is the end of the complete transactions.
     pub offset: u64,

@@ -8,6 +8,7 @@ use super::Shelf;
 use crate::shelf::ShelfError;
 use crate::shelf::prefetch::{Place, Prefetch, Prefetched};
 use crate::shelf::step_reads::Wait;
+use crate::tape;
 use crate::types::{Oid, Seq};
 
 impl Shelf {
@@ -77,7 +78,7 @@ impl Shelf {
         let before = self.before.as_ref().filter(|before| before.knows(seq));
         let place = |oid| match before.and_then(|before| before.place(oid, seq)) {
             Some(place) => place,
-            None => self.index.get(oid),
+            None => tape::read(|| self.index.get(oid)),
         };
         let limit = self.written();
         let wanted = oids.iter().map(|oid| (*oid, place(*oid)));
@@ -95,7 +96,7 @@ impl Shelf {
     /// Provides prefetched data for the loads of this step. Ignored if it belongs to another file, or if this one was
     /// cut back since, because the bytes at the same offsets may be different.
     pub fn give(&self, prefetched: Prefetched) {
-        if Arc::ptr_eq(&prefetched.lineage, &self.lineage) {
+        if tape::read(|| Arc::ptr_eq(&prefetched.lineage, &self.lineage)) {
             self.step_reads.give(prefetched);
         }
     }
@@ -107,11 +108,11 @@ impl Shelf {
 
     /// Whether there is such an object as of `indexed`. Does not need the disk.
     pub fn contains(&self, oid: Oid) -> bool {
-        self.index.contains(oid)
+        tape::read(|| self.index.contains(oid))
     }
 
     fn offset_of(&self, oid: Oid, wait: Wait) -> Result<Option<u64>, ShelfError> {
-        match self.index.get(oid) {
+        match tape::read(|| self.index.get(oid)) {
             Some(offset) => Ok(Some(offset)),
             None => self.base_offset_of(oid, wait),
         }

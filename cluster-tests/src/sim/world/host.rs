@@ -7,6 +7,7 @@ use packmaster::node::core::{Core, Input};
 use packmaster::pack::{Job, Pace, Rates};
 use packmaster::proto::control::RaftRecord;
 use packmaster::raft::RaftLog;
+use packmaster::recorder::Recorder;
 use packmaster::storage::task::{DiskTask, Performer};
 use packmaster::types::Now;
 
@@ -17,6 +18,7 @@ const WALL_US: u64 = 1_780_000_000_000_000;
 
 pub(super) struct Process {
     pub(super) core: Core,
+    pub(super) recorder: Recorder,
     pub(super) raft_log: RaftLog,
     pub(super) started_us: u64,
     pub(super) inbox: VecDeque<Input>,

@@ -5,11 +5,12 @@
 //! there are no faults. The large commit must take about the time that its bytes take. The small ones must not wait
 //! long, and there must be no election.
 
-use packmaster::node::core::{Action, Core, Input};
+use packmaster::node::core::{Action, Input};
 use packmaster::proto::control::Lane;
 use packmaster::types::Now;
 
 use super::World;
+use super::host::Process;
 use crate::sim::client::{Client, HEAP_BYTES};
 use crate::sim::faults::Options;
 use crate::sim::physics::{self, LARGE_BYTES, LARGEST_BYTES, TOLD_PER_S, us};
@@ -64,11 +65,12 @@ impl Round {
         Round { timed, took_us: 0, inputs: 0, longest_us: 0 }
     }
 
-    pub fn step(&mut self, core: &mut Core, now: Now, input: Input, out: &mut Vec<Action>) {
+    pub fn step(&mut self, process: &mut Process, now: Now, input: Input, out: &mut Vec<Action>) {
+        let Process { recorder, core, .. } = process;
+        recorder.step(core, now, input, out);
         if !self.timed {
-            return core.step(now, input, out);
+            return;
         }
-        core.step(now, input, out);
         let step_us = physics::step_us(core.work());
         let told_us = physics::told_us(core.work());
         assert!(

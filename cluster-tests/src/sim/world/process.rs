@@ -8,6 +8,7 @@ use packmaster::durus::{INVALIDATIONS_AT_ONCE, Limits};
 use packmaster::node::core::{Setup, Timing, start};
 use packmaster::node::{identity, rescue};
 use packmaster::pack::Rates;
+use packmaster::recorder::{Head, Outcome, Recorder, Recording, recorded};
 use packmaster::replication::transfer::Pacing;
 use packmaster::storage::checked::CheckedDisk;
 use packmaster::storage::task::{CURRENT, Performer};
@@ -44,7 +45,7 @@ impl World {
         let disk = self.scripted_disk(medium.mount());
         // The production code also verifies every read. `Memory` adds errors above that.
         let checked = Arc::new(CheckedDisk::new(disk));
-        let disk: Arc<dyn Disk> = Arc::new(Memory::new(checked.clone(), medium));
+        let disk: Arc<dyn Disk> = recorded(Arc::new(Memory::new(checked.clone(), medium)));
         self.hosts[node].checked = Some(checked);
         self.hosts[node].disk = Some(disk.clone());
         let usual = match self.options.physics {
@@ -187,6 +188,7 @@ impl World {
         self.hosts[node].damage_unseen = false;
         self.hosts[node].process = Some(Process {
             core,
+            recorder: Recorder::new(if self.options.records { 2 << 20 } else { 0 }),
             raft_log,
             started_us: self.now,
             inbox: VecDeque::new(),
@@ -225,6 +227,7 @@ impl World {
     /// Ends the process at once. With `power`, the machine may lose what was not synced.
     pub(super) fn dies(&mut self, node: usize, power: bool, down_us: u64) {
         self.count_death(node);
+        self.check_replay(node);
         if self.hosts[node].damage_unseen && self.options.live_rot_permille > 0 {
             // The node has acknowledged more since its file was damaged, and its next start may set the whole file
             // aside.
@@ -284,6 +287,22 @@ impl World {
             self.at(on, Event::PowerOn { node, down });
         }
         self.at(down_us, Event::Start { node, down });
+    }
+
+    /// Checks that a recording has everything on which the steps of the core depend.
+    pub(super) fn check_replay(&mut self, node: usize) {
+        let Some(process) = &mut self.hosts[node].process else { return };
+        let file = process.recorder.recording(&Head::default()).concat();
+        let (log, mut last) = (slog::Logger::root(slog::Discard, slog::o!()), None);
+        let recording = Recording::parse(file.into()).expect("a recording can be parsed");
+        let done = recording.replay(&log, &mut |step| last = Some((step.input, step.actions)));
+        let done = done.expect("a recording can be decoded");
+        assert!(
+            done.outcome == Outcome::Same,
+            "violated SameReplay: node {}: {done:?} at {last:?}",
+            node + 1
+        );
+        World::add(&mut self.sometimes, "step replayed", done.steps);
     }
 
     /// Counts deaths during a pack, by the phase of the pack and the role of the node.

@@ -64,7 +64,7 @@ impl World {
                 self.askers.taken(message.id, process.core.seen(message));
             }
             let at = clocks.at(now + round.took_us, started_us);
-            round.step(&mut process.core, at, input, &mut out);
+            round.step(process, at, input, &mut out);
         }
         if out.len() > 10_000 {
             let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
@@ -92,7 +92,7 @@ impl World {
         }
         let at = clocks.at(now + round.took_us, started_us);
         if at.mono_us >= process.core.deadline() {
-            round.step(&mut process.core, at, Input::Tick, &mut out);
+            round.step(process, at, Input::Tick, &mut out);
         }
         process.round_us = if round.is_felt() { round.took_us } else { 0 };
         if round.is_felt() {

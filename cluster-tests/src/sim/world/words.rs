@@ -2,30 +2,7 @@
 
 use packmaster::proto::control::PeerMessage;
 use packmaster::proto::control::peer_message::Kind as Message;
-use packmaster::storage::task::DiskTask;
-
-pub(super) fn describe(work: &DiskTask) -> String {
-    match work {
-        DiskTask::Append { file, offset, bytes } => {
-            format!("append {} bytes at {offset} to {}", bytes.len(), file.name())
-        }
-        DiskTask::Promise { epoch } => format!("promise {epoch}"),
-        DiskTask::CutBack { file, offset, .. } => format!("cut {} back to {offset}", file.name()),
-        DiskTask::Mend(mend) => {
-            let places: Vec<u64> = mend.blocks.iter().map(|(at, _)| *at).collect();
-            format!("repair blocks at {places:?}")
-        }
-        DiskTask::NoteLoss(loss) => format!("note a loss in a file that ended at {}", loss.end),
-        DiskTask::NoteSynced { generation, offset } => {
-            format!("note that generation {generation} is synced up to {offset}")
-        }
-        DiskTask::LookAtNames(look) => format!("check whether {} exists", look.name),
-        DiskTask::Flip { target } => format!("flip to {target}"),
-        DiskTask::Create { name } => format!("create {name}"),
-        DiskTask::Rename { from, to } => format!("rename {from} to {to}"),
-        DiskTask::Remove { names } => format!("remove {names:?}"),
-    }
-}
+pub(super) use packmaster::recorder::describe_task as describe;
 
 /// The kind of a message, without its content.
 pub(super) fn kind(message: &PeerMessage) -> String {

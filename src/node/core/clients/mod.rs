@@ -6,6 +6,7 @@ pub mod startup_queue;
 mod top;
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use crate::durus::Sessions;
 use crate::mutants::{self, Mutant};
@@ -17,6 +18,7 @@ use crate::shelf::{Kind, Shelf};
 use crate::types::{Generation, Seq};
 
 /// The machine for this node's Durus clients: their sessions, and what these ask of the master.
+#[derive(Serialize, Deserialize)]
 pub struct Clients {
     sessions: Sessions,
     /// This node serves clients. It does not before everything that its file shows is known to be committed; until then

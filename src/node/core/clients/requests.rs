@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::delays::ASK_AGAIN_MS;
 use crate::durus::{self, Ahead, Answer, Ask, CommitChecker, SessionAction, Unread};
@@ -29,6 +30,7 @@ use crate::replication::wire;
 use crate::shelf::{Prefetched, Shelf};
 use crate::types::{ConnId, Epoch, NodeId, Now, Oid, Seq};
 
+#[derive(Serialize, Deserialize)]
 struct Open {
     ask: Ask,
     /// The epoch in which the request was last sent, and when.
@@ -36,7 +38,7 @@ struct Open {
 }
 
 /// The requests of this node's sessions that the master has not answered yet, by number.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Requests {
     open: BTreeMap<u64, Open>,
     /// The epoch whose master knows this node's sessions.

@@ -4,12 +4,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use serde::{Deserialize, Serialize};
+
 use crate::durus::{CloseReason, Limits};
 use crate::node::core::{Action, Input};
 use crate::types::{ConnId, Now};
 
 /// What clients have sent to a node that does not serve them yet, in the order in which it arrived.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct StartupQueue {
     inputs: VecDeque<(Now, Input)>,
     /// For each client that has sent something: since when it waits, and how many bytes it has sent.

@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use crate::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopClient, TopObject, class_of};
 use crate::admin::{data_reply, refusal};
 use crate::durus::activity::Activity;
@@ -17,6 +19,7 @@ const ASKERS_MAX: usize = 16;
 const READ_BYTES_MAX: usize = 4 << 20;
 
 /// A count in progress.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Counting {
     since: Now,
     for_ms: u32,

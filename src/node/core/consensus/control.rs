@@ -18,7 +18,7 @@ use crate::proto::control::{
     Asked, Command, ControlState, Member as MemberMessage, MemberUp, OddityKind, Propose,
     QuarantineCause, RaftMessage, RaftRecord, SnapshotPlace,
 };
-use crate::raft::{Driver, DriverError, HEARTBEAT};
+use crate::raft::{Driver, DriverError, HEARTBEAT, asks_for_vote};
 use crate::replication::quorum::majority;
 use crate::storage::DiskError;
 use crate::types::NodeId;
@@ -85,7 +85,7 @@ impl Context {
     /// it finds the port closed. But a candidate has no leader, and this node itself knows that the port is closed. So
     /// the vote is judged like any other.
     fn leave_dead_leader(&mut self, message: &RaftMessage) {
-        if !Driver::asks_for_vote(message) {
+        if !asks_for_vote(message) {
             return;
         }
         let silence_ms = self.setup.timing.silence_ms;

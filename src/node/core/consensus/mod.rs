@@ -5,12 +5,15 @@ pub mod proposal;
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::delays::Retry;
 use crate::proto::control::Command;
 use crate::raft::Driver;
 use crate::types::{BootId, NodeId, Now};
 
 /// Times are in microseconds of the monotonic clock.
+#[derive(Serialize, Deserialize)]
 pub struct Consensus {
     pub driver: Driver,
     pub tick_due_us: u64,

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
@@ -41,6 +42,7 @@ use crate::types::{Chain, Generation, NodeId, Now};
 const PARTIAL: &str = "fetching";
 
 /// A fetch in progress.
+#[derive(Serialize, Deserialize)]
 pub struct BaseFetch {
     id: u64,
     record: GenerationRecord,
@@ -48,6 +50,7 @@ pub struct BaseFetch {
     stage: BaseFetchStage,
 }
 
+#[derive(Serialize, Deserialize)]
 enum BaseFetchStage {
     Listing(Listing),
     /// Finding out which blocks an earlier fetch has left on the disk.
@@ -59,7 +62,7 @@ enum BaseFetchStage {
     Fetching(Box<Fetching>),
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Listing {
     asked: Option<(NodeId, Now)>,
     parts: Option<(NodeId, Parts)>,
@@ -68,11 +71,13 @@ struct Listing {
 }
 
 /// A complete list, and the peer that sent it.
+#[derive(Serialize, Deserialize)]
 struct List {
     blocks: Arc<Blocks>,
     from: NodeId,
 }
 
+#[derive(Serialize, Deserialize)]
 struct Fetching {
     list: List,
     file: Arc<dyn DiskFile>,
@@ -82,7 +87,7 @@ struct Fetching {
 }
 
 /// What stays known after the end of a fetch.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Past {
     /// The last base, and its peers. Some are not asked for a while.
     sources: Option<(Chain, Sources)>,

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
 use crate::node::core::context::Context;
@@ -31,7 +32,7 @@ const WAITING_MAX: usize = 64;
 const LIST_HASHES: usize = 8192;
 
 /// Reads of bases for other nodes: those in progress, and those that wait.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct FetchServer {
     /// By job: the node that asked, and the answer without its data.
     reads: BTreeMap<u64, (NodeId, pb::FetchReply)>,

@@ -16,6 +16,8 @@ pub mod tail_fetch;
 
 use std::cmp::Ordering;
 
+use serde::{Deserialize, Serialize};
+
 use crate::delays::{OLD_FILES_EVERY_MS, Retry};
 use crate::node::core::context::Context;
 use crate::node::core::generations::base_fetch::BaseFetch;
@@ -90,7 +92,7 @@ pub fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) 
 }
 
 /// This node's packs and rebases, and its files of other generations.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Generations {
     pack: PackRun,
     rebase: Option<Rebase>,
@@ -197,12 +199,13 @@ impl Generations {
 }
 
 /// The data files of older generations, as they were when the directory was last searched.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct OldFiles {
     searched: Retry,
     files: Vec<Known>,
 }
 
+#[derive(Serialize, Deserialize)]
 struct Known {
     name: String,
     generation: Generation,

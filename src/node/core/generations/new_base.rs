@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::node::core::context::Context;
@@ -24,6 +25,7 @@ use crate::types::{Chain, Generation, NodeId, Seq};
 
 /// How far the base has come. `Built` waits until this is known to be the agreed base. The other steps wait for a job or
 /// for the disk.
+#[derive(Serialize, Deserialize)]
 pub enum NewBase {
     Building {
         job: u64,

@@ -9,6 +9,8 @@
 mod mark;
 mod progress;
 
+use serde::{Deserialize, Serialize};
+
 use crate::control::{BuiltBase, Pack, Seal};
 use crate::delays::{PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::{self, Mutant};
@@ -28,7 +30,7 @@ use crate::types::{Generation, NodeId, Now, PackId, Seq};
 use progress::Progress;
 
 /// The mark, on the master.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 enum Marking {
     #[default]
     No,
@@ -48,7 +50,7 @@ enum Marking {
 }
 
 /// The build, on each node.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 enum Building {
     #[default]
     Waiting,
@@ -71,7 +73,7 @@ impl Building {
 }
 
 /// This node's part in the pack in progress. Empty if there is none.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct PackRun {
     /// The pack, and the generation that it makes.
     of: Option<(PackId, Generation)>,

@@ -8,6 +8,7 @@
 //! other.
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
@@ -30,6 +31,7 @@ use crate::storage::task::DiskTask;
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
 
 /// What this node is doing to reach the current generation.
+#[derive(Serialize, Deserialize)]
 pub enum Rebase {
     /// Building the base from this node's own file, or verifying one that was fetched.
     Making {

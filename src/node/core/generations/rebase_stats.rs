@@ -5,6 +5,8 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 use crate::proto::control::{RebaseMethod, RebaseProgress, RebaseTally, Rebases};
 use crate::types::{Generation, Now};
 
@@ -15,7 +17,7 @@ const RATE_SAMPLE_MS: u64 = 250;
 const METHODS: [RebaseMethod; 3] = [RebaseMethod::Local, RebaseMethod::Tail, RebaseMethod::Base];
 
 /// Counts since this process started, and the rebase in progress. Arrays are in the order of `METHODS`.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct RebaseStats {
     finished: [u64; METHODS.len()],
     wire_bytes: [u64; METHODS.len()],
@@ -28,13 +30,15 @@ pub struct RebaseStats {
 }
 
 /// A rebase, in progress or finished.
+#[derive(Serialize, Deserialize)]
 struct Run {
     method: RebaseMethod,
     generation: Generation,
     since: Now,
     /// Bytes of file data that were received from other nodes.
     bytes: u64,
-    doing: &'static str,
+    #[serde(deserialize_with = "crate::tape::literal")]
+    doing: crate::tape::Literal,
     done: u64,
     total: u64,
     /// The progress of the present activity at different times, oldest first.

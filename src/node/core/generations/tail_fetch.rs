@@ -11,6 +11,7 @@
 //! generation, and is asked again in the meantime.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::delays::{
     ASK_HOLDER_AGAIN_MS, ASK_OPENING_AGAIN_MS, OPENING_PATIENCE_MS, TAIL_FETCH_PATIENCE_MS,
@@ -35,7 +36,7 @@ const QUICK_MS: u64 = 150;
 const SLOW_MS: u64 = 600;
 
 /// The purpose of a fetch.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Goal {
     /// An elected master lacks the last transactions of the greatest reported position.
     Floor(Tip),
@@ -44,6 +45,7 @@ pub enum Goal {
     OldTail { until: Seq, chain: Chain },
 }
 
+#[derive(Serialize, Deserialize)]
 enum TailFetchStage {
     /// Asking for the common point, or whether the peer has the file.
     Probing {
@@ -64,6 +66,7 @@ enum TailFetchStage {
 }
 
 /// A tail fetch in progress.
+#[derive(Serialize, Deserialize)]
 pub struct TailFetch {
     id: u64,
     goal: Goal,
@@ -84,6 +87,7 @@ pub struct TailFetch {
 }
 
 /// A question that was still open when its fetch ended. Its answer is useful.
+#[derive(Serialize, Deserialize)]
 pub struct Late {
     id: u64,
     source: NodeId,

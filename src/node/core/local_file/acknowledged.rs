@@ -11,6 +11,8 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 use crate::mutants;
 use crate::mutants::Mutant;
 use crate::node::core::context::Context;
@@ -21,7 +23,7 @@ use crate::types::{Now, Seq};
 const TIMES_APART_MS: u64 = 20;
 
 /// Up to where clients may be told of transactions, and since when.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Acknowledged {
     /// Clients may be told of transactions up to here. It can only be above `committed` with durability `local`, on a
     /// node that is or was master.

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use crate::delays::{
     DAMAGE_RETURNS_MS, REPAIR_AGAIN_MS, REPAIR_AGAIN_MS_MAX, REPAIR_BEFORE_REPORT_MS,
     REPAIR_SOON_MS,
@@ -18,6 +20,7 @@ use crate::types::{Generation, NodeId, Now, Seq, Tip};
 const BAD_MAX: usize = 1 << 20;
 
 /// A doubtful block, and the state of its repair.
+#[derive(Serialize, Deserialize)]
 struct Bad {
     since: Now,
     /// The repair is not tried before this time, in microseconds of the monotonic clock.
@@ -34,7 +37,7 @@ impl Bad {
 }
 
 /// What the repair of a block waits for.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Why {
     /// Not checked yet.
     New,
@@ -51,7 +54,7 @@ pub enum Why {
 }
 
 /// The blocks that are damaged or doubtful.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Damage {
     bad: BTreeMap<(Generation, u64), Bad>,
     /// Blocks that were recently found right, or were repaired: when, and how often.

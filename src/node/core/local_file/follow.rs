@@ -2,6 +2,7 @@
 //! in small steps. A node whose next file is not complete at the switch continues, and flips later.
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use crate::delays::FOLLOW_EVERY_US;
 use crate::node::core::context::Context;
@@ -22,6 +23,7 @@ const AT_ONCE_STEPS: u64 = 16;
 const READY_STEPS: u64 = 4;
 
 /// The next generation's file, following the current one.
+#[derive(Serialize, Deserialize)]
 pub struct Next {
     pub shelf: Shelf,
     pub durable: Tip,

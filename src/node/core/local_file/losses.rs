@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::delays::{LOSS_AGAIN_MS, Retry};
 use crate::node::core::context::Context;
 use crate::proto::control::TailLost;
@@ -29,7 +31,7 @@ const HEAD_BYTES: u64 = 4096;
 const UNTOLD_MAX: usize = 64;
 
 /// What was cut from this node's file and is not in the replicated state yet.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Losses {
     untold: Vec<TailLost>,
     sent: Retry,

@@ -13,6 +13,7 @@ pub mod transfer;
 use std::collections::BTreeMap;
 
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 
 use crate::durus::CommitChecker;
 use crate::node::core::context::Context;
@@ -28,6 +29,7 @@ use crate::types::{Chain, Epoch, Generation, Seq, Tip};
 pub const FIRST: &str = "g00000001.durus";
 
 /// The current data file with its positions, and the open files of other generations.
+#[derive(Serialize, Deserialize)]
 pub struct LocalFile {
     pub shelf: Shelf,
     /// How far the disk has confirmed the current file.

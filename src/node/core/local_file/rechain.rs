@@ -1,6 +1,7 @@
 //! Re-chains transactions of the current file for the next generation's file, whose chain begins with another base.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::shelf::{self, ChainSoFar, ParsedTx, Shelf};
 use crate::types::{Chain, Tip};
@@ -9,6 +10,7 @@ use crate::types::{Chain, Tip};
 const READ_BYTES: u64 = 1 << 20;
 
 /// A long transaction. It is read and hashed in pieces, so that no step takes too long.
+#[derive(Serialize, Deserialize)]
 pub struct Long {
     /// The end of the transaction before it in the current file, and its own length in bytes.
     from: Tip,

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::node::core::context::Context;
 use crate::pack::Blocks;
 use crate::shelf::{Shelf, blocks_of};
@@ -19,6 +21,7 @@ pub struct Given {
 pub const FETCH_BYTES_MAX: u32 = 1 << 20;
 
 /// What this node has of the list of a base's block hashes.
+#[derive(Serialize, Deserialize)]
 pub enum Listed {
     Counting {
         job: u64,

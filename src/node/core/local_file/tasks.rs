@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
 use crate::milestones::{self, Milestone};
@@ -14,6 +15,7 @@ use crate::storage::task::DiskTask;
 use crate::types::{Epoch, Generation, Now, Tip};
 
 /// Why a task was started.
+#[derive(Serialize, Deserialize)]
 pub enum Purpose {
     /// Transactions were appended to the current file, up to `tip`.
     Append {
@@ -57,12 +59,14 @@ pub enum Purpose {
 }
 
 /// The last note of how far the file is synced, and when it was written.
+#[derive(Serialize, Deserialize)]
 pub struct SyncedNoted {
     generation: Generation,
     offset: u64,
     at: Now,
 }
 
+#[derive(Serialize, Deserialize)]
 struct Task {
     purpose: Purpose,
     since: Now,
@@ -70,7 +74,7 @@ struct Task {
 }
 
 /// The disk tasks that have not ended, by number. A process never uses a number twice.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Tasks {
     begun: u64,
     /// Unfinished tasks. The disk does them in this order.

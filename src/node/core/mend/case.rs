@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::Why;
 use super::lend::REPAIR_BYTES_MAX;
@@ -41,6 +42,7 @@ const CASE_BYTES_MAX: u64 = 64 << 20;
 const SAID_MAX: usize = 200;
 
 /// One repair, see the module `mend`.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Case {
     /// Identifies its questions to peers.
     id: u64,
@@ -64,6 +66,7 @@ pub(super) struct Case {
     stage: RepairStage,
 }
 
+#[derive(Serialize, Deserialize)]
 enum RepairStage {
     /// The list of the base's blocks is needed first.
     Listing {
@@ -88,6 +91,7 @@ enum RepairStage {
     },
 }
 
+#[derive(Serialize, Deserialize)]
 struct Asked {
     of: NodeId,
     at: Now,

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::node::core::context::Context;
 use crate::node::core::context::{Handled, bad};
@@ -26,7 +27,7 @@ pub const REPAIR_BYTES_MAX: u64 = 64 << 10;
 const READS_MAX: usize = 2;
 
 /// By job: the node that asked, and the answer without its data.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Lending {
     reads: BTreeMap<u64, (NodeId, pb::RepairReply)>,
 }

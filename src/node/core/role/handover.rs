@@ -6,13 +6,15 @@
 //! generation (`failover::election`). The held commits are sent again to the next master, like all unanswered ones. If
 //! the slave lacks something at the election, the old generation continues, and the pack begins again.
 
+use serde::{Deserialize, Serialize};
+
 use crate::delays::{HOLD_COMMITS_AGAIN_MS, HOLD_COMMITS_MS};
 use crate::node::core::context::Context;
 use crate::node::core::role::Role;
 use crate::types::{NodeId, Now};
 
 /// The state on the master.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Handover {
     /// The slave for which commits are held, and since when.
     hold: Option<(NodeId, Now)>,

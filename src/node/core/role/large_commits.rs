@@ -7,6 +7,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::durus::CommitAsk;
 use crate::node::core::context::Context;
 use crate::node::core::role::Role;
@@ -14,6 +16,7 @@ use crate::node::core::role::serve::Asker;
 use crate::shelf::Building;
 
 /// The commit whose transaction is being built.
+#[derive(Serialize, Deserialize)]
 pub struct Preparing {
     pub(super) asker: Asker,
     commit: Arc<CommitAsk>,

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::delays::Retry;
 use crate::durus::{Answer, BaseOids, CommitAsk, FirstRoot, OidPool, Reservations};
@@ -39,6 +40,7 @@ struct Acknowledged {
 }
 
 /// A mastership of this node, from its election to the next fence.
+#[derive(Serialize, Deserialize)]
 pub struct Master {
     pub(super) epoch: Epoch,
     voters: Vec<NodeId>,

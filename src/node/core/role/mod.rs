@@ -15,6 +15,8 @@ pub mod slave;
 mod testing;
 mod voters;
 
+use serde::{Deserialize, Serialize};
+
 use crate::control::{Mastership, Settings, State};
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
@@ -24,6 +26,7 @@ use crate::replication::wire;
 use crate::types::NodeId;
 
 /// What this node does with the data in the epoch that it has promised.
+#[derive(Serialize, Deserialize)]
 pub enum Role {
     /// The node was fenced, or does not know the elected master yet.
     None,

@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::delays::{ASK_AGAIN_MS, REGISTER_MS, Retry};
 use crate::durus::{
     Allocation, Answer, Ask, CommitAsk, CommitCheck, CommitRequest, Ground, Reservation, SessionKey,
@@ -36,6 +38,7 @@ const OID_BLOCK_LOW: u64 = 4096;
 const REFUSED_MAX: usize = 10_000;
 
 /// A node that has registered with this master.
+#[derive(Serialize, Deserialize)]
 pub struct Registered {
     boot: BootId,
     told: Generation,
@@ -50,7 +53,7 @@ impl Master {
 
 /// Identifies a request by the process that sent it and the request's number. The next process of the same node begins
 /// again with number 1, so the answer for one process must never be sent to another.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Asker {
     node: NodeId,
     boot: BootId,
@@ -58,6 +61,7 @@ pub struct Asker {
 }
 
 /// A request for oids, which waits if the master has too few left.
+#[derive(Serialize, Deserialize)]
 pub struct WantedOids {
     asker: Asker,
     session: u64,

@@ -1,6 +1,7 @@
 //! The slave's part of replication: verifies, writes and acknowledges transactions.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
@@ -22,6 +23,7 @@ use crate::work;
 mod cut_back;
 
 /// The master that this node follows.
+#[derive(Serialize, Deserialize)]
 pub struct Slave {
     pub(super) epoch: Epoch,
     master: NodeId,

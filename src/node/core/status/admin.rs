@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message;
+use serde::{Deserialize, Serialize};
 
 use crate::admin::view::{ClusterView, LastBeat};
 use crate::admin::{
@@ -55,7 +56,7 @@ const HEARD_MAX: usize = 10_000;
 /// delayed, or another leader must be found, it must not be applied to something newer: to another pack, to a setting
 /// that was changed since, or to the master of a later epoch. In these cases it is refused, and the administrator must
 /// look again.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Admin {
     /// The last number in use. A request gets a new number each time it is given to a leader.
     count: u64,
@@ -84,6 +85,7 @@ impl Admin {
     }
 }
 
+#[derive(Serialize, Deserialize)]
 struct Open {
     /// The shell's number for the answer.
     request: u64,

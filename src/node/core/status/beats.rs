@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::delays::{
     BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
@@ -17,7 +18,7 @@ use crate::replication::wire;
 use crate::types::{BootId, Epoch, NodeId, Now};
 
 /// When this node last sent heartbeats, and which peers have had a full report.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Beats {
     sent: Option<Now>,
     complained: BTreeMap<NodeId, Retry>,
@@ -26,7 +27,7 @@ pub struct Beats {
     told: BTreeMap<NodeId, Told>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Told {
     report: Retry,
     /// The part of a report that says where and how this process runs.

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::node::core::FETCH_BYTES_MAX;
@@ -25,7 +27,7 @@ const ORPHANS: &str = "orphans/";
 const ORPHANS_MAX: usize = 1000;
 
 /// By job: the shell's number of the request, and the tool's.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Copies(BTreeMap<u64, (u64, u64)>);
 
 fn offered(file: &Given, cx: &Context) -> OfferedFile {

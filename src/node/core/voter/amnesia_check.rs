@@ -30,6 +30,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::mutants::{self, Mutant};
 use crate::node::core::REMEDY;
@@ -43,6 +44,7 @@ use crate::storage::task::{AMNESIAC, DiskTask};
 use crate::types::{Epoch, NodeId, Now, Seq};
 
 /// The check of a node that has just started.
+#[derive(Serialize, Deserialize)]
 pub struct AmnesiaCheck {
     since: Now,
     /// The last seq of the file at the start. What the node fetches later does not show that the disk remembers its

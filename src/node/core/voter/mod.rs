@@ -7,6 +7,8 @@ pub mod new_disk;
 pub mod outdated;
 pub mod rejoin;
 
+use serde::{Deserialize, Serialize};
+
 use crate::delays::Retry;
 use crate::node::core::voter::amnesia_check::AmnesiaCheck;
 use crate::proto::control::{Quarantine, QuarantineCause};
@@ -14,6 +16,7 @@ use crate::storage::loss::LossBound;
 use crate::types::{Epoch, NodeId};
 
 /// What this node has promised, and the reasons why it may not vote or acknowledge at present.
+#[derive(Serialize, Deserialize)]
 pub struct Voter {
     /// The newest epoch that this node has promised: it takes nothing of older epochs. A crash can undo everything
     /// after `promise_durable`.
@@ -49,7 +52,7 @@ pub struct Voter {
 }
 
 /// How far the replacement of a lost promise has come (`barrier`).
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum LostPromise {
     /// Raft has not yet shown which epoch it can have been for.
     Unknown { barrier_proposed: Retry },

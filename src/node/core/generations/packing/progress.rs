@@ -1,5 +1,7 @@
 //! How far a pack has come on this node, for the status, and how much of the file is garbage.
 
+use serde::{Deserialize, Serialize};
+
 use super::{Building, Marking};
 use crate::node::core::context::Context;
 use crate::node::core::generations::Generations;
@@ -8,7 +10,7 @@ use crate::proto::control::PackProgress;
 use crate::replication::wire;
 
 /// The progress of a job: an estimate in permille, and the bytes that it has read and written.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Progress {
     pub(super) permille: u32,
     pub(super) moved: u64,

@@ -1,0 +1,128 @@
+//! A disk whose answers to the core are recorded. In a replay there is no disk behind it, and a file is only its name.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::storage::table_file::{BadBlocks, Identity};
+use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
+use crate::tape;
+
+/// Wraps the data directory of a recorded core. Jobs and disk tasks must use it too, since they open files for the core.
+pub fn recorded(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
+    Arc::new(Recorded { name: String::new(), real: Some(disk) })
+}
+
+struct Recorded<T: ?Sized> {
+    name: String,
+    real: Option<Arc<T>>,
+}
+
+impl<T: ?Sized> Recorded<T> {
+    fn real(&self) -> &T {
+        self.real.as_deref().expect("a replay reads only from the recording")
+    }
+}
+
+fn file(real: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+    Arc::new(Recorded { name: real.name().to_owned(), real: Some(real) })
+}
+
+macro_rules! recorded {
+    ($($method:ident($($arg:ident: $kind:ty),*) $(-> $result:ty)?;)*) => {$(
+        fn $method(&self, $($arg: $kind),*) $(-> $result)? {
+            tape::read(|| self.real().$method($($arg),*))
+        }
+    )*};
+}
+
+impl Disk for Recorded<dyn Disk> {
+    recorded! {
+        exists(name: &str) -> Result<bool, DiskError>;
+        rename(from: &str, to: &str) -> Result<(), DiskError>;
+        remove(name: &str) -> Result<(), DiskError>;
+        list() -> Result<Vec<String>, DiskError>;
+        sync_dir() -> Result<(), DiskError>;
+        set_link(name: &str, target: &str) -> Result<(), DiskError>;
+        read_link(name: &str) -> Result<Option<String>, DiskError>;
+        free_bytes() -> Result<u64, DiskError>;
+    }
+
+    fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
+        tape::read(|| self.real().open(name).map(file))
+    }
+
+    fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
+        tape::read(|| self.real().create(name).map(file))
+    }
+
+    fn under(&self) -> Option<&dyn Disk> {
+        self.real().under()
+    }
+}
+
+impl DiskFile for Recorded<dyn DiskFile> {
+    recorded! {
+        is_named(name: &str) -> Result<bool, DiskError>;
+        lead_to(name: &str) -> Result<(), DiskError>;
+        len() -> Result<u64, DiskError>;
+        will_read(offset: u64, len: u64);
+        start_writing(offset: u64, len: u64);
+        vouch(offset: u64, bytes: &[u8]);
+        vouch_sums(sums: &BlockSums);
+        identify(of: Identity, base_end: u64);
+        believe_saved(of: Identity, end: u64, needed: &[Range<u64>]) -> Result<Option<Vec<u64>>, DiskError>;
+        is_checked() -> bool;
+        mend(offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
+        write_at(offset: u64, data: &[u8]) -> Result<(), DiskError>;
+        truncate(len: u64) -> Result<(), DiskError>;
+        sync() -> Result<(), DiskError>;
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        tape::read(|| self.real().read_at(offset, buf)).map(|()| tape::filled(buf))
+    }
+
+    fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        tape::read(|| self.real().read_cached(offset, buf)).map(|()| tape::filled(buf))
+    }
+
+    fn read_unchecked(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        tape::read(|| self.real().read_unchecked(offset, buf)).map(|()| tape::filled(buf))
+    }
+
+    /// Reads the whole file, so no step calls it.
+    fn bad_blocks(&self) -> Result<Option<BadBlocks>, DiskError> {
+        self.real().bad_blocks()
+    }
+}
+
+impl Serialize for dyn DiskFile {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.name().serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Box<dyn DiskFile> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Ok(Box::new(Recorded::<dyn DiskFile> { name: String::deserialize(from)?, real: None }))
+    }
+}
+
+impl Serialize for dyn Disk {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_unit()
+    }
+}
+
+impl<'de> Deserialize<'de> for Box<dyn Disk> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        <()>::deserialize(from)?;
+        Ok(Box::new(Recorded::<dyn Disk> { name: String::new(), real: None }))
+    }
+}

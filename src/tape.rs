@@ -1,0 +1,189 @@
+//! Records what a step of the core reads, and returns the same again in a replay (see `recorder`).
+//!
+//! A step reads files, and tables that grow with the database. A recording has neither. So every such access goes through [`read`], and the
+//! tables are marked `#[serde(skip)]`. Like `work`, the tape belongs to the thread, so that no function has to pass it on.
+
+use std::cell::{Cell, RefCell};
+use std::panic::resume_unwind;
+
+use bytes::{Buf, Bytes};
+use postcard::ser_flavors::Flavor;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Mode {
+    Off,
+    Recording,
+    Replaying,
+}
+
+thread_local! {
+    static MODE: Cell<Mode> = const { Cell::new(Mode::Off) };
+    static WRITTEN: RefCell<Tape> = const { RefCell::new(Tape::new(Vec::new(), 0)) };
+    static UNREAD: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
+}
+
+/// Encoded values, up to a limit.
+#[derive(Default)]
+pub struct Tape {
+    pub bytes: Vec<u8>,
+    bytes_max: usize,
+    /// A value did not fit, or could not be encoded. The end of `bytes` is useless.
+    pub is_spoilt: bool,
+}
+
+/// Ends a replayed step that reads other things than the recorded one did.
+pub struct Diverged;
+
+impl Tape {
+    pub const fn new(bytes: Vec<u8>, bytes_max: usize) -> Tape {
+        Tape { bytes, bytes_max, is_spoilt: false }
+    }
+
+    pub fn put<T: Serialize + ?Sized>(&mut self, value: &T) {
+        self.is_spoilt =
+            self.is_spoilt || postcard::serialize_with_flavor(value, &mut *self).is_err();
+    }
+}
+
+impl Flavor for &mut Tape {
+    type Output = ();
+
+    #[inline]
+    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+        if self.bytes.len() + data.len() > self.bytes_max {
+            return Err(postcard::Error::SerializeBufferFull);
+        }
+        self.bytes.extend_from_slice(data);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.try_extend(&[byte])
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
+
+/// Decodes the first value, and removes it from `bytes`.
+pub fn take<T: DeserializeOwned>(bytes: &mut Bytes) -> postcard::Result<T> {
+    let (value, rest) = postcard::take_from_bytes(bytes)?;
+    bytes.advance(bytes.len() - rest.len());
+    Ok(value)
+}
+
+/// This thread's reads go onto `tape`, until `end_recording`.
+pub fn record(tape: Tape) {
+    WRITTEN.set(tape);
+    MODE.set(Mode::Recording);
+}
+
+pub fn end_recording() -> Tape {
+    MODE.set(Mode::Off);
+    WRITTEN.take()
+}
+
+/// This thread's reads are answered from `reads`, until `end_replay`.
+pub fn replay(reads: Bytes) {
+    UNREAD.set(reads);
+    MODE.set(Mode::Replaying);
+}
+
+/// Returns whether everything was read.
+pub fn end_replay() -> bool {
+    MODE.set(Mode::Off);
+    UNREAD.take().is_empty()
+}
+
+/// Calls `access` and records its result. A replay returns that result instead, so `access` must change nothing that a recording has.
+#[inline]
+pub fn read<T: Serialize + DeserializeOwned>(access: impl FnOnce() -> T) -> T {
+    // Reads inside of `access` do not happen in a replay.
+    let mode = MODE.replace(Mode::Off);
+    let value = if mode == Mode::Replaying { next() } else { access() };
+    if mode == Mode::Recording {
+        WRITTEN.with_borrow_mut(|tape| tape.put(&value));
+    }
+    MODE.set(mode);
+    value
+}
+
+/// Records the bytes that a [`read`] has put into `buf`. A replay puts them there.
+pub fn filled(buf: &mut [u8]) {
+    match MODE.get() {
+        Mode::Off => {}
+        Mode::Recording => WRITTEN.with_borrow_mut(|tape| tape.put(&Raw(buf))),
+        Mode::Replaying => match next::<Bytes>() {
+            bytes if bytes.len() == buf.len() => buf.copy_from_slice(&bytes),
+            _ => resume_unwind(Box::new(Diverged)),
+        },
+    }
+}
+
+fn next<T: DeserializeOwned>() -> T {
+    UNREAD.with_borrow_mut(take).unwrap_or_else(|_| resume_unwind(Box::new(Diverged)))
+}
+
+/// serde would encode a slice byte by byte.
+struct Raw<'a>(&'a [u8]);
+
+impl Serialize for Raw<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(self.0)
+    }
+}
+
+// ---- types that serde cannot derive ----
+
+/// A constant text in a recorded type. Its field needs `#[serde(deserialize_with = "tape::literal")]`.
+pub type Literal = &'static str;
+
+/// Only replays call this, so the leak is bounded by a recording.
+pub fn literal<'de, D: Deserializer<'de>>(from: D) -> Result<Literal, D::Error> {
+    Ok(String::deserialize(from)?.leak())
+}
+
+/// A replay sets its own log.
+pub fn no_log() -> slog::Logger {
+    slog::Logger::root(slog::Discard, slog::o!())
+}
+
+/// The core only uses the text of an error, and whether the disk is full.
+pub mod io_error {
+    use std::io::{Error, ErrorKind};
+
+    use super::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub fn serialize<S: Serializer>(error: &Error, to: S) -> Result<S::Ok, S::Error> {
+        let is_full = matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+        (is_full, error.to_string()).serialize(to)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Error, D::Error> {
+        let (is_full, text) = <(bool, String)>::deserialize(from)?;
+        Ok(Error::new(if is_full { ErrorKind::StorageFull } else { ErrorKind::Other }, text))
+    }
+}
+
+/// A hash that is not finished.
+pub mod hasher {
+    use serde::de::Error;
+    use sha1::Sha1;
+    use sha1::digest::common::hazmat::{SerializableState, SerializedState};
+
+    use super::{Bytes, Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(hash: &Sha1, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(&SerializableState::serialize(hash))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Sha1, D::Error> {
+        let state = SerializedState::<Sha1>::try_from(&Bytes::deserialize(from)?[..])
+            .map_err(Error::custom)?;
+        SerializableState::deserialize(&state).map_err(Error::custom)
+    }
+}
