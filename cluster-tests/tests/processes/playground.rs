@@ -122,7 +122,13 @@ fn playground_starts_restarts_killed_nodes_and_stops() {
     let journal = journal.to_str().expect("a path in UTF-8");
     let ports: Vec<String> = (0..3).map(|i| (base + i).to_string()).collect();
     let load = Workload::start("writer.py", &["--ports", &ports.join(","), "--journal", journal]);
-    sleep(Duration::from_secs(1));
+    // Python may take long to start.
+    let deadline = Instant::now() + Duration::from_secs(30);
+    let files = || std::fs::read_dir(journal).into_iter().flatten().flatten();
+    while files().filter(|it| it.metadata().is_ok_and(|it| it.len() > 0)).count() < 3 {
+        assert!(Instant::now() < deadline, "the writer commits nothing");
+        sleep(Duration::from_millis(20));
+    }
     kill_process(pids(&line)[0], Signal::KILL).expect("kill n1");
     sleep(Duration::from_secs(1));
     playground.wait_healthy();
