@@ -91,6 +91,7 @@ fn a_start_rewrites_data_that_is_not_noted_as_synced() {
 const NOT_MISSED: &[(&str, &str, &str)] = &[
     (ALL, "synced.new", "without a note the whole file is rewritten"),
     (ALL, "room.new", "only a hint"),
+    ("identity: made", "the directory, change 4", "synced again with the second file"),
     (ALL, "copy.durus.replica.new", "without a note the whole replica is read again"),
     (ALL, "copy.durus.part.replica.new", "without a note the whole replica is read again"),
     ("replica: append", "the directory", "concerns only the name of the note"),

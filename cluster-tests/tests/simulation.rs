@@ -378,7 +378,7 @@ fn two_data_nodes_and_a_witness_under_faults() {
 #[test]
 fn four_data_nodes_and_a_witness_under_faults() {
     let options = Options { nodes: 5, ..Options::with_witness() };
-    all_happen(&options, WITNESS_SEEDS / 4, &["elected without all data nodes"]);
+    all_happen(&options, WITNESS_SEEDS / 2, &["elected without all data nodes"]);
 }
 
 #[test]

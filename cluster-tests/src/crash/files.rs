@@ -66,11 +66,23 @@ fn make_identity() -> Operation {
             Ok(())
         }),
         check: Box::new(move |disk, crash| {
+            ensure!(crash.acked == 0 || has_identity_twice(&**disk)?, "the identity files differ");
             let uuid = make(disk)?;
             ensure!(crash.acked == 0 || crash.acked == uuid, "the disk's uuid has changed");
             Ok(uuid)
         }),
     }
+}
+
+/// Once an identity counts, either of its files must be able to restore the other.
+fn has_identity_twice(disk: &dyn Disk) -> anyhow::Result<bool> {
+    let read = |name| -> anyhow::Result<Vec<u8>> {
+        let file = disk.open(name)?;
+        let mut bytes = vec![0; file.len()? as usize];
+        file.read_at(0, &mut bytes)?;
+        Ok(bytes)
+    };
+    Ok(read("identity.toml")? == read("identity-copy.toml")?)
 }
 
 /// Creates the identity, the Raft log, the data file, the link and the promise, and notes that all of them exist.
@@ -90,6 +102,7 @@ fn first_start() -> Operation {
         before: Box::new(|_| Ok(())),
         act: Box::new(start),
         check: Box::new(move |disk, crash| {
+            ensure!(crash.acked == 0 || has_identity_twice(&**disk)?, "the identity files differ");
             let known = identity::read_or_make(&**disk, "crashed", NodeId(1), identity::new_uuid)?;
             ensure!(crash.acked == 0 || known.born, "the note that all files exist is gone");
             start(disk, &mut 0)?;
