@@ -23,6 +23,14 @@ impl control::Beat {
         self.report.as_deref().unwrap_or(&NOTHING)
     }
 
+    /// Epoch and seq of its durable position. The greater one has more.
+    pub fn order(&self) -> (u64, u64) {
+        self.position
+            .as_ref()
+            .and_then(|it| it.tip.as_ref())
+            .map_or((0, 0), |tip| (tip.epoch, tip.seq))
+    }
+
     /// The same, to be filled.
     pub fn report_mut(&mut self) -> &mut control::NodeReport {
         self.report.get_or_insert_default()

@@ -223,7 +223,7 @@ impl State {
 /// Checks the name of a member or a cluster.
 pub fn check_name(name: &str) -> Result<(), Refusal> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    refuse_if(name.is_empty() || name.len() > 64 || !name.chars().all(fits), || {
+    refuse_if(name.chars().all(|c| c == '.') || name.len() > 64 || !name.chars().all(fits), || {
         format!("{name:?} must be 1 to 64 letters, digits, '-', '_' or '.'")
     })
 }

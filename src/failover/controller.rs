@@ -532,6 +532,11 @@ pub fn may_promote(
     }
     let beat = view.beat(target).expect("alive nodes have said something");
     let described = message.members.iter().find(|member| member.id == target.0).expect("a member");
+    // No election would choose it, so a forced one would only make clients wait.
+    if force && member.role == Role::Voter && !member.may_be_master {
+        let name = &member.name;
+        return Err(format!("{name} may not be master. To allow it: packmaster ctl member set {name} --may-be-master yes").into());
+    }
     undrained(described, message).map_err(|why| format!("{}: {why}", member.name))?;
     match eligible(described, beat, message) {
         Err(why) if !force => Err(format!("{}: {why}", member.name).into()),

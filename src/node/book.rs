@@ -81,7 +81,13 @@ impl Book {
 
     /// For other nodes, which may be behind and lack a member.
     pub fn told(&self) -> Vec<control::Member> {
-        self.all().members.iter().map(message).collect()
+        let all = self.all();
+        let told = |it: &Member| {
+            let name = all.reported_names.get(&it.id).filter(|name| **name != it.name).cloned();
+            let configured = name.map(|name| control::Configured { name, ..Default::default() });
+            control::Member { configured, ..message(it) }
+        };
+        all.members.iter().map(told).collect()
     }
 
     fn all(&self) -> MutexGuard<'_, Others> {

@@ -182,8 +182,14 @@ async fn ask_all(
         }
     }
     failures.sort();
-    let newest = answers.into_iter().max_by_key(|hello| hello.last_node).ok_or(failures)?;
+    let mut newest = answers.into_iter().max_by_key(|hello| hello.last_node).ok_or(failures)?;
     let is_member = |it: &control::Member| (1..=newest.last_node).contains(&it.id);
+    // A member that was renamed may still have its former name in its configuration.
+    for member in &mut newest.members {
+        if member.configured.as_ref().is_some_and(|it| it.name == me.name) {
+            member.name.clone_from(&me.name);
+        }
+    }
     Ok(newest
         .members
         .into_iter()

@@ -54,6 +54,14 @@ fn one_node_forms_the_cluster_and_the_others_join_in_any_order() {
     cluster.type_line(&format!("{typed} --wait")).done();
     assert_eq!(cluster.wait_level().cluster_id, Some(id));
     assert_eq!(root(&cluster, 0), root(&cluster, 1));
+
+    // A renamed node loses its disk, and its configuration still has the former name.
+    cluster.ctl(&["member", "set", "n2", "--name", "db2", "--wait"]).done();
+    cluster.nodes[1].name = "db2".into();
+    cluster.terminate(1);
+    put_aside(&cluster, 1, "renamed");
+    cluster.launch(1);
+    assert_eq!(super::ways_back::follow_advice(&cluster, 0), 1);
     cluster.finish();
 }
 

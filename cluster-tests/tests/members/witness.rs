@@ -142,3 +142,35 @@ fn what_was_given_up_is_kept_if_its_disk_returns() {
         .done();
     cluster.finish();
 }
+
+/// (Both were bugs: the learner's commits were given up, and a suspended master went on beside the new one.)
+#[test]
+fn no_loss_is_accepted_while_a_learner_has_more_or_the_master_may_run() {
+    let mut cluster = Builder::default().witness().spares(1).start();
+    let master = cluster.master();
+    let slave = 1 - master;
+    cluster.launch(3);
+    (0..3).for_each(|i| _ = cluster.advice(i, "member add n4"));
+    cluster.ctl(&["member", "add", "n4", "--role", "learner", "--wait"]).done();
+    cluster.kill(slave);
+    commit(&cluster, 3, b"also on the learner");
+    wait_alone(&cluster, master);
+    cluster.stop(master);
+    cluster.launch(slave);
+    let is_refused = |cluster: &Cluster, why: &str, flags: &[&str]| {
+        let verb = [&["promote", &cluster.nodes[slave].name, "--accept-loss"], flags].concat();
+        cluster.wait_for(why, 20, |cluster| {
+            let answer = cluster.ctl_on(2, &verb);
+            assert_ne!(answer.code, Some(0), "{answer:?}");
+            answer.stderr.find(why)
+        });
+    };
+    is_refused(&cluster, "n4 has commits", &[]);
+    is_refused(&cluster, "n4 has commits", &["--force"]);
+    cluster.kill(3);
+    is_refused(&cluster, "repeat this with --force", &[]);
+    cluster.cont(master);
+    cluster.launch(3);
+    wait_back(&cluster);
+    cluster.finish();
+}

@@ -1,7 +1,7 @@
 //! Advice for a cluster that has lost disks or votes.
 
 use super::Advice;
-use crate::admin::model::Status;
+use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
 use crate::policy::quorums::{self, Voters};
 use crate::proto::control::{Beat, Member, QuarantineCause};
@@ -49,5 +49,8 @@ pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
 pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice> {
     let dropped = status.nodes.iter().find(|node| node.role == "dropped")?;
     let is_possible = view.raft_leader.is_some() && view.raft_voters().len() == 3;
-    is_possible.then(|| Advice::AcceptLoss { name: dropped.name.clone() })
+    let has_more =
+        |it: &NodeStatus| it.answering && (it.tip_epoch, it.seq) > (dropped.tip_epoch, dropped.seq);
+    (is_possible && !status.nodes.iter().any(has_more))
+        .then(|| Advice::AcceptLoss { name: dropped.name.clone() })
 }

@@ -88,9 +88,10 @@ impl Context {
                 "from {peer}, although {} still answers at {}: it may be a copy of the node's directory",
                 member.name, member.peer
             );
+            self.peers.twins.insert(node, peer);
             return self.on_peer_odd(node, OddityKind::Stranger, &what);
         }
-        if member.disk_uuid == Some(disk) {
+        if member.disk_uuid == Some(disk) && self.peers.twins.get(&node) != Some(&peer) {
             self.peers.moved.insert(node, Moved { peer, certified, heard: self.now });
             self.beat_soon();
         }
@@ -187,7 +188,7 @@ impl Context {
             return self.start_again("its directory is a copy from before the cluster grew");
         }
         let is_provisional = member.id >= PROVISIONAL_ID_MIN;
-        if is_provisional && self.control.member_by_name(&member.name).is_some() {
+        if is_provisional && self.control.members().any(|it| it.answers_to(&member.name)) {
             return; // the answer to its hello has told it its id
         }
         if self.raft.driver.leader().is_none() && !is_provisional {
@@ -283,6 +284,23 @@ mod tests {
     };
     use crate::storage::mem::MemDisk;
     use crate::types::Now;
+
+    /// (There was a bug: the copy took the member's place as soon as that was restarted.)
+    #[test]
+    fn a_copy_that_ran_beside_its_member_has_not_moved() {
+        let (now, node) = (Now { mono_us: 1, wall_us: 1 }, NodeId(2));
+        let mut core = first_of_three(Arc::new(MemDisk::default()), now);
+        let member =
+            MemberMessage { disk_uuid: vec![2; 16].into(), ..core.cx.setup.members[1].clone() };
+        decide(&mut core, Kind::MemberUp(crate::proto::control::MemberUp { member: Some(member) }));
+        core.cx.peers.health.on_beat(node, Beat::default(), now);
+        core.cx.on_moved(node, [2; 16], "copy:1".into(), true);
+        core.cx.now.mono_us += 10_000_000;
+        for (peer, waiting) in [("copy:1", 0), ("new:1", 1)] {
+            core.cx.on_moved(node, [2; 16], peer.into(), true);
+            assert_eq!(core.cx.waiting_elsewhere().count(), waiting, "{peer}");
+        }
+    }
 
     #[test]
     fn a_removed_node_stays_until_a_remaining_voter_knows_of_it() {

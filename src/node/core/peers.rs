@@ -26,6 +26,8 @@ pub(super) struct Peers {
     pub(super) newcomers: BTreeMap<NodeId, (Member, Now)>,
     /// Members that have reported another address than the cluster knows, and are not let in there yet.
     pub(super) moved: BTreeMap<NodeId, Moved>,
+    /// Where a second process of a member ran while the member answered. Only an administrator can move the member there.
+    pub(super) twins: BTreeMap<NodeId, String>,
     /// Newer members of which other nodes have told.
     pub(super) hinted: BTreeMap<NodeId, Member>,
     /// The shell has been told whom to connect to.
@@ -66,6 +68,7 @@ impl Peers {
             other_disks: BTreeMap::new(),
             newcomers: BTreeMap::new(),
             moved: BTreeMap::new(),
+            twins: BTreeMap::new(),
             hinted: BTreeMap::new(),
             connected: false,
             begun: now,

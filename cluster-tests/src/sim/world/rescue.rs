@@ -59,6 +59,7 @@ impl World {
                 let promote = Promote {
                     node: format!("n{}", heir + 1),
                     accept_loss: true,
+                    force: true,
                     ..Promote::default()
                 };
                 let by = [heir, 2][self.rng.index(2)];

@@ -3,6 +3,7 @@
 use super::Asks;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
+use crate::failover::health::PeerStatus;
 use crate::node::core::context::Context;
 
 use crate::node::core::status::admin::{member_named, try_out};
@@ -44,7 +45,7 @@ pub(super) fn ask_replace_disk(
     }
     if seen.other_disk[..] != disk.uuid {
         return Err(format!(
-            "{name} has changed its disk since this request was made: see `packmaster ctl status`, and repeat the request"
+            "the node that was asked does not see this disk of {name}: see `packmaster ctl status`, and repeat the request"
         ).into());
     }
     let behind: Vec<String> =
@@ -107,6 +108,28 @@ pub(super) fn ask_accept_loss(
             "{name} does not answer, or has no undamaged file of the current generation: see `packmaster ctl rescue show --help`"
         ).into());
     };
+    let has_more = |it: &&Member| sound(it.id).is_some_and(|theirs| theirs.order() > beat.order());
+    if let Some(better) = cx.control.members().find(has_more) {
+        return Err(format!(
+            "{} has commits that {name} lacks. A rescue from its disk keeps them: packmaster ctl rescue show {}",
+            better.name, better.peer
+        ).into());
+    }
+    let may_run = |id: &NodeId| {
+        let status = cx.peers.health.peer_status(*id, cx.setup.timing.silence_ms, cx.now);
+        *id != cx.setup.id
+            && matches!(status, PeerStatus::Silent { .. })
+            && cx.other_disk(*id).is_none()
+    };
+    if let Some(silent) =
+        cx.control.voters().into_iter().find(may_run).filter(|_| !promote.force && !promote.dry_run)
+    {
+        return Err(format!(
+            "{} is silent, so it may only be cut off or suspended, and would go on acknowledging commits. Make sure that it has \
+             stopped, and repeat this with --force",
+            cx.name_of(silent)
+        ).into());
+    }
     let (after, reason) = (seen.members_changed, promote.reason.clone());
     let kind = CommandKind::LossAccepted(LossAccepted {
         node: id.0,
@@ -212,7 +235,7 @@ pub(super) fn ask_set_member(
         cx.control.members().find(is_away).filter(|_| change.name.is_some() && !set.force)
     {
         return Err(format!(
-            "{} does not answer, and refuses a certificate with the new name until it has learned of it. Start it first, or use \
+            "{} does not answer, and with TLS would refuse a certificate with the new name until it has learned of it. Start it first, or use \
              --force --reason TEXT",
             away.name
         )
@@ -283,7 +306,7 @@ pub(super) fn what_was_set(set: &MemberSet) -> String {
     if let Some(name) = set.change.as_ref().and_then(|change| change.name.as_deref()) {
         return format!(
             "the member is called {name} now. Its old name stays valid in its configuration and its certificate until it starts with \
-             the new one"
+             the new one. Correct it in the other nodes' [[member]] lists as well: on a new disk, they have nothing else"
         );
     }
     match set.change.as_ref().and_then(|change| change.role.as_deref()) {
