@@ -11,11 +11,13 @@ use super::shell::{printable, quoted};
 use super::view::ClusterView;
 use crate::policy::disk_space;
 use crate::proto::control::{Member, Process, QuarantineCause};
-use crate::storage::task::CURRENT;
 use crate::types::NodeId;
 
+mod commands;
 mod lost;
+mod signs;
 
+pub use commands::begin_anew;
 pub(super) use lost::has_successor;
 use lost::{accept_loss, others_suffice, rescue};
 
@@ -52,7 +54,7 @@ pub enum Advice {
         /// The node that this is about.
         at: At,
     },
-    /// It does not answer, and nothing is known about its process.
+    /// It does not answer, and nothing is known about its process, or the network is the likely reason.
     AskIt {
         /// The node that this is about.
         at: At,
@@ -159,6 +161,25 @@ pub enum Advice {
         /// The peer address of the node that answers.
         peer: String,
     },
+    /// A node's log has the details of a problem.
+    ReadLog {
+        /// That node.
+        name: String,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
+    /// Its clock differs from those of the others.
+    CheckClock {
+        /// The node that this is about.
+        at: At,
+        /// In seconds; negative if it is behind.
+        ahead_s: i64,
+    },
+    /// The last pack has failed.
+    ExplainPack {
+        /// The reason in the history.
+        why: String,
+    },
     /// Commits wait; the history shows the last decisions.
     ReadHistory,
     /// Elections are paused.
@@ -233,7 +254,9 @@ impl Advice {
                 format!("packmaster ctl promote {} --accept-loss --dry-run", quoted(name))
             }
             Advice::Rescue { peer } => format!("packmaster ctl rescue show {}", quoted(peer)),
-            Advice::ReadHistory => "packmaster ctl history".to_owned(),
+            Advice::ReadLog { name, .. } => format!("packmaster ctl log {}", quoted(name)),
+            Advice::CheckClock { .. } => "date -u".to_owned(),
+            Advice::ReadHistory | Advice::ExplainPack { .. } => "packmaster ctl history".to_owned(),
             Advice::Resume => "packmaster ctl resume".to_owned(),
             Advice::ResumeNode { name } => format!("packmaster ctl resume {}", quoted(name)),
             Advice::UndoDrain { name } => format!("packmaster ctl drain {} --undo", quoted(name)),
@@ -251,15 +274,24 @@ impl Advice {
         match self {
             Advice::FreeSpaceToStart { at, why } => {
                 format!(
-                    "{at} has stopped: {why}; it starts again automatically when there is free space"
+                    "{at} has stopped: {why}. Unless a supervisor such as systemd has done so, start it again; it then waits for free \
+                     space: {}",
+                    at.start()
                 )
             }
             Advice::Start { at } => {
                 format!("{at} does not answer: its port refuses connections, so it is not running")
             }
             Advice::Restart { at } => {
-                format!("{at} does not answer: it hangs, or its host or the network is down")
+                format!(
+                    "{at} does not answer: it hangs, or its host or the network is down. If `packmaster ctl status --node {}` works \
+                     there, check the network instead",
+                    quoted(&at.peer)
+                )
             }
+            Advice::AskIt { at } if at.process.is_some() => format!(
+                "{at} does not answer the node that was asked, which may itself be cut off: if this works, check the network"
+            ),
             Advice::AskIt { at } => {
                 format!("{at} does not answer and has never been seen: check whether it runs")
             }
@@ -287,11 +319,11 @@ impl Advice {
             Advice::LookAtDirectory { at, why } => {
                 format!("{at} cannot restore files that were removed: {why}")
             }
-            Advice::LookAtDisk { at, why } => format!("{at} is failing: {why}"),
+            Advice::LookAtDisk { at, why } => format!("{at} is failing: {why}. If there is space, look for a slow disk in dmesg"),
             Advice::LookAtKernelLog { at, why } => format!("{at}'s file is damaged: {why}"),
             Advice::RenewCertificate { at, directory, why } => format!(
                 "where the authority's directory certs is; then copy the files in certs/node-{} to {directory} on {}: its \
-                 certificate {why}",
+                 certificate {why}. --days sets another lifetime. If the node does not run, start it afterwards",
                 at.name, at.host
             ),
             Advice::CheckConfiguration { at, why } => format!("{at}: {why}"),
@@ -301,6 +333,12 @@ impl Advice {
                 format!("only if the last master's disk is gone for good: shows where {name} would continue")
             }
             Advice::Rescue { .. } => "only if the missing disks are gone for good: shows what is left, and changes nothing".to_owned(),
+            Advice::ReadLog { why, .. } => why.clone(),
+            Advice::CheckClock { at, ahead_s } => format!(
+                "{at}'s clock differs from the others by {ahead_s:+} s. No data is at risk, but pauses, schedules and certificates depend \
+                 on it: set it right"
+            ),
+            Advice::ExplainPack { why } => format!("the last pack has failed: {why}"),
             Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),
             Advice::ResumeNode { name } => format!("lets automatic elections replace or choose {name}"),
@@ -322,91 +360,6 @@ impl fmt::Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}  # {}", self.command(), printable(&self.why()))
     }
-}
-
-/// "on host3: n3".
-impl fmt::Display for At {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "on {}: {}", self.host, self.name)
-    }
-}
-
-impl At {
-    fn new(view: &ClusterView, member: &Member) -> At {
-        let host = member.peer.rsplit_once(':').map_or("its host", |(host, _)| host);
-        let beat = view.beat(NodeId(member.id));
-        let process = beat.and_then(|beat| beat.report().process.as_ref()).filter(|it| it.pid != 0);
-        At {
-            name: member.name.clone(),
-            host: host.to_owned(),
-            peer: member.peer.clone(),
-            process: process.cloned(),
-        }
-    }
-
-    fn data_dir(&self) -> Option<String> {
-        let dir = self.process.as_ref().map(|process| quoted(&process.data_dir));
-        dir.filter(|dir| dir != "''")
-    }
-
-    /// The command that checks its configuration and the files named there.
-    fn check(&self) -> String {
-        let Some(process) = &self.process else {
-            return "packmaster config check --help".to_owned();
-        };
-        let overrides = process.overrides.iter().map(|pair| format!(" --set {}", quoted(pair)));
-        format!(
-            "packmaster config check {}{}",
-            quoted(&process.config),
-            overrides.collect::<String>()
-        )
-    }
-
-    fn unit(&self) -> Option<String> {
-        let unit = self.process.as_ref().map(|process| process.unit.as_str());
-        unit.filter(|unit| !unit.is_empty()).map(quoted)
-    }
-
-    fn start(&self) -> String {
-        match (self.unit(), &self.process) {
-            (Some(unit), _) => format!("systemctl start {unit}"),
-            (None, Some(process)) => node_command(process),
-            (None, None) => "packmaster node --help".to_owned(),
-        }
-    }
-
-    fn restart(&self) -> String {
-        match (self.unit(), &self.process) {
-            (Some(unit), _) => format!("systemctl restart {unit}"),
-            (None, Some(process)) => format!("kill -9 {}; {}", process.pid, self.start()),
-            (None, None) => self.start(),
-        }
-    }
-
-    fn stop(&self) -> String {
-        match (self.unit(), &self.process) {
-            (Some(unit), _) => format!("systemctl stop {unit}"),
-            (None, Some(process)) => format!("kill {}", process.pid),
-            (None, None) => format!("packmaster ctl status --node {}", quoted(&self.peer)),
-        }
-    }
-}
-
-/// The command that starts the node in the foreground as it was started before.
-fn node_command(process: &Process) -> String {
-    let mut command = format!("packmaster node --config {}", quoted(&process.config));
-    for pair in &process.overrides {
-        command.push_str(&format!(" --set {}", quoted(pair)));
-    }
-    command
-}
-
-/// For a stopped node: starts a new cluster with the node's present file, and keeps its old directory.
-pub fn begin_anew(process: &Process) -> String {
-    let old = format!("{}.old", process.data_dir);
-    let import = quoted(&format!("import={old}/{CURRENT}"));
-    let start = node_command(process);
-    format!("mv {} {} && {start} --set {import}", quoted(&process.data_dir), quoted(&old))
 }
 
 /// The most urgent first.
@@ -435,6 +388,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     if status.held_back.is_some() {
         given.push(Advice::ListGenerations);
     }
+    given.extend(signs::signs(view, status));
     given.extend(better_master(view, status));
     let asking = view.newcomers.iter().map(|it| (it.name.clone(), it.peer.clone()));
     given.extend(asking.map(|(name, peer)| Advice::AddMember { name, peer }));
@@ -473,6 +427,7 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
         return Some(match at.process {
             None => Advice::AskIt { at },
             Some(_) if refused => Advice::Start { at },
+            Some(_) if signs::is_only_cut_off(view, NodeId(member.id)) => Advice::AskIt { at },
             Some(_) => Advice::Restart { at },
         });
     }

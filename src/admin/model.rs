@@ -63,6 +63,9 @@ pub struct Status {
     /// 32 random hex digits that no other cluster has; `null` before the first election. A rescue changes it.
     #[serde(default)]
     pub cluster_id: Option<String>,
+    /// Pairs of voters that both answer, and of which one does not hear the other.
+    #[serde(default)]
+    pub broken_links: Vec<[String; 2]>,
 }
 
 /// Whether the cluster takes commits, and whether something is wrong.

@@ -36,6 +36,8 @@ pub(super) enum Shortfall {
     Scrub { node: NodeId, found: String },
     /// The node's certificate has expired or was revoked, or cannot be replaced.
     Certificate { node: NodeId, wrong: String },
+    /// Two voters that answer cannot reach each other.
+    BrokenLink([NodeId; 2]),
     /// No other master could be elected.
     NoRaftLeader,
     /// No other master would be elected automatically.
@@ -95,6 +97,7 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
             found.push(Shortfall::Certificate { node, wrong });
         }
     }
+    found.extend(view.broken_links().into_iter().map(Shortfall::BrokenLink));
     if view.state.members.len() > 1 {
         if view.raft_leader.is_none() {
             found.push(Shortfall::NoRaftLeader);
@@ -136,6 +139,8 @@ pub(super) fn survives_failures(view: &ClusterView) -> u32 {
     let raft = Voters::count(&view.raft_voters(), |id| view.takes_part(*id));
     let data = Voters { all: view.voters().len(), working: near };
     let spare = quorums::survives(raft, data, view.may_shrink()).unwrap_or(0);
+    // At worst, a broken link is like the failure of one of its ends.
+    let spare = spare.saturating_sub(view.broken_links().len());
     spare.min(heirs.count().saturating_sub(1)) as u32
 }
 
@@ -173,6 +178,9 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
             Some("elections are paused; otherwise it would take over")
         }
         None => Some("too few voters would be left to elect it"),
+        Some(_) if is_split_without(view, master) => {
+            Some("the remaining voters cannot reach each other")
+        }
         Some(_) => None,
     };
     if let Some(why) = prevented {
@@ -186,6 +194,16 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
         transactions_at_risk: at_risk(view, master, won),
         others,
     }
+}
+
+/// Whether broken links leave no node that reaches a majority in Raft.
+fn is_split_without(view: &ClusterView, master: Option<NodeId>) -> bool {
+    let (broken, all) = (view.broken_links(), view.raft_voters());
+    let left = || all.iter().copied().filter(|id| Some(*id) != master && view.takes_part(*id));
+    let reaches = |one: NodeId| {
+        left().filter(|other| !broken.contains(&[one.min(*other), one.max(*other)])).count()
+    };
+    !broken.is_empty() && left().all(|one| 2 * reaches(one) <= all.len())
 }
 
 /// The reports that an election without `master` would count; None if they are too few. Damaged files are left out if

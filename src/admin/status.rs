@@ -48,6 +48,11 @@ pub fn status(view: &ClusterView) -> Status {
         answered_by: view.name(view.own),
         phase: phase(view),
         cluster_id: non_empty(&hex(state.rescues.last().unwrap_or(&state.origin))),
+        broken_links: view
+            .broken_links()
+            .into_iter()
+            .map(|ends| ends.map(|id| view.name(id)))
+            .collect(),
         decisions: state.decisions,
     };
     status.summary = summary::summary(view, &status);

@@ -725,3 +725,6 @@ fn certificates_that_expire_are_named_with_the_remedy() {
 
 #[path = "events_tests.rs"]
 mod events;
+
+#[path = "signs_tests.rs"]
+mod signs;

@@ -116,6 +116,9 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
         Shortfall::Certificate { node, wrong } => {
             format!("the certificate of {} {wrong}", view.name(*node))
         }
+        Shortfall::BrokenLink([one, other]) => {
+            format!("{} and {} cannot reach each other", view.name(*one), view.name(*other))
+        }
         Shortfall::NoRaftLeader => {
             "there is no Raft leader, so no other master could be elected".to_owned()
         }

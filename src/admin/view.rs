@@ -45,6 +45,22 @@ pub struct LastBeat {
 }
 
 impl ClusterView {
+    /// For how long `by` has heard nothing from `of`, in milliseconds; None if `by` does not answer.
+    pub(super) fn silent_ms(&self, by: NodeId, of: NodeId) -> Option<u64> {
+        Some(self.fresh_beat(by)?.views.iter().find(|it| it.node == of.0)?.silent_ms)
+    }
+
+    /// Pairs of Raft voters that both answer, and of which one does not hear the other. The lower id is first.
+    pub(super) fn broken_links(&self) -> Vec<[NodeId; 2]> {
+        let mut voters = self.raft_voters();
+        voters.retain(|id| self.fresh_beat(*id).is_some());
+        let misses = |by, of| self.silent_ms(by, of).is_some_and(|ms| ms > 2 * self.silence_ms);
+        let pairs = voters.iter().flat_map(|one| voters.iter().map(|other| [*one, *other]));
+        pairs
+            .filter(|&[one, other]| one < other && (misses(one, other) || misses(other, one)))
+            .collect()
+    }
+
     /// None if the replicated state has no such member.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.state.members.iter().find(|member| member.id == id.0)

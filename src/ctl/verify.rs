@@ -146,6 +146,12 @@ fn outcome(node: &Asked, status: &Status) -> Option<Outcome> {
         row.generation,
         at.unwrap_or_default()
     );
+    let text = match row.rot.repaired_blocks {
+        0 => text,
+        blocks => {
+            format!("{text}; damaged blocks repaired since its start: {blocks}. Check its disk")
+        }
+    };
     Some(Outcome { good: true, text })
 }
 

@@ -129,16 +129,22 @@ fn imitate(world: &mut World, live: &Status, settings: &Shown) -> anyhow::Result
         world.kill(world.index(&node.name));
         assumed.push(format!("{} stays away ({})", node.name, node.state));
     }
-    world.run(2 * SECOND_US);
-    let paused = live
-        .maintenance
-        .paused
+    live.broken_links
         .iter()
-        .map(|it| it.node.clone())
-        .chain(live.paused.then(String::new));
-    for node in paused {
-        world.ask(at, Verb::SetPause(admin::SetPause { paused: true, node, for_ms: 0 }))?;
+        .for_each(|[one, other]| world.cut(world.index(one), world.index(other)));
+    world.run(2 * SECOND_US);
+    let planned = &live.maintenance;
+    let paused = planned.paused.iter().map(|it| (it.node.clone(), &it.until));
+    for (node, until) in paused.chain(live.paused.then(|| (String::new(), &planned.pause_until))) {
+        let for_ms = until.as_ref().map_or(0, |it| it.seconds_left.saturating_mul(1000).max(1));
+        world.ask(at, Verb::SetPause(admin::SetPause { paused: true, node, for_ms }))?;
     }
+    assumed.extend(
+        planned
+            .promote
+            .iter()
+            .map(|it| format!("the scheduled promote of {} is not due yet", it.node)),
+    );
     let simulated = world.status(at)?;
     ensure!(
         simulated.master == live.master,
@@ -190,7 +196,7 @@ fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<F
     let master = after.master.clone().filter(|name| world.is_running(world.index(name)));
     at_risk.push(
         match master.as_ref().map(|name| world.lost_commits(world.index(name))).transpose()? {
-            None => "no commit is taken until nodes return or an administrator acts".into(),
+            None => "without a master, nothing is given up".into(),
             Some(0) if live.durability != "local" => "no acknowledged commit is lost".into(),
             Some(lost) => format!(
                 "{lost} acknowledged commits of the simulated clients are lost; durability is {}",
@@ -198,13 +204,17 @@ fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<F
             ),
         },
     );
+    let clients = world.seen_by_clients();
+    if clients.iter().all(|it| it.still_waiting || it.disconnected) {
+        at_risk.insert(0, "no commit is taken until nodes return or an administrator acts".into());
+    }
     Ok(Forecast {
         simulation: true,
         master,
         summary: after.summary,
         survives_failures: after.survives_failures,
         decisions: decisions.collect(),
-        clients: world.seen_by_clients(),
+        clients,
         at_risk,
         assumed: Vec::new(),
     })

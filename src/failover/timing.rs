@@ -32,8 +32,8 @@ pub struct Timing {
     pub pack_failed_ms: u64,
     /// The state is saved as a snapshot after this many applied Raft entries.
     pub raft_compact_every: u64,
-    /// Whether heartbeats carry the latency of commits. It changes their length, and with that the runs of simulated seeds.
-    pub reports_latency: bool,
+    /// Whether heartbeats carry the clock and the latency of commits. It changes their length, and with that the runs of simulated seeds.
+    pub reports_times: bool,
 }
 
 impl Default for Timing {
@@ -52,7 +52,7 @@ impl Default for Timing {
             pack_again_ms: 1000,
             pack_failed_ms: 600_000,
             raft_compact_every: 512,
-            reports_latency: true,
+            reports_times: true,
         }
     }
 }

@@ -105,7 +105,7 @@ pub enum DiskError {
     /// The disk is full.
     #[error(
         "no space on its disk: it needs {needed} bytes and {free} are free ({what}). Free space on the file system of the data \
-         directory: the node continues by itself"
+         directory"
     )]
     NoSpace {
         /// The operation that has failed.

@@ -72,6 +72,28 @@ fn advice_starts_a_node_that_does_not_answer() {
     cluster.finish();
 }
 
+/// (Both were bugs: the cluster seemed to survive its master, and a node that was cut off advised to kill the majority.)
+#[test]
+fn a_broken_network_is_named_and_no_node_is_to_be_killed() {
+    let cluster = Builder::default().lines().prefer(0).start();
+    let ways = [(1, 2), (2, 1), (0, 2), (2, 0)];
+    ways[..2].iter().for_each(|(from, to)| cluster.lines().stall(*from, *to));
+    cluster.type_line(&line(&cluster, 0, "n2 and n3 cannot reach each other")).done();
+    let status = cluster.ctl_on(0, &["status"]).done().json();
+    assert!(
+        status["survives_failures"] == 0 && status["if_master_died"]["winner"].is_null(),
+        "{status}"
+    );
+    assert!(cluster.ctl_on(0, &["what-if", "kill", "n1"]).done().json()["master"].is_null());
+
+    ways[2..].iter().for_each(|(from, to)| cluster.lines().stall(*from, *to));
+    cluster.type_line(&line(&cluster, 2, "n1 does not answer the node that was asked")).done();
+    assert!(!cluster.try_status_of(2).unwrap().next.concat().contains("kill"));
+    ways.iter().for_each(|(from, to)| cluster.lines().resume(*from, *to));
+    cluster.wait_healthy();
+    cluster.finish();
+}
+
 #[test]
 fn advice_resumes_elections_and_commits() {
     let mut cluster = Cluster::start();
@@ -214,6 +236,9 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
             Err("no test fills a disk so that a removed file cannot be restored")
         }
         Advice::FreeSpaceToPack { .. } => Err("the same command as for a full disk"),
+        Advice::ReadLog { .. } => Ok("a_broken_network_is_named_and_no_node_is_to_be_killed"),
+        Advice::CheckClock { .. } => Err("no test has a node with another wall clock"),
+        Advice::ExplainPack { .. } => Err("the same command as while commits wait"),
         Advice::CancelPack => Err("no test makes one node fail during a pack that continues"),
         Advice::VerifyFile { .. } => Err("no test makes a sound disk build a wrong base"),
         Advice::RenewCertificate { .. } => {
@@ -252,6 +277,9 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::GoOnWithMajority { away: "n3".into() },
         Advice::AcceptLoss { name: "n2".into() },
         Advice::Rescue { peer: "host3:3972".into() },
+        Advice::ReadLog { name: "n3".into(), why: why() },
+        Advice::CheckClock { at: at(), ahead_s: 60 },
+        Advice::ExplainPack { why: why() },
         Advice::ReadHistory,
         Advice::Resume,
         Advice::ResumeNode { name: "n3".into() },

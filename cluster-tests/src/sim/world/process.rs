@@ -79,7 +79,7 @@ impl World {
                     .options
                     .compact_every
                     .unwrap_or(Timing::default().raft_compact_every),
-                reports_latency: self.options.maintenance,
+                reports_times: self.options.maintenance,
                 ..Timing::default()
             },
             limits: Limits {

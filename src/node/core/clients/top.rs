@@ -77,7 +77,7 @@ impl Clients {
         let (mean_us, at) = self.sessions.commit_latency_us(cx.now)?;
         cx.setup
             .timing
-            .reports_latency
+            .reports_times
             .then_some(CommitLatency { mean_us, age_ms: cx.now.since_ms(at) })
     }
 }

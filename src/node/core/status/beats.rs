@@ -120,6 +120,9 @@ pub fn on_beat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
     }
     cx.on_view_of_me(from, &beat);
     note_what_it_had(from, &beat, cx);
+    if let Some(report) = &mut beat.report {
+        report.received_wall_us = cx.now.wall_us;
+    }
     let known = cx.peers.health.beat(from).filter(|known| known.boot == beat.boot);
     let newer = known.is_none();
     if let Some(known) = known {
@@ -174,6 +177,9 @@ impl Beats {
                 {
                     report.process = None;
                 }
+            }
+            if let Some(report) = beat.report.as_mut().filter(|_| cx.setup.timing.reports_times) {
+                report.wall_us = cx.now.wall_us;
             }
             cx.send(peer, Kind::Beat(Box::new(beat)));
         }

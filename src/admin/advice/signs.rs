@@ -1,0 +1,72 @@
+//! Advice about signs of trouble that concern no single node's ability to vote.
+
+use super::{Advice, At};
+use crate::admin::model::Status;
+use crate::admin::view::ClusterView;
+use crate::types::NodeId;
+
+/// A heartbeat may have waited for some seconds, which looks like a clock that is behind.
+const CLOCKS_APART_S_MAX: u64 = 30;
+/// A second process of a member that still runs connects more often than this.
+const TWIN_SEEN_S_MAX: f64 = 10.0;
+/// For how long a failed pack is mentioned.
+const FAILED_PACK_US: u64 = 3_600_000_000;
+
+pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
+    let mut given = Vec::new();
+    for [name, other] in status.broken_links.iter().cloned() {
+        let why = format!(
+            "{name} and {other} cannot reach each other: check the network and the firewalls between them"
+        );
+        given.push(Advice::ReadLog { name, why });
+    }
+    for node in status.nodes.iter().filter(|it| it.answering) {
+        if let Some(it) = node
+            .disbelieved
+            .iter()
+            .find(|it| it.kind == "stranger" && it.seconds_ago < TWIN_SEEN_S_MAX)
+        {
+            let why =
+                format!("shows where a second process claims to be {}: stop that one", node.name);
+            given.push(Advice::ReadLog { name: it.seen_by.clone(), why });
+        }
+    }
+    given.extend(wrong_clocks(view));
+    given.extend(failed_pack(view, status));
+    given
+}
+
+/// The median of the clocks counts as right, since the answering node's may be the wrong one.
+fn wrong_clocks(view: &ClusterView) -> Vec<Advice> {
+    let ahead_s = |id: NodeId| {
+        let report = view.fresh_beat(id)?.report();
+        let [sent, received] =
+            [report.wall_us, report.received_wall_us].map(|us| (us / 1_000_000) as i64);
+        (sent != 0 || id == view.own).then_some(sent - received)
+    };
+    let mut clocks: Vec<_> =
+        view.state.members.iter().filter_map(|it| Some((ahead_s(NodeId(it.id))?, it))).collect();
+    clocks.sort_by_key(|(ahead, _)| *ahead);
+    let median = clocks.get(clocks.len() / 2).map_or(0, |(ahead, _)| *ahead);
+    clocks.retain(|(ahead, _)| ahead.abs_diff(median) > CLOCKS_APART_S_MAX);
+    clocks
+        .into_iter()
+        .map(|(ahead, it)| Advice::CheckClock { at: At::new(view, it), ahead_s: ahead - median })
+        .collect()
+}
+
+fn failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
+    let last = view.state.history.iter().rfind(|it| it.what.starts_with("pack "))?;
+    let is_recent = view.now_wall_us.saturating_sub(last.wall_us) < FAILED_PACK_US;
+    let has_failed =
+        last.what == "pack cancel" && last.asked_by == "automatic" && status.pack_again.is_none();
+    (has_failed && is_recent).then(|| Advice::ExplainPack { why: last.why.clone() })
+}
+
+/// Whether a silent node probably runs well: another node hears it, or most nodes are silent.
+pub(super) fn is_only_cut_off(view: &ClusterView, silent: NodeId) -> bool {
+    let voters = view.raft_voters();
+    let is_silent = |id: &&NodeId| view.fresh_beat(**id).is_none() && !view.refused.contains(id);
+    voters.iter().any(|by| view.silent_ms(*by, silent).is_some_and(|ms| ms < view.silence_ms / 2))
+        || 2 * voters.iter().filter(is_silent).count() > voters.len()
+}
