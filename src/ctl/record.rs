@@ -65,7 +65,7 @@ pub(super) fn fetch(node: &Client) -> Result<Vec<u8>, Failure> {
     loop {
         let reply = node.look(Verb::Record(Record { recording, offset: file.len() as u64 }))?;
         if reply.data.is_empty() {
-            return Ok(file);
+            return Ok(crate::recorder::file(&[file.into()]));
         }
         file.extend_from_slice(&reply.data);
         recording = reply.message;

@@ -78,11 +78,7 @@ fn collect(node: &Client, with_data: bool) -> Vec<Part> {
         ("settings.json", json(Verb::ConfigShow(admin::ConfigShow {}))),
         ("configuration.toml", data(Verb::NodeConfig(admin::NodeConfig {}))),
         ("metrics.txt", node.metrics_text().map(String::into_bytes)),
-        (
-            "log.txt",
-            node.log_tail(u32::MAX)
-                .map(|lines| lines.iter().flat_map(|it| format!("{it}\n").into_bytes()).collect()),
-        ),
+        ("log.txt", log(node)),
     ];
     if let Ok(recording) = &recording {
         let mut trace = Vec::new();
@@ -93,4 +89,11 @@ fn collect(node: &Client, with_data: bool) -> Vec<Part> {
         parts.push(("recording.rec", recording));
     }
     parts
+}
+
+/// Without the output of hooks, which may repeat their arguments.
+fn log(node: &Client) -> Result<Vec<u8>, Failure> {
+    let mut lines = node.log_tail(u32::MAX)?;
+    lines.iter_mut().for_each(|line| _ = line.fields.remove("output"));
+    Ok(lines.iter().flat_map(|line| format!("{line}\n").into_bytes()).collect())
 }

@@ -23,7 +23,7 @@ use crate::config::redact::redacted;
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{AdminReply, AdminRequest, Record};
 use crate::proto::control::Process;
-use crate::recorder::{Head, Recorder};
+use crate::recorder::{self, Head, Recorder};
 use crate::types::Now;
 use crate::work::Work;
 
@@ -210,7 +210,7 @@ fn write(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<PathBuf> {
     let _ = std::fs::remove_file(dir.join(format!("{name}.new")));
     let mut file =
         tempfile::Builder::new().prefix(name).rand_bytes(0).suffix(".new").tempfile_in(&dir)?;
-    parts.iter().try_for_each(|part| file.write_all(part))?;
+    file.write_all(&recorder::file(parts))?;
     file.persist(dir.join(name))?;
     Ok(dir.join(name))
 }
@@ -237,7 +237,7 @@ mod tests {
             Input::RaftDone { number: 77, result: Ok(()) },
             &mut Vec::new()
         ));
-        let file = core.recording("test").concat();
+        let file = recorder::file(&core.recording("test"));
         let replay =
             |file: &[u8]| Recording::parse(file.to_vec().into())?.replay(&log, &mut |_| {});
         let done = replay(&file).unwrap();

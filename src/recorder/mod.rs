@@ -9,7 +9,7 @@
 //! A recording is `MAGIC`, and then frames: first a [`Head`], then the segments. A frame is its length (4 bytes, big-endian) and its
 //! content. A segment contains frames: the number of its first step with the state, and then one for each step. That has the time, the
 //! input, the reads, and the checksum (4 bytes, big-endian; 0 if the step has panicked). Values are encoded by postcard, in the layout of
-//! this build's types.
+//! this build's types. The file ends with the CRC32C of all this (4 bytes, big-endian).
 
 mod describe;
 mod disk;
@@ -90,7 +90,7 @@ impl Recorder {
         self.end_step(sum);
     }
 
-    /// The parts of a file with everything that is kept. Nothing is copied. After a panic in a step, this must be called on the same
+    /// The parts of everything that is kept, for [`file()`]. Nothing is copied. After a panic in a step, this must be called on the same
     /// thread, and the recording ends with that step.
     pub fn recording(&mut self, head: &Head) -> Vec<Bytes> {
         self.end_step(PANICKED);
@@ -145,6 +145,13 @@ impl Recorder {
                 self.segments.pop_front().filter(Bytes::is_unique).unwrap_or_default().into();
         }
     }
+}
+
+/// The file that consists of these parts of a recording. This copies them, so it is not for the core's thread.
+pub fn file(parts: &[Bytes]) -> Vec<u8> {
+    let mut file = parts.concat();
+    file.extend(crc32c::crc32c(&file).to_be_bytes());
+    file
 }
 
 fn begin_frame(tape: &mut Tape) -> usize {

@@ -16,13 +16,11 @@ pub enum ReplayError {
     /// It is another kind of file.
     #[error("this is not a flight recording; `packmaster ctl record` makes one")]
     Foreign,
-    /// A frame is incomplete.
-    #[error("the recording is cut short: copy it again")]
-    Short,
+    /// Its checksum is wrong.
+    #[error("the recording is damaged or cut short: copy it again")]
+    Damaged,
     /// A value cannot be decoded.
-    #[error(
-        "the recording is damaged, or from another build: replay it with the binary that made it"
-    )]
+    #[error("the recording is from another build: replay it with the binary that made it")]
     Undecodable,
 }
 
@@ -88,6 +86,11 @@ impl Recording {
         if !file.starts_with(MAGIC) {
             return Err(ReplayError::Foreign);
         }
+        if file.split_off(file.len() - 4).get_u32() != crc32c::crc32c(&file)
+            || file.len() < MAGIC.len()
+        {
+            return Err(ReplayError::Damaged);
+        }
         file.advance(MAGIC.len());
         let (head, mut segments) = (tape::take(&mut frame(&mut file)?)?, Vec::new());
         while !file.is_empty() {
@@ -128,7 +131,7 @@ impl Recording {
 }
 
 fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, Shown), ReplayError> {
-    let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Short)?).get_u32();
+    let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Damaged)?).get_u32();
     let (now, input): (Now, Input) = tape::take(&mut bytes)?;
     let (told, is_routine, mut out) =
         (describe::input(&input), describe::is_routine(&input), Vec::new());
@@ -152,5 +155,5 @@ fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, Shown), ReplayErr
 
 fn frame(bytes: &mut Bytes) -> Result<Bytes, ReplayError> {
     let len = bytes.try_get_u32().ok().map(|len| len as usize).filter(|len| *len <= bytes.len());
-    Ok(bytes.split_to(len.ok_or(ReplayError::Short)?))
+    Ok(bytes.split_to(len.ok_or(ReplayError::Damaged)?))
 }

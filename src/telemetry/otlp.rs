@@ -93,7 +93,9 @@ impl Sender {
             let request =
                 self.client.post(self.endpoint.clone()).header("content-type", "application/json");
             let answer = request.body(self.body(&batch).to_string()).send().await;
-            let result = answer.and_then(reqwest::Response::error_for_status);
+            let result = answer
+                .and_then(reqwest::Response::error_for_status)
+                .map_err(reqwest::Error::without_url);
             match &result {
                 Ok(_) if !worked => info!(log, "traces are exported again"),
                 Err(why) if worked => {

@@ -50,9 +50,18 @@ fn a_real_kill_replays_after_the_ring_has_wrapped_twice() {
     );
     assert!(!typed(&cluster, "packmaster replay --all n2.rec").contains(SECRET));
 
-    // The file ends with the checksum of the last step's actions.
+    // The file ends with the checksum of the last step's actions, and its own.
     let file = cluster.dir().join("n2.rec");
-    damage::flip(&file, fs::metadata(&file).unwrap().len() - 2);
+    damage::flip(&file, fs::metadata(&file).unwrap().len() - 6);
+    assert!(
+        cluster
+            .type_line(&format!("packmaster replay {}", file.display()))
+            .stderr
+            .contains("damaged")
+    );
+    let bytes = fs::read(&file).unwrap();
+    fs::write(&file, packmaster::recorder::file(&[bytes[..bytes.len() - 4].to_vec().into()]))
+        .unwrap();
     let differs = cluster.type_line(&format!("packmaster replay {}", file.display()));
     assert!(differs.code == Some(1) && differs.stdout.contains("differs"), "{differs:?}");
 

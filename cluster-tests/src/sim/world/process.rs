@@ -292,7 +292,7 @@ impl World {
     /// Checks that a recording has everything on which the steps of the core depend.
     pub(super) fn check_replay(&mut self, node: usize) {
         let Some(process) = &mut self.hosts[node].process else { return };
-        let file = process.recorder.recording(&Head::default()).concat();
+        let file = packmaster::recorder::file(&process.recorder.recording(&Head::default()));
         let (log, mut last) = (slog::Logger::root(slog::Discard, slog::o!()), None);
         let recording = Recording::parse(file.into()).expect("a recording can be parsed");
         let done = recording.replay(&log, &mut |step| last = Some((step.input, step.actions)));
