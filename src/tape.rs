@@ -169,6 +169,11 @@ pub mod io_error {
     }
 }
 
+/// For a `Vec<u8>` that may be long: copies it at once, or finds at once that it does not fit.
+pub fn at_once<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_bytes(bytes)
+}
+
 /// A hash that is not finished.
 pub mod hasher {
     use serde::de::Error;

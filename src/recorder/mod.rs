@@ -32,6 +32,8 @@ use crate::types::Now;
 const MAGIC: &[u8; 8] = b"PMFLIGHT";
 /// Least time between the beginnings of two segments.
 const SEGMENT_EVERY_US: u64 = 100_000;
+/// A large state is encoded less often, also if it does not fit. Otherwise that could take all the time of the core.
+const STATE_BYTES_PER_US: u64 = 2;
 /// In place of the checksum of a step that has not ended.
 const PANICKED: u32 = 0;
 
@@ -121,7 +123,6 @@ impl Recorder {
 
     fn begin_segment(&mut self, core: &Core, now: Now) {
         self.end_segment();
-        self.next_segment_us = now.mono_us + SEGMENT_EVERY_US;
         self.spare.clear();
         self.spare.reserve_exact(self.usual_bytes());
         let mut open = Tape::new(std::mem::take(&mut self.spare), self.bytes_max / 4);
@@ -129,6 +130,8 @@ impl Recorder {
         let at = begin_frame(&mut open);
         open.put(&(self.steps, core));
         end_frame(&mut open, at);
+        self.next_segment_us =
+            now.mono_us + SEGMENT_EVERY_US.max(open.bytes.len() as u64 / STATE_BYTES_PER_US);
         match open.is_spoilt {
             true => self.spare = open.bytes,
             false => self.open = Some(open),

@@ -179,6 +179,7 @@ pub fn build(prev: &Chain, meta: &TxMeta, records: &[(Oid, Bytes)]) -> BuiltTx {
 #[derive(Serialize, Deserialize)]
 pub struct Building {
     prev: Chain,
+    #[serde(serialize_with = "crate::tape::at_once")]
     bytes: Vec<u8>,
     chain: ChainSoFar,
     /// The number of the next record, and how many of its bytes are copied already.

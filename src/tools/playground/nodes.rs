@@ -318,9 +318,8 @@ mod tests {
     fn a_port_in_use_is_named_with_the_remedy() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
-        // Uses the occupied port as some node's peer port or, near the upper end, as its Durus port.
-        let base = if port > 3072 { port - 1000 } else { port };
-        let why = plan(Path::new("/home"), base.min(63000)).check_ports().unwrap_err().to_string();
+        // It must be the first one that is checked, since other tests may use the neighbours.
+        let why = plan(Path::new("/home"), port).check_ports().unwrap_err().to_string();
         assert!(why.contains(&port.to_string()) && why.contains("--port-base"), "{why}");
     }
 

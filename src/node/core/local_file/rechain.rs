@@ -16,6 +16,7 @@ pub struct Long {
     from: Tip,
     len: usize,
     /// What was read so far.
+    #[serde(serialize_with = "crate::tape::at_once")]
     bytes: Vec<u8>,
     /// The old chain proves that the right bytes were read. The new chain is for the next file.
     old: ChainSoFar,
