@@ -175,6 +175,13 @@ pub enum Advice {
         /// In seconds; negative if it is behind.
         ahead_s: i64,
     },
+    /// Its disk works, but slowly.
+    MeasureDisk {
+        /// The node that this is about.
+        at: At,
+        /// How long an append waits for it.
+        ms: u64,
+    },
     /// The last pack has failed.
     ExplainPack {
         /// The reason in the history.
@@ -255,6 +262,7 @@ impl Advice {
             }
             Advice::Rescue { peer } => format!("packmaster ctl rescue show {}", quoted(peer)),
             Advice::ReadLog { name, .. } => format!("packmaster ctl log {}", quoted(name)),
+            Advice::MeasureDisk { .. } => "vmstat 1 5".to_owned(),
             Advice::CheckClock { .. } => "date -u".to_owned(),
             Advice::ReadHistory | Advice::ExplainPack { .. } => "packmaster ctl history".to_owned(),
             Advice::Resume => "packmaster ctl resume".to_owned(),
@@ -339,6 +347,10 @@ impl Advice {
                  on it: set it right"
             ),
             Advice::ExplainPack { why } => format!("the last pack has failed: {why}"),
+            Advice::MeasureDisk { at, ms } => format!(
+                "{at}'s disk is slow: a write waits about {ms} ms. If the columns bi or bo are high, find what else uses the disk, \
+                 or set pack.rate; otherwise look for errors in dmesg"
+            ),
             Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),
             Advice::ResumeNode { name } => format!("lets automatic elections replace or choose {name}"),

@@ -29,6 +29,9 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
     for node in &status.nodes {
         line.push_str(&disbelieved(node));
     }
+    for (member, _) in view.slow_disks() {
+        line.push_str(&format!(" The disk of {} is slow.", member.name));
+    }
     line.push_str(&different(status));
     line
 }

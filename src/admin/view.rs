@@ -61,6 +61,14 @@ impl ClusterView {
             .collect()
     }
 
+    /// The members that report a slow disk, and how many milliseconds an append waits for it.
+    pub(super) fn slow_disks(&self) -> impl Iterator<Item = (&Member, u64)> {
+        self.state.members.iter().filter_map(|it| {
+            let ms = self.fresh_beat(NodeId(it.id))?.report().slow_disk_ms;
+            (ms > 0).then_some((it, ms))
+        })
+    }
+
     /// None if the replicated state has no such member.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.state.members.iter().find(|member| member.id == id.0)

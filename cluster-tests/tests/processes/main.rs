@@ -12,6 +12,7 @@ mod durability;
 mod garbage_input;
 mod hooks;
 mod host_socket;
+mod incidents;
 mod late_commands;
 mod listeners;
 mod maintenance;

@@ -31,6 +31,9 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
             given.push(Advice::ReadLog { name: it.seen_by.clone(), why });
         }
     }
+    given.extend(
+        view.slow_disks().map(|(it, ms)| Advice::MeasureDisk { at: At::new(view, it), ms }),
+    );
     given.extend(wrong_clocks(view));
     given.extend(failed_pack(view, status));
     given

@@ -159,12 +159,17 @@ impl Context {
 
     /// The disk has finished a task, or failed. None: it belongs to nobody.
     pub(super) fn end_task(&mut self, task: u64) -> Option<Purpose> {
-        self.own.tasks.end(task, self.now)
+        self.own.tasks.end(task, self.now, self.setup.timing.disk_bytes_per_s_min)
     }
 
     /// Whether the disk still works on a task with such a purpose.
     pub(super) fn has_task(&self, is_it: impl Fn(&Purpose) -> bool) -> bool {
         self.own.tasks.has(is_it)
+    }
+
+    /// How long appends take, if that is worth a report.
+    pub(super) fn slow_disk_ms(&self) -> Option<u64> {
+        self.own.tasks.slow_ms(self.now).filter(|_| self.setup.timing.reports_times)
     }
 
     /// For how long the disk has been too slow.

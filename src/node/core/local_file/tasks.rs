@@ -14,6 +14,11 @@ use crate::shelf::ParsedTx;
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, Generation, Now, Tip};
 
+/// A disk is slow if most sampled appends wait this long. The alert `PackmasterSlowDisk` has the same limit.
+const SLOW_MS: u64 = 100;
+/// Older samples say nothing about the disk.
+const SAMPLE_AGE_MS_MAX: u64 = 60_000;
+
 /// Why a task was started.
 #[derive(Serialize, Deserialize)]
 pub enum Purpose {
@@ -83,6 +88,10 @@ pub struct Tasks {
     bytes: u64,
     /// When the last task ended. The next one has waited until then.
     ended: Now,
+    /// How long some of the last appends took, in milliseconds. They do not overlap, so one slow sync is in only one of them.
+    samples_ms: [u64; 5],
+    /// When the newest of them ended.
+    sampled: Now,
 }
 
 impl Tasks {
@@ -116,11 +125,25 @@ impl Tasks {
     }
 
     /// Returns why the task was started; None if there is no such task.
-    pub fn end(&mut self, task: u64, now: Now) -> Option<Purpose> {
+    pub fn end(&mut self, task: u64, now: Now, bytes_per_s_min: u64) -> Option<Purpose> {
         let task = self.under_way.remove(&task)?;
         self.ended = now;
+        if task.bytes > 0 && task.since.mono_us >= self.sampled.mono_us {
+            let bytes_ms = self.bytes * 1000 / bytes_per_s_min.max(1);
+            self.samples_ms.rotate_right(1);
+            self.samples_ms[0] = now.since_ms(task.since).saturating_sub(bytes_ms);
+            self.sampled = now;
+        }
         self.bytes -= task.bytes;
         Some(task.purpose)
+    }
+
+    /// The median time of recent appends, if the disk is slow. Only the status uses it.
+    pub fn slow_ms(&self, now: Now) -> Option<u64> {
+        let mut samples = self.samples_ms;
+        samples.sort_unstable();
+        let median = samples[samples.len() / 2];
+        (median >= SLOW_MS && now.since_ms(self.sampled) < SAMPLE_AGE_MS_MAX).then_some(median)
     }
 }
 
@@ -227,8 +250,24 @@ mod tests {
         // The time of the second task begins when the first one has ended.
         let short = DiskTask::Remove { names: Vec::new() };
         tasks.begin(Purpose::Housekeeping, &short, at(100));
-        tasks.end(task, at(5000));
+        tasks.end(task, at(5000), 1000);
         assert_eq!(tasks.late_ms(at(5000), 1000), 0);
         assert_eq!(tasks.late_ms(at(7000), 1000), 2000);
+    }
+
+    #[test]
+    fn one_slow_sync_does_not_make_a_slow_disk() {
+        let at = |ms: u64| Now { mono_us: ms * 1000, wall_us: 0 };
+        let file = MemDisk::default().create("current").unwrap();
+        let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 10].into() };
+        let mut tasks = Tasks::default();
+        let slow = [0, 1000, 2000].map(|ms| {
+            for task in [(); 8].map(|()| tasks.begin(Purpose::Housekeeping, &append, at(ms))) {
+                tasks.end(task, at(ms + 300), 1 << 20);
+            }
+            tasks.slow_ms(at(ms + 300))
+        });
+        assert_eq!(slow, [None, None, Some(300)]);
+        assert_eq!(tasks.slow_ms(at(2300 + SAMPLE_AGE_MS_MAX)), None);
     }
 }

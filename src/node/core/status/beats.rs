@@ -234,6 +234,7 @@ pub fn report(cx: &Context) -> NodeReport {
         verified_seq: cx.file.verified.0.0,
         verified_wall_us: cx.file.verified.1,
         fetched_bytes: cx.file.fetched_bytes,
+        slow_disk_ms: cx.slow_disk_ms().unwrap_or(0),
         disbeliefs: told_disbeliefs(cx),
         keep_generations: u64::from(cx.setup.keep_generations),
         version: cx.setup.version.clone(),

@@ -1,0 +1,41 @@
+//! Incidents in which a new operator was misled. `--nocapture` shows what the operator sees now.
+
+use cluster_tests::client::{Client, record};
+use cluster_tests::cluster::{Builder, Cluster};
+
+fn connect(cluster: &Cluster, node: usize) -> Client {
+    Client::connect(cluster.nodes[node].durus).unwrap()
+}
+
+fn store(client: &mut Client, data: &[u8]) {
+    client.commit(&[(0, record(0, data, &[]))]).unwrap();
+}
+
+/// `ctl status` of the first node.
+fn screen(cluster: &Cluster) -> String {
+    let line = format!("packmaster ctl status --node {}", cluster.nodes[0].peer);
+    let screen = cluster.type_line(&line).done().stdout;
+    println!("{screen}");
+    screen
+}
+
+/// The advice of the first node that contains `says`, if there is one now.
+fn advice_now(cluster: &Cluster, says: &str) -> Option<String> {
+    cluster.try_status_of(0).unwrap().next.into_iter().find(|line| line.contains(says))
+}
+
+#[test]
+fn a_slow_disk_is_named() {
+    let cluster = Builder::default().slow_disks().prefer(0).start();
+    let mut client = connect(&cluster, 0);
+    for (ms, is_named) in [(200, true), (0, false)] {
+        cluster.nodes[2].slow_disk().set_ms(ms);
+        cluster.wait_for("the advice to follow the disk", 60, |cluster| {
+            store(&mut client, b"a write");
+            (advice_now(cluster, "n3's disk is slow").is_some() == is_named).then_some(())
+        });
+        cluster.wait_healthy();
+        screen(&cluster);
+    }
+    cluster.finish();
+}
