@@ -146,6 +146,7 @@ def bad_clients(play, prometheus):
                 rival.commit()
 
     prometheus.expect('Conflicts', meanwhile=compete)
+    wait_for('advice on the page', lambda: compete() or 'ended in a conflict' in get(play.url('n2')))
 
 
 def neglect(play, prometheus):

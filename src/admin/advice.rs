@@ -182,6 +182,11 @@ pub enum Advice {
         /// How long an append waits for it.
         ms: u64,
     },
+    /// Clients have to repeat many of their transactions.
+    FindConflicts {
+        /// The share of recent transactions that have ended in a conflict.
+        percent: u64,
+    },
     /// The last pack has failed.
     ExplainPack {
         /// The reason in the history.
@@ -263,6 +268,7 @@ impl Advice {
             Advice::Rescue { peer } => format!("packmaster ctl rescue show {}", quoted(peer)),
             Advice::ReadLog { name, .. } => format!("packmaster ctl log {}", quoted(name)),
             Advice::MeasureDisk { .. } => "vmstat 1 5".to_owned(),
+            Advice::FindConflicts { .. } => "packmaster ctl top".to_owned(),
             Advice::CheckClock { .. } => "date -u".to_owned(),
             Advice::ReadHistory | Advice::ExplainPack { .. } => "packmaster ctl history".to_owned(),
             Advice::Resume => "packmaster ctl resume".to_owned(),
@@ -350,6 +356,9 @@ impl Advice {
             Advice::MeasureDisk { at, ms } => format!(
                 "{at}'s disk is slow: a write waits about {ms} ms. If the columns bi or bo are high, find what else uses the disk, \
                  or set pack.rate; otherwise look for errors in dmesg"
+            ),
+            Advice::FindConflicts { percent } => format!(
+                "{percent} % of recent transactions ended in a conflict: shows the objects that clients compete for"
             ),
             Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),

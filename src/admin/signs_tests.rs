@@ -29,3 +29,15 @@ fn a_failed_pack_is_named_and_a_cancelled_one_is_not() {
         assert_eq!(status(&view).next.len(), lines);
     }
 }
+
+#[test]
+fn conflicts_are_named_only_if_they_are_many_and_frequent() {
+    for (outcomes, lines) in
+        [((100, 100), 1), ((0, 10), 0), ((5000, 100), 0), ((u64::MAX, u64::MAX), 1)]
+    {
+        let mut view = cluster(3);
+        let report = edit(&mut view, 3).report_mut();
+        (report.recent_commits, report.recent_conflicts) = outcomes;
+        assert_eq!(status(&view).next.len(), lines, "{outcomes:?}");
+    }
+}

@@ -21,6 +21,8 @@ const CLIENTS_MAX: usize = 8192;
 const OIDS_MAX: usize = 256;
 /// The latency is the mean over this time.
 const LATENCY_WINDOW_MS: u64 = 1000;
+/// Outcomes are counted in periods of this length.
+const OUTCOMES_PERIOD_US: u64 = 5_000_000;
 
 /// Finds the most frequent objects in bounded memory (Misra and Gries). A count is too low by at most the sum of all counts divided
 /// by `OBJECTS_MAX`.
@@ -160,7 +162,37 @@ impl Latency {
     }
 }
 
+/// How the transactions of one period have ended.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Period {
+    number: u64,
+    pub commits: u64,
+    pub conflicts: u64,
+}
+
+/// The present period and the one before it. These are always counted.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Outcomes([Period; 2]);
+
+impl Outcomes {
+    pub(super) fn at(&mut self, now: Now) -> &mut Period {
+        let number = now.mono_us / OUTCOMES_PERIOD_US;
+        let period = &mut self.0[(number % 2) as usize];
+        if period.number != number {
+            *period = Period { number, ..Period::default() };
+        }
+        period
+    }
+}
+
 impl Sessions {
+    /// The numbers of commits and of conflicts in the last one to two periods.
+    pub fn recent_outcomes(&self, now: Now) -> (u64, u64) {
+        let present = now.mono_us / OUTCOMES_PERIOD_US;
+        let recent = self.outcomes.0.iter().filter(|it| it.number + 1 >= present);
+        recent.fold((0, 0), |sum, it| (sum.0 + it.commits, sum.1 + it.conflicts))
+    }
+
     /// Begins to count.
     pub fn begin_count(&mut self) {
         self.activity = Some(Box::default());
@@ -211,6 +243,8 @@ mod tests {
         let counted = node.sessions.end_count();
         assert_eq!([1, 5, 2, 6].map(|oid| counted.conflicts.of(Oid(oid))), [1, 1, 1, 0]);
         assert_eq!([A, B].map(|conn| counted.clients[&conn].conflicts), [2, 1]);
+        let at = |mono_us| node.sessions.recent_outcomes(Now { mono_us, wall_us: 0 });
+        assert_eq!([0, u64::MAX].map(at), [(0, 3), (0, 0)]);
     }
 
     #[test]

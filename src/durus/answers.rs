@@ -142,6 +142,7 @@ impl Sessions {
             Some(Waiting::Commit(commit)) => {
                 session.pool.stored(&commit.records);
                 self.latency.add(session.waiting_since, now);
+                self.outcomes.at(now).commits += 1;
                 if let Some(activity) = &mut self.activity {
                     activity.on_stored(conn, &commit.records, commit.bytes);
                 }
@@ -266,6 +267,7 @@ impl Sessions {
         if let Some(activity) = &mut self.activity {
             activity.on_refused(conn);
         }
+        self.outcomes.at(now).conflicts += 1;
         self.settle(conn, commit, wire::INVALID, now, out);
         self.judge_revoked(conn, out);
         self.go_on(conn, Ok(()), now, view, out);

@@ -434,6 +434,7 @@ impl Sessions {
             session.invalid.forget_ahead(conn, &self.log);
             self.release(conn, out);
             milestones::conflict(CommitId::NONE, Conflict::Aborted);
+            self.outcomes.at(now).conflicts += 1;
             return Ok(());
         }
         let records = Arc::new(wire::split_records(&data, &self.limits)?);

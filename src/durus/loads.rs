@@ -37,6 +37,7 @@ impl Sessions {
         let loaded = load(session, &self.log, conn, &oids, &self.limits, view)?;
         let (done, waits_for_disk) = match loaded {
             Loaded::Answers(answers, done) => {
+                self.outcomes.at(now).conflicts += u64::from(answers.has_conflict);
                 answers.send(conn, out);
                 (done, false)
             }
@@ -120,6 +121,7 @@ struct Answers {
     pieces: Vec<Bytes>,
     /// The last piece, still being written.
     last: BytesMut,
+    has_conflict: bool,
 }
 
 impl Answers {
@@ -137,6 +139,7 @@ impl Answers {
     fn miss(&mut self, status: u8) {
         if status == wire::INVALID {
             milestones::conflict(CommitId::NONE, Conflict::StaleLoad);
+            self.has_conflict = true;
         }
         self.last.extend_from_slice(&[status]);
     }

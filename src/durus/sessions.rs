@@ -39,7 +39,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::activity::{Activity, Latency};
+use super::activity::{Activity, Latency, Outcomes};
 use super::close::{Access, CloseReason, Limits};
 use super::invalidations::ChangeLog;
 use super::node::SessionAction;
@@ -96,6 +96,7 @@ pub struct Sessions {
     /// Only while an administrator asks.
     pub(super) activity: Option<Box<Activity>>,
     pub(super) latency: Latency,
+    pub(super) outcomes: Outcomes,
 }
 
 impl Sessions {
@@ -130,6 +131,7 @@ impl Sessions {
             held_bytes: 0,
             activity: None,
             latency: Latency::default(),
+            outcomes: Outcomes::default(),
         }
     }
 

@@ -32,7 +32,7 @@ pub struct Timing {
     pub pack_failed_ms: u64,
     /// The state is saved as a snapshot after this many applied Raft entries.
     pub raft_compact_every: u64,
-    /// Whether heartbeats carry the clock and the latency of commits. It changes their length, and with that the runs of simulated seeds.
+    /// Whether heartbeats carry the clock, latencies and recent counts. It changes their length, and with that the runs of simulated seeds.
     pub reports_times: bool,
 }
 

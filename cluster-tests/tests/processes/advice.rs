@@ -241,6 +241,7 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         Advice::ExplainPack { .. } => Err("the same command as while commits wait"),
         Advice::CancelPack => Err("no test makes one node fail during a pack that continues"),
         Advice::MeasureDisk { .. } => Err("vmstat is not installed on every machine"),
+        Advice::FindConflicts { .. } => Ok("incidents.rs, a_storm_of_conflicts_points_at_ctl_top"),
         Advice::VerifyFile { .. } => Err("no test makes a sound disk build a wrong base"),
         Advice::RenewCertificate { .. } => {
             Ok("security.rs, an_expired_member_keeps_its_connections")
@@ -282,6 +283,7 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::CheckClock { at: at(), ahead_s: 60 },
         Advice::ExplainPack { why: why() },
         Advice::MeasureDisk { at: at(), ms: 300 },
+        Advice::FindConflicts { percent: 80 },
         Advice::ReadHistory,
         Advice::Resume,
         Advice::ResumeNode { name: "n3".into() },

@@ -39,3 +39,21 @@ fn a_slow_disk_is_named() {
     }
     cluster.finish();
 }
+
+#[test]
+fn a_storm_of_conflicts_points_at_ctl_top() {
+    let cluster = Cluster::start();
+    let mut winner = connect(&cluster, 1);
+    let mut losers = [(); 20].map(|()| connect(&cluster, 1));
+    let top = cluster.wait_for("the advice", 60, |cluster| {
+        store(&mut winner, b"mine");
+        for loser in &mut losers {
+            loser.load(0).unwrap();
+            loser.sync().unwrap();
+        }
+        advice_now(cluster, "ended in a conflict")
+    });
+    screen(&cluster);
+    cluster.type_line(&top).done();
+    cluster.finish();
+}

@@ -11,6 +11,9 @@ const CLOCKS_APART_S_MAX: u64 = 30;
 const TWIN_SEEN_S_MAX: f64 = 10.0;
 /// For how long a failed pack is mentioned.
 const FAILED_PACK_US: u64 = 3_600_000_000;
+/// Conflicts are mentioned if there were this many recently, and they are this share of all transactions.
+const CONFLICTS_MIN: u128 = 50;
+const CONFLICTS_PERCENT_MIN: u64 = 25;
 
 pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
     let mut given = Vec::new();
@@ -34,9 +37,21 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
     given.extend(
         view.slow_disks().map(|(it, ms)| Advice::MeasureDisk { at: At::new(view, it), ms }),
     );
+    given.extend(many_conflicts(view));
     given.extend(wrong_clocks(view));
     given.extend(failed_pack(view, status));
     given
+}
+
+fn many_conflicts(view: &ClusterView) -> Option<Advice> {
+    let (mut commits, mut conflicts) = (0, 0);
+    for beat in view.state.members.iter().filter_map(|it| view.fresh_beat(NodeId(it.id))) {
+        commits += u128::from(beat.report().recent_commits);
+        conflicts += u128::from(beat.report().recent_conflicts);
+    }
+    let percent = (100 * conflicts).checked_div(commits + conflicts)? as u64;
+    (conflicts >= CONFLICTS_MIN && percent >= CONFLICTS_PERCENT_MIN)
+        .then_some(Advice::FindConflicts { percent })
 }
 
 /// The median of the clocks counts as right, since the answering node's may be the wrong one.

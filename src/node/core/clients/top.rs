@@ -72,6 +72,11 @@ impl Clients {
         }
     }
 
+    /// The numbers of recent commits and conflicts, for this node's report.
+    pub fn recent_outcomes(&self, cx: &Context) -> (u64, u64) {
+        if cx.setup.timing.reports_times { self.sessions.recent_outcomes(cx.now) } else { (0, 0) }
+    }
+
     /// For this node's report.
     pub fn commit_latency(&self, cx: &Context) -> Option<CommitLatency> {
         let (mean_us, at) = self.sessions.commit_latency_us(cx.now)?;
