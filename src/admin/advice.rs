@@ -19,7 +19,7 @@ mod signs;
 
 pub use commands::begin_anew;
 pub(super) use lost::has_successor;
-use lost::{accept_loss, others_suffice, rescue};
+use lost::{accept_loss, others_suffice, repair_from_backup, rescue};
 
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]
@@ -187,6 +187,11 @@ pub enum Advice {
         /// The share of recent transactions that have ended in a conflict.
         percent: u64,
     },
+    /// The same block is damaged on all nodes, so none can repair it.
+    RepairFromBackup {
+        /// The node whose file is to be repaired. The others then fetch the block from it.
+        at: At,
+    },
     /// The last pack has failed.
     ExplainPack {
         /// The reason in the history.
@@ -269,6 +274,10 @@ impl Advice {
             Advice::ReadLog { name, .. } => format!("packmaster ctl log {}", quoted(name)),
             Advice::MeasureDisk { .. } => "vmstat 1 5".to_owned(),
             Advice::FindConflicts { .. } => "packmaster ctl top".to_owned(),
+            Advice::RepairFromBackup { at } => {
+                let dir = at.data_dir().unwrap_or_else(|| ".".to_owned());
+                format!("packmaster shelf repair {dir}/current.durus --from BACKUP")
+            }
             Advice::CheckClock { .. } => "date -u".to_owned(),
             Advice::ReadHistory | Advice::ExplainPack { .. } => "packmaster ctl history".to_owned(),
             Advice::Resume => "packmaster ctl resume".to_owned(),
@@ -360,6 +369,12 @@ impl Advice {
             Advice::FindConflicts { percent } => format!(
                 "{percent} % of recent transactions ended in a conflict: shows the objects that clients compete for"
             ),
+            Advice::RepairFromBackup { at } => format!(
+                "{at} must be stopped for this, and no other node: `{}`. BACKUP is a backup or replica made since the last pack \
+                 (without one, see \"Damaged files\" in OPERATING.md). Then start the node, and the others repair themselves: `{}`",
+                at.stop(),
+                at.start()
+            ),
             Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),
             Advice::ResumeNode { name } => format!("lets automatic elections replace or choose {name}"),
@@ -388,6 +403,10 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     let nodes = view.state.members.iter().zip(&status.nodes);
     let mut given: Vec<Advice> =
         nodes.filter_map(|(member, node)| for_node(view, member, node)).collect();
+    if let Some(repair) = repair_from_backup(view) {
+        given.retain(|it| !matches!(it, Advice::LookAtKernelLog { .. }));
+        given.insert(0, repair);
+    }
     if !status.durability_now.waits_for.is_empty() {
         given.push(Advice::GoOnWithMajority { away: status.durability_now.awaited() });
     }

@@ -259,7 +259,8 @@ fn scrubs(status: &Status) -> String {
     if !repaired.is_empty() {
         out.push_str(&format!("repaired {}\n", repaired.join(" · ")));
     }
-    for node in known {
+    // The advice describes unrepaired blocks.
+    for node in known.filter(|node| node.rot.unrepaired.is_empty()) {
         if let Some(found) = node.scrub.as_ref().and_then(|scrub| scrub.found.as_deref()) {
             out.push_str(&format!("!!      {}: {found}\n", node.name));
         }

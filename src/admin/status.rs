@@ -328,10 +328,8 @@ fn state(view: &ClusterView, id: NodeId) -> String {
     if beat.leaving {
         return "stopping".to_owned();
     }
-    if let Some(bad) =
-        beat.rot.as_ref().and_then(|found| rot(view, found).unrepaired.into_iter().next())
-    {
-        return format!("damaged: {}", bad.text());
+    if let Some(bad) = beat.rot.as_ref().and_then(|found| found.bad.first()) {
+        return format!("damaged: {} block{}", bad.blocks, if bad.blocks == 1 { "" } else { "s" });
     }
     if !beat.report().state.is_empty() {
         return beat.report().state.clone();

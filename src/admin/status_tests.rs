@@ -476,7 +476,8 @@ fn unrepaired_damage_is_shown_and_excludes_the_node_from_elections() {
     let node = found.node("n2").unwrap();
     let text = "the block at offset 12288 of generation 2 does not match; waiting for n1, n3 (n1: no answer for 2000 \
                 ms)";
-    assert_eq!(node.state, format!("damaged: {text}"));
+    assert_eq!(node.state, "damaged: 1 block");
+    assert!(found.next[0].ends_with(text));
     assert!(!node.eligible && node.why_not.as_deref().unwrap().starts_with("its file is damaged"));
     assert_eq!((node.rot.found_blocks, node.rot.repaired_blocks), (3, 2));
     assert!(found.next.iter().any(|it| it.starts_with("dmesg  # on host2: n2's file is damaged")));

@@ -127,7 +127,13 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
         }
         Shortfall::Paused => "automatic failover is off".to_owned(),
     };
-    safety::shortfalls(view).iter().map(text).collect::<Vec<String>>().join(" and ")
+    let common =
+        view.common_damage().map(|at| format!("the block at offset {at} is damaged on every node"));
+    let mut others = safety::shortfalls(view);
+    others.retain(|it| {
+        common.is_none() || !matches!(it, Shortfall::Damaged { .. } | Shortfall::Scrub { .. })
+    });
+    common.into_iter().chain(others.iter().map(text)).collect::<Vec<String>>().join(" and ")
 }
 
 /// At most half of the nodes are free of unrepaired damage, so there may be blocks that no node has intact.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::policy::quorums;
+use crate::policy::{eligible, quorums};
 use crate::proto::control::{Beat, ControlState, Elect, Member};
 use crate::types::NodeId;
 
@@ -67,6 +67,16 @@ impl ClusterView {
             let ms = self.fresh_beat(NodeId(it.id))?.report().slow_disk_ms;
             (ms > 0).then_some((it, ms))
         })
+    }
+
+    /// The offset of a block that is damaged in the current files of all nodes, as they last reported.
+    pub(super) fn common_damage(&self) -> Option<u64> {
+        let mut places = self.data_members().map(|it| {
+            let bad = eligible::damage(self.beat(NodeId(it.id))?)?;
+            Some((bad.generation, bad.offset))
+        });
+        let first = places.next()??;
+        places.all(|it| it == Some(first)).then_some(first.1)
     }
 
     /// None if the replicated state has no such member.

@@ -44,10 +44,8 @@ pub enum Ineligible {
     Recovering(String),
     #[error("it is quarantined: {0}")]
     Quarantined(String),
-    #[error(
-        "its file is damaged: {blocks} blocks from offset {offset} on are not repaired ({why})"
-    )]
-    Damaged { blocks: u64, offset: u64, why: String },
+    #[error("its file is damaged: {blocks} blocks from offset {offset} on are not repaired")]
+    Damaged { blocks: u64, offset: u64 },
     #[error("it is shutting down")]
     Leaving,
     #[error("it is failing: {0}")]
@@ -120,8 +118,8 @@ pub fn electable(member: &Member, beat: &Beat, state: &ControlState) -> Result<(
     if let Some(bad) = damage(beat)
         && state.members.len() > 1
     {
-        let BadBlocks { blocks, offset, ref why, .. } = *bad;
-        return Err(Ineligible::Damaged { blocks, offset, why: why.clone() });
+        let BadBlocks { blocks, offset, .. } = *bad;
+        return Err(Ineligible::Damaged { blocks, offset });
     }
     if beat.leaving {
         return Err(Ineligible::Leaving);

@@ -59,7 +59,7 @@ pub(crate) use open::Opening;
 pub use prefetch::{Prefetch, Prefetched};
 pub use reader::Reader;
 pub(crate) use reader::hash_before;
-pub use repair::{Repaired, repair, turned_bit};
+pub use repair::{Repaired, repair, repair_uncut, turned_bit};
 pub use scan::{End, Found, PREFIX, Progress, Reached, Scan, trailing_zeros};
 pub use scan::{Hashing, Torn};
 pub use store::{Opened, Shelf};

@@ -59,6 +59,24 @@ pub fn repair(
     name: &str,
     copy: Option<&Arc<dyn DiskFile>>,
 ) -> Result<Repaired, ShelfError> {
+    repair_with(disk, name, copy, true)
+}
+
+/// The same for the file of a stopped node. A torn end stays, because only the node can tell whether it was acknowledged.
+pub fn repair_uncut(
+    disk: &dyn Disk,
+    name: &str,
+    copy: Option<&Arc<dyn DiskFile>>,
+) -> Result<Repaired, ShelfError> {
+    repair_with(disk, name, copy, false)
+}
+
+fn repair_with(
+    disk: &dyn Disk,
+    name: &str,
+    copy: Option<&Arc<dyn DiskFile>>,
+    may_cut: bool,
+) -> Result<Repaired, ShelfError> {
     let file = disk.open(name)?;
     make_durable(disk, &*file, name)?;
     let mut repaired = Repaired::default();
@@ -93,7 +111,7 @@ pub fn repair(
                 }
                 write(disk, &file, name, &right, &mut repaired.kept)?;
             }
-            (None, Ok(End { torn: Some(torn), .. })) => {
+            (None, Ok(End { torn: Some(torn), .. })) if may_cut => {
                 let keep_as = free_name(disk, &format!("{name}.torn-{}", torn.offset))?;
                 Shelf::cut_torn(disk, name, &torn, &keep_as)?;
                 repaired.kept.push(keep_as);

@@ -242,6 +242,9 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         Advice::CancelPack => Err("no test makes one node fail during a pack that continues"),
         Advice::MeasureDisk { .. } => Err("vmstat is not installed on every machine"),
         Advice::FindConflicts { .. } => Ok("incidents.rs, a_storm_of_conflicts_points_at_ctl_top"),
+        Advice::RepairFromBackup { .. } => {
+            Ok("incidents.rs, the_same_damage_on_all_nodes_is_repaired_from_a_backup")
+        }
         Advice::VerifyFile { .. } => Err("no test makes a sound disk build a wrong base"),
         Advice::RenewCertificate { .. } => {
             Ok("security.rs, an_expired_member_keeps_its_connections")
@@ -284,6 +287,7 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::ExplainPack { why: why() },
         Advice::MeasureDisk { at: at(), ms: 300 },
         Advice::FindConflicts { percent: 80 },
+        Advice::RepairFromBackup { at: at() },
         Advice::ReadHistory,
         Advice::Resume,
         Advice::ResumeNode { name: "n3".into() },

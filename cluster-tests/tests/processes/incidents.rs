@@ -1,7 +1,8 @@
 //! Incidents in which a new operator was misled. `--nocapture` shows what the operator sees now.
 
-use cluster_tests::client::{Client, record};
+use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::damage::{self, BLOCK};
 
 fn connect(cluster: &Cluster, node: usize) -> Client {
     Client::connect(cluster.nodes[node].durus).unwrap()
@@ -56,4 +57,41 @@ fn a_storm_of_conflicts_points_at_ctl_top() {
     screen(&cluster);
     cluster.type_line(&top).done();
     cluster.finish();
+}
+
+#[test]
+fn the_same_damage_on_all_nodes_is_repaired_from_a_backup() {
+    for is_in_base in [false, true] {
+        let mut cluster = Builder::default().prefer(0).start();
+        store(&mut connect(&cluster, 0), &[7; 50_000]);
+        if is_in_base {
+            cluster.ctl(&["pack", "--wait"]).done();
+        }
+        cluster.wait_level();
+        let backup = cluster.dir().join("backup.durus").display().to_string();
+        cluster.ctl_on(cluster.master(), &["backup", &backup]).done();
+        store(&mut connect(&cluster, 0), b"after the backup");
+        cluster.wait_level();
+        cluster.nodes.iter().for_each(|node| damage::flip(&node.file(), 5 * BLOCK));
+        cluster.ctl(&["verify"]).done();
+
+        let line = cluster.advice(0, "shelf repair");
+        let shown = screen(&cluster);
+        assert!(shown.lines().count() < 50 && !shown.contains("next    dmesg"));
+        let repair = line.replace("BACKUP", &backup);
+        assert!(cluster.type_line(&repair).stderr.contains("stop the node first"));
+        let node = (0..3).find(|i| line.contains(&format!("n{} must be stopped", i + 1))).unwrap();
+        let [_, stop, _, start, _] = line.split('`').collect::<Vec<_>>()[..] else {
+            panic!("{line}")
+        };
+        cluster.type_line(stop).done();
+        cluster.wait_ended(node, 20);
+        cluster.type_line(&repair).done();
+        cluster.launch_typed(node, start);
+        cluster.wait_healthy();
+        cluster.ctl(&["verify", "--wait"]).done();
+        let newest = Loaded::Record(record(0, b"after the backup", &[]));
+        assert_eq!(connect(&cluster, node).load(0).unwrap(), newest);
+        cluster.finish();
+    }
 }

@@ -1,6 +1,6 @@
-//! Advice for a cluster that has lost disks or votes.
+//! Advice for a cluster that has lost disks, blocks or votes.
 
-use super::Advice;
+use super::{Advice, At};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
 use crate::policy::quorums::{self, Voters};
@@ -53,4 +53,12 @@ pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice>
         |it: &NodeStatus| it.answering && (it.tip_epoch, it.seq) > (dropped.tip_epoch, dropped.seq);
     (is_possible && !status.nodes.iter().any(has_more))
         .then(|| Advice::AcceptLoss { name: dropped.name.clone() })
+}
+
+/// Prefers a node that is stopped already, and then a slave.
+pub(super) fn repair_from_backup(view: &ClusterView) -> Option<Advice> {
+    view.common_damage()?;
+    let cost = |id| (view.fresh_beat(id).is_some(), view.open_master() == Some(id));
+    let member = view.data_members().min_by_key(|it| cost(NodeId(it.id)))?;
+    Some(Advice::RepairFromBackup { at: At::new(view, member) })
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail};
 
 use crate::admin::shell::quoted;
 use crate::disk::posix::PosixDisk;
@@ -23,11 +23,14 @@ pub fn repair(args: &Args) -> Result<()> {
     let (dir, name) = place(&args.file)?;
     let shown = args.file.display();
     let disk = PosixDisk::new(dir);
-    if disk.read_link(CURRENT)?.is_some() {
+    let is_of_node = disk.read_link(CURRENT)?.is_some();
+    if is_of_node && args.from.is_none() {
         bail!(
-            "{shown} is in the data directory of a node, which repairs it from the other nodes: start the node"
+            "{shown} is in the data directory of a node, which repairs it from the other nodes: start the node. If all nodes \
+             have the same damage, stop this one, and add --from BACKUP"
         );
     }
+    let _lock = is_of_node.then(|| disk.lock()).transpose().context("stop the node first")?;
     let copy = match &args.from {
         Some(copy) => {
             let (dir, name) = place(copy)?;
@@ -35,7 +38,8 @@ pub fn repair(args: &Args) -> Result<()> {
         }
         None => None,
     };
-    let repaired = shelf::repair(&disk, name, copy.as_ref());
+    let repair = if is_of_node { shelf::repair_uncut } else { shelf::repair };
+    let repaired = repair(&disk, name, copy.as_ref());
     let Repaired { written, cut, kept } = repaired.map_err(|error| match (&error, &args.from) {
         (ShelfError::Corrupt { .. }, None) => anyhow!(
             "{error}\nnext: packmaster shelf repair {} --from COPY  # another copy of this file, such as a backup",
