@@ -429,6 +429,7 @@ fn get_generation(record: &pb::GenerationRecord) -> Result<GenerationRecord, Fie
 
 fn put_pack(pack: &Pack) -> pb::PackState {
     let seal = pack.seal.as_ref().map(|seal| pb::PackSeal {
+        replaced_bytes: 0,
         generation: pack.generation.0,
         pack_seq: seal.pack_seq.0,
         cut_seq: seal.cut_seq.0,

@@ -111,7 +111,8 @@ impl State {
         let asked_by = pack.asked_by.clone();
         let why = format!("P {p}, F {f}, {} objects dead", seal.dead_count);
         let garbage = u128::from(seal.file_bytes.saturating_sub(seal.kept_bytes));
-        let share = garbage * 1000 / u128::from(seal.tail_bytes.max(1));
+        let unreachable = garbage.saturating_sub(command.replaced_bytes.into());
+        let share = unreachable * 1000 / u128::from(seal.tail_bytes.max(1));
         let garbage_permille = (seal.tail_bytes != 0).then_some(share.min(1000) as u64);
         pack.seal = Some(seal);
         pack.sealed_wall_us = at;

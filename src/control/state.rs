@@ -523,7 +523,7 @@ impl State {
         self.rested
     }
 
-    /// Which part of the data committed between the last two packs was garbage at the second one, in thousandths; 0
+    /// Which part of the data committed between the last two packs was unreachable at the second one, in thousandths; 0
     /// before the first mark.
     pub fn garbage_permille(&self) -> u64 {
         self.garbage_permille

@@ -1,7 +1,7 @@
 //! Knows where the objects after the base are, and estimates how much of the file is garbage.
 //!
 //! Garbage is what a pack would drop. It is counted without reading the disk, when transactions are indexed: each
-//! record that is replaced by a later one (its length is taken to be that of the new record), and the length field and
+//! record that is replaced by a later one (if it is in the base, its length is guessed from the new record), and the length field and
 //! chain record of each transaction. Epoch starts have no records and do not count; otherwise the elections of packs
 //! alone would make enough garbage for the next pack of a small file. Objects that nothing refers to are garbage, too.
 //! Only a mark finds them; `Generations::garbage_bytes` adds the result of the last one.
@@ -18,9 +18,24 @@ use crate::work;
 /// Length of a transaction's length field and chain record.
 const OVERHEAD: u64 = 8 + CHAIN_RECORD_LEN as u64;
 
+/// An entry of the map has a record's offset in its low bits, which limits a file to 1 PiB. Above that is its length, as an exponent
+/// and a mantissa, so that lengths need no memory of their own. They are too short by less than 1 %.
+const OFFSET_BITS: u32 = 50;
+const MANTISSA_BITS: u32 = 8;
+
+fn entry(offset: u64, len: u64) -> u64 {
+    assert!(offset >> OFFSET_BITS == 0, "a record at offset {offset} is beyond 1 PiB");
+    let exponent = u64::from((u64::BITS - len.leading_zeros()).saturating_sub(MANTISSA_BITS));
+    (((exponent << MANTISSA_BITS) | (len >> exponent)) << OFFSET_BITS) | offset
+}
+
+fn len_of(entry: u64) -> u64 {
+    ((entry >> OFFSET_BITS) % (1 << MANTISSA_BITS)) << (entry >> (OFFSET_BITS + MANTISSA_BITS))
+}
+
 #[derive(Default)]
 pub(super) struct Index {
-    /// Places of the objects that were stored after the base.
+    /// An `entry` for each object that was stored after the base.
     pub map: OidMap,
     /// The objects of the base.
     pub base: RoaringTreemap,
@@ -43,10 +58,13 @@ impl Index {
             self.garbage += OVERHEAD;
         }
         for record in records {
-            let before = self.map.insert(record.oid, offset + record.offset);
+            let before = self.map.insert(record.oid, entry(offset + record.offset, 8 + record.len));
             self.undo.stored(record.oid, before);
-            if before.is_some() || self.base.contains(record.oid.0) {
-                self.garbage += 8 + record.len;
+            if let Some(before) = before {
+                self.garbage += len_of(before);
+            } else if self.base.contains(record.oid.0) {
+                // It cannot have been longer than all that was in use.
+                self.garbage += (8 + record.len).min(offset.saturating_sub(self.garbage));
             }
         }
         self.undo.indexed(offset, records.len(), garbage_before);
@@ -84,7 +102,7 @@ impl Index {
 
     /// The place of an object that was stored after the base; None for all others.
     pub fn get(&self, oid: Oid) -> Option<u64> {
-        self.map.get(oid)
+        self.map.get(oid).map(|entry| entry % (1 << OFFSET_BITS))
     }
 
     /// Whether the object exists, in the base or after it.
@@ -107,11 +125,24 @@ mod tests {
         index.add(1000, &[record(5, 92)]);
         assert_eq!(index.garbage, OVERHEAD, "a new object replaces nothing");
         index.add(2000, &[record(1, 92), record(5, 192)]);
-        assert_eq!(index.garbage, 2 * OVERHEAD + 100 + 200);
+        assert_eq!(index.garbage, 2 * OVERHEAD + 100 + 100);
         assert_eq!(index.oids().iter().collect::<Vec<_>>(), [0, 1, 5]);
         index.add(3000, &[]);
-        assert_eq!(index.garbage, 2 * OVERHEAD + 100 + 200, "an epoch start");
+        assert_eq!(index.garbage, 2 * OVERHEAD + 100 + 100, "an epoch start");
         let again = index.anew();
         assert!(again.map.is_empty() && again.base.len() == 2 && again.garbage == 0);
+    }
+
+    #[test]
+    fn a_large_record_is_garbage_only_when_it_is_replaced() {
+        for first in [0, 1] {
+            let mut index = Index { base: [0].into_iter().collect(), ..Index::default() };
+            index.add(1000, &[record(first, 92)]);
+            index.add(2000, &[record(0, 3_000_000)]);
+            assert!(index.garbage <= 2000);
+            index.add(4_000_000, &[record(0, 92)]);
+            assert!(index.garbage.abs_diff(3_000_000) < 30_000);
+            assert_eq!(index.get(Oid(0)), Some(4_000_008));
+        }
     }
 }

@@ -95,3 +95,23 @@ fn the_same_damage_on_all_nodes_is_repaired_from_a_backup() {
         cluster.finish();
     }
 }
+
+/// The estimate was 97 %. A small record counted with the length of the large one that replaced it. And the share of replaced records
+/// that a pack had found was applied to new objects.
+#[test]
+fn a_large_object_is_not_taken_for_garbage() {
+    let cluster = Builder::default().nodes(1).start();
+    let mut client = connect(&cluster, 0);
+    (0..30).for_each(|_| store(&mut client, &[1; 1000]));
+    cluster.ctl(&["pack", "--wait"]).done();
+    (0..30).for_each(|_| store(&mut client, &[2; 1000]));
+    store(&mut client, &vec![3; 400_000]);
+    let status = cluster.ctl(&["status"]).done().json();
+    let estimate = status["nodes"][0]["disk"]["garbage_bytes"].as_u64().unwrap();
+    screen(&cluster);
+    let pack = cluster.ctl(&["pack", "--wait"]).done().json();
+    let [before, after] =
+        ["file_bytes_before", "file_bytes"].map(|key| pack[key].as_u64().unwrap());
+    assert!(estimate.abs_diff(before - after) < before / 20, "{estimate}, {pack}");
+    cluster.finish();
+}

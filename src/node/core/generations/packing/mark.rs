@@ -138,6 +138,7 @@ impl Generations {
             dead_count,
             file_bytes: cut.offset,
             kept_bytes,
+            replaced_bytes: cx.file.shelf.garbage_bytes(),
             tail_bytes: match cx.file.shelf.generation() {
                 // It is not known how much of an imported base is garbage, so all of it counts as tail.
                 Generation(1) => cut.offset,

@@ -113,14 +113,13 @@ impl Generations {
     }
 
     /// About how much of the current file a pack would drop. Known are replaced records, and what a mark of this
-    /// generation has found. Objects that have become unreachable since show in no other way. So the result is at least
+    /// generation has found. Objects that have become unreachable since show in no other way. So they count with at least
     /// the share that the last mark has found, applied to what was committed since the last pack.
     pub fn garbage_bytes(&self, cx: &Context) -> u64 {
         let (generation, dead) = self.dead_bytes;
         let dead = if generation == cx.file.shelf.generation() { dead } else { 0 };
-        let known = cx.file.shelf.garbage_bytes() + dead;
         let likely = u128::from(cx.tail_bytes()) * u128::from(cx.control.garbage_permille()) / 1000;
-        known.max(likely as u64).min(cx.file.shelf.tip().offset)
+        (cx.file.shelf.garbage_bytes() + dead.max(likely as u64)).min(cx.file.shelf.tip().offset)
     }
 }
 
