@@ -115,3 +115,27 @@ fn a_large_object_is_not_taken_for_garbage() {
     assert!(estimate.abs_diff(before - after) < before / 20, "{estimate}, {pack}");
     cluster.finish();
 }
+
+/// The log said CRIT, and told the operator to stop the node.
+#[test]
+fn a_rollback_that_heals_itself_is_a_warning() {
+    let mut cluster = Builder::default().prefer(0).start();
+    let data = cluster.nodes[2].data.display().to_string();
+    cluster.kill(2);
+    cluster.type_line(&format!("cp -a {data} {data}.old")).done();
+    cluster.launch(2);
+    cluster.wait_healthy();
+    cluster.ctl(&["promote", "n3"]).done();
+    cluster.wait_level();
+    cluster.kill(2);
+    cluster.type_line(&format!("rm -r {data} && mv {data}.old {data}")).done();
+    cluster.launch(2);
+    cluster.wait_for("the node to come back", 90, |cluster| {
+        cluster.nodes[2].log_text().find("comes back by itself")?;
+        cluster.try_status_of(2).ok()?.is_healthy().then_some(())
+    });
+    let log = cluster.nodes[2].log_text();
+    println!("{log}");
+    assert!(!log.contains("CRIT") && !log.contains("Stop this node"));
+    cluster.finish();
+}

@@ -67,9 +67,8 @@ pub use start::{StartError, start, start_with, untouched_file};
 
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
 /// after a full stop.
-const REMEDY: &str = "Stop this node, put its data directory back as it was when it last ran (an older copy would let it \
-    vote twice), and start it again. If that directory is lost, start the node with an empty one, and let it in with \
-    `packmaster ctl member replace`";
+const REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a Raft leader. If it \
+    does not, `packmaster ctl status` says what to do";
 
 /// What a node needs to start.
 #[derive(Serialize, Deserialize)]

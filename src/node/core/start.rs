@@ -247,7 +247,14 @@ pub fn start_with(
     let quarantined = quarantine_at_start(&*disk, &lost, others)?;
     let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
     if let Some(it) = &quarantined {
-        slog::crit!(log, "this node's disk has lost its memory: the node takes no part"; "why" => &it.why);
+        match others {
+            true => {
+                slog::warn!(log, "this node's disk has lost its memory: the node is quarantined"; "why" => &it.why)
+            }
+            false => {
+                slog::crit!(log, "this node's disk has lost its memory: the node takes no part"; "why" => &it.why)
+            }
+        }
     } else if !lost.promise && !disk.exists(promise::NAME)? {
         promise::write(&*disk, Epoch(0))?;
     }

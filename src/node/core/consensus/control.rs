@@ -120,7 +120,7 @@ impl Context {
             number.theirs, number.ours
         );
         self.voter.quarantine(QuarantineCause::Forgotten, why);
-        slog::crit!(self.log, "this node has forgotten what it acknowledged; it is quarantined";
+        slog::warn!(self.log, "this node has forgotten what it acknowledged; it is quarantined";
             "why" => self.voter.why_quarantined());
         self.mark_amnesiac();
         Ok(())

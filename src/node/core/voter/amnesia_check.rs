@@ -220,7 +220,7 @@ impl Context {
         }
         let text = format!("this disk does not hold what this node has promised ({why}). {REMEDY}");
         self.voter.quarantine(QuarantineCause::Forgotten, text);
-        slog::crit!(self.log, "this node has forgotten what it promised or acknowledged; it is quarantined"; "why" => why,
+        slog::warn!(self.log, "this node has forgotten what it promised or acknowledged; it is quarantined"; "why" => why,
             "what_to_do" => REMEDY);
         self.mark_amnesiac();
     }
