@@ -193,7 +193,7 @@ pub enum Advice {
         at: At,
     },
     /// The last pack has failed.
-    ExplainPack {
+    PackAgain {
         /// The reason in the history.
         why: String,
     },
@@ -212,7 +212,12 @@ pub enum Advice {
         name: String,
     },
     /// A node has failed in the present pack.
-    CancelPack,
+    CancelPack {
+        /// The member's name.
+        name: String,
+        /// Its phase, which has the reason.
+        phase: String,
+    },
     /// A pack is in progress.
     FollowPack,
     /// Older generations are kept for a member that is down or behind.
@@ -279,12 +284,14 @@ impl Advice {
                 format!("packmaster shelf repair {dir}/current.durus --from BACKUP")
             }
             Advice::CheckClock { .. } => "date -u".to_owned(),
-            Advice::ReadHistory | Advice::ExplainPack { .. } => "packmaster ctl history".to_owned(),
+            Advice::ReadHistory => "packmaster ctl history".to_owned(),
             Advice::Resume => "packmaster ctl resume".to_owned(),
             Advice::ResumeNode { name } => format!("packmaster ctl resume {}", quoted(name)),
             Advice::UndoDrain { name } => format!("packmaster ctl drain {} --undo", quoted(name)),
-            Advice::CancelPack => "packmaster ctl pack --cancel".to_owned(),
-            Advice::FollowPack => "packmaster ctl pack --wait".to_owned(),
+            Advice::CancelPack { .. } => "packmaster ctl pack --cancel".to_owned(),
+            Advice::FollowPack | Advice::PackAgain { .. } => {
+                "packmaster ctl pack --wait".to_owned()
+            }
             Advice::ListGenerations => "packmaster ctl generations".to_owned(),
             Advice::PromoteBetter { name, .. } => {
                 format!("packmaster ctl promote {}", quoted(name))
@@ -361,7 +368,9 @@ impl Advice {
                 "{at}'s clock differs from the others by {ahead_s:+} s. No data is at risk, but pauses, schedules and certificates depend \
                  on it: set it right"
             ),
-            Advice::ExplainPack { why } => format!("the last pack has failed: {why}"),
+            Advice::PackAgain { why } => {
+                format!("the last pack has failed: {why}. No data is harmed. Remove the cause, and then pack again")
+            }
             Advice::MeasureDisk { at, ms } => format!(
                 "{at}'s disk is slow: a write waits about {ms} ms. If the columns bi or bo are high, find what else uses the disk, \
                  or set pack.rate; otherwise look for errors in dmesg"
@@ -379,7 +388,9 @@ impl Advice {
             Advice::Resume => "automatic failover is off".to_owned(),
             Advice::ResumeNode { name } => format!("lets automatic elections replace or choose {name}"),
             Advice::UndoDrain { name } => format!("when the work on {name} is done"),
-            Advice::CancelPack => "a node failed to pack, see its log".to_owned(),
+            Advice::CancelPack { name, phase } => {
+                format!("only if the pack is not to go on without {name}, where it has {phase}")
+            }
             Advice::FollowPack => "follow the pack".to_owned(),
             Advice::ListGenerations => {
                 "shows which older files are kept, and for which nodes".to_owned()
@@ -419,10 +430,10 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     if let Some(pack) = &status.pack {
         // A pack continues without a node whose base was outvoted.
         let is_odd = |name: &str| status.node(name).is_some_and(|node| node.odd_build.is_some());
-        let failed = |node: &PackNode| node.phase.starts_with("failed") && !is_odd(&node.name);
-        given.push(match pack.nodes.iter().any(failed) {
-            true => Advice::CancelPack,
-            false => Advice::FollowPack,
+        let failed = |node: &&PackNode| node.phase.starts_with("failed") && !is_odd(&node.name);
+        given.push(match pack.nodes.iter().find(failed) {
+            Some(it) => Advice::CancelPack { name: it.name.clone(), phase: it.phase.clone() },
+            None => Advice::FollowPack,
         });
     }
     if status.held_back.is_some() {

@@ -157,8 +157,12 @@ impl Follow {
         let newest_first = history.decisions.into_iter().rev();
         let cancel =
             newest_first.filter(|told| told.number > since).find(|told| told.is_pack_cancel())?;
+        let (ended, start) = match cancel.asked_by == "automatic" {
+            true => ("has failed", "Remove the cause, and start"),
+            false => ("was cancelled", "Start"),
+        };
         Some(format!(
-            "the pack was cancelled: {} (decision {}). The old generation stays in use, and nothing is lost. Start \
+            "the pack {ended}: {} (decision {}). The old generation stays in use, and nothing is lost. {start} \
              the pack again with `packmaster ctl pack`.",
             cancel.why, cancel.number
         ))

@@ -393,7 +393,7 @@ fn reported_progress<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<
 /// The failure that the node reported for this pack.
 fn failure<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
     let phase = reported_progress(view, pack, id)?.phase.as_str();
-    Some(phase).filter(|phase| phase.starts_with("failed"))
+    phase.strip_prefix("failed: ")
 }
 
 /// The phase that the node has reached, and how many bytes of it are done.

@@ -261,7 +261,7 @@ fn a_pack_that_cannot_succeed_is_cancelled() {
         panic!("{decisions:?}");
     };
     let why = "2 of 3 nodes could not build the new generation \
-        (n1: failed: another base; n3: failed: its disk)";
+        (n1: another base; n3: its disk)";
     assert_eq!(cancel.why, why);
 }
 
@@ -289,7 +289,7 @@ fn a_pack_that_no_remaining_node_can_build_is_cancelled() {
     assert!(cancelled(&mut fixture).is_none());
     fixture.beats.remove(&NodeId(3));
     fixture.later(1000);
-    let why = "1 of 3 nodes have built the new generation, and no other node can build it (n2: failed: no space; n3 \
+    let why = "1 of 3 nodes have built the new generation, and no other node can build it (n2: no space; n3 \
                does not take part)";
     assert_eq!(cancelled(&mut fixture).as_deref(), Some(why));
 }

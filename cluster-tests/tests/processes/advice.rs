@@ -238,8 +238,10 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         Advice::FreeSpaceToPack { .. } => Err("the same command as for a full disk"),
         Advice::ReadLog { .. } => Ok("a_broken_network_is_named_and_no_node_is_to_be_killed"),
         Advice::CheckClock { .. } => Err("no test has a node with another wall clock"),
-        Advice::ExplainPack { .. } => Err("the same command as while commits wait"),
-        Advice::CancelPack => Err("no test makes one node fail during a pack that continues"),
+        Advice::PackAgain { .. } => Ok("incidents.rs, a_failed_pack_says_why_and_what_to_do"),
+        Advice::CancelPack { .. } => {
+            Err("no test makes one node fail during a pack that continues")
+        }
         Advice::MeasureDisk { .. } => Err("vmstat is not installed on every machine"),
         Advice::FindConflicts { .. } => Ok("incidents.rs, a_storm_of_conflicts_points_at_ctl_top"),
         Advice::RepairFromBackup { .. } => {
@@ -284,7 +286,7 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::Rescue { peer: "host3:3972".into() },
         Advice::ReadLog { name: "n3".into(), why: why() },
         Advice::CheckClock { at: at(), ahead_s: 60 },
-        Advice::ExplainPack { why: why() },
+        Advice::PackAgain { why: why() },
         Advice::MeasureDisk { at: at(), ms: 300 },
         Advice::FindConflicts { percent: 80 },
         Advice::RepairFromBackup { at: at() },
@@ -292,7 +294,7 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::Resume,
         Advice::ResumeNode { name: "n3".into() },
         Advice::UndoDrain { name: "n3".into() },
-        Advice::CancelPack,
+        Advice::CancelPack { name: "n3".into(), phase: why() },
         Advice::FollowPack,
         Advice::ListGenerations,
         Advice::PromoteBetter { name: "n3".into(), priority: 5 },

@@ -139,3 +139,28 @@ fn a_rollback_that_heals_itself_is_a_warning() {
     assert!(!log.contains("CRIT") && !log.contains("Stop this node"));
     cluster.finish();
 }
+
+#[test]
+fn a_failed_pack_says_why_and_what_to_do() {
+    let cluster = Cluster::start();
+    store(&mut connect(&cluster, 0), b"a root");
+    let in_each_directory = |line: &str| {
+        for node in &cluster.nodes {
+            cluster.type_line(&format!("cd {} && {line}", node.data.display())).done();
+        }
+    };
+    // Permissions would not stop root.
+    in_each_directory("mkdir $(seq -f building-%g.durus 0 20)");
+    let said = cluster.type_line("packmaster ctl pack --wait").stderr;
+    println!("{said}");
+    let why = "cannot create the packed file in its data directory: Is a directory";
+    assert!(said.contains("the pack has failed") && said.contains(why));
+    let again = cluster.advice(0, "the last pack has failed");
+    screen(&cluster);
+    assert!(again.contains(why));
+    in_each_directory("rmdir building-*");
+    cluster.type_line(&again).done();
+    cluster.wait_level();
+    assert_eq!(advice_now(&cluster, "has failed"), None);
+    cluster.finish();
+}

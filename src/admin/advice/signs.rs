@@ -78,7 +78,7 @@ fn failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
     let is_recent = view.now_wall_us.saturating_sub(last.wall_us) < FAILED_PACK_US;
     let has_failed =
         last.what == "pack cancel" && last.asked_by == "automatic" && status.pack_again.is_none();
-    (has_failed && is_recent).then(|| Advice::ExplainPack { why: last.why.clone() })
+    (has_failed && is_recent).then(|| Advice::PackAgain { why: last.why.clone() })
 }
 
 /// Whether a silent node probably runs well: another node hears it, or most nodes are silent.

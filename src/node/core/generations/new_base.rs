@@ -19,7 +19,8 @@ use crate::node::core::generations::{building_name, file_name};
 use crate::node::core::jobs::{GenerationJob, JobDone};
 use crate::node::core::local_file::tasks::Purpose;
 use crate::pack::{Blocks, Build, Built, Job, JobError, JobOutcome};
-use crate::shelf::Shelf;
+use crate::shelf::{Shelf, ShelfError};
+use crate::storage::DiskError;
 use crate::storage::task::DiskTask;
 use crate::types::{Chain, Generation, NodeId, Seq};
 
@@ -189,6 +190,21 @@ pub enum Useless {
     NotOpened,
     #[error(transparent)]
     Job(#[from] JobError),
+}
+
+impl Useless {
+    /// For administrators, who do not know the names of temporary files.
+    pub fn explained(&self) -> String {
+        match self {
+            Useless::Job(
+                JobError::Disk(DiskError::Io { verb, name, source })
+                | JobError::Shelf(ShelfError::Io(DiskError::Io { verb, name, source })),
+            ) if super::is_building(name) => {
+                format!("cannot {verb} the packed file in its data directory: {source}")
+            }
+            other => other.to_string(),
+        }
+    }
 }
 
 /// Returns the opened base, unless another one was elected.

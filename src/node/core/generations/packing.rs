@@ -183,7 +183,7 @@ impl Generations {
             Advanced::Damaged(_) => Building::Waiting,
             Advanced::Failed { why, .. } => {
                 slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => %why);
-                Building::Failed(why.to_string())
+                Building::Failed(why.explained())
             }
         };
     }
