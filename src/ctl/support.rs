@@ -18,7 +18,7 @@ pub struct Args {
     /// The file to create
     #[arg(long, value_name = "FILE", default_value = "packmaster-support.tar")]
     to: PathBuf,
-    /// Add the flight recordings themselves, which contain recently used objects. Only with these a developer can replay a fault
+    /// Add the flight recordings themselves, which contain recently used objects and the nodes' --set arguments. Only with these a developer can replay a fault
     #[arg(long)]
     with_data: bool,
 }
@@ -67,7 +67,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
 fn collect(node: &Client, with_data: bool) -> Vec<Part> {
     let json = |verb| Ok(format!("{:#}\n", node.raw(verb)?).into_bytes());
     let data = |verb| Ok(node.look(verb)?.data.to_vec());
-    let status = json(Verb::Status(admin::Status {}));
+    let status = status(node);
     if status.is_err() {
         return vec![("everything", status)];
     }
@@ -89,6 +89,17 @@ fn collect(node: &Client, with_data: bool) -> Vec<Part> {
         parts.push(("recording.rec", recording));
     }
     parts
+}
+
+/// The advice to start a node repeats its `--set` arguments, which may be secret. Such lines are cut before the first one.
+fn status(node: &Client) -> Result<Vec<u8>, Failure> {
+    let mut status = node.raw(Verb::Status(admin::Status {}))?;
+    for line in status.get_mut("next").and_then(|it| it.as_array_mut()).into_iter().flatten() {
+        if let Some((before, _)) = line.as_str().and_then(|it| it.split_once(" --set ")) {
+            *line = format!("{before} --set (left out)").into();
+        }
+    }
+    Ok(format!("{status:#}\n").into_bytes())
 }
 
 /// Without the output of hooks, which may repeat their arguments.

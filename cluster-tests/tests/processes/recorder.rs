@@ -114,3 +114,24 @@ fn forecasts_come_true() {
     assert_eq!(forecast(&cluster, "kill n2")["clients"][2]["still_waiting"], true);
     cluster.finish();
 }
+
+/// The status says how to start a node that is down, with all its arguments.
+#[test]
+fn an_archive_has_no_secrets_of_hooks_and_collectors() {
+    let mut cluster = Builder::default()
+        .set("hook.member={on=['role'], command=['sh','-c','echo s3cret >&2; false'], retries=0}")
+        .set("log.otlp_endpoint=http://ann:s3cret@127.0.0.1:1/s3cret?key=s3cret")
+        .set("log.otlp_commits_one_in=1")
+        .start();
+    commit(&cluster, 0, 1);
+    cluster.wait_for("the hook and the export to fail", 30, |cluster| {
+        let log = typed(cluster, "packmaster ctl log n1 --lines 1000");
+        log.find("s3cret").and(log.find("cannot export traces"))
+    });
+    cluster.kill(2);
+    cluster.advice(0, "so it is not running");
+    typed(&cluster, "packmaster ctl --timeout 3s support && tar xf packmaster-support.tar");
+    typed(&cluster, "grep 'cannot export traces' packmaster-support/n1/log.txt");
+    assert_eq!(typed(&cluster, "grep -r s3cret packmaster-support || true"), "");
+    cluster.finish();
+}
