@@ -26,6 +26,7 @@ use super::admission::{Admission, Port};
 use super::book::Book;
 use super::core::io::Input;
 use super::frame::{self, ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX, Taken};
+use super::handshakes::Handshakes;
 use super::hello::{Me, PROTOCOL_VERSION, Visitor};
 use super::limits::Seldom;
 use super::links::Bells;
@@ -57,6 +58,7 @@ pub struct PeerPort {
     pub stop: StopSeen,
     pub current: Current,
     pub refusals: Refusals,
+    pub handshakes: Handshakes,
     pub admission: Arc<Admission>,
 }
 
@@ -297,7 +299,7 @@ async fn greet(
     port: &PeerPort,
     stream: TcpStream,
 ) -> Result<(FrameReader<Socket>, Option<Bytes>), ProtocolError> {
-    let mut frames = FrameReader::new(port.guard.accept(stream).await?);
+    let mut frames = FrameReader::new(port.handshakes.accept(port.guard.clone(), stream).await?);
     let first = frames.next(HELLO_BYTES_MAX).await?;
     Ok((frames, first))
 }

@@ -29,6 +29,7 @@ mod command;
 mod disk_space;
 mod durus_listener;
 pub mod frame;
+mod handshakes;
 pub mod hello;
 mod hooks;
 mod host_socket;

@@ -309,6 +309,7 @@ impl Outlets {
             stop: stop.clone(),
             current: Current::default(),
             refusals: Default::default(),
+            handshakes: Default::default(),
             admission: admission.clone(),
         };
         let peer_port = Arc::new(peer_port);
