@@ -55,7 +55,11 @@ impl Flavor for &mut Tape {
         if self.bytes.len() + data.len() > self.bytes_max {
             return Err(postcard::Error::SerializeBufferFull);
         }
-        self.bytes.extend_from_slice(data);
+        match data {
+            // Most numbers have one byte, for which a call of memcpy would cost more than all the rest.
+            [byte] => self.bytes.push(*byte),
+            _ => self.bytes.extend_from_slice(data),
+        }
         Ok(())
     }
 
