@@ -189,6 +189,10 @@ impl Machine for RecordedCore {
         self.core.deadline()
     }
 
+    fn on_flushed(&mut self) {
+        self.recorder.prepare();
+    }
+
     fn work(&self) -> Work {
         self.core.work()
     }
@@ -246,5 +250,26 @@ mod tests {
             "{done:?}"
         );
         assert!(replay(&file[..file.len() - 1]).is_err() && replay(b"SHELF-1\n").is_err());
+    }
+
+    #[test]
+    fn a_flood_leaves_a_gap_and_what_was_recorded_replays() {
+        let (dir, log) = (tempfile::tempdir().unwrap(), Logger::root(slog::Discard, o!()));
+        let config =
+            Config { data: dir.path().into(), ..Config::parse(EXAMPLE, "example", &[]).unwrap() };
+        let (process, clock) = (Process::default(), Clock::start());
+        let mut begun =
+            begin(&config, &process, (Forming::Never, [1; 16]), None, clock, &log).unwrap();
+        let (mut recorder, start) = (Recorder::new(1 << 20), clock.now());
+        for ms in [0, 0, 0, 110] {
+            let now = Now { mono_us: start.mono_us + ms * 1000, ..start };
+            let input =
+                Input::ClientData { conn: crate::types::ConnId(1), bytes: vec![0; 100_000].into() };
+            recorder.step(&mut begun.core, now, input, &mut Vec::new());
+            recorder.prepare();
+        }
+        let file = recorder::file(&recorder.recording(&Head::default()));
+        let done = Recording::parse(file.into()).unwrap().replay(&log, &mut |_| {}).unwrap();
+        assert_eq!((done.steps, done.outcome), (2, Outcome::Same));
     }
 }

@@ -29,6 +29,8 @@ pub trait Machine {
     fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>);
     /// When to run the step for `Tick`, in the time of `Now::mono_us`; `u64::MAX`: never.
     fn deadline(&self) -> u64;
+    /// All actions have been passed on, so work that is done now delays none of them.
+    fn on_flushed(&mut self) {}
     /// The work of the last step.
     fn work(&self) -> Work {
         Work::default()
@@ -108,6 +110,7 @@ pub fn run<M: Machine, E>(
             }
         }
         outlet.flush();
+        machine.on_flushed();
     }
 }
 

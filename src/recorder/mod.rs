@@ -32,6 +32,11 @@ use crate::types::Now;
 const MAGIC: &[u8; 8] = b"PMFLIGHT";
 /// Least time between the beginnings of two segments.
 const SEGMENT_EVERY_US: u64 = 100_000;
+/// If a segment overflows within this time, most steps are lost anyway, and the next one begins only after a longer pause.
+const FLOOD_WITHIN_US: u64 = SEGMENT_EVERY_US / 4;
+const FLOOD_PAUSE_US: u64 = 400_000;
+/// At least so many bytes after the last step are written in advance.
+const PREPARED_BYTES: usize = 4096;
 /// A large state is encoded less often, also if it does not fit. Otherwise that could take all the time of the core.
 const STATE_BYTES_PER_US: u64 = 2;
 /// In place of the checksum of a step that has not ended.
@@ -59,6 +64,10 @@ pub struct Recorder {
     /// Where the running step begins in its segment, which the thread's tape has meanwhile.
     step_at: Option<usize>,
     next_segment_us: u64,
+    /// When the newest segment began.
+    began_us: u64,
+    /// Its memory is prepared up to this length.
+    prepared: usize,
     steps: u64,
     /// The memory of a segment that has left the ring.
     spare: Vec<u8>,
@@ -90,6 +99,25 @@ impl Recorder {
         core.step(now, input, out);
         let sum = describe::checksum(&out[earlier..], &mut self.scratch);
         self.end_step(sum);
+        // A single large step, such as a large commit, is no flood: it leaves a short segment.
+        if self.open.is_none()
+            && now.mono_us < self.began_us + FLOOD_WITHIN_US
+            && self.segments.back().is_some_and(|it| it.len() >= self.bytes_max / 8)
+        {
+            self.next_segment_us = self.next_segment_us.max(now.mono_us + FLOOD_PAUSE_US);
+        }
+    }
+
+    /// For a moment in which nobody waits for the core. The ring is larger than the processor's caches, so this takes the cache misses
+    /// and page faults of the next steps in advance.
+    pub fn prepare(&mut self) {
+        let Some(Tape { bytes, .. }) = &mut self.open else { return };
+        let len = bytes.len();
+        if self.prepared < len + PREPARED_BYTES {
+            self.prepared = len + 2 * PREPARED_BYTES;
+            bytes.resize(self.prepared.min(bytes.capacity()), 0);
+            bytes.truncate(len);
+        }
     }
 
     /// The parts of everything that is kept, for [`file()`]. Nothing is copied. After a panic in a step, this must be called on the same
@@ -123,6 +151,7 @@ impl Recorder {
 
     fn begin_segment(&mut self, core: &Core, now: Now) {
         self.end_segment();
+        (self.began_us, self.prepared) = (now.mono_us, 0);
         self.spare.clear();
         self.spare.reserve_exact(self.usual_bytes());
         let mut open = Tape::new(std::mem::take(&mut self.spare), self.bytes_max / 4);
