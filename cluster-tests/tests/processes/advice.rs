@@ -13,7 +13,7 @@ const SLOW_PACK: &str = "200KiB";
 const LARGE: usize = 1 << 20;
 
 /// Waits until the status of node `asked` suggests a command that contains `says`, and returns that line.
-fn line(cluster: &Cluster, asked: usize, says: &str) -> String {
+pub fn line(cluster: &Cluster, asked: usize, says: &str) -> String {
     cluster.wait_for(says, SOON_S, |cluster| {
         let status = cluster.try_status_of(asked).ok()?;
         status.next.into_iter().find(|line| line.contains(says))

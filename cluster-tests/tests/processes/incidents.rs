@@ -4,6 +4,8 @@ use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::{self, BLOCK};
 
+use super::advice::line;
+
 fn connect(cluster: &Cluster, node: usize) -> Client {
     Client::connect(cluster.nodes[node].durus).unwrap()
 }
@@ -75,7 +77,7 @@ fn the_same_damage_on_all_nodes_is_repaired_from_a_backup() {
         cluster.nodes.iter().for_each(|node| damage::flip(&node.file(), 5 * BLOCK));
         cluster.ctl(&["verify"]).done();
 
-        let line = cluster.advice(0, "shelf repair");
+        let line = line(&cluster, 0, "shelf repair");
         let shown = screen(&cluster);
         assert!(shown.lines().count() < 50 && !shown.contains("next    dmesg"));
         let repair = line.replace("BACKUP", &backup);
@@ -155,7 +157,7 @@ fn a_failed_pack_says_why_and_what_to_do() {
     println!("{said}");
     let why = "cannot create the packed file in its data directory: Is a directory";
     assert!(said.contains("the pack has failed") && said.contains(why));
-    let again = cluster.advice(0, "the last pack has failed");
+    let again = line(&cluster, 0, "the last pack has failed");
     screen(&cluster);
     assert!(again.contains(why));
     in_each_directory("rmdir building-*");
