@@ -2,6 +2,8 @@
 import base64
 import itertools
 import shutil
+from pathlib import Path
+from unittest.mock import patch
 
 from selenium import webdriver
 from selenium.webdriver import ActionChains, Keys
@@ -84,6 +86,18 @@ def check_without_scripts(browser, play):
     print('ok: without JavaScript')
 
 
+def check_wrong_clock(browser, play):
+    library = next(Path('/usr/lib').glob('*/faketime/libfaketimeMT.so.1'))
+    play.kill('n3')
+    with patch.dict(play.env, LD_PRELOAD=library, FAKETIME='+1h', FAKETIME_DONT_FAKE_MONOTONIC='1'):
+        play.launch('n3')
+    says = "n3's clock differs from the others by +3"
+    browser.wait_text('.advice', says)
+    wait_for('n3 to blame its own clock', lambda: says in ''.join(play.status('n3')['next']))
+    play.wait_healthy()
+    print('ok: wrong clock')
+
+
 def main():
     SHOTS.mkdir(exist_ok=True)
     with Playground(7310) as play, Browser() as browser:
@@ -132,6 +146,7 @@ def main():
         check(browser, 'silent', {'#stale': 'this node does not answer'})
         play.launch('n1')
         wait_for('the warning to go', lambda: not browser.text('#stale'))
+        check_wrong_clock(browser, play)
     print(f'screenshots: {SHOTS}')
 
 

@@ -237,7 +237,9 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         }
         Advice::FreeSpaceToPack { .. } => Err("the same command as for a full disk"),
         Advice::ReadLog { .. } => Ok("a_broken_network_is_named_and_no_node_is_to_be_killed"),
-        Advice::CheckClock { .. } => Err("no test has a node with another wall clock"),
+        Advice::CheckClock { .. } => {
+            Err("it only shows the time; monitoring/page.py has a wrong clock")
+        }
         Advice::PackAgain { .. } => Ok("incidents.rs, a_failed_pack_says_why_and_what_to_do"),
         Advice::CancelPack { .. } => {
             Err("no test makes one node fail during a pack that continues")
