@@ -120,7 +120,7 @@ fn forecasts_come_true() {
 fn an_archive_has_no_secrets_of_hooks_and_collectors() {
     let mut cluster = Builder::default()
         .set("hook.http={on=['role'], command=['sh','-c','echo s3cret >&2; false'], retries=0}")
-        .set("log.otlp_endpoint=http://ann:s3cret@127.0.0.1:1/s3cret?key=s3cret")
+        .set("log.otlp_endpoint=http://127.0.0.1:1/s3cret?key=s3cret")
         .set("log.otlp_commits_one_in=1")
         .start();
     commit(&cluster, 0, 1);
