@@ -138,7 +138,9 @@ fn a_rollback_that_heals_itself_is_a_warning() {
     });
     let log = cluster.nodes[2].log_text();
     println!("{log}");
-    assert!(!log.contains("CRIT") && !log.contains("Stop this node"));
+    for misleading in ["CRIT", "Stop this node", "the message is ignored"] {
+        assert!(!log.contains(misleading), "{misleading}");
+    }
     cluster.finish();
 }
 

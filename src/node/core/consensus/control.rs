@@ -107,7 +107,14 @@ impl Context {
         (claim, number): (Claim, &Disbelieved),
     ) -> Handled {
         if !self.peers.claims.make(from, claim, self.now) {
-            self.disbelieve(from, &number.to_string());
+            let what = number.to_string();
+            if claim != Claim::RaftLogForgotten {
+                self.disbelieve(from, &what);
+            } else if self.peers.disbelieved.note(from, OddityKind::Number, &what, self.now) {
+                slog::warn!(self.log, "a peer sends what can't be true unless this disk was reset; it counts only if it is repeated";
+                    "peer" => self.name_of(from), "what" => what);
+                self.beat_soon();
+            }
             return Ok(());
         }
         if claim == Claim::FarAhead {
