@@ -7,6 +7,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::client::Client;
 use super::promote::clients_waited_ms;
 use super::{Answer, Failure, POLL, done, unknown};
+use crate::admin::history::without_pack_id;
 use crate::admin::model::{PackStatus, Status};
 use crate::admin::render::{self, bytes, milliseconds};
 use crate::proto::admin;
@@ -164,7 +165,8 @@ impl Follow {
         Some(format!(
             "the pack {ended}: {} (decision {}). The old generation stays in use, and nothing is lost. {start} \
              the pack again with `packmaster ctl pack`.",
-            cancel.why, cancel.number
+            without_pack_id(&cancel.why),
+            cancel.number
         ))
     }
 

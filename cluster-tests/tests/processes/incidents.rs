@@ -161,7 +161,7 @@ fn a_failed_pack_says_why_and_what_to_do() {
     assert!(said.contains("the pack has failed") && said.contains(why));
     let again = line(&cluster, 0, "the last pack has failed");
     screen(&cluster);
-    assert!(again.contains(why));
+    assert!(again.contains(why) && !again.contains("(pack "));
     in_each_directory("rmdir building-*");
     cluster.type_line(&again).done();
     cluster.wait_level();

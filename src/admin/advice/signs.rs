@@ -1,6 +1,7 @@
 //! Advice about signs of trouble that concern no single node's ability to vote.
 
 use super::{Advice, At};
+use crate::admin::history::without_pack_id;
 use crate::admin::model::Status;
 use crate::admin::view::ClusterView;
 use crate::types::NodeId;
@@ -78,7 +79,8 @@ fn failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
     let is_recent = view.now_wall_us.saturating_sub(last.wall_us) < FAILED_PACK_US;
     let has_failed =
         last.what == "pack cancel" && last.asked_by == "automatic" && status.pack_again.is_none();
-    (has_failed && is_recent).then(|| Advice::PackAgain { why: last.why.clone() })
+    (has_failed && is_recent)
+        .then(|| Advice::PackAgain { why: without_pack_id(&last.why).to_owned() })
 }
 
 /// Whether a silent node probably runs well: another node hears it, or most nodes are silent.

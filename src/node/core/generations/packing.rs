@@ -182,7 +182,7 @@ impl Generations {
             }
             Advanced::Damaged(_) => Building::Waiting,
             Advanced::Failed { why, .. } => {
-                slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => %why);
+                slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why.explained());
                 Building::Failed(why.explained())
             }
         };
