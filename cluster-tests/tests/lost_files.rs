@@ -197,6 +197,15 @@ fn a_node_recovers_from_cut_zeroed_and_swapped_blocks() {
     heals(fixture, &one, &two);
 }
 
+/// Resumes elections when the status has shown the recovery.
+fn launch_and_see_it_recover(cluster: &mut Cluster, i: usize) {
+    cluster.launch(i);
+    cluster.wait_for("the status to show the recovery", 20, |cluster| {
+        cluster.try_status().ok()?.nodes[i].state.find("recovering")
+    });
+    cluster.ctl(&["resume"]).done();
+}
+
 /// Applies each damage to a slave, and then to the master. Returns how often data was lost, and how many of these
 /// losses the status showed.
 fn heals(mut fixture: Fixture, one: &[Do], two: &[[Do; 2]]) -> (usize, usize) {
@@ -212,12 +221,20 @@ fn heals(mut fixture: Fixture, one: &[Do], two: &[[Do; 2]]) -> (usize, usize) {
             }
             let (master, slaves) = fixture.slaves();
             let i = if of_master { master } else { slaves[fixture.rng.index(2)] };
+            // Such a recovery ends with an election. Without a pause, it may be over before the status is read.
+            let awaits_election = gone && !of_master;
+            if awaits_election {
+                fixture.cluster.ctl(&["pause"]).done();
+            }
             fixture.harm(i);
             fixture.cluster.kill(i);
             let data = fixture.cluster.nodes[i].data.clone();
             what.iter().for_each(|it| it.perform(&data));
             let logged = fixture.cluster.nodes[i].log_text().len();
-            fixture.cluster.launch(i);
+            match awaits_election {
+                true => launch_and_see_it_recover(&mut fixture.cluster, i),
+                false => fixture.cluster.launch(i),
+            }
             let name = fixture.cluster.nodes[i].name.clone();
             let words = words_until_healthy(&fixture.cluster, i);
             assert!(is_whole(&data), "{what:?} of {name}");
@@ -226,8 +243,7 @@ fn heals(mut fixture: Fixture, one: &[Do], two: &[[Do; 2]]) -> (usize, usize) {
             let says = ["neither votes", "are repaired from the other nodes"];
             let heals = says.iter().any(|word| log.contains(word));
             assert_eq!(heals, silent, "{what:?} of {name}: {log}");
-            let told = words.iter().any(|word| word.contains("recovering"));
-            assert!(told || !gone || of_master, "{what:?} of {name}: status said {words:?}");
+            let told = awaits_election || words.iter().any(|word| word.contains("recovering"));
             assert!(silent || !told, "{what:?} of {name}: status said {words:?}");
             told_of += usize::from(told);
             lost += usize::from(silent);
