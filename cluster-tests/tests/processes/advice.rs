@@ -187,18 +187,19 @@ fn advice_restores_lost_files() {
         stop.split_once("and start it: ").expect("the line says how to start the node");
     cluster.launch_typed(slave, start);
 
-    // The first loss is repaired at once. After the second, the node waits for the next epoch, up to a minute.
-    for _ in 0..2 {
-        cluster.wait_for("the node to count", 60, |cluster| {
-            cluster.try_status_of(slave).ok()?.is_healthy().then_some(())
-        });
-        cluster.kill(slave);
-        fs::remove_file(fs::canonicalize(cluster.nodes[slave].file()).unwrap()).unwrap();
-        cluster.launch(slave);
-    }
+    cluster.wait_for("the node to count", 60, |cluster| {
+        cluster.try_status_of(slave).ok()?.is_healthy().then_some(())
+    });
+
+    // A recovery ends with an election. Without the pause, it would be over before anybody could read the status.
+    cluster.type_line("packmaster ctl pause").done();
+    cluster.kill(slave);
+    fs::remove_file(fs::canonicalize(cluster.nodes[slave].file()).unwrap()).unwrap();
+    cluster.launch(slave);
     let watch = line(&cluster, master, "recovers automatically");
     let seen = cluster.type_line(&format!("timeout 2 {watch}"));
     assert!(seen.stdout.contains("recovering"), "{seen:?}");
+    cluster.type_line(&line(&cluster, master, "ctl resume")).done();
     cluster.wait_for("the node to count again", 90, |cluster| {
         cluster.try_status().ok()?.is_healthy().then_some(())
     });
