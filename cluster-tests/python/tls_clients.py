@@ -1,16 +1,14 @@
-"""Stock Durus, Python's ssl and `openssl s_client` at the ports of a node with TLS, as deploy/CLIENTS.md describes them."""
+"""The Python helper, Python's ssl and `openssl s_client` at the ports of a node with TLS, as deploy/CLIENTS.md describes them."""
 
 import json
 import os
 import ssl
 import sys
 
-sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../deploy"))
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../deploy/python"))
 
-from common import LOST
-from durus.client_storage import ClientStorage
 from durus.connection import Connection
-from durus_tls import TLSAddress
+from packmaster import ClientStorage, ConnectionLost, Unavailable
 from target import HOST, PORTS, connect, get, log, receive, shell, until_closed, wait_for
 
 
@@ -20,13 +18,13 @@ def durus(port, client=None, host=HOST):
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     if client:
         context.load_cert_chain(f"certs/client-{client}/cert.pem", f"certs/client-{client}/key.pem")
-    return Connection(ClientStorage(address=TLSAddress(host, PORTS[port], context)))
+    return Connection(ClientStorage([(host, PORTS[port])], tls=context, retry_for=0))
 
 
 def is_lost(action):
     try:
         action()
-    except LOST:
+    except (ConnectionLost, Unavailable):
         return True
     return False
 
