@@ -6,8 +6,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     // As seen from the package that is built, src/pure.
     let here = "../../proto";
     println!("cargo:rerun-if-changed={here}");
-    let descriptors =
-        protox::compile(["control.proto", "replication.proto", "admin.proto"], [here])?;
+    let descriptors = protox::compile(
+        ["control.proto", "replication.proto", "admin.proto", "proxy.proto"],
+        [here],
+    )?;
     prost_build::Config::new()
         .bytes(["."])
         .btree_map(["."])

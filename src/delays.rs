@@ -117,6 +117,27 @@ pub const FIRST_ROOT_WAIT_MS: u64 = 2000;
 /// A loss that the replicated state does not show is reported again.
 pub const LOSS_AGAIN_MS: u64 = 500;
 
+// ---- proxies ----
+
+/// A proxy pings every node this often. A node that gets no ping reports by itself after one and a half times as long.
+pub const PING_EVERY_MS: u64 = 100;
+/// A proxy leaves a node that is silent for this long: sooner than the other nodes replace a silent master.
+pub const NODE_SILENT_MS: u64 = 400;
+/// A proxy leaves a node that answers pings, but gets nothing else done for this long.
+pub const NODE_STUCK_MS: u64 = 1000;
+/// A proxy avoids such a node for this long.
+pub const NODE_AVOIDED_MS: u64 = 10_000;
+/// Nodes learn of an election at slightly different times. That is no reason to change from one to another.
+pub const NODE_UNFIT_MS: u64 = 40;
+/// A proxy leaves a node that works for one that has been the better choice for this long.
+pub const NODE_BETTER_MS: u64 = 1000;
+/// Both sides close a link on which nothing has arrived for this long.
+pub const LINK_SILENT_MS: u64 = 10_000;
+/// A proxy gives a handover up if its sessions do not come to rest within this time. All clients wait meanwhile.
+pub const HANDOVER_PATIENCE_MS: u64 = 2000;
+/// A proxy asks again for an object that its node is repairing.
+pub const LOAD_AGAIN_MS: u64 = 20;
+
 // ---- replication ----
 
 /// A question for the common point of two files is repeated after this long, then after twice as long each time.

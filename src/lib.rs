@@ -12,6 +12,7 @@ pub mod config;
 pub mod ctl;
 pub mod disk;
 pub mod node;
+pub mod proxy;
 pub mod security;
 pub mod telemetry;
 pub mod tools;

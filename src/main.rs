@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
-use packmaster::{config, ctl, node, security, tools};
+use packmaster::{config, ctl, node, proxy, security, tools};
 
 /// A highly available storage server for Durus
 #[derive(Debug, Parser)]
@@ -22,6 +22,8 @@ enum Command {
     Playground(tools::playground::Args),
     /// Run one node
     Node(node::Args),
+    /// Keep the clients of this host connected, whichever node dies
+    Proxy(proxy::Args),
     /// Form a new cluster
     #[command(subcommand)]
     Cluster(node::init::Verb),
@@ -52,6 +54,7 @@ fn main() -> ExitCode {
     match Cli::parse_from(ctl::member_as_argument(std::env::args_os().collect())).command {
         Command::Playground(args) => tools::playground::run(args),
         Command::Node(args) => node::run(args),
+        Command::Proxy(args) => proxy::run(args),
         Command::Cluster(verb) => node::init::run(verb),
         Command::Ctl(args) => ctl::run(args),
         Command::Replicate(args) => tools::replicate::run(args),

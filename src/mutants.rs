@@ -220,6 +220,17 @@ mutants! {
     SettledAtElection: "new voters count for elections only when their master has opened", "pg_auto_failover PR 535";
     DroppedStillCounts: "a voter that was dropped counts for no election", "pg_auto_failover 997";
     SessionsOutliveLoss: "sessions end when commits are given up", "MongoDB rollback closes connections";
+    ProxyOutlivesLoss: "the sessions of proxies end when commits are given up", "MongoDB rollback closes connections";
+    ProxyNotAwaited: "oids are reused only when every enrolled proxy has registered", "packmaster's design";
+    ProxyFedUncommitted: "a proxy learns only of committed transactions", "packmaster's design";
+    ProxyNotToldOfPack: "a proxy learns which objects a pack has removed", "packmaster's design";
+    CacheKeepsChanged: "a change removes the object from a proxy's cache", "packmaster's design";
+    CacheTakesReplaced: "a record that was replaced during its load is not cached", "ZEO #209";
+    CacheOutlivesGap: "a proxy that has missed changes empties its cache", "packmaster's design";
+    BlockNotRegistered: "a proxy registers the oids of its block", "packmaster's design";
+    ClaimedOidReturns: "an oid that was in a commit never returns to a proxy's block", "packmaster's design";
+    SavedWithoutChanges: "the next process of a proxy knows what each client has not been told", "packmaster's design";
+    CommitIdsBeginAgain: "the next process of a proxy continues the ids of its commits", "packmaster's design";
     LossForgotten: "the next process also recovers what was lost", "KIP-966";
     GoneStillReported: "a new process is asked again for its report", "packmaster: no master after two stops";
     CarriedSentAgain: "a commit that an earlier master left in the history is found there, and not sent again",

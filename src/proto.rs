@@ -16,6 +16,10 @@ pub mod admin {
     include!(concat!(env!("OUT_DIR"), "/packmaster.admin.rs"));
 }
 
+pub mod proxy {
+    include!(concat!(env!("OUT_DIR"), "/packmaster.proxy.rs"));
+}
+
 impl control::Beat {
     /// What it tells for people. Without a report: nothing is known yet.
     pub fn report(&self) -> &control::NodeReport {

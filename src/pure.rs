@@ -23,6 +23,12 @@ pub mod pack;
 mod plausible;
 mod policy;
 pub mod proto;
+pub mod proxy {
+    //! The process around the core is in the other crate.
+    pub use crate::proxy_core as core;
+}
+#[path = "proxy/core/mod.rs"]
+pub mod proxy_core;
 #[cfg(test)]
 mod purity;
 pub mod raft;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const PURE: [&str; 18] = [
+const PURE: [&str; 19] = [
     "admin",
     "control",
     "delays.rs",
@@ -16,6 +16,7 @@ const PURE: [&str; 18] = [
     "pack",
     "plausible.rs",
     "policy",
+    "proxy/core",
     "raft",
     "recorder",
     "replica",
@@ -136,8 +137,8 @@ fn only_the_router_uses_the_core() {
     assert_eq!(files, <[PathBuf; 0]>::default());
 }
 
-const MACHINES: [&str; 8] =
-    ["clients", "generations", "leading", "mend", "names", "role", "scrub", "status"];
+const MACHINES: [&str; 9] =
+    ["clients", "generations", "leading", "mend", "names", "proxies", "role", "scrub", "status"];
 /// The modules of the core that know all machines. What is in neither list is the ground.
 const ABOVE_MACHINES: [&str; 5] = ["heartbeat", "mod", "router", "start", "timers"];
 

@@ -66,6 +66,10 @@ number! {
     ConnId
 }
 number! {
+    /// A connection between a proxy and a node, in the process of either. Never reused by the process.
+    LinkId
+}
+number! {
     /// A Durus object id.
     Oid
 }

@@ -21,6 +21,7 @@ pub mod history;
 mod lag;
 pub mod maintenance;
 pub mod model;
+pub mod proxies;
 pub mod render;
 mod safety;
 pub mod shell;

@@ -52,6 +52,9 @@ pub struct Status {
     pub held_back: Option<HeldBack>,
     /// All members, also those that do not answer.
     pub nodes: Vec<NodeStatus>,
+    /// Processes of `packmaster proxy`. They do not affect the verdict.
+    #[serde(default)]
+    pub proxies: super::proxies::ProxiesStatus,
     /// Suggested commands, the most urgent first.
     pub next: Vec<String>,
     /// The node that answered.

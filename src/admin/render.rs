@@ -45,6 +45,7 @@ pub fn details(status: &Status, width: usize) -> String {
     out.push_str(&if_master_died(status));
     out.push_str(&status.durability_now.lines(&status.durability));
     out.push_str(&facts(status));
+    out.push_str(&status.proxies.lines());
     out.push_str(&held_back(status));
     out.push_str(&scrubs(status));
     out.push_str(&open_ports(status));

@@ -44,6 +44,7 @@ fn three() -> Status {
         pack: None,
         pack_again: None,
         promote: None,
+        proxies: Default::default(),
         held_back: None,
         if_master_died: IfMasterDied {
             winner: Some("n2".into()),

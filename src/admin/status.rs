@@ -42,6 +42,7 @@ pub fn status(view: &ClusterView) -> Status {
         pack_again: Some(state.pack_again.clone()).filter(|who| !who.is_empty()),
         promote: promote(view),
         if_master_died: safety::if_master_died(view),
+        proxies: super::proxies::proxies(view),
         held_back: generations::held_back(view),
         nodes: state.members.iter().map(|member| node(view, member)).collect(),
         next: Vec::new(),

@@ -51,7 +51,12 @@ impl RawConfig {
         let listen = check_listen(self.listen, me, !self.listener.is_empty())?;
         Ok(Config {
             node: me.id,
-            listeners: ports::check_listeners(self.listener, &listen, &limits.clients)?,
+            listeners: ports::check_listeners(
+                self.listener,
+                &listen.durus,
+                &listen.allow,
+                &limits.clients,
+            )?,
             listen,
             http: ports::check_http(self.http)?,
             ctl: check_ctl(self.ctl)?,
@@ -140,17 +145,8 @@ fn check_listen(raw: RawListen, me: &Member, has_listeners: bool) -> Result<List
     if durus.is_empty() && !has_listeners {
         return Err(invalid("listen.durus", "is an empty list: name at least one address"));
     }
-    let mut checked = Vec::new();
-    for address in &durus {
-        let address = check_durus("listen.durus", address)?;
-        if checked.contains(&address) {
-            return Err(invalid("listen.durus", format!("{address} is in the list twice")));
-        }
-        checked.push(address);
-    }
-    check_any_hosts(&checked)?;
     let listen = Listen {
-        durus: checked,
+        durus: check_durus_list(&durus)?,
         peer: raw.peer.unwrap_or_else(|| me.peer.clone()),
         http: raw.http.unwrap_or_else(|| me.http.clone()),
         unix: check_unix(raw.unix.unwrap_or_default())?,
@@ -161,7 +157,20 @@ fn check_listen(raw: RawListen, me: &Member, has_listeners: bool) -> Result<List
     Ok(listen)
 }
 
-fn check_tls(raw: RawTls) -> Result<Tls> {
+pub(super) fn check_durus_list(durus: &[String]) -> Result<Vec<DurusAddress>> {
+    let mut checked = Vec::new();
+    for address in durus {
+        let address = check_durus("listen.durus", address)?;
+        if checked.contains(&address) {
+            return Err(invalid("listen.durus", format!("{address} is in the list twice")));
+        }
+        checked.push(address);
+    }
+    check_any_hosts(&checked)?;
+    Ok(checked)
+}
+
+pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
     let RawTls { mode, ca, cert, key } = raw;
     let has_files = ca.is_some() || cert.is_some() || key.is_some();
     let files = || {
@@ -205,7 +214,7 @@ fn check_any_hosts(durus: &[DurusAddress]) -> Result<()> {
     Ok(())
 }
 
-fn check_unix(raw: RawUnix) -> Result<UnixSockets> {
+pub(super) fn check_unix(raw: RawUnix) -> Result<UnixSockets> {
     for (key, name) in [("listen.unix.owner", &raw.owner), ("listen.unix.group", &raw.group)] {
         if name.as_ref().is_some_and(|name| name.is_empty() || name.contains('\0')) {
             return Err(invalid(key, "is neither a name nor a number"));
@@ -250,7 +259,7 @@ fn check_ctl(raw: RawCtl) -> Result<HostSocket> {
     Ok(HostSocket { path, roles })
 }
 
-fn check_limits(raw: RawLimits, members: usize) -> Result<Limits> {
+pub(super) fn check_limits(raw: RawLimits, members: usize) -> Result<Limits> {
     let usual = durus::Limits::default();
     macro_rules! bytes {
         ($key:ident, $most:expr) => {
@@ -383,7 +392,7 @@ fn check_timing(timing: RawTiming) -> Result<RawTiming> {
     Ok(timing)
 }
 
-fn check_log(raw: RawLog) -> Result<Log> {
+pub(super) fn check_log(raw: RawLog) -> Result<Log> {
     let level = raw.level.as_deref().unwrap_or("info");
     let level = slog::Level::from_str(level).map_err(|()| {
         let known = "critical, error, warning, info, debug or trace";

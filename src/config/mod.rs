@@ -14,6 +14,7 @@ mod networks;
 mod otlp;
 mod ports;
 mod protection;
+mod proxy;
 mod raw;
 pub mod redact;
 mod single;
@@ -28,6 +29,7 @@ pub use host::{Finding, Host};
 pub use networks::{Allow, Networks};
 pub use otlp::Otlp;
 pub use ports::{Http, Listener};
+pub use proxy::{ProxyConfig, RawProxy};
 pub use raw::{
     RawAllow, RawConfig, RawCtl, RawHttp, RawLimits, RawListen, RawListener, RawListenerLimits,
     RawLog, RawMember, RawTiming, RawTls, RawUnix,

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use super::check::{check_durus, invalid};
-use super::{ConfigError, DurusAddress, Listen, Networks, RawHttp, RawListener};
+use super::{Allow, ConfigError, DurusAddress, Networks, RawHttp, RawListener};
 use crate::durus::{Access, Limits};
 use crate::security::PortFiles;
 
@@ -33,14 +33,15 @@ pub struct Http {
 
 pub(super) fn check_listeners(
     raw: Vec<RawListener>,
-    listen: &Listen,
+    plain: &[DurusAddress],
+    allow: &Allow,
     limits: &Limits,
 ) -> Result<Vec<Listener>, ConfigError> {
     let mut all: Vec<Listener> = Vec::new();
     for raw in raw {
         let key = |field: &str| format!("listener {:?}, {field}", raw.address);
         let address = check_durus(&key("address"), &raw.address)?;
-        if listen.durus.contains(&address) || all.iter().any(|other| other.address == address) {
+        if plain.contains(&address) || all.iter().any(|other| other.address == address) {
             return Err(invalid(
                 key("address"),
                 "listen.durus or another listener has it as well: remove one",
@@ -53,7 +54,7 @@ pub(super) fn check_listeners(
             ));
         }
         let allow = match raw.allow {
-            None => listen.allow.durus.clone(),
+            None => allow.durus.clone(),
             given => Networks::check(&key("allow"), given)?,
         };
         let (own, bytes) = (&raw.limits, raw.limits.transaction_bytes_max.map(|size| size.0));

@@ -4,24 +4,21 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::{Config, DurusAddress, Finding, Host, Tls, host_and_port};
+use super::{Allow, Config, DurusAddress, Finding, Host, Listener, Tls, host_and_port};
 use crate::admin::certificate::EXPIRES_SOON_DAYS;
 use crate::admin::shell::quoted;
 use crate::security::{Callers, PortFiles, PortTls};
 
 impl Config {
     pub(super) fn inspect_ports(&self, host: &Host, found: &mut Vec<Finding>) {
-        if self.listen.allow.durus.is_everybody() {
-            let all = self.listen.durus.iter();
-            found.extend(all.filter_map(|it| exposed("listen.allow.durus", it, false, host)));
-        }
+        found.extend(all_exposed(&self.listen.durus, &self.listen.allow, &self.listeners, host));
         for it in &self.listeners {
-            let key = |field| format!("listener \"{}\", {field}", it.address);
-            if it.allow.is_everybody() && it.tls.as_ref().is_none_or(|tls| tls.ca.is_none()) {
-                found.extend(exposed(&key("allow"), &it.address, it.access.read_only, host));
-            }
             if let Some(files) = &it.tls {
-                found.extend(self.inspect_tls(&key("tls"), files, Callers::Clients));
+                found.extend(self.inspect_tls(
+                    &format!("listener \"{}\", tls", it.address),
+                    files,
+                    Callers::Clients,
+                ));
             }
         }
         if let Some(files) = &self.http.tls {
@@ -70,6 +67,25 @@ impl Config {
             }
         }
     }
+}
+
+/// Warns of Durus addresses that everybody can use.
+pub(super) fn all_exposed(
+    plain: &[DurusAddress],
+    allow: &Allow,
+    listeners: &[Listener],
+    host: &Host,
+) -> Vec<Finding> {
+    let plain = plain.iter().filter(|_| allow.durus.is_everybody());
+    let mut found: Vec<_> =
+        plain.filter_map(|it| exposed("listen.allow.durus", it, false, host)).collect();
+    for it in listeners {
+        if it.allow.is_everybody() && it.tls.as_ref().is_none_or(|tls| tls.ca.is_none()) {
+            let key = format!("listener \"{}\", allow", it.address);
+            found.extend(exposed(&key, &it.address, it.access.read_only, host));
+        }
+    }
+    found
 }
 
 /// For an address without a list of networks and without certificates of clients.

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
@@ -253,31 +254,37 @@ fn is_empty<T: Default + PartialEq>(table: &T) -> bool {
 impl RawConfig {
     /// `origin` names the source of the text in error messages.
     pub fn parse(text: &str, origin: &str, overrides: &[String]) -> Result<RawConfig, ConfigError> {
-        let syntax = |error: toml::de::Error| ConfigError::Syntax {
-            origin: origin.to_string(),
-            message: error.to_string(),
-        };
-        if overrides.is_empty() {
-            // Without overrides the text is parsed directly, so that errors show the line.
-            return toml::from_str(text).map_err(syntax);
-        }
-        let mut table: Table = toml::from_str(text).map_err(syntax)?;
-        for given in overrides {
-            set(&mut table, given).map_err(|why| ConfigError::Override {
-                given: given.clone(),
-                why: why.to_string(),
-            })?;
-        }
-        table.try_into().map_err(|error: toml::de::Error| ConfigError::Syntax {
-            origin: format!("{origin}, with {}", overrides.join(", ")),
-            message: error.to_string(),
-        })
+        parse(text, origin, overrides)
     }
 
     /// The text of a configuration file.
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("strings, numbers and tables can always be written")
     }
+}
+
+pub(super) fn parse<T: DeserializeOwned>(
+    text: &str,
+    origin: &str,
+    overrides: &[String],
+) -> Result<T, ConfigError> {
+    let syntax = |error: toml::de::Error| ConfigError::Syntax {
+        origin: origin.to_string(),
+        message: error.to_string(),
+    };
+    if overrides.is_empty() {
+        // Without overrides the text is parsed directly, so that errors show the line.
+        return toml::from_str(text).map_err(syntax);
+    }
+    let mut table: Table = toml::from_str(text).map_err(syntax)?;
+    for given in overrides {
+        set(&mut table, given)
+            .map_err(|why| ConfigError::Override { given: given.clone(), why: why.to_string() })?;
+    }
+    table.try_into().map_err(|error: toml::de::Error| ConfigError::Syntax {
+        origin: format!("{origin}, with {}", overrides.join(", ")),
+        message: error.to_string(),
+    })
 }
 
 /// Applies an override such as `timing.beat_ms=20`. The value is TOML, or else a plain string.

@@ -51,6 +51,7 @@ impl State {
             other.disk_uuid = Some(disk_of(unused, other.id, node));
         }
         self.settled_voters = vec![node];
+        self.forget_proxies();
         self.members_changed = self.applied;
         let about =
             About { what: "loss accepted", why: &why, node: Some(node), ..About::default() };

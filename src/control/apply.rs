@@ -110,6 +110,8 @@ impl State {
             Kind::PackReady(ready) => self.on_pack_ready(at, ready),
             Kind::PackCancel(cancel) => self.on_pack_cancel(at, cancel),
             Kind::OidBlock(block) => self.on_oid_block(block),
+            Kind::ProxyEnrolled(it) => self.on_proxy_enrolled(it),
+            Kind::ProxyForgotten(it) => self.on_proxy_forgotten(it),
             Kind::Pause(pause) => self.on_pause(at, pause),
             Kind::NodePause(pause) => self.on_node_pause(at, pause),
             Kind::HookRan(ran) => self.on_hook_ran(at, ran),

@@ -30,6 +30,8 @@
 //! | `PackSeal`, `PackBase`, `PackReady`, `PackCancel` | the pack | refused if another pack, or none, is in progress |
 //! | `PackReady` | also the base that the node has | refused if this base is no longer the agreed one |
 //! | `OidBlock` | the limit that it raises | refused if the limit has been raised |
+//! | `ProxyEnrolled` | a proxy | after `ProxyForgotten` it makes another enrollment, with which no session continues |
+//! | `ProxyForgotten` | the enrollment | refused if that has ended |
 //! | `Pause`, `NodePause`, `NodeDrain`, `PromoteSchedule` | the last of these commands | refused after another one |
 //! | `Fence` of a scheduled promote | also the schedule | refused if that was cancelled or carried out |
 //! | `Setting` | the last change of the same setting | refused after another one |
@@ -48,6 +50,7 @@ mod maintenance;
 mod member_set;
 mod members;
 mod packs;
+mod proxies;
 mod refusal;
 mod rescue;
 pub(crate) mod settings;
@@ -58,6 +61,7 @@ pub(crate) use apply::{Applied, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
 pub use member_set::check_name;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
+pub(crate) use proxies::PROXIES_MAX;
 pub use refusal::Refusal;
 pub(crate) use settings::Settings;
 pub(crate) use state::{BuiltBase, Fencing, Pack, Rested, Seal};

@@ -91,6 +91,7 @@ impl State {
         self.settled_voters = vec![node];
         self.raft_voters = [node].into();
         self.leaving.clear();
+        self.forget_proxies();
         self.maintenance = Default::default();
         self.promises.clear();
         self.note_promises();

@@ -346,6 +346,8 @@ pub struct State {
     pub(super) oid_limit: Oid,
     /// `oid_limit` when the current generation began.
     pub(super) packed_oids: Oid,
+    /// The Raft index of each enrollment, by the id of its proxy.
+    pub(super) proxies: BTreeMap<u64, u64>,
     pub(super) paused: bool,
     pub(super) maintenance: crate::proto::control::Maintenance,
     pub(super) settings: BTreeMap<String, String>,
@@ -604,6 +606,11 @@ impl State {
     /// Oldest first, at most `HISTORY_MAX`.
     pub fn history(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
         self.history.iter()
+    }
+
+    /// Tells this cluster from others; None before its first election.
+    pub fn origin(&self) -> Option<[u8; 16]> {
+        self.origin
     }
 
     /// Raft index of the last command that was applied or refused.

@@ -129,6 +129,14 @@ pub enum CloseReason {
     /// An administrator has drained this node.
     #[error("this node is drained: connect to another node")]
     Drained,
+    /// The client's proxy was asked to stop.
+    #[error("this proxy stops")]
+    ProxyStops,
+    /// The cluster has ended the enrollment of the client's proxy.
+    #[error(
+        "the cluster has forgotten this proxy: it was away for too long, or commits were given up"
+    )]
+    ProxyForgotten,
     /// This byte begins no Durus command.
     #[error("unknown command byte {0:#04x}")]
     UnknownCommand(u8),

@@ -213,7 +213,7 @@ fn memory_for_all_clients_is_bounded() {
 fn a_drain_lets_a_commit_finish() {
     let mut node = Node::with_two();
     let open = |node: &mut Node| {
-        node.sessions.send_away(&mut Vec::new());
+        node.sessions.send_away(&CloseReason::Drained, &mut Vec::new());
         [A, B].map(|conn| node.sessions.is_open(conn))
     };
     node.send(A, b"C");

@@ -493,6 +493,7 @@ impl Sessions {
             ahead: commit.ahead,
             records: commit.records.clone(),
             touched,
+            claimed: Vec::new(),
         };
         out.push(SessionAction::Ask { id: commit.id, ask: Ask::Commit(Arc::new(ask)) });
     }

@@ -204,6 +204,19 @@ impl CommitChecker {
         })
     }
 
+    /// The commit id and the objects of a transaction. None if it is not remembered.
+    pub fn transaction(&self, seq: Seq) -> Option<(CommitId, Arc<[Oid]>)> {
+        if seq <= self.changes_after.max(self.ids_after) || seq > self.last {
+            return None;
+        }
+        Some(tape::read(|| {
+            let id = self.ids_in_order.binary_search_by_key(&seq, |(at, _)| *at);
+            let oids = self.changes.binary_search_by_key(&seq, |(at, _)| *at);
+            let id = id.map_or(CommitId::NONE, |nth| self.ids_in_order[nth].1);
+            (id, oids.map(|nth| self.changes[nth].1.clone()).unwrap_or_default())
+        }))
+    }
+
     /// The newest known transaction.
     #[cfg(test)]
     pub fn last(&self) -> Seq {

@@ -11,7 +11,7 @@ use crate::durus::oids::BaseOids;
 use crate::shelf::{self, ShelfError};
 use crate::types::{BootId, CommitId, ConnId, Epoch, Generation, NodeId, Now, Oid, Seq};
 
-const S1: SessionKey = SessionKey { node: NodeId(1), session: 1 };
+const S1: SessionKey = SessionKey { holder: crate::durus::Holder::Node(NodeId(1)), session: 1 };
 const BOOT: BootId = BootId(3);
 
 fn id(count: u64) -> CommitId {
@@ -80,7 +80,7 @@ fn judge_on(checker: &mut CommitChecker, ask: &Asked, ground: &Ground<'_>) -> Co
 
 fn judge(checker: &mut CommitChecker, ask: &Asked) -> CommitCheck {
     let mut pool = OidPool::default();
-    pool.register(NodeId(1), BOOT, &[(1, vec![Oid(20)]), (2, vec![Oid(21)])], &exists);
+    pool.register(S1.holder, BOOT, &[(1, vec![Oid(20)]), (2, vec![Oid(21)])], &exists);
     let acknowledged = Seq(102);
     let ground = Ground { acknowledged, exists: &exists, pool: &pool, dead: None, stored: &stored };
     judge_on(checker, ask, &ground)
@@ -194,7 +194,7 @@ fn removed_objects_cannot_be_used_again() {
     };
     let mut pool = OidPool::new(base, Oid(40));
     pool.add_block(Oid(30), Oid(40));
-    pool.register(NodeId(1), BOOT, &[(1, vec![Oid(12)]), (2, vec![Oid(13)])], &exists);
+    pool.register(S1.holder, BOOT, &[(1, vec![Oid(12)]), (2, vec![Oid(13)])], &exists);
     let dead = set(&[4, 7]);
     let acknowledged = Seq(103);
     let ground = Ground { acknowledged, exists: &exists, pool: &pool, dead: None, stored: &stored };
@@ -392,11 +392,14 @@ impl Bank {
                 asking.sessions.synced(id, self.committed, now, &shown, &mut out);
             }
             SessionAction::Ask { id, ask: Ask::Commit(commit) } => {
-                let CommitAsk { commit_id, session, base, ahead, records, touched } =
+                let CommitAsk { commit_id, session, base, ahead, records, touched, .. } =
                     (*commit).clone();
                 let request = CommitRequest {
                     commit_id,
-                    session: SessionKey { node: NodeId(member as u64 + 1), session },
+                    session: SessionKey {
+                        holder: crate::durus::Holder::Node(NodeId(member as u64 + 1)),
+                        session,
+                    },
                     base,
                     ahead: ahead.map(|(_, seq)| seq),
                     records: &records,

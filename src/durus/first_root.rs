@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn session(session: u64) -> SessionKey {
-        SessionKey { node: NodeId(1), session }
+        SessionKey { holder: crate::durus::Holder::Node(NodeId(1)), session }
     }
 
     #[test]

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::saved::{SavedInvalidations, SavedLog};
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Generation, Oid, Seq};
 
@@ -94,6 +95,22 @@ impl ChangeLog {
             removals: VecDeque::new(),
             generation,
         }
+    }
+
+    pub fn save(&self) -> SavedLog {
+        let removals = self.removals.iter().map(|it| (it.generation, it.oids.clone())).collect();
+        SavedLog {
+            last: self.last,
+            generation: self.generation,
+            dropped: self.dropped.clone(),
+            removals,
+        }
+    }
+
+    pub fn restore(SavedLog { last, generation, dropped, removals }: SavedLog) -> ChangeLog {
+        let removals =
+            removals.into_iter().map(|(generation, oids)| Removal { generation, oids }).collect();
+        ChangeLog { dropped, removals, ..ChangeLog::new(last, generation) }
     }
 
     pub fn last(&self) -> Seq {
@@ -266,6 +283,23 @@ impl Invalidations {
         self.generation
     }
 
+    pub fn save(&mut self, conn: ConnId, log: &ChangeLog) -> SavedInvalidations {
+        if !mutants::broken(Mutant::SavedWithoutChanges) {
+            self.read(conn, log);
+        }
+        SavedInvalidations {
+            oids: self.oids.clone(),
+            generation: self.generation,
+            dropped: self.dropped,
+            all: self.all,
+        }
+    }
+
+    pub fn restore(saved: SavedInvalidations, log: &ChangeLog) -> Invalidations {
+        let SavedInvalidations { oids, generation, dropped, all } = saved;
+        Invalidations { oids, generation, dropped, all, ..Invalidations::new(log) }
+    }
+
     /// The client has read nothing yet, and will not read anything older than `seq`.
     pub fn start_at(&mut self, seq: Seq) {
         self.cursor = self.cursor.max(seq);
@@ -379,206 +413,5 @@ impl Invalidations {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    /// What stock Durus does: each client has a set, and every commit adds to all of them.
-    #[derive(Default, Clone)]
-    struct Naive {
-        invalid: BTreeSet<u64>,
-    }
-
-    struct Lcg(u64);
-
-    impl Lcg {
-        fn below(&mut self, n: u64) -> u64 {
-            self.0 = self.0.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-            (self.0 >> 33) % n
-        }
-    }
-
-    #[test]
-    fn the_shared_log_gives_the_same_result_as_one_set_for_each_session() {
-        let none = RoaringTreemap::new();
-        let everything: RoaringTreemap = (0..30).collect();
-        for seed in 0..200 {
-            let mut random = Lcg(seed);
-            let mut log = ChangeLog::new(Seq(5), Generation(1));
-            let mut naive = vec![Naive::default(); 4];
-            let mut real: Vec<Invalidations> = (0..4).map(|_| Invalidations::new(&log)).collect();
-            let conn = |n: usize| ConnId(n as u64);
-            for _ in 0..400 {
-                let who = random.below(4) as usize;
-                let oids: Vec<u64> = (0..random.below(4)).map(|_| random.below(30)).collect();
-                match random.below(12) {
-                    0..5 => {
-                        let own = random.below(2) == 0;
-                        let seq = log.last().next();
-                        let oid_list: Vec<Oid> = oids.iter().map(|oid| Oid(*oid)).collect();
-                        log.push(seq, own.then_some(conn(who)), &oid_list, true);
-                        if own {
-                            real[who].own_commit(seq);
-                        }
-                        let others = naive.iter_mut().enumerate();
-                        for (_, naive) in others.filter(|(n, _)| !own || *n != who) {
-                            naive.invalid.extend(&oids);
-                        }
-                    }
-                    5 => {
-                        let generation = log.generation().next();
-                        log.remove(generation, &oids.iter().copied().collect());
-                        naive.iter_mut().for_each(|naive| naive.invalid.extend(&oids));
-                    }
-                    6 => {
-                        // Brings some sessions forward, in a round that may have begun long ago.
-                        if log.round.is_none() {
-                            log.begin_round();
-                        }
-                        let (_, after) = log.turns(0, 4);
-                        let begin = after.map_or(0, |conn| conn.0 as usize + 1);
-                        let end = begin + random.below(4) as usize;
-                        let turns = real.iter_mut().enumerate().take(end).skip(begin);
-                        turns.for_each(|(n, invalid)| log.bring_forward(conn(n), invalid));
-                        if end > 4 {
-                            log.end_round();
-                        }
-                    }
-                    7 => {
-                        let told = real.iter().map(Invalidations::generation).min().unwrap();
-                        log.told(told);
-                    }
-                    8 => {
-                        let told = real[who].tell(conn(who), &log, &everything);
-                        let expected = std::mem::take(&mut naive[who].invalid);
-                        assert!(told.iter().eq(expected), "seed {seed}");
-                    }
-                    _ => {
-                        let oid = random.below(30);
-                        let invalid = real[who].contains(conn(who), Oid(oid), &none, &log);
-                        assert_eq!(invalid, naive[who].invalid.contains(&oid), "seed {seed}");
-                    }
-                }
-            }
-        }
-    }
-
-    /// The same steps as in `Sessions`.
-    fn push(log: &mut ChangeLog, oids: &[Oid], readers: &mut [Invalidations]) {
-        log.push(log.last().next(), None, oids, true);
-        let (turns, after) = log.turns(oids.len(), readers.len());
-        let begin = after.map_or(0, |conn| conn.0 as usize + 1);
-        let end = begin + turns;
-        for (n, invalid) in readers.iter_mut().enumerate().take(end).skip(begin) {
-            log.bring_forward(ConnId(n as u64), invalid);
-        }
-        if end > readers.len() {
-            log.end_round();
-        }
-    }
-
-    #[test]
-    fn a_full_log_is_read_by_all_sessions_and_then_dropped() {
-        let cases = [
-            (1, 1, 10_000),
-            (3, 1, 20_000),
-            (3, 50, 5000),
-            (1000, 1, 10_000),
-            (2, 2 * LOG_OIDS_MAX, 20),
-            (100, 700, 500),
-        ];
-        for (sessions, oids_each, transactions) in cases {
-            let mut log = ChangeLog::new(Seq(0), Generation(1));
-            let mut readers: Vec<Invalidations> =
-                (0..sessions).map(|_| Invalidations::new(&log)).collect();
-            let oids = |n: u64| -> Vec<Oid> { (0..oids_each as u64).map(|k| Oid(n + k)).collect() };
-            for n in 0..transactions {
-                push(&mut log, &oids(n), &mut readers);
-                let most = 2 * LOG_OIDS_MAX + 2 * oids_each;
-                assert!(log.oids <= most && log.changes.len() <= 2 * LOG_TRANSACTIONS_MAX);
-                assert_eq!(log.oids, log.changes.len() * oids_each);
-            }
-            let none = RoaringTreemap::new();
-            for (n, invalid) in readers.iter_mut().enumerate() {
-                let conn = ConnId(n as u64);
-                let last = transactions - 1;
-                assert!([0, last].iter().all(|oid| invalid.contains(conn, Oid(*oid), &none, &log)));
-                let told = invalid.tell(conn, &log, &none);
-                assert_eq!(told.len(), last + oids_each as u64);
-            }
-        }
-    }
-
-    /// With a limit of 0 bytes. For objects that the client has touched, reports and answers are the same as without a
-    /// limit. Other objects may be invalid without need, but only if they have ever changed.
-    #[test]
-    fn an_idle_session_reports_only_what_its_client_may_have() {
-        let (mut refused, mut ever) = (0, BTreeSet::new());
-        for seed in 0..200 {
-            let mut random = Lcg(seed);
-            let mut log = ChangeLog::new(Seq(5), Generation(1));
-            let (conn, mut invalid) = (ConnId(1), Invalidations::new(&log));
-            let mut naive = Naive::default();
-            let mut touched = RoaringTreemap::new();
-            ever.clear();
-            for _ in 0..100 {
-                let oids: Vec<u64> = (0..random.below(4)).map(|_| random.below(30)).collect();
-                match random.below(10) {
-                    0..3 => {
-                        let oid_list: Vec<Oid> = oids.iter().map(|oid| Oid(*oid)).collect();
-                        log.push(log.last().next(), None, &oid_list, true);
-                        naive.invalid.extend(&oids);
-                        ever.extend(oids);
-                    }
-                    3 => {
-                        log.remove(log.generation().next(), &oids.iter().copied().collect());
-                        naive.invalid.extend(&oids);
-                    }
-                    4 | 5 => {
-                        log.begin_round();
-                        log.bring_forward(conn, &mut invalid);
-                        log.bound(&mut invalid, random.below(4) == 0, &touched, 0);
-                        log.end_round();
-                    }
-                    6 => {
-                        let told = invalid.tell(conn, &log, &touched);
-                        let invalid = std::mem::take(&mut naive.invalid);
-                        let due = invalid.iter().filter(|oid| touched.contains(**oid));
-                        assert!(due.into_iter().all(|oid| told.contains(*oid)), "seed {seed}");
-                        assert!(told.iter().all(|oid| invalid.contains(&oid)), "seed {seed}");
-                        touched -= told;
-                    }
-                    _ => {
-                        let oid = random.below(30);
-                        let invalid = invalid.contains(conn, Oid(oid), &touched, &log);
-                        let may_differ = invalid && !touched.contains(oid) && ever.contains(&oid);
-                        let expected = naive.invalid.contains(&oid);
-                        assert!(invalid == expected || may_differ, "seed {seed}");
-                        refused += u64::from(invalid && !expected);
-                        if !invalid {
-                            touched.insert(oid);
-                        }
-                    }
-                }
-            }
-        }
-        assert!(refused > 0, "no session was idle");
-    }
-
-    /// The session starts at seq 10, which is not visible yet.
-    #[test]
-    fn a_session_that_starts_ahead_is_not_brought_back() {
-        let mut log = ChangeLog::new(Seq(0), Generation(1));
-        let mut starting = [Invalidations::new(&log)];
-        starting[0].start_at(Seq(10));
-        let many: Vec<Oid> = (0..LOG_OIDS_MAX as u64).map(Oid).collect();
-        for _ in 1..=10 {
-            push(&mut log, &many, &mut starting);
-        }
-        let none = RoaringTreemap::new();
-        assert!(log.changes.is_empty() && !starting[0].contains(ConnId(0), Oid(7), &none, &log));
-        push(&mut log, &[Oid(7)], &mut starting);
-        assert!(starting[0].contains(ConnId(0), Oid(7), &none, &log));
-    }
-}
+#[path = "invalidations_tests.rs"]
+mod tests;

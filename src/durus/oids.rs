@@ -13,7 +13,7 @@
 //! like holes.
 //!
 //! The oids that sessions hold survive a change of the master, because their nodes register them with the new one
-//! before any other request.
+//! before any other request. A proxy counts like a node in all of this.
 //!
 //! Each mastership begins with a new pool. The pool does not know the file, and asks the caller whether an object
 //! exists. The caller may count appended transactions that are not committed yet, or not: both are correct.
@@ -30,11 +30,23 @@ use crate::types::{BootId, NodeId, Oid};
 /// How many holes are tried for one oid.
 const HOLES_AT_ONCE: usize = 1000;
 
-/// A session of any node of the cluster.
+/// Where sessions live.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Holder {
+    Node(NodeId),
+    Proxy(BootId),
+}
+
+/// The session in whose name a proxy holds its block of oids. No connection has this number.
+pub const BLOCK_SESSION: u64 = 0;
+/// Greatest number of oids that a proxy gets for one request.
+pub const BLOCK_OIDS_MAX: u32 = 1024;
+
+/// A session of any node or proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SessionKey {
-    pub node: NodeId,
-    /// The number of the session in that node's process.
+    pub holder: Holder,
+    /// The number of the session in that process.
     pub session: u64,
 }
 
@@ -109,7 +121,7 @@ struct Origin {
 /// The oids of one mastership.
 #[derive(Default, Serialize, Deserialize)]
 pub struct OidPool {
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<Holder, Node>,
     owners: BTreeMap<Oid, SessionKey>,
     /// Given back by sessions that ended.
     freed: RoaringTreemap,
@@ -176,7 +188,7 @@ impl OidPool {
     }
 
     /// Whether this process of the node has registered.
-    pub fn is_registered(&self, node: NodeId, boot: BootId) -> bool {
+    pub fn is_registered(&self, node: Holder, boot: BootId) -> bool {
         self.nodes.get(&node).is_some_and(|known| known.boot == boot)
     }
 
@@ -184,23 +196,22 @@ impl OidPool {
     /// earlier one; that of another process replaces it. Returns the oids that belong to others, by session.
     pub fn register(
         &mut self,
-        node: NodeId,
+        node: Holder,
         boot: BootId,
         pools: &[(u64, Vec<Oid>)],
         exists: Exists<'_>,
     ) -> Vec<(u64, Vec<Oid>)> {
         if !self.is_registered(node, boot) {
-            let before = self.nodes.insert(node, Node { boot, ..Node::default() });
-            for held in before.into_iter().flat_map(|node| node.held.into_values()) {
-                self.give_back(held.oids);
-            }
+            self.unregister(node);
+            self.nodes.insert(node, Node { boot, ..Node::default() });
         }
         let mut revoked = Vec::new();
         for (session, oids) in pools {
-            let key = SessionKey { node, session: *session };
+            let key = SessionKey { holder: node, session: *session };
             if self.is_gone(key) {
                 continue;
             }
+            self.claim(key, oids);
             let mut others = Vec::new();
             for oid in oids {
                 match self.check(key, *oid, exists) {
@@ -223,14 +234,35 @@ impl OidPool {
         revoked
     }
 
+    /// All its sessions have ended.
+    pub fn unregister(&mut self, holder: Holder) {
+        for held in self.nodes.remove(&holder).into_iter().flat_map(|it| it.held.into_values()) {
+            self.give_back(held.oids);
+        }
+    }
+
+    /// Those of these oids that are in the block of the session's proxy belong to the session from now on.
+    pub fn claim(&mut self, key: SessionKey, oids: &[Oid]) {
+        if matches!(key.holder, Holder::Node(_)) || self.is_gone(key) {
+            return;
+        }
+        for oid in oids {
+            let block =
+                self.nodes.get_mut(&key.holder).and_then(|it| it.held.get_mut(&BLOCK_SESSION));
+            if block.is_some_and(|block| block.oids.remove(oid.0)) {
+                self.own(key, *oid);
+            }
+        }
+    }
+
     fn is_gone(&self, key: SessionKey) -> bool {
-        self.nodes.get(&key.node).is_some_and(|node| node.gone.contains(key.session))
+        self.nodes.get(&key.holder).is_some_and(|node| node.gone.contains(key.session))
     }
 
     fn own(&mut self, key: SessionKey, oid: Oid) {
         self.freed.remove(oid.0);
         self.owners.insert(oid, key);
-        let node = self.nodes.get_mut(&key.node).expect("a registered node");
+        let node = self.nodes.get_mut(&key.holder).expect("a registered node");
         node.held.entry(key.session).or_default().oids.insert(oid.0);
     }
 
@@ -250,7 +282,7 @@ impl OidPool {
         count: u32,
         exists: Exists<'_>,
     ) -> Allocation {
-        let Some(node) = self.nodes.get(&key.node) else {
+        let Some(node) = self.nodes.get(&key.holder) else {
             return Allocation::RegisterFirst;
         };
         if node.gone.contains(key.session) {
@@ -271,7 +303,7 @@ impl OidPool {
             self.owners.insert(oid, key);
             oids.push(oid);
         }
-        let node = self.nodes.get_mut(&key.node).expect("looked up above");
+        let node = self.nodes.get_mut(&key.holder).expect("looked up above");
         let held = node.held.entry(key.session).or_default();
         held.oids.extend(oids.iter().map(|oid| oid.0));
         held.granted = Some((id, oids.clone()));
@@ -373,7 +405,7 @@ impl OidPool {
         for oid in oids {
             let owner = self.owners.remove(&oid);
             if let Some(key) = owner
-                && let Some(node) = self.nodes.get_mut(&key.node)
+                && let Some(node) = self.nodes.get_mut(&key.holder)
                 && let Some(held) = node.held.get_mut(&key.session)
             {
                 held.oids.remove(oid.0);
@@ -386,7 +418,7 @@ impl OidPool {
 
     /// The session has ended: its unused oids are free.
     pub fn free(&mut self, key: SessionKey) {
-        let Some(node) = self.nodes.get_mut(&key.node) else { return };
+        let Some(node) = self.nodes.get_mut(&key.holder) else { return };
         node.gone.insert(key.session);
         if let Some(held) = node.held.remove(&key.session) {
             self.give_back(held.oids);
@@ -401,175 +433,5 @@ impl OidPool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const N1: NodeId = NodeId(1);
-    const N2: NodeId = NodeId(2);
-    const BOOT: BootId = BootId(77);
-
-    fn key(node: NodeId, session: u64) -> SessionKey {
-        SessionKey { node, session }
-    }
-
-    fn none(_: Oid) -> bool {
-        false
-    }
-
-    fn rooted(oid: Oid) -> bool {
-        oid.0 < 3
-    }
-
-    fn pool(holes: &[u64], block: (u64, u64)) -> OidPool {
-        let unused = Some(holes.iter().copied().collect());
-        let map_end = Oid(block.0);
-        let mut pool = OidPool::new(
-            BaseOids { unused, map_end, objects_end: map_end, packed_below: map_end },
-            map_end,
-        );
-        pool.add_block(Oid(block.0), Oid(block.1));
-        assert_eq!(pool.register(N1, BOOT, &[], &none), []);
-        assert_eq!(pool.register(N2, BOOT, &[], &none), []);
-        pool
-    }
-
-    fn take(
-        pool: &mut OidPool,
-        key: SessionKey,
-        id: u64,
-        count: u32,
-        exists: Exists<'_>,
-    ) -> Vec<u64> {
-        match pool.allocate(key, id, count, exists) {
-            Allocation::Granted(oids) => oids.iter().map(|oid| oid.0).collect(),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn a_new_file_gives_out_0_1_2_across_clients_and_0_again_if_unused() {
-        let mut pool = pool(&[], (0, 100));
-        assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &none), [0, 1]);
-        assert_eq!(take(&mut pool, key(N2, 1), 1, 2, &none), [2, 3]);
-        pool.free(key(N1, 1));
-        assert_eq!(take(&mut pool, key(N1, 2), 2, 3, &none), [0, 1, 4]);
-        pool.used([Oid(0), Oid(4)]);
-        pool.free(key(N1, 2));
-        // The root is appended and not visible yet: its oid is not given out again.
-        assert_eq!(take(&mut pool, key(N1, 3), 3, 2, &none), [1, 5]);
-    }
-
-    #[test]
-    fn a_repeated_request_gets_the_same_oids_and_an_ended_session_none() {
-        let mut pool = pool(&[], (10, 20));
-        let stranger = key(NodeId(3), 1);
-        assert_eq!(pool.allocate(stranger, 5, 3, &rooted), Allocation::RegisterFirst);
-        let first = take(&mut pool, key(N1, 1), 5, 3, &rooted);
-        assert_eq!(take(&mut pool, key(N1, 1), 5, 3, &rooted), first);
-        assert_ne!(take(&mut pool, key(N1, 1), 6, 3, &rooted), first);
-        pool.free(key(N1, 1));
-        assert_eq!(pool.allocate(key(N1, 1), 6, 3, &rooted), Allocation::Gone);
-        assert_eq!(pool.check(key(N2, 9), Oid(10), &rooted), OidUse::Free);
-    }
-
-    #[test]
-    fn if_the_blocks_have_too_few_oids_none_is_given_out_or_lost() {
-        let mut pool = pool(&[], (10, 12));
-        assert_eq!(pool.allocate(key(N1, 1), 1, 3, &rooted), Allocation::NeedBlock);
-        assert_eq!(pool.owner(Oid(10)), None);
-        assert_eq!(pool.blocks_left(), 0);
-        assert_eq!(pool.check(key(N1, 1), Oid(10), &rooted), OidUse::Surprise);
-        pool.add_block(Oid(50), Oid(60));
-        assert_eq!(take(&mut pool, key(N1, 1), 1, 3, &rooted), [10, 11, 50]);
-        pool.add_block(Oid(70), Oid(80));
-        assert_eq!(take(&mut pool, key(N1, 1), 2, 11, &rooted)[7..], [58, 59, 70, 71]);
-    }
-
-    #[test]
-    fn holes_are_given_out_first_in_the_order_of_stock_durus() {
-        let mut pool = pool(&[11, 9, 7, 5, 1], (20, 30));
-        let held = [(4, vec![Oid(7)])];
-        assert_eq!(pool.register(N2, BOOT, &held, &rooted), []);
-        assert_eq!(take(&mut pool, key(N1, 1), 1, 1, &rooted), [20]);
-        pool.set_usable(true, true);
-        // 7 is held, and object 1 exists.
-        assert_eq!(take(&mut pool, key(N1, 1), 2, 4, &rooted), [9, 5, 11, 21]);
-        pool.free(key(N2, 4));
-        assert_eq!(take(&mut pool, key(N1, 1), 3, 2, &rooted), [7, 22]);
-    }
-
-    /// Found in external tests: after 48 objects and fifty elections, the highest oid was 835,584.
-    #[test]
-    fn unused_blocks_of_earlier_masters_are_given_out_when_all_nodes_have_registered() {
-        // The base ends at 18, all oids below 24 were reserved earlier, and a session holds 21.
-        let exists = |oid: Oid| oid.0 < 3 || oid.0 == 20;
-        let base =
-            BaseOids { unused: None, map_end: Oid(18), objects_end: Oid(21), packed_below: Oid(0) };
-        let mut pool = OidPool::new(base, Oid(40));
-        pool.add_block(Oid(24), Oid(40));
-        assert_eq!(pool.register(N1, BOOT, &[(4, vec![Oid(21)])], &exists), []);
-        assert_eq!(take(&mut pool, key(N1, 1), 1, 1, &exists), [24], "N2 may hold any of them");
-        assert_eq!(pool.register(N2, BOOT, &[], &exists), []);
-        assert_eq!((pool.earlier_left(false), pool.earlier_left(true)), (0, 3));
-        pool.set_usable(true, true);
-        assert_eq!(take(&mut pool, key(N1, 1), 2, 5, &exists), [22, 23, 18, 19, 25]);
-        pool.free(key(N1, 4));
-        assert_eq!(take(&mut pool, key(N1, 1), 3, 2, &exists), [21, 26]);
-    }
-
-    /// Found in external tests: after a pack, while a client was connected that had been idle since before the pack.
-    #[test]
-    fn blocks_since_the_last_pack_do_not_wait_for_clients_that_were_not_told_of_it() {
-        let objects_end = Oid(10);
-        let base = BaseOids { unused: None, map_end: Oid(6), objects_end, packed_below: Oid(12) };
-        let exists = |oid: Oid| oid < objects_end;
-        let mut pool = OidPool::new(base, Oid(15));
-        assert_eq!(pool.register(N1, BOOT, &[], &exists), []);
-        pool.add_block(Oid(15), Oid(40));
-        pool.set_usable(true, false);
-        assert_eq!((pool.earlier_left(false), pool.earlier_left(true)), (3, 5));
-        assert_eq!(take(&mut pool, key(N1, 1), 1, 4, &exists), [12, 13, 14, 15]);
-        pool.set_usable(true, true);
-        assert_eq!(take(&mut pool, key(N1, 1), 2, 3, &exists), [10, 11, 16]);
-    }
-
-    #[test]
-    fn which_session_may_commit_which_oid() {
-        let mut pool = pool(&[], (10, 20));
-        take(&mut pool, key(N1, 1), 1, 2, &rooted);
-        let uses = |pool: &OidPool, key, oid| pool.check(key, Oid(oid), &rooted);
-        assert_eq!(uses(&pool, key(N1, 1), 2), OidUse::Existing);
-        assert_eq!(uses(&pool, key(N1, 1), 10), OidUse::Own);
-        assert_eq!(uses(&pool, key(N1, 2), 10), OidUse::Foreign);
-        assert_eq!(uses(&pool, key(N2, 1), 10), OidUse::Foreign);
-        assert_eq!(uses(&pool, key(N1, 1), 12), OidUse::Surprise);
-        assert_eq!(pool.check(key(N1, 1), Oid(0), &none), OidUse::Free);
-        pool.used([Oid(10)]);
-        assert_eq!(uses(&pool, key(N1, 1), 10), OidUse::Surprise);
-    }
-
-    #[test]
-    fn a_registration_adds_to_that_of_the_same_process_and_replaces_another() {
-        let mut pool = pool(&[], (100, 200));
-        let held = [(1, vec![Oid(50), Oid(51), Oid(2)])];
-        assert_eq!(pool.register(N1, BOOT, &held, &rooted), []);
-        assert_eq!(pool.owner(Oid(2)), None, "it exists: the session has committed it");
-        // A granted request whose answer is not delivered yet survives another registration.
-        let granted = take(&mut pool, key(N1, 1), 1, 1, &rooted);
-        assert_eq!(pool.register(N1, BOOT, &held, &rooted), []);
-        assert_eq!(pool.owner(Oid(granted[0])), Some(key(N1, 1)));
-        // This node was away while its sessions' oids were given to others.
-        let clash = [(8, vec![Oid(51), Oid(50)]), (9, vec![Oid(60)])];
-        let revoked = vec![(8, vec![Oid(51), Oid(50)])];
-        assert_eq!(pool.register(N2, BOOT, &clash, &rooted), revoked);
-        assert_eq!(pool.owner(Oid(51)), Some(key(N1, 1)));
-        let late = [(5, vec![Oid(52), Oid::ROOT])];
-        assert_eq!(pool.register(N2, BOOT, &late, &rooted), vec![(5, vec![Oid::ROOT])]);
-        assert_eq!(pool.owner(Oid(60)), Some(key(N2, 9)));
-        // The process has ended: the oids of its sessions are free.
-        assert_eq!(pool.register(N1, BootId(78), &[], &rooted), []);
-        assert!(!pool.is_registered(N1, BOOT) && pool.is_registered(N1, BootId(78)));
-        assert_eq!(pool.owner(Oid(51)), None);
-        assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &rooted), [50, 51]);
-    }
-}
+#[path = "oids_tests.rs"]
+mod tests;

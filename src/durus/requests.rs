@@ -48,6 +48,8 @@ pub struct CommitAsk {
     pub records: Arc<Vec<(Oid, Bytes)>>,
     /// All objects that the client may have read, if the set is small or the master has asked for it.
     pub touched: Option<RoaringTreemap>,
+    /// Oids that a proxy has given to the session from its own block.
+    pub claimed: Vec<Oid>,
 }
 
 impl CommitAsk {

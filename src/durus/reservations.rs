@@ -112,7 +112,7 @@ mod tests {
     use crate::types::NodeId;
 
     fn session(session: u64) -> SessionKey {
-        SessionKey { node: NodeId(1), session }
+        SessionKey { holder: crate::durus::Holder::Node(NodeId(1)), session }
     }
 
     fn turn(of: u64, touched: Option<&[u64]>) -> Reservation<u64> {

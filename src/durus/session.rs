@@ -120,7 +120,7 @@ pub(super) struct Spent {
 }
 
 /// Limits of one share of work. Each oid may be a read of the disk.
-pub(super) const OIDS_AT_ONCE: usize = 256;
+pub const OIDS_AT_ONCE: usize = 256;
 const COMMANDS_AT_ONCE: usize = OIDS_AT_ONCE;
 const BYTES_AT_ONCE: usize = 4 << 20;
 /// A session pauses while its client has not taken more than this of its answers.

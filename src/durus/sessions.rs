@@ -71,7 +71,7 @@ pub struct Sessions {
     /// Number of open sessions by the generation up to which their clients know the removed objects.
     pub(super) generations: BTreeMap<Generation, usize>,
     pub(super) announced: Generation,
-    last_id: u64,
+    pub(super) last_id: u64,
     /// The sessions whose requests are not answered yet, by request id. Syncs are in `round`.
     pub(super) requests: BTreeMap<u64, ConnId>,
     /// The id of the sync request that is out, and the sessions that wait for it.
@@ -347,7 +347,8 @@ impl Sessions {
         }
     }
 
-    pub(super) fn new_id(&mut self) -> u64 {
+    /// A number for a request that no other one has.
+    pub fn new_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
@@ -472,11 +473,11 @@ impl Sessions {
     }
 
     /// Closes the sessions that are between two commands. So no client is left in doubt about a commit.
-    pub fn send_away(&mut self, out: &mut Vec<SessionAction>) {
+    pub fn send_away(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
         let idle =
             self.sessions.iter().filter(|(_, it)| it.waiting.is_none() && it.commit_base.is_none());
         let idle: Vec<ConnId> = idle.map(|(conn, _)| *conn).collect();
-        idle.into_iter().for_each(|conn| self.close(conn, CloseReason::Drained, out));
+        idle.into_iter().for_each(|conn| self.close(conn, reason.clone(), out));
     }
 
     /// The history that the sessions were shown is lost: closes all of them, and drops all their requests.

@@ -28,6 +28,14 @@ pub(super) struct UnusedOids {
 }
 
 impl UnusedOids {
+    pub fn save(&self) -> [RoaringTreemap; 3] {
+        [&self.held, &self.refused, &self.forgotten].map(Clone::clone)
+    }
+
+    pub fn restore([held, refused, forgotten]: [RoaringTreemap; 3]) -> UnusedOids {
+        UnusedOids { held, refused, forgotten }
+    }
+
     pub fn len(&self) -> u64 {
         self.held.len()
     }

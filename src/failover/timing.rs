@@ -30,6 +30,8 @@ pub struct Timing {
     pub pack_again_ms: u64,
     /// After a failed pack, no automatic pack begins for this long, whatever the settings say.
     pub pack_failed_ms: u64,
+    /// A proxy that no node has heard for this long is forgotten, so that oids can be reused again.
+    pub proxy_forgotten_ms: u64,
     /// The state is saved as a snapshot after this many applied Raft entries.
     pub raft_compact_every: u64,
     /// Whether heartbeats carry the clock, latencies and recent counts. It changes their length, and with that the runs of simulated seeds.
@@ -51,6 +53,7 @@ impl Default for Timing {
             straggler_ms: 10_000,
             pack_again_ms: 1000,
             pack_failed_ms: 600_000,
+            proxy_forgotten_ms: 600_000,
             raft_compact_every: 512,
             reports_times: true,
         }

@@ -121,6 +121,28 @@ pub fn passed(number: usize, passed: Passed) -> Result<Bound, BindError> {
     }
 }
 
+/// Takes a socket from the previous process, where it had this name.
+pub fn inherited(name: String, socket: OwnedFd) -> io::Result<Bound> {
+    let socket = match rustix::net::sockopt::socket_domain(&socket)? {
+        rustix::net::AddressFamily::UNIX => Socket::Unix(unix(socket.into())?),
+        _ => Socket::Tcp(TcpListener::from_std(socket.into())?),
+    };
+    Ok(Bound {
+        _file: name.starts_with('/').then(|| SocketFile(name.clone().into())),
+        name,
+        socket,
+    })
+}
+
+impl AsFd for Bound {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match &self.socket {
+            Socket::Tcp(it) => it.as_fd(),
+            Socket::Unix(it) => it.as_fd(),
+        }
+    }
+}
+
 fn of_unix(address: &UnixAddr) -> String {
     match (address.as_pathname(), address.as_abstract_name()) {
         (Some(path), _) => path.display().to_string(),
@@ -129,7 +151,7 @@ fn of_unix(address: &UnixAddr) -> String {
     }
 }
 
-pub(super) fn unix(listener: std::os::unix::net::UnixListener) -> io::Result<UnixListener> {
+pub(crate) fn unix(listener: std::os::unix::net::UnixListener) -> io::Result<UnixListener> {
     listener.set_nonblocking(true)?;
     UnixListener::from_std(listener)
 }
@@ -180,7 +202,7 @@ impl Stream {
         deprecated,
         reason = "its successor is unsafe for types that may lie about their fd: an OwnedFd does not"
     )]
-    fn new(fd: OwnedFd) -> io::Result<Stream> {
+    pub(super) fn new(fd: OwnedFd) -> io::Result<Stream> {
         Ok(Stream(AsyncFd::with_interest(fd, Interest::WRITABLE)?))
     }
 

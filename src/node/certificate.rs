@@ -91,7 +91,7 @@ impl CertificateWatch {
             }
             if self.must_warn(Instant::now()) {
                 let (days, name) = (self.keys.get().days_left(), &self.keys.get().identity.name);
-                warn!(log, "the certificate of this node expires soon or has expired, and then the other nodes refuse new \
+                warn!(log, "the certificate of this process expires soon or has expired, and then nodes refuse new \
                             connections. To renew it: packmaster cert renew {}, and copy the files here", name;
                     "file" => &file, "days_left" => days);
             }

@@ -26,11 +26,15 @@ impl ClientNames {
         Named(self, conn)
     }
 
+    pub fn of(&self, conn: ConnId) -> Option<String> {
+        self.table().get(&conn).cloned()
+    }
+
     /// A refusal stays as it is.
     pub fn complete(&self, reply: AdminReply) -> AdminReply {
         let Ok(mut top) = serde_json::from_slice::<NodeTop>(&reply.json) else { return reply };
         for client in &mut top.clients {
-            client.from = self.table().get(&ConnId(client.connection)).cloned();
+            client.from = self.of(ConnId(client.connection));
         }
         data_reply(reply.id, &top)
     }

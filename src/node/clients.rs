@@ -18,8 +18,8 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use slog::{Logger, debug, info};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{Notify, oneshot};
-use tokio::time::timeout;
+use tokio::sync::{Notify, RwLock, RwLockWriteGuard, oneshot};
+use tokio::time::{sleep, timeout};
 
 use super::admission::Admission;
 use super::bind::Stream;
@@ -40,6 +40,8 @@ const PARTS_MAX: usize = 16;
 pub struct Clients(Arc<Mutex<HashMap<ConnId, Client>>>);
 
 struct Client {
+    /// The name of its listener.
+    listener: Arc<str>,
     queue: UnboundedSender<Outgoing>,
     unsent: Arc<Unsent>,
     stream: Arc<Stream>,
@@ -199,6 +201,16 @@ impl Replies {
 }
 
 impl Clients {
+    /// Whether the kernel has everything that the core has sent.
+    pub fn are_flushed(&self) -> bool {
+        self.table().values().all(|it| it.unsent.bytes.load(Ordering::SeqCst) == 0)
+    }
+
+    /// With the name of its listener.
+    pub fn socket(&self, conn: ConnId) -> Option<(Arc<Stream>, Arc<str>)> {
+        self.table().get(&conn).map(|it| (it.stream.clone(), it.listener.clone()))
+    }
+
     fn close(&self, conn: ConnId, closing: Closing) {
         if let Some(client) = self.table().get(&conn) {
             if closing.limit == Some(limits::SESSION_BYTES_MAX) {
@@ -232,20 +244,72 @@ pub struct DurusPort {
     /// For the connections of all listeners together.
     pub quota: Quota,
     pub accepted: AtomicU64,
+    /// Listeners accept only while they hold this for reading. `interrupt` makes them release it.
+    pub(super) accepting: RwLock<()>,
+    pub(super) interrupt: Notify,
     pub admission: Arc<Admission>,
+}
+
+impl DurusPort {
+    pub fn new(
+        taken: &crate::durus::Limits,
+        names: super::client_names::ClientNames,
+        limits: Arc<Limits>,
+        admission: Arc<Admission>,
+        to_core: &InputSender,
+        stop: &StopSeen,
+        log: &Logger,
+    ) -> Arc<DurusPort> {
+        Arc::new(DurusPort {
+            names,
+            clients: Clients::default(),
+            quota: Quota::new(taken.clients_max),
+            session_bytes_max: usize::try_from(taken.session_bytes_max).unwrap_or(usize::MAX),
+            stalled: Duration::from_millis(taken.command_max_ms),
+            limits,
+            to_core: to_core.clone(),
+            log: log.clone(),
+            stop: stop.clone(),
+            accepted: Default::default(),
+            accepting: RwLock::default(),
+            interrupt: Notify::new(),
+            admission,
+        })
+    }
+
+    pub(super) fn next_conn(&self) -> ConnId {
+        ConnId(1 + self.accepted.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Until the result is dropped, new clients wait in the kernel. The core was told of all others.
+    pub async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        const LOOK: Duration = Duration::from_millis(1);
+        let mut exclusive = std::pin::pin!(self.accepting.write());
+        let paused = loop {
+            match timeout(LOOK, &mut exclusive).await {
+                Ok(paused) => break paused,
+                Err(_) => self.interrupt.notify_waiters(),
+            }
+        };
+        while self.clients.table().len() < self.quota.taken() {
+            sleep(LOOK).await;
+        }
+        paused
+    }
 }
 
 /// Serves a client that was let in, until its connection ends.
 pub(super) async fn serve(
     port: &DurusPort,
+    conn: ConnId,
     stream: Stream,
     access: Access,
     from: &str,
-    listener: &str,
+    listener: &Arc<str>,
 ) {
-    let conn = ConnId(1 + port.accepted.fetch_add(1, Ordering::Relaxed));
     let _named = port.names.enter(conn, from);
-    let ended = converse(port, conn, access, stream).await;
+    let ended = converse(port, conn, access, stream, listener.clone()).await;
+    let listener = &**listener;
     let limit = |key, why: &str| port.limits.bit(key, &format!("{from} at {listener}"), why);
     match ended {
         End::Left => {
@@ -263,7 +327,13 @@ pub(super) async fn serve(
     }
 }
 
-async fn converse(port: &DurusPort, conn: ConnId, access: Access, stream: Stream) -> End {
+async fn converse(
+    port: &DurusPort,
+    conn: ConnId,
+    access: Access,
+    stream: Stream,
+    listener: Arc<str>,
+) -> End {
     let (queue, queued) = unbounded_channel();
     let unsent = Arc::new(Unsent {
         bytes: AtomicUsize::new(0),
@@ -276,14 +346,19 @@ async fn converse(port: &DurusPort, conn: ConnId, access: Access, stream: Stream
     let (source, unread) = (port.to_core.number(), Arc::new(AtomicBool::new(false)));
     let finished = Arc::new(AtomicBool::new(false));
     let client = Client {
+        listener,
         queue,
         unsent: unsent.clone(),
         stream: stream.clone(),
         source,
         unread: unread.clone(),
     };
-    port.clients.table().insert(conn, client);
-    port.to_core.put(Input::ClientOpened { conn, access });
+    {
+        // Whoever finds the client in the table knows that the core was told of it.
+        let mut table = port.clients.table();
+        table.insert(conn, client);
+        port.to_core.put(Input::ClientOpened { conn, access });
+    }
     let (says_end, end_said) = oneshot::channel();
     let heard = Hearing {
         conn,

@@ -111,7 +111,13 @@ impl Drop for Waiting {
 fn serve_word(config: &Config, word: String, log: &Logger) -> io::Result<Runtime> {
     let runtime = runtime().map_err(io::Error::other)?;
     let admission = Arc::new(Admission::new(&config.listen.allow, log.clone()));
-    let listener = runtime.block_on(HttpPort::bind(config, admission, log));
+    let listener = runtime.block_on(HttpPort::bind(
+        &config.listen.http,
+        &config.http,
+        &config.cluster,
+        admission,
+        log,
+    ));
     let listener = listener.map_err(io::Error::other)?;
     let answer = move || {
         let word = format!("{word}\n");

@@ -6,28 +6,33 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::OwnedFd;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slog::{Logger, warn};
+use slog::{Logger, info, warn};
 use tokio::io::{AsyncWriteExt, copy, split};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::activation::Passed;
 use super::admission::Port;
-use super::bind::{Accepted, Bound, Stream};
+use super::bind::{self, Accepted, Bound, Stream};
 use super::clients::{self, DurusPort};
+use super::core::Input;
 use super::limits::{self, Quota};
 use super::listener::ACCEPT_PAUSE;
 use super::server::ServeError;
+use super::sockets::StopSeen;
 use super::strangers::{Place, Places};
 use super::tls_port;
-use crate::config::{Listener, Networks};
+use crate::config::{DurusAddress, Listener, Networks, UnixSockets};
 use crate::durus::Access;
 use crate::security::{Callers, PortTls, Socket};
+use crate::types::ConnId;
 
 /// Unfinished handshakes of one listener. All clients of a failed node may arrive at once.
 pub const HANDSHAKES_MAX: usize = 1024;
@@ -54,19 +59,72 @@ impl Rules {
     }
 }
 
-/// Accepts connections until the node stops, then waits for them to end.
-pub async fn accept(port: Arc<DurusPort>, listener: Bound, rules: Rules) {
-    let gate = Arc::new(Gate { port: port.clone(), name: listener.name.clone(), rules });
+/// Sockets that systemd has `passed` replace the `plain` addresses.
+pub async fn bind_all(
+    (plain, listeners): (&[DurusAddress], &[Listener]),
+    passed: Vec<Passed>,
+    unix: &UnixSockets,
+    cluster: &str,
+    log: &Logger,
+) -> Result<Vec<(Bound, Rules)>, ServeError> {
+    let mut durus = Vec::new();
+    if !passed.is_empty() {
+        info!(log, "systemd has opened the sockets for Durus clients: listen.durus is not used");
+    }
+    for (number, one) in (1..).zip(passed) {
+        durus.push((bind::passed(number, one)?, Rules::default()));
+    }
+    if durus.is_empty() {
+        for address in plain {
+            durus.push((bind::durus("listen.durus", address, unix).await?, Rules::default()));
+        }
+    }
+    for listener in listeners {
+        let bound = bind::durus("listener.address", &listener.address, unix).await?;
+        durus.push((bound, Rules::of(listener, cluster, log)?));
+    }
+    for (bound, _) in &durus {
+        info!(log, "listening for Durus clients"; "listener" => &bound.name);
+    }
+    Ok(durus)
+}
+
+/// A connection that the previous process has accepted.
+pub struct InheritedClient {
+    pub conn: ConnId,
+    pub from: String,
+    pub socket: OwnedFd,
+}
+
+/// Accepts connections `until` a signal. Closes them when the port stops, and waits for them to end.
+pub async fn accept(
+    port: Arc<DurusPort>,
+    listener: Arc<Bound>,
+    rules: Rules,
+    inherited: Vec<InheritedClient>,
+    until: StopSeen,
+) {
+    let gate = Arc::new(Gate { port: port.clone(), name: listener.name.as_str().into(), rules });
     let mut connections = JoinSet::new();
     let mut handshakes = Places::new(HANDSHAKES_MAX);
+    for InheritedClient { conn, from, socket } in inherited {
+        match gate.count(&from).zip(Stream::new(socket).ok()) {
+            Some((counted, stream)) => {
+                _ = connections.spawn(gate.clone().serve(conn, Ok(stream), counted, from))
+            }
+            None => port.to_core.put(Input::ClientClosed { conn }),
+        }
+    }
     loop {
+        let _accepting = port.accepting.read().await;
         let accepted = tokio::select! {
+            () = port.interrupt.notified() => continue,
             accepted = listener.accept() => accepted,
             Some(ended) = connections.join_next() => match ended {
                 Ok(Err(error)) => Err(error),
                 _ => continue,
             },
-            () = port.stop.seen() => break,
+            () = until.seen() => break,
         };
         match (accepted, gate.rules.tls.clone()) {
             (Ok((_, Some(from), _)), _) if !gate.admits(from) => {}
@@ -75,17 +133,23 @@ pub async fn accept(port: Arc<DurusPort>, listener: Bound, rules: Rules) {
             }
             (Ok((accepted, _, from)), _) => {
                 if let Some(counted) = gate.count(&from) {
-                    connections.spawn(gate.clone().serve(accepted, counted, from));
+                    connections.spawn(gate.clone().serve(
+                        port.next_conn(),
+                        Stream::of(accepted),
+                        counted,
+                        from,
+                    ));
                 }
             }
             (Err(error), _) => {
-                warn!(port.log, "cannot accept Durus clients"; "listener" => &gate.name, "why" => %error);
+                warn!(port.log, "cannot accept Durus clients"; "listener" => &*gate.name, "why" => %error);
                 sleep(ACCEPT_PAUSE).await;
             }
         }
     }
     // From now on no new client can connect and expect to be served.
     drop(listener);
+    port.stop.seen().await;
     // A connection that was accepted just now is not in the table until its task runs.
     while !connections.is_empty() {
         port.clients.close_all();
@@ -96,7 +160,7 @@ pub async fn accept(port: Arc<DurusPort>, listener: Bound, rules: Rules) {
 /// What the connections of one listener share.
 struct Gate {
     port: Arc<DurusPort>,
-    name: String,
+    name: Arc<str>,
     rules: Rules,
 }
 
@@ -136,12 +200,12 @@ impl Gate {
 
     async fn serve(
         self: Arc<Self>,
-        accepted: Accepted,
+        conn: ConnId,
+        stream: io::Result<Stream>,
         _counted: Counted,
         from: String,
     ) -> io::Result<()> {
-        clients::serve(&self.port, Stream::of(accepted)?, self.rules.access, &from, &self.name)
-            .await;
+        clients::serve(&self.port, conn, stream?, self.rules.access, &from, &self.name).await;
         Ok(())
     }
 
@@ -165,7 +229,8 @@ impl Gate {
         let (inner, outer) = UnixStream::pair()?;
         let inner = Stream::of(Accepted::Unix(inner))?;
         let certificate = socket.peer_certificate();
-        let mut session = pin!(clients::serve(port, inner, rules.access, &from, name));
+        let mut session =
+            pin!(clients::serve(port, port.next_conn(), inner, rules.access, &from, name));
         let mut relayed = pin!(async {
             tokio::select! {
                 () = relay(socket, outer) => {}

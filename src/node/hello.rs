@@ -48,6 +48,7 @@ pub struct Me {
 pub enum Visitor {
     /// ctl or another administrative tool.
     Admin,
+    Proxy,
     Peer {
         node: NodeId,
         lane: Lane,
@@ -90,6 +91,10 @@ pub enum HelloError {
          cert admin NAME --role ROLE"
     )]
     NotAdministrator { shown: Identity, cluster: String },
+    #[error(
+        "this certificate is that of {0}, not of a proxy. To make one: packmaster cert proxy NAME"
+    )]
+    NotProxy(Identity),
 }
 
 impl Me {
@@ -140,7 +145,7 @@ impl Me {
         let tool = hello.node == 0;
         self.check_version_and_cluster(hello, tool)?;
         if tool {
-            return Ok(Visitor::Admin);
+            return Ok(if hello.proxy { Visitor::Proxy } else { Visitor::Admin });
         }
         let node = NodeId(hello.node);
         if node == self.node {
@@ -209,7 +214,10 @@ impl Me {
                     cluster: self.cluster.clone(),
                 })
             }
-            Visitor::Admin => Ok(()),
+            Visitor::Proxy if shown.role != Role::Proxy || shown.cluster != self.cluster => {
+                Err(HelloError::NotProxy(shown.clone()))
+            }
+            Visitor::Admin | Visitor::Proxy => Ok(()),
         }
     }
 

@@ -25,7 +25,7 @@ use super::listener::ACCEPT_PAUSE;
 use super::server::ServeError;
 use super::strangers::{PLACES, Places};
 use super::{bind, tls_port};
-use crate::config::{Config, Http};
+use crate::config::Http;
 use crate::security::{Callers, PortTls, Socket};
 use crate::telemetry::access::{self, Reader};
 
@@ -45,15 +45,17 @@ pub struct HttpPort {
 
 impl HttpPort {
     pub async fn bind(
-        config: &Config,
+        address: &str,
+        rules: &Http,
+        cluster: &str,
         admission: Arc<Admission>,
         log: &Logger,
     ) -> Result<HttpPort, ServeError> {
-        let rules = config.http.clone();
+        let rules = rules.clone();
         Ok(HttpPort {
-            listener: bind::tcp("listen.http", &config.listen.http).await?,
+            listener: bind::tcp("listen.http", address).await?,
             places: Places::default(),
-            tls: tls_port::open(rules.tls.as_ref(), Callers::Administrators, &config.cluster, log)?,
+            tls: tls_port::open(rules.tls.as_ref(), Callers::Administrators, cluster, log)?,
             rules,
             handshakes: JoinSet::new(),
             admission,

@@ -63,6 +63,7 @@ impl Seldom {
 }
 
 /// A limit for the number of connected clients.
+#[derive(Clone)]
 pub struct Quota {
     free: Arc<Semaphore>,
     pub max: usize,
@@ -71,6 +72,10 @@ pub struct Quota {
 impl Quota {
     pub fn new(max: usize) -> Quota {
         Quota { free: Arc::new(Semaphore::new(max)), max }
+    }
+
+    pub fn taken(&self) -> usize {
+        self.max - self.free.available_permits()
     }
 
     /// Counts a client until the result is dropped. None if there are too many.

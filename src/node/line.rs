@@ -8,12 +8,12 @@ use std::sync::Mutex;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::net::TcpStream;
 
-use crate::security::{Sealer, Socket};
+use crate::security::{Records, Socket};
 
 pub struct Line {
     stream: TcpStream,
     /// None: without TLS.
-    sealer: Option<Mutex<Sealer>>,
+    sealer: Option<Mutex<Records>>,
 }
 
 /// What a connection has not accepted at once.
@@ -106,7 +106,7 @@ fn rest(mut bytes: Bytes, written: usize) -> Unsent {
     }
 }
 
-fn seal(sealer: &Mutex<Sealer>, plain: &[u8]) -> io::Result<Bytes> {
+fn seal(sealer: &Mutex<Records>, plain: &[u8]) -> io::Result<Bytes> {
     let mut sealed = BytesMut::with_capacity(plain.len() + plain.len() / 64 + 64);
     let mut sealer = sealer.lock().expect("a thread panicked while it encrypted");
     sealer.seal(plain, &mut sealed)?;

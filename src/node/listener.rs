@@ -1,4 +1,4 @@
-//! The peer port: messages of other nodes, and requests of administrators.
+//! The peer port: messages of other nodes and of proxies, and requests of administrators.
 //!
 //! A connection counts only after a matching hello, which must arrive within a few seconds; and in a member's name only
 //! if it comes from a process that answers at that member's address (`tokens`). Then the core's thread itself reads its
@@ -28,8 +28,9 @@ use super::core::io::Input;
 use super::frame::{self, ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX, Taken};
 use super::handshakes::Handshakes;
 use super::hello::{Me, PROTOCOL_VERSION, Visitor};
-use super::limits::Seldom;
+use super::limits::{Quota, Seldom};
 use super::links::Bells;
+use super::proxy_link::ProxyLinks;
 use super::reactor::{self, InputSender, ReadStatus, Source};
 use super::sockets::{StopSeen, tune};
 use super::strangers::{PLACES, Place, Places};
@@ -38,10 +39,10 @@ use crate::config::host_and_port;
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{AdminReply, AdminRequest, Outcome};
 use crate::proto::control::{Hello, Lane, OddityKind, PeerMessage};
-use crate::security::{Guard, HandshakeError, Identity, Opener, Role, Shown, Socket};
+use crate::security::{Guard, HandshakeError, Identity, Records, Role, Shown, Socket};
 use crate::types::NodeId;
 
-pub(super) const HELLO_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
 const TOOL_IDLE: Duration = Duration::from_secs(120);
 /// Pause after a failed `accept`, which is most likely caused by a lack of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -60,6 +61,9 @@ pub struct PeerPort {
     pub refusals: Refusals,
     pub handshakes: Handshakes,
     pub admission: Arc<Admission>,
+    pub proxies: ProxyLinks,
+    /// That of Durus clients. A proxy counts as one.
+    pub quota: Quota,
 }
 
 /// Limits how often each kind of invalid connection is logged.
@@ -233,8 +237,12 @@ async fn converse(
             .map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
         Ok(visitor)
     });
+    let counted = matches!(admitted, Ok(Visitor::Proxy)).then(|| port.quota.take()).flatten();
     let refused = match &admitted {
-        Ok(Visitor::Admin) => None,
+        Ok(Visitor::Proxy) if counted.is_none() => {
+            Some("this node has reached limits.clients_max".to_owned())
+        }
+        Ok(Visitor::Admin | Visitor::Proxy) => None,
         Ok(Visitor::Peer { node, disk_uuid, .. }) => {
             turned_away(port, (*node, *disk_uuid), &hello, from, shown.is_some())
         }
@@ -249,7 +257,7 @@ async fn converse(
     let hello_back = port.me.hello(lane);
     let members = if lane == Lane::Control { port.book.told() } else { Vec::new() };
     let refused_text = refused.clone().unwrap_or_default();
-    let answer = Hello { refused: refused_text, members, ..hello_back };
+    let answer = Hello { refused: refused_text, members, proxy: hello.proxy, ..hello_back };
     send(frames.stream(), &answer).await?;
     let address = from.ip().to_canonical();
     let shown = shown.map_or(Shown::Address(address), |it| Shown::Certificate(it, address));
@@ -261,7 +269,11 @@ async fn converse(
             port.to_core.put(Input::Newcomer { member, last_node });
             Ok(())
         }
-        Visitor::Peer { .. } if refused.is_some() => Ok(()),
+        Visitor::Peer { .. } | Visitor::Proxy if refused.is_some() => Ok(()),
+        Visitor::Proxy => {
+            drop(place);
+            serve_proxy(port, frames, &shown).await
+        }
         Visitor::Admin => tokio::select! {
             ended = answer_admin(port, frames, shown) => ended,
             why = port.guard.until_refused(&certificate, false) => {
@@ -291,6 +303,25 @@ async fn converse(
             }
             ended
         }
+    }
+}
+
+async fn serve_proxy(
+    port: &PeerPort,
+    mut frames: FrameReader<Socket>,
+    shown: &Shown,
+) -> Result<(), ProtocolError> {
+    let certificate = frames.stream().peer_certificate();
+    let peer = match shown {
+        Shown::Address(address) => address.to_string(),
+        certified => certified.asked_by(""),
+    };
+    tokio::select! {
+        why = port.proxies.converse(frames, &peer) => {
+            info!(port.log, "a proxy's connection has closed"; "from" => &peer, "why" => why);
+            Ok(())
+        }
+        why = port.guard.until_refused(&certificate, false) => Err(ProtocolError::WrongCertificate(why)),
     }
 }
 
@@ -394,7 +425,7 @@ struct Speaker {
 struct Hearing {
     stream: OwnedFd,
     /// None: without TLS.
-    opener: Option<Opener>,
+    opener: Option<Records>,
     from: Speaker,
     /// The beginning of an incomplete message.
     begun: BytesMut,

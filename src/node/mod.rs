@@ -10,7 +10,7 @@
 //! those of administrators, `durus_listener` lets Durus clients in and `clients` serves them, and `http_port` accepts readers of
 //! pages. `tls_port` is TLS for clients and readers. `strangers` limits connections of unknown origin,
 //! `route` finds the address of a peer, and `tokens` checks that a connection comes from the member that it names.
-//! `agreed` compares configurations, and `limits` counts exceeded limits.
+//! `proxy_link` carries the messages of proxies. `agreed` compares configurations, and `limits` counts exceeded limits.
 //!
 //! Nothing here looks into a message, except for its sender and the connection that it needs. Nothing here decides what
 //! is durable, who is master, or what a client is told. No lock is held across a wait. Queues into the core are limited
@@ -18,22 +18,22 @@
 
 pub mod activation;
 pub mod admin_gateway;
-mod admission;
+pub(crate) mod admission;
 mod agreed;
 pub mod bind;
 pub mod book;
-mod certificate;
+pub(crate) mod certificate;
 pub mod client_names;
 pub mod clients;
 mod command;
 mod disk_space;
-mod durus_listener;
+pub(crate) mod durus_listener;
 pub mod frame;
 mod handshakes;
 pub mod hello;
 mod hooks;
 mod host_socket;
-mod http_port;
+pub(crate) mod http_port;
 pub mod identity;
 pub mod init;
 mod join;
@@ -42,11 +42,12 @@ mod line;
 pub mod links;
 pub mod listener;
 pub mod prepare;
+pub mod proxy_link;
 pub mod reactor;
 mod readers;
-mod recording;
+pub(crate) mod recording;
 pub mod rescue;
-mod route;
+pub(crate) mod route;
 pub mod run_loop;
 pub mod server;
 pub mod sockets;

@@ -169,7 +169,8 @@ fn kind(input: &Input) -> &'static str {
         Input::RaftLooked { .. } => "raft looked",
         Input::JobProgress { .. } => "job progress",
         Input::JobDone { .. } => "job done",
-        Input::Stop => "stop",
+        Input::LinkOpened { .. } | Input::Link { .. } | Input::LinkClosed { .. } => "link",
+        Input::Stop | Input::Hold(_) => "stop",
     }
 }
 

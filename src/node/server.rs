@@ -22,15 +22,16 @@ use super::admin_gateway::AdminGateway;
 use super::admission::Admission;
 use super::bind::{self, BindError, Bound};
 use super::book::{Book, has_moved};
-use super::clients::{Clients, Closing, DurusPort, Replies};
+use super::clients::{Closing, DurusPort, Replies};
 use super::core::io::Action;
 use super::durus_listener::{self, Rules};
 use super::hello::Me;
 use super::host_socket::{self, HostListener};
 use super::http_port::HttpPort;
-use super::limits::{Limits, Quota};
+use super::limits::Limits;
 use super::links::{Links, Wiring};
 use super::listener::{self, Current, PeerPort};
+use super::proxy_link::{Outbox, ProxyLinks};
 use super::reactor::{InputSender, Reactor};
 use super::readers::{self, Readers};
 use super::run_loop::{self, Clock, Machine, Outlet};
@@ -47,11 +48,11 @@ use crate::telemetry::observer::Observer;
 /// Sockets need little time, and everything slow has its own thread.
 const SOCKET_THREADS: usize = 2;
 /// Time limit for sending messages, and again for completing writes. A disk that hangs does not keep the process alive.
-pub(super) const STOP_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(2);
 
 /// About as long as two sleeping threads need to wake each other on a small machine. `timing.busy_poll_us` overrides
 /// it.
-pub(super) const BUSY_POLL_US: u64 = 100;
+pub(crate) const BUSY_POLL_US: u64 = 100;
 
 /// How long a node may take to hand over when the program that started it is gone.
 const ORPHAN_STOPS_WITHIN: Duration = Duration::from_secs(10);
@@ -108,7 +109,7 @@ pub struct Parts {
 /// The input of a running node, for signals and tests.
 pub struct Inlet {
     pub to_core: InputSender,
-    reactor: Reactor,
+    pub(crate) reactor: Reactor,
 }
 
 impl Inlet {
@@ -180,7 +181,7 @@ pub fn stop_on_signals(runtime: &Runtime, stop: Arc<Stop>, log: Logger) -> Resul
                 _ = interrupt.recv() => {}
             }
             if first {
-                info!(log, "asked to stop: handing over; a second signal ends this node at once");
+                info!(log, "asked to stop; a second signal ends this process at once");
                 stop.give();
             }
         }
@@ -239,6 +240,7 @@ struct Outlets {
     book: Book,
     links: Links,
     clients: Replies,
+    proxies: Outbox,
     gateway: AdminGateway,
     disk: Worker<(u64, DiskTask)>,
     raft: Worker<RaftWork>,
@@ -267,7 +269,6 @@ impl Outlets {
         let raft = threads::raft(raft_log, to_core.clone()).map_err(threads)?;
         let gateway = AdminGateway::new(to_core.clone());
         let pages = pages(gateway.clone());
-        let clients = Clients::default();
         let book = Book::new(&config);
         let wiring = Wiring {
             me: me.clone(),
@@ -282,21 +283,24 @@ impl Outlets {
         let links = Links::new(wiring);
 
         let taken = &config.limits.clients;
-        let durus_port = Arc::new(DurusPort {
-            names: gateway.client_names(),
-            clients: clients.clone(),
-            quota: Quota::new(taken.clients_max),
-            session_bytes_max: usize::try_from(taken.session_bytes_max).unwrap_or(usize::MAX),
-            stalled: Duration::from_millis(taken.command_max_ms),
+        let durus_port = DurusPort::new(
+            taken,
+            gateway.client_names(),
             limits,
-            to_core: to_core.clone(),
-            log: log.clone(),
-            stop: stop.clone(),
-            accepted: Default::default(),
-            admission: admission.clone(),
-        });
+            admission.clone(),
+            &to_core,
+            stop,
+            &log,
+        );
+        let proxies = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
         for (bound, rules) in durus {
-            tasks.spawn(durus_listener::accept(durus_port.clone(), bound, rules));
+            tasks.spawn(durus_listener::accept(
+                durus_port.clone(),
+                bound.into(),
+                rules,
+                Vec::new(),
+                stop.clone(),
+            ));
         }
         let peer_port = PeerPort {
             book: book.clone(),
@@ -310,6 +314,8 @@ impl Outlets {
             current: Current::default(),
             refusals: Default::default(),
             handshakes: Default::default(),
+            proxies: proxies.clone(),
+            quota: durus_port.quota.clone(),
             admission: admission.clone(),
         };
         let peer_port = Arc::new(peer_port);
@@ -318,11 +324,23 @@ impl Outlets {
         }
         tasks.spawn(listener::accept(peer_port, peer));
         tasks.spawn(serve_pages(pages, http, stop.clone(), log.clone()));
-        let clients = Replies::new(clients, to_core.clone());
+        let clients = Replies::new(durus_port.clients.clone(), to_core.clone());
         super::hooks::start(&config.hooks, &gateway, stop, &log, tasks);
         let jobs = Jobs::new(disk, to_core, log.clone());
         let disk = disk_worker;
-        Ok(Outlets { config, book, links, clients, gateway, disk, raft, readers, jobs, log })
+        Ok(Outlets {
+            config,
+            book,
+            links,
+            clients,
+            proxies: Outbox::new(proxies),
+            gateway,
+            disk,
+            raft,
+            readers,
+            jobs,
+            log,
+        })
     }
 
     /// With `finish` it waits for the disks; after a failure there is nothing to wait for. Returns whether all data that was to be
@@ -366,6 +384,8 @@ impl Outlet<Exit> for Outlets {
                     .send((conn, read))
                     .expect("readers end only when their queue is closed");
             }
+            Action::LinkSend { link, message } => self.proxies.send(link, &message),
+            Action::LinkClose { link, reason } => self.proxies.close(link, reason),
             Action::AdminReply { request, reply } => self.gateway.answer(request, reply),
             Action::Disk { task, work } => self.disk.give((task, work)),
             Action::RaftPersist { number, record } => {
@@ -388,6 +408,7 @@ impl Outlet<Exit> for Outlets {
 
     fn flush(&mut self) {
         self.links.flush();
+        self.proxies.flush();
         self.clients.flush();
     }
 }
@@ -412,36 +433,28 @@ async fn bind_all(
 ) -> Result<Bindings, ServeError> {
     let listen = &config.listen;
     let peer = bind::tcp("listen.peer", &listen.peer).await?;
-    let http = HttpPort::bind(config, admission.clone(), log).await?;
+    let http =
+        HttpPort::bind(&listen.http, &config.http, &config.cluster, admission.clone(), log).await?;
     let host = host_socket::bind(config, log)?;
-    let mut durus = Vec::new();
-    if !passed.is_empty() {
-        info!(log, "systemd has opened the sockets for Durus clients: listen.durus is not used");
-    }
-    for (number, one) in (1..).zip(passed) {
-        durus.push((bind::passed(number, one)?, Rules::default()));
-    }
-    if durus.is_empty() {
-        for address in &listen.durus {
-            durus.push((
-                bind::durus("listen.durus", address, &listen.unix).await?,
-                Rules::default(),
-            ));
-        }
-    }
-    for listener in &config.listeners {
-        let bound = bind::durus("listener.address", &listener.address, &listen.unix).await?;
-        durus.push((bound, Rules::of(listener, &config.cluster, log)?));
-    }
-    for (bound, _) in &durus {
-        info!(log, "listening for Durus clients"; "listener" => &bound.name);
-    }
+    let durus = durus_listener::bind_all(
+        (&listen.durus, &config.listeners),
+        passed,
+        &listen.unix,
+        &config.cluster,
+        log,
+    )
+    .await?;
     info!(log, "listening for nodes and ctl"; "listener" => &listen.peer);
     info!(log, "listening for HTTP"; "listener" => &listen.http);
     Ok(Bindings { durus, peer, http, host })
 }
 
-async fn serve_pages(pages: axum::Router, readers: HttpPort, stop: StopSeen, log: Logger) {
+pub(crate) async fn serve_pages(
+    pages: axum::Router,
+    readers: HttpPort,
+    stop: StopSeen,
+    log: Logger,
+) {
     let stopped = stop.clone();
     let serving = readers.serve(pages, async move { stopped.seen().await });
     // A reader that does not read its page must not keep the node running, so serving ends a moment after the node was

@@ -35,7 +35,7 @@ pub enum UnixError {
 
 /// The file of a socket. It is removed when this is dropped, which must be after the socket was closed.
 #[derive(Debug)]
-pub struct SocketFile(PathBuf);
+pub struct SocketFile(pub(super) PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {

@@ -61,6 +61,9 @@ fn summed(it: &Action, to: &mut Vec<u8>) {
         Action::Disk { work: DiskTask::Append { offset, bytes, .. }, .. } => {
             data(&[*offset], bytes, to)
         }
+        Action::LinkSend { link, message } => {
+            data(&[link.0, message.encoded_len() as u64], &[], to)
+        }
         rare => to.extend(action(rare).as_bytes()),
     }
 }
@@ -121,6 +124,10 @@ pub fn input(input: &Input) -> String {
         Input::RaftLooked { result } => format!("the check of the Raft log {}", ended(result)),
         Input::JobProgress { job, permille, .. } => format!("job {job} is at {} %", permille / 10),
         Input::JobDone { job, result } => format!("job {job} {}", ended(result)),
+        Input::LinkOpened { link, peer, .. } => format!("proxy {link} connects: {peer}"),
+        Input::Link { link, message } => format!("from proxy {link}: {}", variant(&message.kind)),
+        Input::LinkClosed { link } => format!("proxy {link} is gone"),
+        Input::Hold(on) => format!("hold: {on}"),
         Input::Stop => "asked to stop".into(),
     }
 }
@@ -141,6 +148,10 @@ pub fn action(action: &Action) -> String {
         Action::RaftPersist { number, record } => {
             format!("Raft record {number}{}", commands(&record.entries))
         }
+        Action::LinkSend { link, message } => {
+            format!("to proxy {link}: {}", variant(&message.kind))
+        }
+        Action::LinkClose { link, reason } => format!("close proxy {link}: {reason}"),
         Action::RaftLook => "check the files of the Raft log".into(),
         Action::Job { job, .. } => format!("start job {job}"),
         Action::CancelJob { job } => format!("cancel job {job}"),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use crate::proto::control::command::Kind;
 use crate::proto::control::{PeerMessage, peer_message};
 use crate::proto::replication::{Append, AppendReply, Tip};
-use crate::proto::{admin, control, replication};
+use crate::proto::{admin, control, proxy, replication};
 
 /// A longer message is not copied, and leaves a gap in the recording.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -88,6 +88,9 @@ messages!(
     control::RaftRecord,
     control::Seen,
     control::TailLost,
+    proxy::LinkMessage,
+    proxy::Load,
+    proxy::NodeState,
     replication::FetchReply,
     replication::Incoming,
     replication::Piece,

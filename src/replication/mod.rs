@@ -15,5 +15,6 @@ pub mod quorum;
 pub(crate) mod requests;
 pub(crate) mod sources;
 pub mod transfer;
+pub(crate) mod unanswered;
 pub(crate) mod window;
 pub mod wire;

@@ -20,6 +20,8 @@ pub struct Request {
     pub epoch: Epoch,
     /// The process that asks.
     pub boot: BootId,
+    /// 0 for a node. For a proxy, it counts the nodes that it has used.
+    pub incarnation: u64,
     pub id: u64,
     pub ask: Ask,
 }
@@ -36,7 +38,7 @@ pub struct Reply {
 }
 
 pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
-    let Request { epoch, boot, id, ask } = request;
+    let Request { epoch, boot, incarnation, id, ask } = request;
     let ask = match ask {
         Ask::Sync => PbAsk::Sync(pb::Sync {}),
         Ask::Commit(commit) => PbAsk::Commit(put_commit(&commit)),
@@ -59,7 +61,7 @@ pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
         Ask::Pack => PbAsk::Pack(pb::Pack {}),
         Ask::Told(generation) => PbAsk::Told(pb::Told { generation: generation.0 }),
     };
-    pb::ClientRequest { epoch: epoch.0, boot: boot.0, id, ask: Some(ask) }
+    pb::ClientRequest { epoch: epoch.0, boot: boot.0, incarnation, id, ask: Some(ask) }
 }
 
 fn put_commit(commit: &CommitAsk) -> pb::Commit {
@@ -75,21 +77,26 @@ fn put_commit(commit: &CommitAsk) -> pb::Commit {
         has_touched: commit.touched.is_some(),
         touched: put_touched(commit.touched.as_ref()),
         again: false,
+        claimed: commit.claimed.iter().map(|oid| oid.0).collect(),
     }
 }
 
 fn put_touched(touched: Option<&RoaringTreemap>) -> Bytes {
-    let Some(touched) = touched else { return Bytes::new() };
-    let mut bytes = Vec::with_capacity(touched.serialized_size());
-    touched.serialize_into(&mut bytes).expect("writing to memory");
-    bytes.into()
+    touched.map(put_oid_set).unwrap_or_default()
 }
 
 fn touched(has: bool, bytes: &[u8]) -> Result<Option<RoaringTreemap>, WireError> {
-    let read = || {
-        RoaringTreemap::deserialize_from(bytes).map_err(|error| WireError::Oids(error.to_string()))
-    };
-    has.then(read).transpose()
+    has.then(|| oid_set(bytes)).transpose()
+}
+
+pub(crate) fn put_oid_set(oids: &RoaringTreemap) -> Bytes {
+    let mut bytes = Vec::with_capacity(oids.serialized_size());
+    oids.serialize_into(&mut bytes).expect("writing to memory");
+    bytes.into()
+}
+
+pub(crate) fn oid_set(bytes: &[u8]) -> Result<RoaringTreemap, WireError> {
+    RoaringTreemap::deserialize_from(bytes).map_err(|error| WireError::Oids(error.to_string()))
 }
 
 pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
@@ -110,7 +117,13 @@ pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
         PbAsk::Pack(_) => Ask::Pack,
         PbAsk::Told(told) => Ask::Told(Generation(told.generation)),
     };
-    Ok(Request { epoch: Epoch(request.epoch), boot: BootId(request.boot), id: request.id, ask })
+    Ok(Request {
+        epoch: Epoch(request.epoch),
+        boot: BootId(request.boot),
+        incarnation: request.incarnation,
+        id: request.id,
+        ask,
+    })
 }
 
 fn get_commit(commit: pb::Commit) -> Result<CommitAsk, WireError> {
@@ -124,6 +137,7 @@ fn get_commit(commit: pb::Commit) -> Result<CommitAsk, WireError> {
         ahead,
         records: Arc::new(records),
         touched: touched(commit.has_touched, &commit.touched)?,
+        claimed: commit.claimed.into_iter().map(Oid).collect(),
     })
 }
 
@@ -183,6 +197,7 @@ mod tests {
             ahead: Some((Epoch(6), Seq(7))),
             records: Arc::new(vec![(Oid(8), Bytes::from_static(b"record"))]),
             touched: touched.clone(),
+            claimed: vec![Oid(8)],
         };
         let asks = [
             Ask::Sync,
@@ -200,7 +215,7 @@ mod tests {
         ];
         let (epoch, boot) = (Epoch(1), BootId(2));
         for (id, ask) in (0..).zip(asks) {
-            let sent = Request { epoch, boot, id, ask };
+            let sent = Request { epoch, boot, incarnation: id % 2, id, ask };
             assert_eq!(request(put_request(sent.clone())), Ok(sent));
         }
         let answers = [

@@ -59,18 +59,26 @@ enum Verb {
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
     },
+    /// Make the certificate of a proxy, or renew it
+    Proxy {
+        /// Its host or application, as the status will show it
+        name: String,
+        /// Validity in days
+        #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+        days: u32,
+    },
     /// Make a new certificate with a new key for the owner of an old one
     Renew {
-        /// The name of a member, administrator or client, or a file with the old certificate
+        /// The name of a member, administrator, proxy or client, or a file with the old certificate
         #[arg(value_name = "NAME|FILE")]
         of: String,
         /// Validity in days; default: as long as the old one
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: Option<u32>,
     },
-    /// Revoke all certificates of a member, administrator or client, or a single one
+    /// Revoke all certificates of a member, administrator, proxy or client, or a single one
     Revoke {
-        /// The name of a member, administrator or client, or a file with a single certificate
+        /// The name of a member, administrator, proxy or client, or a file with a single certificate
         #[arg(value_name = "NAME|FILE")]
         of: String,
     },
@@ -87,6 +95,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Init { cluster } => init(&args.dir, cluster),
         Verb::Node { name, hosts, days } => certify(&args.dir, Role::Node, name, hosts, *days),
         Verb::Client { name, days } => certify(&args.dir, Role::Client, name, &[], *days),
+        Verb::Proxy { name, days } => certify(&args.dir, Role::Proxy, name, &[], *days),
         Verb::Admin { name, role, days } => certify(&args.dir, *role, name, &[], *days),
         Verb::Renew { of, days } => renew(&args.dir, of, *days),
         Verb::Revoke { of } => revoke(&args.dir, of),
@@ -145,6 +154,9 @@ fn told(Made { identity, directory }: &Made, days: u32, is_first: bool) -> Strin
         Role::Node => format!(
             "Copy the files to the host of {name}, which uses them within seconds: scp {shown}/* HOST:/etc/packmaster/tls/"
         ),
+        Role::Proxy => {
+            format!("Copy it to the host of the proxy, and start that with --tls {shown}")
+        }
         Role::Client => {
             "Copy it to the host of the application. deploy/CLIENTS.md shows how Python uses it."
                 .to_owned()

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::{Identity, KeysInUse, Opener, Sealer, SecurityError, words};
+use super::{Identity, KeysInUse, Records, SecurityError, words};
 
 /// The first byte of every TLS connection. A frame begins with 0, the highest byte of its length.
 const TLS_BEGINS_WITH: u8 = 0x16;
@@ -136,31 +136,26 @@ impl Socket {
         Identity::of(shown).map(Some)
     }
 
-    /// For the side that has accepted the connection and only reads from now on. Data that has already been decrypted
-    /// is appended to `begun`.
-    pub fn into_reader(self, begun: &mut BytesMut) -> io::Result<(TcpStream, Option<Opener>)> {
-        match self {
-            Socket::Plain(stream) => Ok((stream, None)),
-            Socket::Tls(stream) => match *stream {
-                TlsStream::Server(stream) => {
-                    let (stream, connection) = stream.into_inner();
-                    Ok((stream, Some(Opener::new(connection, begun)?)))
-                }
-                TlsStream::Client(_) => unreachable!("this side has accepted the connection"),
-            },
-        }
+    /// For a side that reads. Data that has already been decrypted is appended to `begun`.
+    pub fn into_reader(self, begun: &mut BytesMut) -> io::Result<(TcpStream, Option<Records>)> {
+        let (stream, mut records) = self.into_writer();
+        records.as_mut().map_or(Ok(()), |it| it.take(begun))?;
+        Ok((stream, records))
     }
 
-    /// For the side that has opened the connection and only writes from now on.
-    pub fn into_writer(self) -> (TcpStream, Option<Sealer>) {
+    /// For a side that only writes from now on.
+    pub fn into_writer(self) -> (TcpStream, Option<Records>) {
         match self {
             Socket::Plain(stream) => (stream, None),
             Socket::Tls(stream) => match *stream {
                 TlsStream::Client(stream) => {
                     let (stream, connection) = stream.into_inner();
-                    (stream, Some(Sealer::new(connection)))
+                    (stream, Some(Records::new(connection)))
                 }
-                TlsStream::Server(_) => unreachable!("this side has opened the connection"),
+                TlsStream::Server(stream) => {
+                    let (stream, connection) = stream.into_inner();
+                    (stream, Some(Records::new(connection)))
+                }
             },
         }
     }

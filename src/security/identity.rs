@@ -18,6 +18,9 @@ pub enum Role {
     /// A Durus client, which is no administrator.
     #[value(skip)]
     Client,
+    /// `packmaster proxy`, which reads and writes all objects, but is no administrator.
+    #[value(skip)]
+    Proxy,
     /// Reads status, history and settings
     Viewer,
     /// Also promotes, packs, pauses, changes settings, verifies, and copies the database
@@ -33,6 +36,7 @@ impl Role {
     pub fn name(self) -> &'static str {
         match self {
             Role::Client => "client",
+            Role::Proxy => "proxy",
             Role::Viewer => "viewer",
             Role::Operator => "operator",
             Role::Admin => "admin",
@@ -50,7 +54,7 @@ impl Role {
     }
 
     fn of(name: &str) -> Option<Role> {
-        [Role::Client, Role::Viewer, Role::Operator, Role::Admin, Role::Node]
+        [Role::Client, Role::Proxy, Role::Viewer, Role::Operator, Role::Admin, Role::Node]
             .into_iter()
             .find(|role| role.name() == name)
     }
@@ -86,7 +90,7 @@ impl Identity {
         let uri = spiffe_uri(&parse(certificate)?)?;
         Identity::of_uri(&uri).ok_or_else(|| {
             SecurityError::Name(format!(
-                "the certificate is for {uri:?}, which is not spiffe://CLUSTER/ROLE/NAME with the role node, client, viewer, \
+                "the certificate is for {uri:?}, which is not spiffe://CLUSTER/ROLE/NAME with the role node, proxy, client, viewer, \
                  operator or admin"
             ))
         })

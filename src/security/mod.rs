@@ -34,7 +34,7 @@ pub use in_use::{KeysInUse, Stamp};
 pub use permissions::Shown;
 pub use playground::{Published, published};
 pub use port::{Callers, PortFiles, PortTls};
-pub use records::{Opener, Sealer};
+pub use records::Records;
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;
 

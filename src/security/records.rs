@@ -1,22 +1,22 @@
-//! TLS after the handshake, for connections that carry data in one direction only: one side encrypts, the other one
-//! decrypts. There is no socket in here, so that the core's thread can read and write its sockets as without TLS.
+//! TLS after the handshake. There is no socket in here, so that the core's thread can read and write its sockets as without TLS.
 //!
 //! When a key has encrypted its share of data, rustls tells the other side to use the next one, as a part of the same
-//! stream. The answer to that would be sent with the next data in the other direction, which does not exist.
+//! stream. The answer to that is sent with the next data in the other direction. Between nodes there is none, and it is not needed.
 
 use std::io::{self, BufRead};
 
 use bytes::{BufMut, BytesMut};
-use rustls::{ClientConnection, ServerConnection};
+use rustls::Connection;
 
-/// Encrypts what the connecting side sends.
-pub struct Sealer(ClientConnection);
+/// Encrypts and decrypts the data of one connection.
+pub struct Records(Connection);
 
-impl Sealer {
-    pub fn new(mut connection: ClientConnection) -> Sealer {
+impl Records {
+    pub fn new(connection: impl Into<Connection>) -> Records {
+        let mut connection = connection.into();
         // Whatever is encrypted is taken at once.
         connection.set_buffer_limit(None);
-        Sealer(connection)
+        Records(connection)
     }
 
     /// Appends the encrypted bytes. They must be sent in this order and completely.
@@ -27,18 +27,6 @@ impl Sealer {
             self.0.write_tls(&mut sealed)?;
         }
         Ok(())
-    }
-}
-
-/// Decrypts what the accepting side receives.
-pub struct Opener(ServerConnection);
-
-impl Opener {
-    /// Appends to `plain` what arrived together with the end of the handshake.
-    pub fn new(connection: ServerConnection, plain: &mut BytesMut) -> io::Result<Opener> {
-        let mut opener = Opener(connection);
-        opener.take(plain)?;
-        Ok(opener)
     }
 
     /// Appends everything that these bytes complete.
@@ -53,7 +41,8 @@ impl Opener {
         Ok(())
     }
 
-    fn take(&mut self, plain: &mut BytesMut) -> io::Result<()> {
+    /// Appends what has arrived before, for example together with the end of the handshake.
+    pub(super) fn take(&mut self, plain: &mut BytesMut) -> io::Result<()> {
         let state = self.0.process_new_packets().map_err(io::Error::other)?;
         let mut left = state.plaintext_bytes_to_read();
         let mut reader = self.0.reader();

@@ -36,7 +36,7 @@ impl Owner {
     /// the directory that contains it.
     pub fn find(authority: &Path, text: &str) -> Result<Owner, SecurityError> {
         let of_name = |kind| authority.join(format!("{kind}-{text}")).join("cert.pem");
-        let mut named = Vec::from(["node", "admin", "client"].map(of_name));
+        let mut named = Vec::from(["node", "admin", "proxy", "client"].map(of_name));
         named.retain(|path| !text.contains('/') && path.exists());
         let (path, is_file) = match &named[..] {
             [one, other, ..] => {

@@ -63,10 +63,12 @@ impl Exposition {
     }
 
     /// Prometheus text exposition format 0.0.4.
-    pub(super) fn text(self, measures: &Measures) -> String {
+    pub(crate) fn text<'a>(self, measures: impl Into<Option<&'a Measures>>) -> String {
         let (mut registry, mut text) = (Registry::default(), String::new());
         registry.register_collector(Box::new(self));
-        measures.register(registry.sub_registry_with_prefix("packmaster"));
+        if let Some(measures) = measures.into() {
+            measures.register(registry.sub_registry_with_prefix("packmaster"));
+        }
         prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
         text
     }

@@ -110,6 +110,6 @@ impl Monitor {
             self.control.suppressed(),
         );
         metrics::process::put(self.measures.started_wall_us, &mut out);
-        out.text(&self.measures)
+        out.text(&*self.measures)
     }
 }

@@ -113,7 +113,7 @@ mod tests {
             let now = Now { mono_us: second * 1_000_000, wall_us: 0 };
             observer.on_milestone(milestone, now, now);
         }
-        let text = Exposition::default().text(&observer.to.measures);
+        let text = Exposition::default().text(&*observer.to.measures);
         for line in expected {
             assert!(
                 text.contains(&format!("\npackmaster_{line}\n")),

@@ -15,6 +15,7 @@ use super::timeline::Sample;
 use crate::admin::config::Shown;
 use crate::admin::history::History;
 use crate::admin::model::{Status, Verdict};
+use crate::admin::proxies::clients;
 
 /// Everything that the page shows.
 pub struct Page {
@@ -43,7 +44,7 @@ impl Page {
                 (nodes::section(status))
                 div.columns {
                     (charts::section(self, &events))
-                    div { (packs::section(self)) (events::section(&events, self.wall_us)) }
+                    div { (proxies(status)) (packs::section(self)) (events::section(&events, self.wall_us)) }
                 }
             }
             footer {
@@ -112,6 +113,19 @@ fn verdict(status: &Status) -> Markup {
                 p {
                     b { "Lost: " } "up to " (loss.transactions) " acknowledged transactions of epoch " (loss.epoch) ", kept on "
                     (loss.node) " in " code { (loss.kept) }
+                }
+            }
+        }
+    }
+}
+
+fn proxies(status: &Status) -> Markup {
+    html! {
+        @if let Some(summary) = status.proxies.summary() {
+            section.card aria-labelledby="proxies" {
+                div.title { h2 #proxies { "Proxies" } span.note { (summary) } }
+                @for it in &status.proxies.connected {
+                    p.note { b { (it.name) } " follows " (it.node) ", " (clients(it.clients)) }
                 }
             }
         }

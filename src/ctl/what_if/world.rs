@@ -290,6 +290,8 @@ impl World {
             Action::Exit { .. } | Action::StartAgain { .. } => self.kill(node),
             Action::Connect { .. }
             | Action::ClientRead { .. }
+            | Action::LinkSend { .. }
+            | Action::LinkClose { .. }
             | Action::CancelJob { .. }
             | Action::JobRates(_) => {}
         }

@@ -22,6 +22,7 @@ pub(super) fn full_beat(core: &Core) -> Beat {
     core.generations.put_report(&mut report, cx);
     core.leading.put_report(&mut report);
     report.clients = core.clients.count() as u64;
+    report.proxies = core.proxies.report(cx);
     report.commit_latency = core.clients.commit_latency(cx);
     report.scrub = Some(core.scrub.scrubbing(cx));
     report.files = core.names.files_report(cx);

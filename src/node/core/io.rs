@@ -1,19 +1,20 @@
-//! The inputs and actions of the core.
+//! The inputs and actions of the core. The core of a proxy uses those for clients, links and administrators.
 
 use bytes::Bytes;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-use crate::durus::Access;
+use crate::durus::{Access, SessionAction};
 use crate::pack;
 use crate::proto::admin::{AdminReply, AdminRequest};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{CertificateReport, Lane, Member, OddityKind, PeerMessage, RaftRecord};
+use crate::proto::proxy::{LinkMessage, link_message};
 use crate::proto::replication::client_request::Ask;
 use crate::shelf::{Prefetch, Prefetched};
 use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, TaskDone};
-use crate::types::{ConnId, NodeId};
+use crate::types::{ConnId, LinkId, NodeId};
 
 /// Something that has happened outside the core.
 #[derive(Serialize, Deserialize)]
@@ -157,6 +158,29 @@ pub enum Input {
     },
     /// Hand over the mastership if this node is master, and then exit.
     Stop,
+    /// A proxy and a node are connected.
+    LinkOpened {
+        /// The shell's number for the connection.
+        link: LinkId,
+        /// The other side: for a proxy, an address from its list; for a node, what the connection proves about the proxy.
+        peer: String,
+        /// Both are on the same host.
+        is_local: bool,
+    },
+    /// A message from the other side of a link.
+    Link {
+        /// From `LinkOpened`.
+        link: LinkId,
+        /// Decoded, but its content is not checked yet.
+        message: Box<LinkMessage>,
+    },
+    /// Only for a proxy: brings the sessions to rest for a handover, or lets them continue. `Action::StartAgain` answers `true`.
+    Hold(bool),
+    /// A link is gone.
+    LinkClosed {
+        /// From `LinkOpened`.
+        link: LinkId,
+    },
 }
 
 /// Something that the shell must do.
@@ -213,6 +237,20 @@ pub enum Action {
         /// Which records to read, and from which file.
         read: Prefetch,
     },
+    /// Send a message between a proxy and a node. It is lost only together with the link.
+    LinkSend {
+        /// From `LinkOpened`.
+        link: LinkId,
+        /// Follows all earlier ones.
+        message: Box<LinkMessage>,
+    },
+    /// End a link.
+    LinkClose {
+        /// From `LinkOpened`.
+        link: LinkId,
+        /// For the log.
+        reason: String,
+    },
     /// Answers `Input::Admin`.
     AdminReply {
         /// The number from the input.
@@ -263,6 +301,25 @@ pub enum Action {
         /// For the log.
         reason: String,
     },
+}
+
+impl Action {
+    /// Gives the session's action back unless it is for the client's socket.
+    pub(crate) fn for_client(action: SessionAction) -> Result<Action, SessionAction> {
+        Ok(match action {
+            SessionAction::Send { conn, bytes } => Action::ClientSend { conn, bytes },
+            SessionAction::Read { conn, on } => Action::ClientRead { conn, on },
+            SessionAction::Drain { conn } => Action::ClientDrain { conn },
+            SessionAction::Close { conn, reason } => {
+                Action::ClientClose { conn, reason: reason.to_string(), limit: reason.limit() }
+            }
+            other => return Err(other),
+        })
+    }
+
+    pub(crate) fn on_link(link: LinkId, incarnation: u64, kind: link_message::Kind) -> Action {
+        Action::LinkSend { link, message: Box::new(LinkMessage { incarnation, kind: Some(kind) }) }
+    }
 }
 
 /// All lanes, in the order of their numbers.

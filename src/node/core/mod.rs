@@ -8,6 +8,7 @@
 //!
 //! * `role`: master, slave or neither, and the master's answers to other nodes.
 //! * `clients`: the Durus clients of this node, and what they ask of the master.
+//! * `proxies`: the proxies that are connected to this node.
 //! * `generations`: packs, and the ways in which a node that is behind reaches the current generation.
 //! * `leading`: the decisions of this node while it is the Raft leader.
 //! * `mend` repairs damaged blocks, `scrub` verifies the whole file, and `names` checks that the files still exist.
@@ -32,6 +33,7 @@ mod members;
 mod mend;
 mod names;
 mod peers;
+mod proxies;
 mod role;
 mod router;
 mod scrub;
@@ -56,6 +58,7 @@ use crate::storage::Disk;
 use crate::storage::names::Kept;
 use crate::types::{BootId, NodeId};
 
+pub(crate) use clients::startup_queue::StartupQueue;
 pub use generations::base_fetch::partial_name;
 pub use io::{Action, Input, lane};
 pub use local_file::FIRST;

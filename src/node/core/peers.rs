@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::durus::{Answer, Holder};
 use crate::failover::health::Health;
+use crate::node::core::context::Context;
 use crate::plausible::{Claims, Memory};
+use crate::plausible::{OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{Member, PeerMessage};
 use crate::proto::replication::Register;
-use crate::types::{NodeId, Now};
+use crate::types::{Epoch, NodeId, Now};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Peers {
@@ -19,7 +22,7 @@ pub(super) struct Peers {
     /// Implausible values from peers, and anything else that is unusual about them.
     pub(super) disbelieved: Memory,
     /// Registrations that arrived before this node opened as master.
-    pub(super) early_registers: BTreeMap<NodeId, Register>,
+    pub(super) early_registers: BTreeMap<Holder, (NodeId, Register)>,
     /// Members that run on another disk than the cluster knows under their id. Nothing else that they say counts.
     pub(super) other_disks: BTreeMap<NodeId, OtherDisk>,
     /// Nodes that ask to join, as they describe themselves, and when they last did.
@@ -96,5 +99,36 @@ impl Peers {
             let disk = OtherDisk { uuid, can_replace: beat.rejoins, heard: now };
             self.other_disks.insert(from, disk);
         }
+    }
+}
+
+impl Context {
+    /// The elected master, if this node follows its epoch.
+    pub fn followed_master(&self) -> Option<(Epoch, NodeId)> {
+        let (master, _) = self.control.master()?;
+        let epoch = self.control.epoch();
+        (self.voter.promised == epoch).then_some((epoch, master))
+    }
+
+    /// Whether the numbers in the master's answer are plausible. A session waits for the transaction that the answer names. So an
+    /// implausible answer is ignored, and the request is repeated.
+    pub fn believes_answer(&mut self, from: NodeId, answer: &Answer) -> bool {
+        let written = self.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
+        let known = written.max(self.file.shelf.tip().seq.0);
+        let number = match answer {
+            Answer::Synced(seq)
+            | Answer::Reserved(seq)
+            | Answer::Committed(seq)
+            | Answer::Root(seq) => within("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
+            Answer::Conflict { changed_by, .. } => {
+                within("seq of a conflict", changed_by.0, known, SEQ_AHEAD_MAX)
+            }
+            Answer::Oids(oids) => {
+                let greatest = oids.iter().copied().max().unwrap_or_default();
+                within("oid", greatest.0, self.control.oid_limit().0, OID_AHEAD_MAX)
+            }
+            _ => Ok(()),
+        };
+        number.map_err(|number| self.disbelieve(from, &number.to_string())).is_ok()
     }
 }

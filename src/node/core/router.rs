@@ -19,6 +19,7 @@ use super::local_file::tasks::Purpose;
 use super::members::Ignored;
 use super::mend::Mending;
 use super::names::Names;
+use super::proxies::Proxies;
 use super::role::Role;
 use super::scrub::Scrub;
 use super::status::{admin, beats, copies};
@@ -54,6 +55,7 @@ pub struct Core {
     pub(super) work: Work,
     pub(super) role: Role,
     pub(super) clients: Clients,
+    pub(super) proxies: Proxies,
     pub(super) generations: Generations,
     pub(super) mending: Mending,
     pub(super) scrub: Scrub,
@@ -106,6 +108,12 @@ impl Core {
             | Input::ClientDrained { .. }
             | Input::ClientFinished { .. }
             | Input::ClientClosed { .. } => self.clients.on_client(input, cx),
+            Input::LinkOpened { link, peer, .. } => self.proxies.on_opened(link, peer, cx),
+            Input::Link { link, message } => self.proxies.on_message(link, *message, cx),
+            Input::LinkClosed { link } => self.proxies.on_closed(link),
+            Input::Prefetched { conn, read } if self.proxies.has_asked(conn) => {
+                self.proxies.on_prefetched(conn, read, cx)
+            }
             Input::Prefetched { conn, read } => self.clients.on_prefetched(conn, read, cx),
             Input::Admin { request, message } => self.on_request(request, message),
             Input::DiskDone { task, result } => self.on_disk_done(task, result),
@@ -116,6 +124,7 @@ impl Core {
                 self.scrub.on_scrub_progress(job, permille);
             }
             Input::JobDone { job, result } => self.on_job_done(job, result),
+            Input::Hold(_) => {}
             Input::Stop => cx.on_stop(),
         }
         self.on_events();
@@ -161,7 +170,7 @@ impl Core {
     /// Lets every machine continue that can: first the state, then data, then clients, and at the end the messages to
     /// other nodes.
     fn poll(&mut self) {
-        const POLLS: [fn(&mut Core); 19] = [
+        const POLLS: [fn(&mut Core); 20] = [
             Core::poll_raft,
             |core| core.cx.poll_amnesia_check(),
             |core| core.cx.poll_new_disk(),
@@ -176,6 +185,7 @@ impl Core {
             |core| core.scrub.poll_scrub(core.generations.is_moving(), &mut core.cx),
             |core| core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx),
             |core| core.clients.poll_requests(&mut core.cx),
+            |core| core.proxies.poll_expiry(&mut core.cx),
             |core| core.cx.poll_losses(),
             |core| {
                 if core.admin.has_open() {
@@ -196,6 +206,7 @@ impl Core {
             let has_delivered = self.poll_loopback();
             mem::take(&mut self.cx.raft.proposed) || has_delivered
         });
+        self.proxies.poll(self.clients.is_serving(), &mut self.cx);
         self.role.poll_transfer(&mut self.cx);
         self.names.poll_names(&mut self.cx);
         self.poll_beats();
@@ -363,15 +374,25 @@ impl Core {
             Kind::Confirm(confirm) => serve::on_confirm(from, confirm, cx),
             Kind::ConfirmReply(reply) => self.role.on_confirm_reply(from, reply, cx),
             Kind::Register(register) => self.role.on_register(from, register, cx),
+            Kind::RegisterReply(reply) if reply.boot != cx.setup.boot.0 => {
+                self.proxies.on_register_reply(reply, cx)
+            }
             Kind::RegisterReply(reply) => self.clients.on_register_reply(from, reply, cx),
             Kind::ClientRequest(request) => requests::request(request)
                 .map_err(BadMessage::from)
                 .and_then(|request| self.role.on_client_request(from, request, cx)),
             Kind::ClientReply(reply) => requests::reply(reply)
-                .map(|reply| self.clients.on_client_reply(from, reply, cx))
+                .map(|reply| self.on_reply(from, reply))
                 .map_err(BadMessage::from),
         };
         self.cx.note_refused(from, refused);
+    }
+
+    fn on_reply(&mut self, from: NodeId, reply: requests::Reply) {
+        match reply.boot == self.cx.setup.boot {
+            true => self.clients.on_client_reply(from, reply, &mut self.cx),
+            false => self.proxies.on_reply(from, reply, &mut self.cx),
+        }
     }
 
     fn poll_loopback(&mut self) -> bool {
@@ -385,7 +406,7 @@ impl Core {
                     let done = self.role.on_client_request(me, request, &mut self.cx);
                     self.cx.note_refused(me, done);
                 }
-                FromUs::Reply(reply) => self.clients.on_client_reply(me, reply, &mut self.cx),
+                FromUs::Reply(reply) => self.on_reply(me, reply),
             }
             self.on_events();
         }
@@ -522,7 +543,7 @@ impl Core {
     /// Shows everything that is committed, and tells the sessions.
     pub(super) fn apply_committed(&mut self) {
         let visible = self.role.visible(&self.cx);
-        self.clients.show(visible, &mut self.cx);
+        self.clients.show(visible, self.proxies.reads_before(), &mut self.cx);
     }
 
     /// If the new generation was elected and its file is complete, that becomes the current file.
@@ -536,16 +557,22 @@ impl Core {
         // This must be computed when the next file has what came after the cut. Otherwise those objects would count as
         // removed.
         let removed = next.removed.unwrap_or_else(|| self.cx.file.shelf.oids() - next.shelf.oids());
-        self.flip_to(next.shelf, next.durable, removed);
+        self.flip_to(next.shelf, next.durable, removed, true);
         true
     }
 
-    /// Makes `shelf` the current file.
-    fn flip_to(&mut self, shelf: Shelf, durable: Tip, removed: RoaringTreemap) {
+    /// Makes `shelf` the current file. It `continues` the old one unless that had another history.
+    fn flip_to(&mut self, shelf: Shelf, durable: Tip, removed: RoaringTreemap, continues: bool) {
         let generation = shelf.generation();
         slog::info!(self.cx.log, "changed to a new generation"; "generation" => generation.0,
             "base_hash" => %shelf.base_hash(), "removed" => removed.len());
+        let from = self.cx.file.shelf.generation();
         self.cx.take_file(shelf, durable);
+        self.proxies.on_flipped(
+            from,
+            Some(&removed).filter(|_| continues && self.clients.is_serving()),
+            &self.cx,
+        );
         self.scrub.scrubbed(&mut self.cx);
         self.generations.on_flipped();
         self.clients.on_removed(generation, removed, &mut self.cx);
@@ -570,7 +597,7 @@ impl Core {
             self.clients.on_jumped(end);
             removed.unwrap_or_default()
         };
-        self.flip_to(shelf, durable, removed);
+        self.flip_to(shelf, durable, removed, shares_cut);
         if is_given_up {
             self.cx.keep_given_up(old);
         }

@@ -289,6 +289,7 @@ pub fn start_with(
         leading: Leading::default(),
         beats: beats::Beats::default(),
         admin: admin::Admin::default(),
+        proxies: Default::default(),
         copies: copies::Copies::default(),
         cx: Context {
             log,

@@ -43,6 +43,17 @@ impl Shelf {
         Ok(Some(offset.map(|offset| self.load_at(oid, offset, Wait::No)).transpose()?))
     }
 
+    /// Whether `load_before` knows the state after this transaction.
+    pub fn knows_state(&self, seq: Seq) -> bool {
+        seq == self.indexed
+            || seq < self.indexed && self.before.as_ref().is_some_and(|it| it.knows(seq))
+    }
+
+    /// Whether the object is the same after both transactions. Both states must be known.
+    pub fn is_unchanged(&self, oid: Oid, from: Seq, to: Seq) -> bool {
+        self.before.as_ref().is_none_or(|it| it.place(oid, from) == it.place(oid, to))
+    }
+
     fn load_at(&self, oid: Oid, offset: u64, wait: Wait) -> Result<Bytes, ShelfError> {
         if let Some(record) = self.step_reads.record(oid, offset) {
             return self.doubts.noted(record);

@@ -20,7 +20,7 @@ const LIBRARIES: &str = "libraries";
 
 /// Each room with its modules. Of the names in a module's path, the last one that is listed counts.
 const ROOMS: [(&str, &[&str]); 11] = [
-    ("clients", &["clients", "durus_listener", "limits", "admission"]),
+    ("clients", &["clients", "durus_listener", "limits", "admission", "proxies"]),
     ("commits", &["commits", "serve", "held", "large_commits"]),
     (DECISIONS, &["decisions"]),
     ("elections", &["leading", "voter", "promise", "members"]),

@@ -10,7 +10,7 @@ use super::Exposition;
 const TICKS_PER_S: f64 = 100.0;
 
 /// What /proc does not provide is left out.
-pub(in crate::telemetry) fn put(started_wall_us: u64, out: &mut Exposition) {
+pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
     out.family("packmaster_build_info", "Which program this is; the value is always 1.");
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     out.sample(

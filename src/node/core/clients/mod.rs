@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::durus::Sessions;
 use crate::mutants::{self, Mutant};
 use crate::node::core::Setup;
-use crate::node::core::clients::requests::Requests;
 use crate::node::core::clients::startup_queue::StartupQueue;
 use crate::node::core::context::Context;
+use crate::replication::unanswered::Unanswered;
 use crate::shelf::{Kind, Shelf};
 use crate::types::{Generation, Seq};
 
@@ -30,7 +30,7 @@ pub struct Clients {
     /// what becomes of that.
     held: bool,
     startup_queue: StartupQueue,
-    requests: Requests,
+    requests: Unanswered,
     counting: Option<top::Counting>,
 }
 
@@ -43,18 +43,18 @@ impl Clients {
             has_served: false,
             held: false,
             startup_queue: StartupQueue::default(),
-            requests: Requests::default(),
+            requests: Unanswered::default(),
             counting: None,
         }
     }
 }
 
 impl Clients {
-    /// Shows everything up to `visible`, and tells the sessions what has changed.
-    pub fn show(&mut self, visible: Seq, cx: &mut Context) {
+    /// Shows everything up to `visible`, and tells the sessions what has changed. Proxies may still read the state `kept`.
+    pub fn show(&mut self, visible: Seq, kept: Option<Seq>, cx: &mut Context) {
         let all = mutants::broken(Mutant::VisibleBeforeCommit);
         let visible = if all { cx.file.shelf.tip().seq } else { visible };
-        cx.file.shelf.keep_before(self.sessions.reads_before());
+        cx.file.shelf.keep_before(self.sessions.reads_before().into_iter().chain(kept).min());
         let applied = cx.file.shelf.index_to(visible);
         if !self.serving && !self.is_holding() {
             self.serve_queued(cx);
@@ -107,6 +107,11 @@ impl Clients {
     /// The current file was replaced by one with another history, which ends at `end`.
     pub fn on_jumped(&mut self, end: Seq) {
         self.sessions.jumped(end);
+    }
+
+    /// Whether the file shows nothing that this node's clients may not see.
+    pub fn is_serving(&self) -> bool {
+        self.serving
     }
 
     /// The number of sessions.

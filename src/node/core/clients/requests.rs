@@ -8,13 +8,9 @@
 //! recognises a repeated commit by its id, or says that it cannot know (`durus::CommitChecker`). Answers of earlier epochs
 //! are ignored.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use crate::delays::ASK_AGAIN_MS;
-use crate::durus::{self, Ahead, Answer, Ask, CommitChecker, SessionAction, Unread};
+use crate::durus::{self, Ahead, CommitChecker, SessionAction, Unread};
 use crate::mutants::{self, Mutant};
 use crate::node::core::clients::Clients;
 use crate::node::core::context::Context;
@@ -22,70 +18,12 @@ use crate::node::core::context::Handled;
 use crate::node::core::local_file::LocalFile;
 use crate::node::core::local_file::damage::Damage;
 use crate::node::core::{Action, Input};
-use crate::plausible::{Disbelieved, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::replication as pb;
 use crate::replication::requests::{Reply, Request};
 use crate::replication::wire;
 use crate::shelf::{Prefetched, Shelf};
 use crate::types::{ConnId, Epoch, NodeId, Now, Oid, Seq};
-
-#[derive(Serialize, Deserialize)]
-struct Open {
-    ask: Ask,
-    /// The epoch in which the request was last sent, and when.
-    sent: Option<(Epoch, Now)>,
-}
-
-/// The requests of this node's sessions that the master has not answered yet, by number.
-#[derive(Default, Serialize, Deserialize)]
-pub struct Requests {
-    open: BTreeMap<u64, Open>,
-    /// The epoch whose master knows this node's sessions.
-    registered: Option<Epoch>,
-    register_sent: Option<(Epoch, Now)>,
-    /// Some requests may be sent now.
-    fresh: bool,
-    /// The last request for a pack. One at a time is enough for all clients.
-    pack: Option<u64>,
-}
-
-impl Requests {
-    /// When a request must be repeated, in microseconds of the monotonic clock.
-    pub fn deadline_us(&self) -> Option<u64> {
-        if self.open.is_empty() {
-            return None;
-        }
-        let sent = self.open.values().filter_map(|open| open.sent).map(|(_, at)| at.mono_us).min();
-        let register = self.register_sent.map(|(_, at)| at.mono_us);
-        sent.into_iter().chain(register).min().map(|at| at + ASK_AGAIN_MS * 1000)
-    }
-}
-
-/// Whether a request must still be sent. A question is dropped when its session no longer waits for the answer.
-/// (Otherwise a master that has not heard of the session's end would give it oids.) A request that only informs the
-/// master is repeated until the master has answered.
-fn is_wanted(id: u64, ask: &Ask, sessions: &durus::Sessions) -> bool {
-    match ask {
-        Ask::Sync
-        | Ask::Commit(_)
-        | Ask::CommitAgain(_)
-        | Ask::NewOids { .. }
-        | Ask::Reserve { .. }
-        | Ask::FirstRoot { .. } => sessions.outstanding(id),
-        Ask::FreeSession { .. } | Ask::Told(_) | Ask::Release { .. } | Ask::Pack => true,
-    }
-}
-
-/// The request in the form in which it is repeated to the same master. A large commit is replaced by the question
-/// whether it has arrived. The master reads that question after the first copy. So if it does not have the commit by
-/// then, it will not get it.
-fn asked_again(ask: &Ask, bytes_max: u64) -> Ask {
-    match ask {
-        Ask::Commit(commit) if commit.bytes() > bytes_max => Ask::CommitAgain(commit.commit_id),
-        other => other.clone(),
-    }
-}
 
 /// The committed state of this node, as sessions see it.
 struct ShelfView<'a> {
@@ -138,29 +76,6 @@ fn turn_away(input: Input, cx: &mut Context) {
             false => format!("this node is quarantined: {}", cx.voter.why_quarantined()),
         };
         cx.out.push(Action::ClientClose { conn, reason, limit: None });
-    }
-}
-
-// ---- answers ----
-
-/// Checks that the numbers in an answer are plausible. A session waits until its node has the transaction that the
-/// answer names. So an implausible answer is ignored, and the request is repeated.
-fn check_answer(from: NodeId, answer: &Answer, cx: &Context) -> Result<(), Disbelieved> {
-    let written = cx.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
-    let known = written.max(cx.file.shelf.tip().seq.0);
-    match answer {
-        Answer::Synced(seq)
-        | Answer::Reserved(seq)
-        | Answer::Committed(seq)
-        | Answer::Root(seq) => within("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
-        Answer::Conflict { changed_by, .. } => {
-            within("seq of a conflict", changed_by.0, known, SEQ_AHEAD_MAX)
-        }
-        Answer::Oids(oids) => {
-            let greatest = oids.iter().copied().max().unwrap_or_default();
-            within("oid", greatest.0, cx.control.oid_limit().0, OID_AHEAD_MAX)
-        }
-        _ => Ok(()),
     }
 }
 
@@ -220,50 +135,22 @@ impl Clients {
     /// Passes on what the sessions want: output to the shell, and requests to the list of open ones.
     pub fn on_session_actions(&mut self, actions: Vec<SessionAction>, cx: &mut Context) {
         for action in actions {
-            let (id, ask) = match action {
-                SessionAction::Send { conn, bytes } => {
-                    cx.out.push(Action::ClientSend { conn, bytes });
-                    continue;
-                }
-                SessionAction::Read { conn, on } => {
-                    cx.out.push(Action::ClientRead { conn, on });
-                    continue;
-                }
-                SessionAction::Drain { conn } => {
-                    cx.out.push(Action::ClientDrain { conn });
-                    continue;
-                }
-                SessionAction::Prefetch { conn, oids, as_of } => {
+            match Action::for_client(action) {
+                Ok(action) => cx.out.push(action),
+                Err(SessionAction::Prefetch { conn, oids, as_of }) => {
                     let read = cx.file.shelf.prefetch(&oids, as_of);
                     cx.out.push(Action::Prefetch { conn, read });
-                    continue;
                 }
-                SessionAction::Close { conn, reason } => {
-                    let limit = reason.limit();
-                    cx.out.push(Action::ClientClose { conn, reason: reason.to_string(), limit });
-                    continue;
-                }
-                SessionAction::Quit { conn } => {
+                Err(SessionAction::Quit { conn }) => {
                     slog::info!(cx.log, "a client asked the server to stop"; "connection" => conn.0);
                     cx.on_stop();
-                    continue;
                 }
-                SessionAction::Release { id, session, asked } => {
-                    self.requests.open.remove(&asked);
-                    (id, Ask::Release { session })
+                Err(SessionAction::Release { id, session, asked }) => {
+                    self.requests.release(id, session, asked)
                 }
-                SessionAction::Ask { id, ask: Ask::Pack } => {
-                    let asked = self.requests.pack.filter(|id| self.requests.open.contains_key(id));
-                    if asked.is_some() {
-                        continue;
-                    }
-                    self.requests.pack = Some(id);
-                    (id, Ask::Pack)
-                }
-                SessionAction::Ask { id, ask } => (id, ask),
-            };
-            self.requests.open.insert(id, Open { ask, sent: None });
-            self.requests.fresh = true;
+                Err(SessionAction::Ask { id, ask }) => self.requests.add(id, ask),
+                Err(other) => unreachable!("{other:?} is for the client"),
+            }
         }
     }
 
@@ -273,24 +160,13 @@ impl Clients {
         if self.is_holding() && !mutants::broken(Mutant::HeldStillAsks) {
             return None;
         }
-        let (master, _) = cx.control.master()?;
-        let epoch = cx.control.epoch();
-        (cx.control.fencing().map(|fencing| fencing.epoch).is_none() && cx.voter.promised == epoch)
-            .then_some((epoch, master))
+        cx.followed_master()
     }
 
     fn send_register(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
-        if self.requests.register_sent.is_none_or(|(to, _)| to < epoch) {
-            self.sessions.on_new_master();
-        }
-        let waiting = self
-            .requests
-            .register_sent
-            .is_some_and(|(to, at)| to == epoch && cx.now.since_ms(at) < ASK_AGAIN_MS);
-        if waiting {
+        if !self.requests.registers(epoch, &mut self.sessions, cx.now) {
             return;
         }
-        self.requests.register_sent = Some((epoch, cx.now));
         let pools = self.sessions.pools().into_iter();
         let pools = pools.map(|(session, oids)| wire::put_pool(session, oids));
         let register = pb::Register {
@@ -298,6 +174,7 @@ impl Clients {
             boot: cx.setup.boot.0,
             pools: pools.collect(),
             told_generation: self.sessions.told_generation().0,
+            proxy: None,
         };
         cx.send(master, Kind::Register(register));
     }
@@ -313,8 +190,7 @@ impl Clients {
         if reply.boot != cx.setup.boot.0 || !current {
             return Ok(());
         }
-        self.requests.registered = Some(Epoch(reply.epoch));
-        self.requests.fresh = true;
+        self.requests.on_registered(Epoch(reply.epoch));
         let mut actions = Vec::new();
         let revoked: Vec<_> = reply.revoked.into_iter().map(wire::pool).collect();
         self.sessions.revoke(&revoked, &mut actions);
@@ -324,42 +200,17 @@ impl Clients {
 
     /// Sends the requests that this master has not received yet, or has not answered for too long.
     pub fn send_open(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
-        let (now, applied_epoch) = (cx.now, cx.file.applied_epoch);
+        // If an earlier master has left a commit in the history, it is found there and need not be sent again.
+        let earlier = cx.file.applied_epoch >= epoch || mutants::broken(Mutant::CarriedSentAgain);
         let again_max = cx.setup.sent_again_bytes_max;
-        let mut due = Vec::new();
-        let mut unwanted = Vec::new();
-        for (id, open) in &mut self.requests.open {
-            let may = match open.sent {
-                None => true,
-                Some((to, at)) if to == epoch => now.since_ms(at) >= ASK_AGAIN_MS,
-                // If an earlier master has left the commit in the history, it is found there and need not be sent
-                // again.
-                Some(_) => {
-                    !matches!(open.ask, Ask::Commit(_))
-                        || applied_epoch >= epoch
-                        || mutants::broken(Mutant::CarriedSentAgain)
-                }
-            };
-            if may && !is_wanted(*id, &open.ask, &self.sessions) {
-                unwanted.push(*id);
-            } else if may {
-                let again = open.sent.is_some_and(|(to, _)| to == epoch);
-                open.sent = Some((epoch, now));
-                due.push((
-                    *id,
-                    if again { asked_again(&open.ask, again_max) } else { open.ask.clone() },
-                ));
-            }
-        }
-        unwanted.iter().for_each(|id| _ = self.requests.open.remove(id));
-        for (id, ask) in due {
-            cx.ask(master, Request { epoch, boot: cx.setup.boot, id, ask });
+        for (id, ask) in self.requests.take_due(epoch, earlier, again_max, &self.sessions, cx.now) {
+            cx.ask(master, Request { epoch, boot: cx.setup.boot, incarnation: 0, id, ask });
         }
     }
 
     /// An epoch start was applied. Commits of earlier epochs that were not found may be sent again now.
     pub fn on_epoch_applied(&mut self) {
-        self.requests.fresh = true;
+        self.requests.wake();
     }
 }
 
@@ -423,13 +274,12 @@ impl Clients {
             self.sessions = durus::Sessions::new(limits, boot, shown, generation)
                 .telling(cx.setup.invalidations_at_once);
             // The new sessions begin again with the first request number, which an open request could have.
-            assert!(self.requests.open.is_empty(), "there are requests without a session");
+            assert!(self.requests.is_empty(), "there are requests without a session");
         } else {
             self.sessions.begin_again(shown, generation);
         }
         // The master must learn which generation this node's clients know.
-        self.requests.registered = None;
-        self.requests.register_sent = None;
+        self.requests.register_again();
         for input in self.startup_queue.take() {
             self.on_client(input, cx);
         }
@@ -491,20 +341,18 @@ impl Clients {
         let mut actions = Vec::new();
         self.sessions.tick(cx.now, &mut actions);
         if self.serving && cx.control.sends_clients_away(cx.setup.id) {
-            self.sessions.send_away(&mut actions);
+            self.sessions.send_away(&durus::CloseReason::Drained, &mut actions);
         }
         self.on_session_actions(actions, cx);
         if self.sessions.goes_on() {
             self.wake_sessions(cx);
         }
         let Some((epoch, master)) = self.master_to_ask(cx) else { return };
-        if self.requests.registered != Some(epoch) {
+        if !self.requests.is_registered(epoch) {
             self.send_register(epoch, master, cx);
             return;
         }
-        let overdue = self.requests.deadline_us().is_some_and(|due| due <= cx.now.mono_us);
-        if self.requests.fresh || overdue {
-            self.requests.fresh = false;
+        if self.requests.has_due(cx.now) {
             self.send_open(epoch, master, cx);
         }
     }
@@ -512,46 +360,18 @@ impl Clients {
     /// The master has answered a request. Late and implausible answers are ignored, and the request is repeated.
     pub fn on_client_reply(&mut self, from: NodeId, reply: Reply, cx: &mut Context) {
         let Reply { epoch, boot, id, answer } = reply;
-        // A newer master already knows which oids this node's sessions hold. So answers of older masters, which may
-        // contain oids, come too late.
-        let late = self.requests.register_sent.is_some_and(|(to, _)| to > epoch);
-        let open = self.requests.open.get_mut(&id);
-        let asked = open.filter(|open| open.sent.is_some_and(|(to, _)| to == epoch));
-        let Some(asked) = asked.filter(|_| boot == cx.setup.boot && !late) else { return };
-        if let Err(number) = check_answer(from, &answer, cx) {
-            cx.disbelieve(from, &number.to_string());
+        if boot != cx.setup.boot
+            || !self.requests.awaits(epoch, id)
+            || !cx.believes_answer(from, &answer)
+        {
             return;
         }
-        match answer {
-            Answer::RegisterFirst => {
-                // The master has not looked at the request. If it took an earlier copy, it recognises the commit by its
-                // id.
-                asked.sent = None;
-                if self.requests.registered == Some(epoch) {
-                    self.requests.registered = None;
-                    self.requests.register_sent = None;
-                }
-            }
-            Answer::SendRecords => {
-                asked.sent = None;
-                self.requests.fresh = true;
-            }
-            Answer::SendTouched => {
-                if matches!(&asked.ask, Ask::Commit(commit) if commit.touched.is_none()) {
-                    let mut actions = Vec::new();
-                    self.sessions.send_touched(id, &mut actions);
-                    if actions.is_empty() {
-                        self.requests.open.remove(&id);
-                    }
-                    self.on_session_actions(actions, cx);
-                }
-            }
-            answer => {
-                self.requests.open.remove(&id);
-                self.with_view(cx, |sessions, now, view, actions| {
-                    sessions.on_answer(id, &answer, now, view, actions)
-                });
-            }
+        let mut actions = Vec::new();
+        match self.requests.on_answer(epoch, id, answer, &mut self.sessions, &mut actions) {
+            Some(answer) => self.with_view(cx, |sessions, now, view, actions| {
+                sessions.on_answer(id, &answer, now, view, actions)
+            }),
+            None => self.on_session_actions(actions, cx),
         }
     }
 }

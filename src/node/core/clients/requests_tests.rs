@@ -2,6 +2,7 @@ use crate::node::core::Core;
 use std::sync::Arc;
 
 use super::*;
+use crate::durus::{Answer, Ask};
 use crate::node::core::testing::{
     asked_for, elect_second, first_of_three, make_open_master, open_master, own_generation, says,
 };
@@ -100,17 +101,18 @@ fn tells(node: &mut Core, ms: u64, master: &mut Core, due: Vec<Action>) -> Vec<A
 fn oids_from_an_older_master_are_refused_after_registering_with_a_newer_one() {
     let now = Now { mono_us: 1, wall_us: 1 };
     let mut core = first_of_three(Arc::new(MemDisk::default()), now);
-    let ask = Ask::NewOids { session: 5, count: 16 };
-    core.clients.requests.open.insert(61, Open { ask, sent: Some((Epoch(4), now)) });
-    core.clients.requests.register_sent = Some((Epoch(5), now));
+    let Clients { requests, sessions, .. } = &mut core.clients;
+    requests.add(61, Ask::NewOids { session: durus::BLOCK_SESSION, count: 16 });
+    requests.take_due(Epoch(4), true, 0, sessions, now);
+    requests.registers(Epoch(5), sessions, now);
     let boot = core.cx.setup.boot;
     let grant =
         |epoch| Reply { epoch: Epoch(epoch), boot, id: 61, answer: Answer::Oids(vec![Oid(16360)]) };
     core.clients.on_client_reply(NodeId(2), grant(4), &mut core.cx);
-    assert!(core.clients.requests.open.contains_key(&61), "the new master is asked");
-    core.clients.requests.open.get_mut(&61).unwrap().sent = Some((Epoch(5), now));
+    assert!(!core.clients.requests.is_empty(), "the new master is asked");
+    core.clients.send_open(Epoch(5), NodeId(2), &mut core.cx);
     core.clients.on_client_reply(NodeId(2), grant(5), &mut core.cx);
-    assert!(!core.clients.requests.open.contains_key(&61));
+    assert!(core.clients.requests.is_empty());
 }
 
 /// If the deadline is long past, the run loop concludes that the process was suspended, and waits for what has arrived
@@ -153,9 +155,8 @@ fn a_bulk_load_continues_at_once_and_its_deadline_is_not_in_the_past() {
 fn only_one_request_for_a_pack_is_open_at_a_time() {
     let mut core = serving();
     let asked = |core: &Core| -> Vec<u64> {
-        let packs =
-            core.clients.requests.open.iter().filter(|(_, open)| matches!(open.ask, Ask::Pack));
-        packs.map(|(id, _)| *id).collect()
+        let packs = core.clients.requests.iter().filter(|(_, ask)| matches!(ask, Ask::Pack));
+        packs.map(|(id, _)| id).collect()
     };
     let out = client_says(&mut core, CLIENT, b"PPP");
     assert_eq!(sent(&out), b"OOO");
@@ -195,8 +196,8 @@ fn a_request_for_oids_ends_with_its_session() {
     third.role.use_block(Oid(0), Oid(100), &mut third.cx);
     asks(&mut node, 401, &mut third);
     assert_eq!(third.role.master().unwrap().oids().owner(Oid::ROOT), None);
-    let wanted = node.clients.requests.open.values();
-    assert_eq!(wanted.filter(|open| matches!(open.ask, Ask::NewOids { .. })).count(), 0);
+    let wanted = node.clients.requests.iter();
+    assert_eq!(wanted.filter(|(_, ask)| matches!(ask, Ask::NewOids { .. })).count(), 0);
 }
 
 /// Tests the messages between this node and its masters. `durus::session_tests` has the part of the sessions.
@@ -212,8 +213,7 @@ fn a_commit_that_a_dead_master_has_stored_is_acknowledged_by_the_next_one() {
     let mut out = Vec::new();
     for ms in [3, 4] {
         asks(&mut node, ms, &mut master);
-        let is_sync = |open: &Open| open.ask == Ask::Sync;
-        let id = *node.clients.requests.open.iter().find(|(_, open)| is_sync(open)).unwrap().0;
+        let id = node.clients.requests.iter().find(|(_, ask)| **ask == Ask::Sync).unwrap().0;
         let (boot, answer) = (node.cx.setup.boot, Answer::Synced(Seq(0)));
         let reply = Reply { epoch: Epoch(4), boot, id, answer };
         node.clients.on_client_reply(NodeId(2), reply, &mut node.cx);
@@ -240,7 +240,7 @@ fn a_commit_that_a_dead_master_has_stored_is_acknowledged_by_the_next_one() {
     assert_eq!(closed(&registers(&mut node, 10, &mut master)), []);
     node.cx.file.applied_epoch = Epoch(5);
     assert_eq!(closed(&asks(&mut node, 11, &mut master)), []);
-    assert!(node.clients.requests.open.is_empty(), "it was found by its id");
+    assert!(node.clients.requests.is_empty(), "it was found by its id");
 }
 
 /// Found in review: a quarantined node still accepted clients. Their first read waited for an answer that it no longer

@@ -68,6 +68,9 @@ impl Context {
                 let known = self.control.oid_limit().max(self.file.shelf.next_free()).0;
                 within("oid limit", block.below, known, OID_AHEAD_MAX)
             }
+            Some(Kind::ProxyEnrolled(_) | Kind::ProxyForgotten(_)) => {
+                return Ok(self.is_of_master(from, command));
+            }
             Some(Kind::PackStart(_) | Kind::PackCancel(_)) => Ok(()),
         };
         if let Err(number) = &number {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::Retry;
-use crate::durus::{Answer, BaseOids, CommitAsk, FirstRoot, OidPool, Reservations};
+use crate::durus::{Answer, BaseOids, CommitAsk, FirstRoot, Holder, OidPool, Reservations};
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::context::{Handled, bad};
@@ -18,7 +18,8 @@ use crate::node::core::events::{Event, MasterOf};
 use crate::node::core::role::Role;
 use crate::node::core::role::handover::Handover;
 use crate::node::core::role::large_commits::Preparing;
-use crate::node::core::role::serve::{Asker, Registered, WantedOids};
+use crate::node::core::role::register::Registered;
+use crate::node::core::role::serve::{Asker, WantedOids};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::replication as pb;
 use crate::replication::confirm::Confirm;
@@ -63,7 +64,7 @@ pub struct Master {
     pub(super) confirm_sent: Retry,
     /// Commits that are not acknowledged yet, with the requests to answer.
     pub(super) in_flight: BTreeMap<Seq, Asker>,
-    pub(super) registered: BTreeMap<NodeId, Registered>,
+    pub(super) registered: BTreeMap<Holder, Registered>,
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
     pub(super) refused: BTreeMap<Asker, Answer>,
@@ -288,11 +289,8 @@ impl Role {
             master.oids.add_block(from, below);
         }
         let epoch = master.epoch;
-        let early = std::mem::take(&mut cx.peers.early_registers);
         slog::info!(cx.log, "open: serving as master"; "epoch" => epoch.0, "oid_limit" => oid_limit.0);
-        for (from, register) in early.into_iter().filter(|(_, said)| said.epoch == epoch.0) {
-            self.register(from, register, cx);
-        }
+        self.register_kept(cx);
         cx.beat_soon();
     }
 }

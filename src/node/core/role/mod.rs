@@ -9,6 +9,7 @@ pub mod large_commits;
 pub mod master;
 pub mod opening;
 pub mod promise;
+mod register;
 pub mod serve;
 pub mod slave;
 #[cfg(test)]
@@ -47,6 +48,10 @@ impl Role {
         if cx.control.oid_limit() > before.oid_limit() {
             self.on_oid_block(cx.control.epoch(), before.oid_limit(), cx);
         }
+        let all = before.proxies().chain(cx.control.proxies()).map(|(id, _)| id);
+        let changed: Vec<_> =
+            all.filter(|id| before.enrolled(*id) != cx.control.enrolled(*id)).collect();
+        changed.into_iter().for_each(|proxy| self.on_enrollment(proxy, cx));
         let durability = cx.settings.durability;
         cx.settings = Settings::of(&cx.control);
         if cx.settings.durability != durability {

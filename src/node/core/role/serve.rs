@@ -1,6 +1,6 @@
 //! The open master answers requests that nodes send on behalf of their clients.
 //!
-//! A node must register first, and then the master knows which oids its sessions hold. Requests may arrive twice:
+//! A node or proxy must register first (`register`), and then the master knows which oids its sessions hold. Requests may arrive twice:
 //! repeated commits are recognised by their commit ids, repeated requests for oids by their numbers.
 
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, REGISTER_MS, Retry};
 use crate::durus::{
-    Allocation, Answer, Ask, CommitAsk, CommitCheck, CommitRequest, Ground, Reservation, SessionKey,
+    Allocation, Answer, Ask, BLOCK_OIDS_MAX, CommitAsk, CommitCheck, CommitRequest, Ground, Holder,
+    Reservation, SessionKey,
 };
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
@@ -18,16 +19,15 @@ use crate::node::core::context::Handled;
 use crate::node::core::role::Role;
 use crate::node::core::role::acknowledged::told_to;
 use crate::node::core::role::large_commits::is_large;
-use crate::node::core::role::master::{Master, next_time_us};
+use crate::node::core::role::master::next_time_us;
 use crate::plausible::within;
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{OidBlock, PackStart};
 use crate::proto::replication as pb;
 use crate::replication::requests::{Reply, Request};
-use crate::replication::wire;
 use crate::shelf::{self, Building, TxMeta};
-use crate::types::{BootId, CommitId, Epoch, Generation, NodeId, Oid, Seq};
+use crate::types::{BootId, CommitId, Epoch, NodeId, Oid, Seq};
 
 /// Number of oids that are taken through Raft at a time.
 const OID_BLOCK: u64 = 16_384;
@@ -37,26 +37,14 @@ const OID_BLOCK_LOW: u64 = 4096;
 /// Greatest number of refused commits that are remembered. Beyond it, old ones are forgotten.
 const REFUSED_MAX: usize = 10_000;
 
-/// A node that has registered with this master.
-#[derive(Serialize, Deserialize)]
-pub struct Registered {
-    boot: BootId,
-    told: Generation,
-}
-
-impl Master {
-    /// Whether the process that has sent the request has registered its sessions.
-    pub fn has_registered(&self, asker: &Asker) -> bool {
-        self.registered.get(&asker.node).is_some_and(|known| known.boot == asker.boot)
-    }
-}
-
 /// Identifies a request by the process that sent it and the request's number. The next process of the same node begins
 /// again with number 1, so the answer for one process must never be sent to another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Asker {
+    /// For a proxy: the node that has passed the request on, and gets the answer.
     node: NodeId,
-    boot: BootId,
+    pub(super) boot: BootId,
+    pub(super) incarnation: u64,
     id: u64,
 }
 
@@ -69,18 +57,25 @@ pub struct WantedOids {
 }
 
 impl Asker {
-    /// Whether `node` has sent the request.
+    /// Whether the request is that of a client of `node`.
     pub fn is_of(&self, node: NodeId) -> bool {
-        self.node == node
+        self.holder() == Holder::Node(node)
+    }
+
+    pub fn holder(&self) -> Holder {
+        match self.incarnation {
+            0 => Holder::Node(self.node),
+            _ => Holder::Proxy(self.boot),
+        }
     }
 
     pub fn session(&self, session: u64) -> SessionKey {
-        SessionKey { node: self.node, session }
+        SessionKey { holder: self.holder(), session }
     }
 }
 
 pub(super) fn send_answer(to: Asker, answer: Answer, cx: &mut Context) {
-    let Asker { node, boot, id } = to;
+    let Asker { node, boot, id, .. } = to;
     let epoch = cx.voter.promised;
     cx.reply(node, Reply { epoch, boot, id, answer });
 }
@@ -114,69 +109,6 @@ pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> Handl
 }
 
 impl Role {
-    // ---- registration ----
-
-    /// A node says which oids its sessions hold. Kept for later if this node is not open yet.
-    pub fn on_register(
-        &mut self,
-        from: NodeId,
-        register: pb::Register,
-        cx: &mut Context,
-    ) -> Handled {
-        // A late registration of an ended process would release the oids that the next process's sessions hold. If the
-        // registration of a restarted node overtakes its first heartbeat, it is also ignored, and the node repeats it.
-        let beat = cx.peers.health.beat(from).filter(|_| from != cx.setup.id);
-        if beat.is_some_and(|beat| beat.boot != register.boot) {
-            return Ok(());
-        }
-        let open = matches!(&*self, Role::Master(master) if master.open && master.epoch.0 == register.epoch);
-        if open {
-            self.register(from, register, cx);
-        } else if register.epoch >= cx.voter.promised.0 {
-            // The node may have learned of this node's election before this node has.
-            cx.peers.early_registers.insert(from, register);
-        }
-        Ok(())
-    }
-
-    /// Takes a registration, and tells the node which of these oids belong to other sessions now.
-    pub fn register(&mut self, from: NodeId, register: pb::Register, cx: &mut Context) {
-        let boot = BootId(register.boot);
-        let pools: Vec<_> = register.pools.into_iter().map(wire::pool).collect();
-        let shelf = &cx.file.shelf;
-        let exists = |oid| shelf.contains(oid);
-        let Role::Master(master) = self else { return };
-        let revoked = master.oids.register(from, boot, &pools, &exists);
-        // Reservations of an earlier process of that node have ended.
-        master.reservations.retain(|turn| turn.asker.node != from || turn.asker.boot == boot);
-        // A node cannot have told its clients of a generation that the master does not have. Such a number counts as 0.
-        let told = Some(Generation(register.told_generation));
-        let told = told.filter(|told| *told <= shelf.generation()).unwrap_or_default();
-        master.registered.insert(from, Registered { boot, told });
-        let revoked = revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids));
-        let (epoch, revoked) = (master.epoch.0, revoked.collect());
-        let reply = pb::RegisterReply { epoch, boot: boot.0, revoked };
-        cx.send(from, Kind::RegisterReply(reply));
-        self.judge_holes(cx);
-    }
-
-    /// Holes may be given out when all nodes have registered, so that every session is known, and have told their
-    /// clients which objects the last pack has removed.
-    fn judge_holes(&mut self, cx: &mut Context) {
-        let generation = cx.file.shelf.generation();
-        let everybody: Vec<NodeId> = cx.control.data_members().map(|member| member.id).collect();
-        let Role::Master(master) = self else { return };
-        let was_told =
-            |node: &Registered| node.told >= generation || mutants::broken(Mutant::HolesBeforeTold);
-        let known = everybody.iter().all(|id| master.registered.contains_key(id));
-        let told = everybody.iter().all(|id| master.registered.get(id).is_some_and(was_told));
-        let too_early = mutants::broken(Mutant::HolesTooEarly);
-        master.oids.set_usable(known || too_early, told || too_early);
-        if known && !master.oids_wanted.is_empty() {
-            self.grant_wanted(cx);
-        }
-    }
-
     /// A node asks what became of a commit, by its id only. The commit may have arrived or not.
     fn on_commit_again(&mut self, asker: Asker, commit_id: CommitId, cx: &mut Context) {
         if self.answer_refused(&asker, cx) {
@@ -334,7 +266,7 @@ impl Role {
     }
 
     /// More oids are available: answers the requests that wait for them.
-    fn grant_wanted(&mut self, cx: &mut Context) {
+    pub(super) fn grant_wanted(&mut self, cx: &mut Context) {
         let Some(master) = self.master() else { return };
         let mut wanted = std::mem::take(&mut master.oids_wanted);
         // If oids were given to a session of an ended process, no session would return them, and the root's oid could
@@ -377,6 +309,9 @@ impl Role {
         cx: &mut Context,
     ) -> Handled {
         let session = asker.session(commit.session);
+        if let Some(master) = self.master() {
+            master.oids.claim(session, &commit.claimed);
+        }
         let ahead = match commit.ahead {
             Some((epoch, seq)) => known_ahead(epoch, seq, cx)?,
             None => None,
@@ -460,11 +395,11 @@ impl Role {
         cx: &mut Context,
     ) -> Handled {
         let Role::Master(master) = &*self else { return Ok(()) };
-        let Request { epoch, boot, id, ask } = request;
+        let Request { epoch, boot, incarnation, id, ask } = request;
         if !master.open || epoch != master.epoch {
             return Ok(());
         }
-        let asker = Asker { node: from, boot, id };
+        let asker = Asker { node: from, boot, incarnation, id };
         if !master.has_registered(&asker) {
             send_answer(asker, Answer::RegisterFirst, cx);
             return Ok(());
@@ -477,14 +412,19 @@ impl Role {
                 if let Err(number) = within("base of a commit", commit.base.0, ours, 0)
                     && !mutants::broken(Mutant::FarSeqBelieved)
                 {
-                    cx.disbelieve(from, &number.to_string());
+                    if asker.is_of(from) {
+                        cx.disbelieve(from, &number.to_string());
+                    }
                     return Ok(());
                 }
                 return self.on_commit(asker, commit, cx);
             }
             Ask::CommitAgain(commit_id) => self.on_commit_again(asker, commit_id, cx),
             Ask::NewOids { session, count } => {
-                self.grant_oids(WantedOids { asker, session, count: count.min(255) }, cx);
+                self.grant_oids(
+                    WantedOids { asker, session, count: count.min(BLOCK_OIDS_MAX) },
+                    cx,
+                );
             }
             Ask::Pack => {
                 self.propose_pack(from, cx);
@@ -494,6 +434,8 @@ impl Role {
                 let ours = cx.file.shelf.generation();
                 match within("told generation", told.0, ours.0, 0) {
                     Ok(()) => self.on_told(asker, told, cx),
+                    // A proxy may be ahead of the master that it asks, and its node is not to blame.
+                    Err(_) if !asker.is_of(from) => {}
                     Err(number) => cx.disbelieve(from, &number.to_string()),
                 }
             }
@@ -531,15 +473,6 @@ impl Role {
             }
             _ => unreachable!("only requests that concern a session come here"),
         }
-    }
-
-    fn on_told(&mut self, asker: Asker, told: Generation, cx: &mut Context) {
-        let known = self.master().and_then(|master| master.registered.get_mut(&asker.node));
-        if let Some(known) = known {
-            known.told = known.told.max(told);
-        }
-        self.judge_holes(cx);
-        send_answer(asker, Answer::Done, cx);
     }
 
     /// A client may ask for a pack again and again. It is proposed once, and again only if the state has changed or the

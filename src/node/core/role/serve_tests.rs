@@ -7,6 +7,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use crate::delays::Retry;
+use crate::durus::Holder;
 use crate::node::core::testing::{asked_for, carry_out, first_of, open_master, says};
 use crate::node::core::{Action, Core, Input};
 use crate::proto::control::command::Kind as Command;
@@ -87,7 +88,7 @@ fn registers(boot: u64) -> Message {
 }
 
 fn asks(boot: u64, id: u64, ask: Ask) -> Message {
-    Message::ClientRequest(pb::ClientRequest { epoch: 0, boot, id, ask: Some(ask) })
+    Message::ClientRequest(pb::ClientRequest { incarnation: 0, epoch: 0, boot, id, ask: Some(ask) })
 }
 
 /// Boot and number of each request that was answered, except with "register first".
@@ -120,7 +121,7 @@ fn requests_for_oids_of_an_ended_process_are_dropped() {
     out.append(&mut asked_for(&mut core));
     assert_eq!(answered(&out), [(22, 1)]);
     let owner = core.role.master().unwrap().oids.owner(Oid::ROOT).unwrap();
-    assert_eq!((owner.node, owner.session), (NodeId(2), 3));
+    assert_eq!((owner.holder, owner.session), (Holder::Node(NodeId(2)), 3));
 }
 
 /// Found in review, after the bug above: the answer named the process that had registered last. Its numbers begin
@@ -342,7 +343,7 @@ impl Alone {
         self.asked += 1;
         let (epoch, boot) = (self.core.cx.voter.promised.0, self.core.cx.setup.boot.0);
         let ask = Some(Ask::Pack(pb::Pack {}));
-        let request = pb::ClientRequest { epoch, boot, id: self.asked, ask };
+        let request = pb::ClientRequest { incarnation: 0, epoch, boot, id: self.asked, ask };
         says(&mut self.core, at(self.ms), 1, Message::ClientRequest(request))
     }
 
@@ -531,8 +532,31 @@ fn a_late_registration_of_an_ended_process_is_ignored() {
     says(&mut core, at(1), 2, beat(22));
     says(&mut core, at(2), 2, registers(22));
     says(&mut core, at(3), 2, registers(21));
-    assert_eq!(core.role.master().unwrap().registered[&NodeId(2)].boot.0, 22);
+    assert_eq!(core.role.master().unwrap().registered[&Holder::Node(NodeId(2))].boot.0, 22);
     says(&mut core, at(4), 2, beat(23));
     says(&mut core, at(5), 2, registers(23));
-    assert_eq!(core.role.master().unwrap().registered[&NodeId(2)].boot.0, 23);
+    assert_eq!(core.role.master().unwrap().registered[&Holder::Node(NodeId(2))].boot.0, 23);
+}
+
+/// The master remembers only a limited number of refused commits, so a late copy could otherwise be stored after its client was told of a
+/// conflict.
+#[test]
+fn what_a_proxy_has_sent_through_its_former_node_is_refused() {
+    let mut core = open_master(0, at(0));
+    let enroll = Command::ProxyEnrolled(crate::proto::control::ProxyEnrolled { proxy: 77 });
+    core.cx.control.apply(5, &crate::control::command(Epoch(0), 0, NodeId(1), enroll));
+    let registers = |incarnation| {
+        let proxy = Some(pb::Enrollment { incarnation, enrolled: 5, leaves: false });
+        Message::Register(pb::Register { boot: 77, proxy, ..Default::default() })
+    };
+    let is_served = |core: &mut Core, node, incarnation| {
+        let ask = Some(Ask::Release(pb::Release { session: 1 }));
+        let request = pb::ClientRequest { epoch: 0, boot: 77, incarnation, id: 1, ask };
+        answered(&says(core, at(1), node, Message::ClientRequest(request))) == [(77, 1)]
+    };
+    says(&mut core, at(1), 2, registers(1));
+    assert!(is_served(&mut core, 2, 1) && !is_served(&mut core, 3, 2));
+    says(&mut core, at(1), 3, registers(2));
+    says(&mut core, at(1), 2, registers(1));
+    assert!(!is_served(&mut core, 2, 1) && is_served(&mut core, 3, 2));
 }

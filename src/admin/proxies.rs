@@ -1,0 +1,80 @@
+//! The proxies in the status, from the reports of the nodes that they follow.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::view::ClusterView;
+use crate::types::NodeId;
+
+/// `ctl status` lists this many, and counts the others.
+const LISTED_MAX: usize = 5;
+
+/// All enrolled proxies.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ProxiesStatus {
+    /// By name.
+    pub connected: Vec<ProxyStatus>,
+    /// How many have not left, although no node hears them.
+    pub silent: usize,
+}
+
+/// A proxy that a node hears.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProxyStatus {
+    /// The name that it gives itself, and in parentheses what its connection proves.
+    pub name: String,
+    /// The node that it follows.
+    pub node: String,
+    /// Number of its clients.
+    pub clients: u64,
+}
+
+pub(super) fn proxies(view: &ClusterView) -> ProxiesStatus {
+    let mut reports = Vec::new();
+    for member in &view.state.members {
+        let its =
+            view.fresh_beat(NodeId(member.id)).into_iter().flat_map(|beat| &beat.report().proxies);
+        reports.extend(
+            its.filter(|it| view.state.proxies.contains_key(&it.id)).map(|it| (it, &member.name)),
+        );
+    }
+    // The node that a proxy has left may still report it.
+    reports.sort_by_key(|(it, _)| it.incarnation);
+    let newest = reports.into_iter().map(|(it, node)| {
+        (it.id, ProxyStatus { name: it.name.clone(), node: node.clone(), clients: it.clients })
+    });
+    let mut connected: Vec<_> = BTreeMap::from_iter(newest).into_values().collect();
+    connected.sort();
+    ProxiesStatus { silent: view.state.proxies.len() - connected.len(), connected }
+}
+
+/// The number with its noun.
+pub fn clients(count: u64) -> String {
+    format!("{count} client{}", if count == 1 { "" } else { "s" })
+}
+
+impl ProxiesStatus {
+    /// None if there is no proxy.
+    pub fn summary(&self) -> Option<String> {
+        let all = self.connected.iter().map(|it| it.clients).fold(0, u64::saturating_add);
+        let mut text = format!("{} connected, with {}", self.connected.len(), clients(all));
+        if self.silent > 0 {
+            text += &format!("; {} silent (forgotten after 10 minutes)", self.silent);
+        }
+        (*self != ProxiesStatus::default()).then_some(text)
+    }
+
+    pub(super) fn lines(&self) -> String {
+        let Some(summary) = self.summary() else { return String::new() };
+        let mut out = format!("proxies {summary}\n");
+        for it in self.connected.iter().take(LISTED_MAX) {
+            out += &format!("proxy   {} follows {}, {}\n", it.name, it.node, clients(it.clients));
+        }
+        if self.connected.len() > LISTED_MAX {
+            out +=
+                &format!("proxy   {} more: see --output json\n", self.connected.len() - LISTED_MAX);
+        }
+        out
+    }
+}

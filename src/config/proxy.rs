@@ -1,0 +1,122 @@
+//! The configuration of `packmaster proxy`. Its tables are those of a node, with the same checks.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use super::check::{
+    check_address, check_durus_list, check_limits, check_log, check_tls, check_unix, invalid,
+};
+use super::{
+    Allow, ByteSize, ConfigError, DurusAddress, Finding, Host, Http, Limits, Listener, Log,
+    RawHttp, RawLimits, RawListen, RawListener, RawLog, RawTls, Span, Tls, UnixSockets, ports,
+    protection, raw,
+};
+use crate::security::Files;
+
+const CACHE_BYTES: u64 = 64 << 20;
+const CLIENTS_MAX: u64 = 16_384;
+const DRAIN: Duration = Duration::from_secs(5);
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RawProxy {
+    pub nodes: Vec<String>,
+    pub cluster: Option<String>,
+    pub name: Option<String>,
+    pub cache: Option<ByteSize>,
+    pub drain: Option<Span>,
+    pub listen: RawListen,
+    pub listener: Vec<RawListener>,
+    pub http: RawHttp,
+    pub tls: RawTls,
+    pub limits: RawLimits,
+    pub log: RawLog,
+}
+
+pub struct ProxyConfig {
+    /// Peer addresses, each one once.
+    pub nodes: Vec<String>,
+    /// None: that of the certificate, or any.
+    pub cluster: Option<String>,
+    /// None: the name of the host.
+    pub name: Option<String>,
+    pub cache_bytes_max: u64,
+    /// How long clients may stay after the signal to stop.
+    pub drain: Duration,
+    pub durus: Vec<DurusAddress>,
+    pub listeners: Vec<Listener>,
+    pub unix: UnixSockets,
+    pub allow: Allow,
+    /// HOST:PORT and its rules.
+    pub http: Option<(String, Http)>,
+    pub tls: Option<Files>,
+    pub limits: Limits,
+    pub log: Log,
+}
+
+impl RawProxy {
+    /// Overrides have the form KEY=VALUE.
+    pub fn load(path: Option<&Path>, overrides: &[String]) -> Result<RawProxy, ConfigError> {
+        let Some(path) = path else { return raw::parse("", "the defaults", overrides) };
+        let text = std::fs::read_to_string(path)
+            .map_err(|source| ConfigError::Read { path: path.to_path_buf(), source })?;
+        raw::parse(&text, &path.display().to_string(), overrides)
+    }
+
+    pub fn check(mut self) -> Result<ProxyConfig, ConfigError> {
+        if self.nodes.is_empty() {
+            return Err(invalid(
+                "nodes",
+                "is missing: name the peer addresses of all nodes, such as --nodes db1:3972,db2:3972,db3:3972",
+            ));
+        }
+        for (nth, address) in self.nodes.iter().enumerate() {
+            check_address("nodes", address)?;
+            if self.nodes[..nth].contains(address) {
+                return Err(invalid("nodes", format!("{address} is in the list twice")));
+            }
+        }
+        let of_nodes = [
+            ("listen.peer", self.listen.peer.is_some()),
+            ("tls.mode", self.tls.mode.is_some()),
+            ("limits.fetch_bytes_per_s_max", self.limits.fetch_bytes_per_s_max.is_some()),
+            ("limits.recording_bytes_max", self.limits.recording_bytes_max.is_some()),
+            ("log.otlp_endpoint", self.log.otlp_endpoint.is_some()),
+        ];
+        if let Some((key, _)) = of_nodes.into_iter().find(|(_, is_set)| *is_set) {
+            return Err(invalid(key, "is only for nodes: remove it"));
+        }
+        self.limits.clients_max.get_or_insert(CLIENTS_MAX);
+        let limits = check_limits(self.limits, 1 + self.nodes.len())?;
+        let durus = check_durus_list(&self.listen.durus.map_or(Vec::new(), |it| it.0))?;
+        let allow = Allow::check(self.listen.allow.unwrap_or_default())?;
+        self.listen.http.iter().try_for_each(|address| check_address("listen.http", address))?;
+        Ok(ProxyConfig {
+            nodes: self.nodes,
+            cluster: self.cluster,
+            name: self.name,
+            cache_bytes_max: self.cache.map_or(CACHE_BYTES, |it| it.0),
+            drain: self.drain.map_or(DRAIN, |it| it.0),
+            listeners: ports::check_listeners(self.listener, &durus, &allow, &limits.clients)?,
+            durus,
+            unix: check_unix(self.listen.unix.unwrap_or_default())?,
+            allow,
+            http: self.listen.http.zip(Some(ports::check_http(self.http)?)),
+            tls: match check_tls(self.tls)? {
+                Tls::Required(files) => Some(files),
+                _ => None,
+            },
+            limits,
+            log: check_log(self.log)?,
+        })
+    }
+}
+
+impl ProxyConfig {
+    /// Warnings about addresses that everybody can use.
+    pub fn findings(&self, host: &Host) -> Vec<Finding> {
+        protection::all_exposed(&self.durus, &self.allow, &self.listeners, host)
+    }
+}

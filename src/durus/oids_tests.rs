@@ -1,0 +1,164 @@
+use super::*;
+
+const N1: Holder = Holder::Node(NodeId(1));
+const N2: Holder = Holder::Node(NodeId(2));
+const BOOT: BootId = BootId(77);
+
+fn key(node: Holder, session: u64) -> SessionKey {
+    SessionKey { holder: node, session }
+}
+
+fn none(_: Oid) -> bool {
+    false
+}
+
+fn rooted(oid: Oid) -> bool {
+    oid.0 < 3
+}
+
+fn pool(holes: &[u64], block: (u64, u64)) -> OidPool {
+    let unused = Some(holes.iter().copied().collect());
+    let map_end = Oid(block.0);
+    let mut pool = OidPool::new(
+        BaseOids { unused, map_end, objects_end: map_end, packed_below: map_end },
+        map_end,
+    );
+    pool.add_block(Oid(block.0), Oid(block.1));
+    assert_eq!(pool.register(N1, BOOT, &[], &none), []);
+    assert_eq!(pool.register(N2, BOOT, &[], &none), []);
+    pool
+}
+
+fn take(pool: &mut OidPool, key: SessionKey, id: u64, count: u32, exists: Exists<'_>) -> Vec<u64> {
+    match pool.allocate(key, id, count, exists) {
+        Allocation::Granted(oids) => oids.iter().map(|oid| oid.0).collect(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_new_file_gives_out_0_1_2_across_clients_and_0_again_if_unused() {
+    let mut pool = pool(&[], (0, 100));
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &none), [0, 1]);
+    assert_eq!(take(&mut pool, key(N2, 1), 1, 2, &none), [2, 3]);
+    pool.free(key(N1, 1));
+    assert_eq!(take(&mut pool, key(N1, 2), 2, 3, &none), [0, 1, 4]);
+    pool.used([Oid(0), Oid(4)]);
+    pool.free(key(N1, 2));
+    // The root is appended and not visible yet: its oid is not given out again.
+    assert_eq!(take(&mut pool, key(N1, 3), 3, 2, &none), [1, 5]);
+}
+
+#[test]
+fn a_repeated_request_gets_the_same_oids_and_an_ended_session_none() {
+    let mut pool = pool(&[], (10, 20));
+    let stranger = key(Holder::Node(NodeId(3)), 1);
+    assert_eq!(pool.allocate(stranger, 5, 3, &rooted), Allocation::RegisterFirst);
+    let first = take(&mut pool, key(N1, 1), 5, 3, &rooted);
+    assert_eq!(take(&mut pool, key(N1, 1), 5, 3, &rooted), first);
+    assert_ne!(take(&mut pool, key(N1, 1), 6, 3, &rooted), first);
+    pool.free(key(N1, 1));
+    assert_eq!(pool.allocate(key(N1, 1), 6, 3, &rooted), Allocation::Gone);
+    assert_eq!(pool.check(key(N2, 9), Oid(10), &rooted), OidUse::Free);
+}
+
+#[test]
+fn if_the_blocks_have_too_few_oids_none_is_given_out_or_lost() {
+    let mut pool = pool(&[], (10, 12));
+    assert_eq!(pool.allocate(key(N1, 1), 1, 3, &rooted), Allocation::NeedBlock);
+    assert_eq!(pool.owner(Oid(10)), None);
+    assert_eq!(pool.blocks_left(), 0);
+    assert_eq!(pool.check(key(N1, 1), Oid(10), &rooted), OidUse::Surprise);
+    pool.add_block(Oid(50), Oid(60));
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 3, &rooted), [10, 11, 50]);
+    pool.add_block(Oid(70), Oid(80));
+    assert_eq!(take(&mut pool, key(N1, 1), 2, 11, &rooted)[7..], [58, 59, 70, 71]);
+}
+
+#[test]
+fn holes_are_given_out_first_in_the_order_of_stock_durus() {
+    let mut pool = pool(&[11, 9, 7, 5, 1], (20, 30));
+    let held = [(4, vec![Oid(7)])];
+    assert_eq!(pool.register(N2, BOOT, &held, &rooted), []);
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 1, &rooted), [20]);
+    pool.set_usable(true, true);
+    // 7 is held, and object 1 exists.
+    assert_eq!(take(&mut pool, key(N1, 1), 2, 4, &rooted), [9, 5, 11, 21]);
+    pool.free(key(N2, 4));
+    assert_eq!(take(&mut pool, key(N1, 1), 3, 2, &rooted), [7, 22]);
+}
+
+/// Found in external tests: after 48 objects and fifty elections, the highest oid was 835,584.
+#[test]
+fn unused_blocks_of_earlier_masters_are_given_out_when_all_nodes_have_registered() {
+    // The base ends at 18, all oids below 24 were reserved earlier, and a session holds 21.
+    let exists = |oid: Oid| oid.0 < 3 || oid.0 == 20;
+    let base =
+        BaseOids { unused: None, map_end: Oid(18), objects_end: Oid(21), packed_below: Oid(0) };
+    let mut pool = OidPool::new(base, Oid(40));
+    pool.add_block(Oid(24), Oid(40));
+    assert_eq!(pool.register(N1, BOOT, &[(4, vec![Oid(21)])], &exists), []);
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 1, &exists), [24], "N2 may hold any of them");
+    assert_eq!(pool.register(N2, BOOT, &[], &exists), []);
+    assert_eq!((pool.earlier_left(false), pool.earlier_left(true)), (0, 3));
+    pool.set_usable(true, true);
+    assert_eq!(take(&mut pool, key(N1, 1), 2, 5, &exists), [22, 23, 18, 19, 25]);
+    pool.free(key(N1, 4));
+    assert_eq!(take(&mut pool, key(N1, 1), 3, 2, &exists), [21, 26]);
+}
+
+/// Found in external tests: after a pack, while a client was connected that had been idle since before the pack.
+#[test]
+fn blocks_since_the_last_pack_do_not_wait_for_clients_that_were_not_told_of_it() {
+    let objects_end = Oid(10);
+    let base = BaseOids { unused: None, map_end: Oid(6), objects_end, packed_below: Oid(12) };
+    let exists = |oid: Oid| oid < objects_end;
+    let mut pool = OidPool::new(base, Oid(15));
+    assert_eq!(pool.register(N1, BOOT, &[], &exists), []);
+    pool.add_block(Oid(15), Oid(40));
+    pool.set_usable(true, false);
+    assert_eq!((pool.earlier_left(false), pool.earlier_left(true)), (3, 5));
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 4, &exists), [12, 13, 14, 15]);
+    pool.set_usable(true, true);
+    assert_eq!(take(&mut pool, key(N1, 1), 2, 3, &exists), [10, 11, 16]);
+}
+
+#[test]
+fn which_session_may_commit_which_oid() {
+    let mut pool = pool(&[], (10, 20));
+    take(&mut pool, key(N1, 1), 1, 2, &rooted);
+    let uses = |pool: &OidPool, key, oid| pool.check(key, Oid(oid), &rooted);
+    assert_eq!(uses(&pool, key(N1, 1), 2), OidUse::Existing);
+    assert_eq!(uses(&pool, key(N1, 1), 10), OidUse::Own);
+    assert_eq!(uses(&pool, key(N1, 2), 10), OidUse::Foreign);
+    assert_eq!(uses(&pool, key(N2, 1), 10), OidUse::Foreign);
+    assert_eq!(uses(&pool, key(N1, 1), 12), OidUse::Surprise);
+    assert_eq!(pool.check(key(N1, 1), Oid(0), &none), OidUse::Free);
+    pool.used([Oid(10)]);
+    assert_eq!(uses(&pool, key(N1, 1), 10), OidUse::Surprise);
+}
+
+#[test]
+fn a_registration_adds_to_that_of_the_same_process_and_replaces_another() {
+    let mut pool = pool(&[], (100, 200));
+    let held = [(1, vec![Oid(50), Oid(51), Oid(2)])];
+    assert_eq!(pool.register(N1, BOOT, &held, &rooted), []);
+    assert_eq!(pool.owner(Oid(2)), None, "it exists: the session has committed it");
+    // A granted request whose answer is not delivered yet survives another registration.
+    let granted = take(&mut pool, key(N1, 1), 1, 1, &rooted);
+    assert_eq!(pool.register(N1, BOOT, &held, &rooted), []);
+    assert_eq!(pool.owner(Oid(granted[0])), Some(key(N1, 1)));
+    // This node was away while its sessions' oids were given to others.
+    let clash = [(8, vec![Oid(51), Oid(50)]), (9, vec![Oid(60)])];
+    let revoked = vec![(8, vec![Oid(51), Oid(50)])];
+    assert_eq!(pool.register(N2, BOOT, &clash, &rooted), revoked);
+    assert_eq!(pool.owner(Oid(51)), Some(key(N1, 1)));
+    let late = [(5, vec![Oid(52), Oid::ROOT])];
+    assert_eq!(pool.register(N2, BOOT, &late, &rooted), vec![(5, vec![Oid::ROOT])]);
+    assert_eq!(pool.owner(Oid(60)), Some(key(N2, 9)));
+    // The process has ended: the oids of its sessions are free.
+    assert_eq!(pool.register(N1, BootId(78), &[], &rooted), []);
+    assert!(!pool.is_registered(N1, BOOT) && pool.is_registered(N1, BootId(78)));
+    assert_eq!(pool.owner(Oid(51)), None);
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &rooted), [50, 51]);
+}

@@ -1,0 +1,125 @@
+//! Sessions between two commands, in the form in which another process continues them.
+//!
+//! That process may be of another version. So these types are separate from those that sessions work with, and a change of them needs
+//! another `proxy::core::SAVED_FORMAT`. Clocks and reservations begin again.
+
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::close::Access;
+use super::invalidations::{ChangeLog, Invalidations};
+use super::node::{SessionAction, View};
+use super::session::Session;
+use super::sessions::{Sessions, Waiter};
+use super::unused::UnusedOids;
+use crate::mutants::{self, Mutant};
+use crate::types::{ConnId, Generation, Now, Seq};
+
+#[derive(Serialize, Deserialize)]
+pub struct SavedSessions {
+    last_id: u64,
+    log: SavedLog,
+    sessions: Vec<SavedSession>,
+}
+
+/// The fields of `ChangeLog`, when every session has read it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedLog {
+    pub last: Seq,
+    pub generation: Generation,
+    pub dropped: RoaringTreemap,
+    pub removals: Vec<(Generation, RoaringTreemap)>,
+}
+
+/// The fields of `Invalidations`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedInvalidations {
+    pub oids: RoaringTreemap,
+    pub generation: Generation,
+    pub dropped: bool,
+    pub all: bool,
+}
+
+/// The fields of `Session`.
+#[derive(Serialize, Deserialize)]
+struct SavedSession {
+    conn: ConnId,
+    buffer: Vec<u8>,
+    commit_base: Option<Seq>,
+    invalid: SavedInvalidations,
+    touched: RoaringTreemap,
+    pool: [RoaringTreemap; 3],
+    fresh: bool,
+    greeted: bool,
+    pipelines: bool,
+    held_oids: bool,
+}
+
+impl Sessions {
+    /// Whether no session waits for anything but its client.
+    pub fn are_at_rest(&self) -> bool {
+        self.round.is_none() && self.sessions.values().all(|it| it.waiting.is_none())
+    }
+
+    /// The numbers of the sessions.
+    pub fn conns(&self) -> impl Iterator<Item = ConnId> {
+        self.sessions.keys().copied()
+    }
+
+    /// The sessions must be at rest, and their view must never have shown uncommitted transactions.
+    pub fn save(&mut self) -> SavedSessions {
+        assert!(self.are_at_rest(), "a session is inside a command");
+        let saved = |(conn, it): (&ConnId, &mut Session)| SavedSession {
+            conn: *conn,
+            buffer: it.buffer.to_vec(),
+            commit_base: it.commit_base,
+            invalid: it.invalid.save(*conn, &self.log),
+            touched: it.touched.clone(),
+            pool: it.pool.save(),
+            fresh: it.fresh,
+            greeted: it.greeted,
+            pipelines: it.pipelines,
+            held_oids: it.held_oids,
+        };
+        let sessions = self.sessions.iter_mut().map(saved).collect();
+        SavedSessions { last_id: self.last_id, log: self.log.save(), sessions }
+    }
+
+    /// For sessions that were just created, with the same boot id. Each one continues with [`Sessions::reopened`].
+    pub fn restore(&mut self, saved: SavedSessions) {
+        self.log = ChangeLog::restore(saved.log);
+        self.last_id = if mutants::broken(Mutant::CommitIdsBeginAgain) { 0 } else { saved.last_id };
+        for it in saved.sessions {
+            let mut session = Session::new(Access::default(), Now::default(), &self.log);
+            session.buffer.extend_from_slice(&it.buffer);
+            session.invalid = Invalidations::restore(it.invalid, &self.log);
+            session.pool = UnusedOids::restore(it.pool);
+            (session.commit_base, session.touched, session.fresh) =
+                (it.commit_base, it.touched, it.fresh);
+            (session.greeted, session.pipelines, session.held_oids) =
+                (it.greeted, it.pipelines, it.held_oids);
+            *self.generations.entry(session.invalid.generation()).or_default() += 1;
+            self.sessions.insert(it.conn, session);
+        }
+        (self.live, self.announced) = (self.sessions.len(), self.told_generation());
+    }
+
+    /// The connection of a restored session can be used. `sent` is what its client has sent since it came to rest.
+    pub fn reopened(
+        &mut self,
+        conn: ConnId,
+        access: Access,
+        sent: &[u8],
+        now: Now,
+        view: &dyn View,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let session = self.sessions.get_mut(&conn).expect("an open session");
+        session.access = access;
+        session.restart_clock(now);
+        if !session.fresh {
+            self.ask_position(Waiter::Start(conn), out);
+        }
+        self.data(conn, sent, now, view, out);
+    }
+}

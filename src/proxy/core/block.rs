@@ -1,0 +1,149 @@
+//! A proxy's own oids, from which its sessions are served without a request to the master.
+//!
+//! For the master, an oid that was only *lent* to a session is still in the block, and it returns there when the session ends. A commit
+//! *claims* the lent oids that it uses. From then on they are the session's, as on a node, and only the master frees them. So the
+//! master still refuses a commit with an oid of another session.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use roaring::RoaringTreemap;
+
+use crate::durus::{Ask, BLOCK_SESSION, CommitAsk};
+use crate::mutants::{self, Mutant};
+use crate::shelf;
+use crate::types::Oid;
+
+#[derive(Default)]
+pub struct Block {
+    size: u32,
+    /// In the order of the master, which is that of stock Durus.
+    free: VecDeque<Oid>,
+    sessions: BTreeMap<u64, Borrower>,
+    /// Id, session and count of each request that waits.
+    waiting: VecDeque<(u64, u64, u32)>,
+    /// The id of the request for more.
+    asked: Option<u64>,
+}
+
+#[derive(Default)]
+struct Borrower {
+    lent: RoaringTreemap,
+    /// The id of its newest commit, and what that claims. The session may ask for the same commit twice.
+    claim: (u64, Vec<Oid>),
+}
+
+impl Block {
+    pub fn new(size: u32) -> Block {
+        Block { size, ..Block::default() }
+    }
+
+    /// What must go to the master for a session's request. Only the master knows who may get the oid of a missing root.
+    pub fn on_ask(&mut self, id: u64, mut ask: Ask, has_root: bool) -> Option<Ask> {
+        match &mut ask {
+            Ask::NewOids { session, count } if has_root => {
+                self.waiting.push_back((id, *session, *count));
+                return None;
+            }
+            Ask::Commit(commit) => {
+                if let Some(borrower) = self.sessions.get_mut(&commit.session) {
+                    Arc::make_mut(commit).claimed = borrower.claim(id, commit);
+                }
+            }
+            Ask::FreeSession { session } => {
+                self.waiting.retain(|(_, of, _)| of != session);
+                let lent = self.sessions.remove(session).unwrap_or_default().lent;
+                lent.iter().rev().for_each(|oid| self.free.push_front(Oid(oid)));
+            }
+            _ => {}
+        }
+        Some(ask)
+    }
+
+    /// Number of requests that wait.
+    pub fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub fn can_give(&self) -> bool {
+        self.waiting.front().is_some_and(|(.., count)| self.free.len() >= *count as usize)
+    }
+
+    /// The id of the oldest request and its oids, if there are enough.
+    pub fn give(&mut self) -> Option<(u64, Vec<Oid>)> {
+        let (id, session, count) = self.can_give().then(|| self.waiting.pop_front())??;
+        let oids: Vec<Oid> = self.free.drain(..count as usize).collect();
+        self.sessions.entry(session).or_default().lent.extend(oids.iter().map(|oid| oid.0));
+        Some((id, oids))
+    }
+
+    /// As in stock Durus, the holes of a pack are used first. The next master finds the oids that are dropped here.
+    pub fn on_packed(&mut self) {
+        self.free.clear();
+    }
+
+    /// The free oids, and the lent ones by session.
+    pub fn save(&self) -> (Vec<Oid>, Vec<(u64, RoaringTreemap)>) {
+        (
+            self.free.clone().into(),
+            self.sessions.iter().map(|(session, it)| (*session, it.lent.clone())).collect(),
+        )
+    }
+
+    pub fn restore(&mut self, free: Vec<Oid>, lent: Vec<(u64, RoaringTreemap)>) {
+        self.free = free.into();
+        self.sessions.extend(
+            lent.into_iter()
+                .map(|(session, lent)| (session, Borrower { lent, ..Borrower::default() })),
+        );
+    }
+
+    /// A request for the master, if a session waits for more oids than are free.
+    pub fn refill(&mut self, new_id: impl FnOnce() -> u64) -> Option<(u64, Ask)> {
+        let is_due = !self.waiting.is_empty() && !self.can_give() && self.asked.is_none();
+        is_due.then(|| {
+            (
+                *self.asked.insert(new_id()),
+                Ask::NewOids { session: BLOCK_SESSION, count: self.size },
+            )
+        })
+    }
+
+    pub fn has_asked(&self, id: u64) -> bool {
+        self.asked == Some(id)
+    }
+
+    pub fn on_granted(&mut self, oids: &[Oid]) {
+        self.asked = None;
+        // A stock client that gets the root's oid would store any object under it.
+        self.free.extend(oids.iter().filter(|oid| **oid != Oid::ROOT));
+    }
+
+    /// Turns the unused oids by session into what the master must know.
+    pub fn pools(&self, mut pools: Vec<(u64, Vec<Oid>)>) -> Vec<(u64, Vec<Oid>)> {
+        let mut own: RoaringTreemap = self.free.iter().map(|oid| oid.0).collect();
+        self.sessions.values().for_each(|it| own |= &it.lent);
+        pools.iter_mut().for_each(|(_, oids)| oids.retain(|oid| !own.contains(oid.0)));
+        if !mutants::broken(Mutant::BlockNotRegistered) {
+            pools.push((BLOCK_SESSION, own.iter().map(Oid).collect()));
+        }
+        pools.retain(|(_, oids)| !oids.is_empty());
+        pools
+    }
+}
+
+impl Borrower {
+    fn claim(&mut self, id: u64, commit: &CommitAsk) -> Vec<Oid> {
+        if self.claim.0 != id {
+            let used = commit
+                .records
+                .iter()
+                .flat_map(|(oid, record)| shelf::refs(record).into_iter().flatten().chain([*oid]));
+            self.claim = (id, used.filter(|oid| self.lent.remove(oid.0)).collect());
+            if mutants::broken(Mutant::ClaimedOidReturns) {
+                self.lent.extend(self.claim.1.iter().map(|oid| oid.0));
+            }
+        }
+        self.claim.1.clone()
+    }
+}

@@ -1,0 +1,89 @@
+use super::*;
+
+const SLAVE: NodeState =
+    NodeState { epoch: 1, serves: true, hears_master: true, is_master: false, drained: false };
+const MASTER: NodeState = NodeState { is_master: true, ..SLAVE };
+
+struct Setting {
+    nodes: Nodes,
+    now: Now,
+    /// State, round trip in microseconds and origin of each node; None: it is silent.
+    says: [Option<(NodeState, u64, &'static str)>; 3],
+    /// A request stays unanswered.
+    waits: bool,
+}
+
+impl Setting {
+    fn new(says: [(NodeState, u64); 3], local: Option<u64>) -> Setting {
+        let now = Now { mono_us: 1_000_000, wall_us: 0 };
+        let mut nodes = Nodes::new(&["0", "1", "2"].map(String::from), 0);
+        (0..3).for_each(|at| nodes.on_opened(LinkId(at), &at.to_string(), local == Some(at), now));
+        Setting {
+            nodes,
+            now,
+            says: says.map(|(state, us)| Some((state, us, "ours"))),
+            waits: false,
+        }
+    }
+
+    /// The node that is followed after this time.
+    fn after(&mut self, ms: u64) -> Option<usize> {
+        for _ in 0..ms / 10 {
+            self.now.mono_us += 10_000;
+            for (at, says) in (0..).zip(self.says) {
+                let Some((state, us, origin)) = says else { continue };
+                let pong = Pong {
+                    sent_us: self.now.mono_us - us,
+                    state: Some(state),
+                    origin: origin.into(),
+                    ..Pong::default()
+                };
+                self.nodes.on_heard(LinkId(at), self.now);
+                self.nodes.on_pong(LinkId(at), pong, self.now);
+                self.nodes.choose(self.now);
+            }
+            let pending = Pending {
+                is_registered: true,
+                oldest: [self.waits.then_some(1), None],
+                commit_bytes: 0,
+                seq: Seq(0),
+            };
+            self.nodes.check_progress(&pending, self.now);
+        }
+        self.nodes.followed
+    }
+}
+
+#[test]
+fn the_own_host_comes_first_then_the_nearest_then_a_slave() {
+    let chosen = |says, local| Setting::new(says, local).after(2000);
+    assert_eq!(chosen([(MASTER, 200), (SLAVE, 9000), (SLAVE, 300)], None), Some(2));
+    assert_eq!(chosen([(SLAVE, 9000), (MASTER, 200), (SLAVE, 9000)], None), Some(1));
+    assert_eq!(chosen([(SLAVE, 200), (SLAVE, 200), (MASTER, 2000)], Some(2)), Some(2));
+}
+
+#[test]
+fn a_moment_without_a_master_is_tolerated_but_silence_is_not() {
+    let mut it = Setting::new([(SLAVE, 200), (SLAVE, 200), (MASTER, 200)], None);
+    assert_eq!(it.after(100), Some(0));
+    it.says[0] = Some((NodeState { hears_master: false, ..SLAVE }, 200, "ours"));
+    assert_eq!((it.after(NODE_UNFIT_MS), it.after(10)), (Some(0), Some(1)));
+    it.says[1] = None;
+    assert_eq!((it.after(NODE_SILENT_MS - 10), it.after(10)), (Some(1), Some(2)));
+}
+
+#[test]
+fn a_node_that_gets_nothing_done_is_left_and_the_next_one_gets_more_time() {
+    let mut it = Setting::new([(SLAVE, 200), (SLAVE, 200), (MASTER, 200)], None);
+    it.waits = true;
+    assert_eq!([900, 200, 1800, 400].map(|ms| it.after(ms)), [0, 1, 1, 2].map(Some));
+}
+
+#[test]
+fn a_node_of_another_cluster_is_not_even_the_last_choice() {
+    let mut it = Setting::new([(SLAVE, 200); 3], None);
+    it.says[1..].fill(Some((NodeState { epoch: 9, ..SLAVE }, 200, "theirs")));
+    assert_eq!((it.after(2000), it.nodes.epoch()), (Some(0), Some(Epoch(1))));
+    it.nodes.on_closed(LinkId(0));
+    assert_eq!(it.after(2000), None);
+}

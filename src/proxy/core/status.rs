@@ -1,0 +1,79 @@
+//! `packmaster proxy status --output json`. Fields may be added, but never changed.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Proxy, Stage};
+
+/// What a proxy knows about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// As `ctl status` shows it.
+    pub name: String,
+    /// It follows a node that hears the master, and is registered there.
+    pub ready: bool,
+    /// It was asked to stop, and accepts no more clients.
+    pub draining: bool,
+    /// Number of sessions.
+    pub clients: u64,
+    /// The newest transaction that it knows; `null` before its first contact with a master.
+    pub seq: Option<u64>,
+    /// How often it has chosen a node, including the first time.
+    pub node_changes: u64,
+    /// The cache of records.
+    pub cache: CacheStatus,
+    /// In the order of its list.
+    pub nodes: Vec<NodeStatus>,
+}
+
+/// Size and use of the cache.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CacheStatus {
+    /// Number of records.
+    pub objects: u64,
+    /// Their memory.
+    pub bytes: u64,
+    /// The limit.
+    pub bytes_max: u64,
+    /// Objects that clients have got from the cache.
+    pub hits: u64,
+    /// Objects that they have got from a node.
+    pub misses: u64,
+}
+
+/// A node as the proxy sees it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeStatus {
+    /// Its peer address.
+    pub address: String,
+    /// `null` if it has never answered.
+    pub name: Option<String>,
+    /// "ready", or why another node is preferred.
+    pub state: String,
+    /// The proxy uses this node.
+    pub followed: bool,
+    /// It is the master.
+    pub master: bool,
+    /// About the shortest recent round trip; `null` without a link.
+    pub round_trip_us: Option<u64>,
+    /// Why there is no link.
+    pub error: Option<String>,
+}
+
+impl Proxy {
+    /// As of the last step.
+    pub fn status(&self) -> Status {
+        let own = &self.enrollment;
+        let is_registered =
+            self.nodes.epoch().is_some_and(|epoch| own.requests.is_registered(epoch));
+        Status {
+            name: self.setup.name.clone(),
+            ready: is_registered && own.position.is_some() && self.nodes.is_fit(self.now),
+            draining: self.stage != Stage::Serving,
+            clients: own.sessions.len() as u64,
+            seq: own.position.map(|it| it.seq.0),
+            node_changes: self.nodes.changes,
+            cache: self.cache.status(),
+            nodes: self.nodes.status(self.now),
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The requests of a node's or a proxy's sessions that no master has answered yet, and when each must be sent.
+//!
+//! Nothing is sent to a master before it has confirmed the registration. Only the master to which a request was last sent can answer it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::delays::ASK_AGAIN_MS;
+use crate::durus::{Answer, Ask, BLOCK_SESSION, SessionAction, Sessions};
+use crate::types::{Epoch, Now};
+
+#[derive(Serialize, Deserialize)]
+struct Open {
+    ask: Ask,
+    /// The epoch in which the request was last sent, and when.
+    sent: Option<(Epoch, Now)>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Unanswered {
+    open: BTreeMap<u64, Open>,
+    /// The epoch whose master knows the sessions.
+    registered: Option<Epoch>,
+    register_sent: Option<(Epoch, Now)>,
+    /// Some requests may be sent now.
+    fresh: bool,
+    /// The last request for a pack. One at a time is enough for all clients.
+    pack: Option<u64>,
+}
+
+impl Unanswered {
+    pub fn add(&mut self, id: u64, ask: Ask) {
+        if matches!(ask, Ask::Pack) {
+            if self.pack.is_some_and(|id| self.open.contains_key(&id)) {
+                return;
+            }
+            self.pack = Some(id);
+        }
+        self.open.insert(id, Open { ask, sent: None });
+        self.fresh = true;
+    }
+
+    /// See [`SessionAction::Release`].
+    pub fn release(&mut self, id: u64, session: u64, asked: u64) {
+        self.open.remove(&asked);
+        self.add(id, Ask::Release { session });
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &Ask)> {
+        self.open.iter().map(|(id, open)| (*id, &open.ask))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// When a request must be repeated, in microseconds of the monotonic clock.
+    pub fn deadline_us(&self) -> Option<u64> {
+        if self.open.is_empty() {
+            return None;
+        }
+        let sent = self.open.values().filter_map(|open| open.sent).map(|(_, at)| at.mono_us).min();
+        let register = self.register_sent.map(|(_, at)| at.mono_us);
+        sent.into_iter().chain(register).min().map(|at| at + ASK_AGAIN_MS * 1000)
+    }
+
+    pub fn is_registered(&self, epoch: Epoch) -> bool {
+        self.registered == Some(epoch)
+    }
+
+    /// Whether the caller must send a registration now.
+    pub fn registers(&mut self, epoch: Epoch, sessions: &mut Sessions, now: Now) -> bool {
+        if self.register_sent.is_none_or(|(to, _)| to < epoch) {
+            sessions.on_new_master();
+        }
+        let waits = self
+            .register_sent
+            .is_some_and(|(to, at)| to == epoch && now.since_ms(at) < ASK_AGAIN_MS);
+        if !waits {
+            self.register_sent = Some((epoch, now));
+        }
+        !waits
+    }
+
+    pub fn on_registered(&mut self, epoch: Epoch) {
+        self.registered = Some(epoch);
+        self.fresh = true;
+    }
+
+    pub fn register_again(&mut self) {
+        (self.registered, self.register_sent) = (None, None);
+    }
+
+    /// Everything that was sent may be lost.
+    pub fn start_over(&mut self) {
+        self.register_again();
+        self.open.values_mut().for_each(|open| open.sent = None);
+    }
+
+    /// Makes `has_due` true.
+    pub fn wake(&mut self) {
+        self.fresh = true;
+    }
+
+    /// Whether `take_due` may return something.
+    pub fn has_due(&self, now: Now) -> bool {
+        self.fresh || self.deadline_us().is_some_and(|due| due <= now.mono_us)
+    }
+
+    /// The requests that this master has not received yet, or has not answered for too long. Commits that went to an earlier
+    /// master are among them only with `earlier_commits`.
+    pub fn take_due(
+        &mut self,
+        epoch: Epoch,
+        earlier_commits: bool,
+        again_bytes_max: u64,
+        sessions: &Sessions,
+        now: Now,
+    ) -> Vec<(u64, Ask)> {
+        self.fresh = false;
+        let mut due = Vec::new();
+        self.open.retain(|id, open| {
+            let may = match open.sent {
+                None => true,
+                Some((to, at)) if to == epoch => now.since_ms(at) >= ASK_AGAIN_MS,
+                Some(_) => earlier_commits || !matches!(open.ask, Ask::Commit(_)),
+            };
+            if !may || !is_wanted(*id, &open.ask, sessions) {
+                return !may;
+            }
+            let again = open.sent.replace((epoch, now)).is_some_and(|(to, _)| to == epoch);
+            due.push((
+                *id,
+                if again { asked_again(&open.ask, again_bytes_max) } else { open.ask.clone() },
+            ));
+            true
+        });
+        due
+    }
+
+    /// Whether an answer of this master counts. A newer master already knows which oids the sessions hold. So answers of older
+    /// masters, which may contain oids, come too late.
+    pub fn awaits(&self, epoch: Epoch, id: u64) -> bool {
+        let late = self.register_sent.is_some_and(|(to, _)| to > epoch);
+        !late && self.open.get(&id).and_then(|open| open.sent).is_some_and(|(to, _)| to == epoch)
+    }
+
+    /// Takes an answer that is awaited. Returns it if it is final; then the caller gives it to the sessions.
+    pub fn on_answer(
+        &mut self,
+        epoch: Epoch,
+        id: u64,
+        answer: Answer,
+        sessions: &mut Sessions,
+        out: &mut Vec<SessionAction>,
+    ) -> Option<Answer> {
+        let asked = self.open.get_mut(&id)?;
+        match answer {
+            Answer::RegisterFirst => {
+                // The master has not looked at the request. If it took an earlier copy, it recognises the commit by its id.
+                asked.sent = None;
+                if self.is_registered(epoch) {
+                    self.register_again();
+                }
+            }
+            Answer::SendRecords => {
+                asked.sent = None;
+                self.fresh = true;
+            }
+            Answer::SendTouched => {
+                if matches!(&asked.ask, Ask::Commit(commit) if commit.touched.is_none()) {
+                    self.open.remove(&id);
+                    sessions.send_touched(id, out);
+                }
+            }
+            answer => return self.open.remove(&id).map(|_| answer),
+        }
+        None
+    }
+}
+
+/// Whether a request must still be sent. A question is dropped when its session no longer waits for the answer.
+/// (Otherwise a master that has not heard of the session's end would give it oids.) A request that only informs the
+/// master is repeated until the master has answered.
+fn is_wanted(id: u64, ask: &Ask, sessions: &Sessions) -> bool {
+    match ask {
+        Ask::NewOids { session: BLOCK_SESSION, .. } => true,
+        Ask::Sync
+        | Ask::Commit(_)
+        | Ask::CommitAgain(_)
+        | Ask::NewOids { .. }
+        | Ask::Reserve { .. }
+        | Ask::FirstRoot { .. } => sessions.outstanding(id),
+        Ask::FreeSession { .. } | Ask::Told(_) | Ask::Release { .. } | Ask::Pack => true,
+    }
+}
+
+/// The request in the form in which it is repeated to the same master. A large commit is replaced by the question
+/// whether it has arrived. The master reads that question after the first copy. So if it does not have the commit by
+/// then, it will not get it.
+fn asked_again(ask: &Ask, bytes_max: u64) -> Ask {
+    match ask {
+        Ask::Commit(commit) if commit.bytes() > bytes_max => Ask::CommitAgain(commit.commit_id),
+        other => other.clone(),
+    }
+}
