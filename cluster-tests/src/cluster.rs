@@ -21,9 +21,9 @@ use tempfile::TempDir;
 
 use crate::binary::packmaster;
 use crate::disks::{SlowDisk, SmallDisk};
+use crate::lines::{Lines, Way};
 use crate::net::Net;
 use crate::ports::{BLOCK, Ports};
-use crate::proxy::{Lines, Way};
 use crate::status::Status;
 use crate::stock;
 
@@ -290,7 +290,7 @@ impl Cluster {
         self.net.as_mut().expect("the cluster was built with a network")
     }
 
-    /// The proxies between the nodes, in a cluster with `lines`.
+    /// The relays between the nodes, in a cluster with `lines`.
     pub fn lines(&self) -> &Lines {
         self.lines.as_ref().expect("the cluster was built with lines")
     }

@@ -17,6 +17,7 @@ use crate::cluster::{Builder, Cluster};
 use crate::history::{
     self, Files, History, Judged, Outcome, Recorded, Session, Step, Tag, Time, What,
 };
+use crate::proxy::Proxy;
 use crate::python::{self, Workload};
 use crate::sim::rng::Rng;
 
@@ -96,18 +97,29 @@ impl Fixture {
     }
 
     pub fn add_client(&mut self, place: &Place) {
-        let number = (self.clients.len() + 1).to_string();
-        let own_seed = (self.seed * 1000 + self.clients.len() as u64).to_string();
         let node = |&i: &usize| {
             let node = &self.cluster.nodes[i];
             format!("{}={}", node.name, node.durus)
         };
         let nodes: Vec<String> = place.nodes.iter().map(node).collect();
-        let nodes = nodes.join(",");
+        self.start_client(&nodes.join(","), place);
+    }
+
+    /// It must never lose its connection.
+    pub fn add_client_of(&mut self, proxy: &Proxy, packs: bool) {
+        self.start_client(
+            &format!("proxy={}", proxy.address),
+            &Place { host: usize::MAX, nodes: Vec::new(), packs },
+        );
+    }
+
+    fn start_client(&mut self, nodes: &str, place: &Place) {
+        let number = (self.clients.len() + 1).to_string();
+        let own_seed = (self.seed * 1000 + self.clients.len() as u64).to_string();
         let records = self.records.to_str().expect("a path in UTF-8");
-        let mut args = vec!["--nodes", &nodes, "--records", records, "--number", &number];
+        let mut args = vec!["--nodes", nodes, "--records", records, "--number", &number];
         args.extend(["--seed", &own_seed, "--pace", PACE]);
-        if place.nodes.len() == 1 {
+        if place.nodes.len() <= 1 {
             args.push("--stay");
         }
         if place.packs {
@@ -205,9 +217,8 @@ impl Fixture {
     fn losses_are_explained(&self, recorded: &Recorded) {
         let noticed = NOTICED.as_nanos() as Time;
         for lost in &recorded.lost {
-            let node = self.cluster.index(&lost.node);
             let explained = self.harms.iter().any(|harm| {
-                harm.node == node
+                self.cluster.nodes[harm.node].name == lost.node
                     && harm.from <= lost.at
                     && harm.to.is_none_or(|to| lost.at <= to + noticed)
             });

@@ -19,6 +19,7 @@ pub mod disks;
 pub mod fuzzing;
 pub mod history;
 pub mod journal;
+pub mod lines;
 pub mod load;
 pub mod models;
 // `mutants` is missing in release builds, which cannot break rules.

@@ -73,6 +73,21 @@ impl Hunt {
                 Options { every_us: Some(300_000), ..Options::with_witness() }
             }
             M::SessionsOutliveLoss => Options::with_accepted_loss(),
+            M::ProxyOutlivesLoss => Options { proxies: 2, ..Options::with_accepted_loss() },
+            M::ProxyFedUncommitted => Options {
+                durability: Some("local"),
+                favour: vec![(weight::SETTING, 30), (weight::CUT, 40)],
+                ..Options::with_proxies()
+            },
+            M::ProxyNotAwaited
+            | M::SavedWithoutChanges
+            | M::CommitIdsBeginAgain
+            | M::ProxyNotToldOfPack
+            | M::CacheKeepsChanged
+            | M::CacheTakesReplaced
+            | M::CacheOutlivesGap
+            | M::BlockNotRegistered
+            | M::ClaimedOidReturns => Options::with_proxies(),
             M::LeavesUnknown => Options { spares: 2, siege_permille: 0, ..usual },
             M::RemovedNotRefused
             | M::MarkNotRechecked

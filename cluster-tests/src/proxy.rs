@@ -1,166 +1,109 @@
-//! Proxies between the nodes of a cluster that limit the rate of their connections or hold them back.
-//!
-//! With `Builder::lines`, every node reaches every other node through its own proxy, which passes everything on, in
-//! order. A node sends its messages on connections that it has opened itself. So each connection belongs to a directed
-//! pair of nodes, and the rate of a pair applies to each of its connections. The other direction, which carries only
-//! the answer to a hello, is never limited. If the other node refuses the connection, the proxy resets its own.
+//! A process of `packmaster proxy` beside a cluster. It listens on a Unix socket and on a port, and is killed when dropped.
 
-use std::collections::BTreeMap;
-use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
 
-/// Bytes that a proxy passes on at a time.
-const CHUNK_BYTES: usize = 16 << 10;
-/// Approximate size of the kernel's buffer in front of a proxy. It is small because a real line does not hold much
-/// either.
-const BUFFER_BYTES: usize = 64 << 10;
-/// How often a waiting thread checks whether it should continue.
-const LOOK: Duration = Duration::from_millis(5);
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 
-/// The line from one node to another.
-#[derive(Default)]
-struct Line {
-    /// Bytes per second on each connection; 0 means unlimited.
-    rate: AtomicU64,
-    stalled: AtomicBool,
-    carried: AtomicU64,
-    /// The first bytes on the newest connection: the greeting.
-    greeting: Mutex<Vec<u8>>,
+use crate::binary::packmaster;
+use crate::cluster::{Cluster, command_on};
+use crate::ports::Ports;
+
+pub struct Proxy {
+    pub address: SocketAddr,
+    pub http: SocketAddr,
+    pub socket: String,
+    pub child: Child,
+    log: PathBuf,
+    host: Vec<String>,
+    _ports: Ports,
 }
 
-pub struct Lines {
-    lines: BTreeMap<(usize, usize), Arc<Line>>,
-    over: Arc<AtomicBool>,
-}
-
-/// The address at which `from` reaches `to` through the proxy, and the address on which `to` listens.
-pub struct Way {
-    pub from: usize,
-    pub to: usize,
-    pub entrance: SocketAddr,
-    pub exit: SocketAddr,
-}
-
-impl Lines {
-    /// Starts a proxy for each way.
-    ///
-    /// # Panics
-    /// If a proxy cannot listen on its address.
-    pub fn open(ways: &[Way]) -> Lines {
-        let over = Arc::new(AtomicBool::new(false));
-        let mut lines = BTreeMap::new();
-        for way in ways {
-            let line = Arc::new(Line::default());
-            let listener = TcpListener::bind(way.entrance)
-                .unwrap_or_else(|e| panic!("listen on {} for a proxy: {e}", way.entrance));
-            rustix::net::sockopt::set_socket_recv_buffer_size(&listener, BUFFER_BYTES)
-                .expect("a socket has this option");
-            listener.set_nonblocking(true).expect("make a listener non-blocking");
-            let (its, exit, end) = (line.clone(), way.exit, over.clone());
-            thread::spawn(move || accept(&listener, exit, &its, &end));
-            lines.insert((way.from, way.to), line);
-        }
-        Lines { lines, over }
+impl Proxy {
+    /// Waits until it is ready. In a network, it runs on the host outside of the cluster.
+    pub fn start(cluster: &Cluster, args: &[&str]) -> Proxy {
+        let proxy =
+            Proxy::launch(cluster, command_on(&cluster.host(usize::MAX), &packmaster()), args);
+        proxy.followed(cluster);
+        proxy
     }
 
-    fn line(&self, from: usize, to: usize) -> &Line {
-        self.lines.get(&(from, to)).expect("two different nodes")
+    /// Adds the arguments of a proxy to `command`.
+    pub fn launch(cluster: &Cluster, mut command: Command, args: &[&str]) -> Proxy {
+        let ports = Ports::reserve();
+        let [address, http] = [0, 1].map(|nth| SocketAddr::from(([127, 0, 0, 1], ports.port(nth))));
+        let socket = format!("@packmaster-test-proxy-{}", address.port());
+        let log = cluster.dir().join(format!("proxy-{}.log", address.port()));
+        let nodes =
+            Vec::from_iter(cluster.nodes.iter().map(|node| node.peer.to_string())).join(",");
+        command.args([
+            "proxy",
+            "--exit-with-stdin",
+            "--nodes",
+            &nodes,
+            "--listen",
+            &socket,
+            &address.to_string(),
+        ]);
+        command.args(["--set", &format!("listen.http={http}")]).args(args);
+        let child = command
+            .stdin(Stdio::piped())
+            .stderr(File::create(&log).expect("create a log"))
+            .spawn()
+            .expect("start a proxy");
+        Proxy { address, http, socket, child, log, host: cluster.host(usize::MAX), _ports: ports }
     }
 
-    /// Limits what `from` sends to `to`, in bytes per second. `None` removes the limit.
-    pub fn rate(&self, from: usize, to: usize, bytes_per_s: Option<u64>) {
-        self.line(from, to).rate.store(bytes_per_s.unwrap_or(0), Ordering::Relaxed);
+    /// As `proxy status` prints it; `Null` if the proxy does not answer.
+    pub fn status(&self) -> Value {
+        let output = command_on(&self.host, &packmaster())
+            .args(["proxy", "status", "--output=json"])
+            .output();
+        let all: Vec<Value> =
+            serde_json::from_slice(&output.expect("run proxy status").stdout).expect("JSON");
+        all.into_iter().find(|it| it["pid"] == self.child.id()).unwrap_or_default()
     }
 
-    /// Sets the same limit between all nodes.
-    pub fn rate_everywhere(&self, bytes_per_s: Option<u64>) {
-        self.lines.keys().for_each(|(from, to)| self.rate(*from, *to, bytes_per_s));
+    /// Waits until the proxy is ready at a running node, and returns that node.
+    #[track_caller]
+    pub fn followed(&self, cluster: &Cluster) -> usize {
+        cluster.wait_for("a ready proxy", 30, |cluster| {
+            let status = Some(self.status()).filter(|it| it["ready"] == true)?;
+            let node = status["nodes"].as_array()?.iter().find(|it| it["followed"] == true)?;
+            Some(cluster.index(node["name"].as_str()?)).filter(|it| cluster.running().contains(it))
+        })
     }
 
-    /// Holds back everything that `from` sends to `to`, until `resume`.
-    pub fn stall(&self, from: usize, to: usize) {
-        self.line(from, to).stalled.store(true, Ordering::Relaxed);
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("signal a proxy");
     }
 
-    pub fn resume(&self, from: usize, to: usize) {
-        self.line(from, to).stalled.store(false, Ordering::Relaxed);
+    pub fn log_text(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// The greeting on the newest connection from `from` to `to`, with its length field.
-    pub fn greeting(&self, from: usize, to: usize) -> Vec<u8> {
-        self.line(from, to).greeting.lock().expect("no thread panicked").clone()
-    }
-
-    /// The number of bytes that `from` has sent to `to`.
-    pub fn carried(&self, from: usize, to: usize) -> u64 {
-        self.line(from, to).carried.load(Ordering::Relaxed)
+    pub fn resident_bytes(&self) -> u64 {
+        let pages =
+            fs::read_to_string(format!("/proc/{}/statm", self.child.id())).expect("the proxy runs");
+        pages.split(' ').nth(1).and_then(|it| it.parse::<u64>().ok()).expect("a number")
+            * rustix::param::page_size() as u64
     }
 }
 
-impl Drop for Lines {
+impl Drop for Proxy {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
-    }
-}
-
-fn accept(listener: &TcpListener, exit: SocketAddr, line: &Arc<Line>, over: &Arc<AtomicBool>) {
-    while !over.load(Ordering::Relaxed) {
-        match listener.accept() {
-            Ok((near, _)) => {
-                let (line, over) = (line.clone(), over.clone());
-                thread::spawn(move || serve(near, exit, &line, &over));
-            }
-            Err(_) => thread::sleep(LOOK),
+        // An error means that it has ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            let log = self.log_text();
+            eprintln!(
+                "---- end of the log of the proxy ----\n{}",
+                &log[log.floor_char_boundary(log.len().saturating_sub(6000))..]
+            );
         }
     }
-}
-
-fn serve(near: TcpStream, exit: SocketAddr, line: &Arc<Line>, over: &Arc<AtomicBool>) {
-    let _ = near.set_nonblocking(false);
-    let Ok(far) = TcpStream::connect(exit) else {
-        let _ = rustix::net::sockopt::set_socket_linger(&near, Some(Duration::ZERO));
-        return;
-    };
-    let _ = (near.set_nodelay(true), far.set_nodelay(true));
-    let (Ok(back), Ok(forth)) = (far.try_clone(), near.try_clone()) else { return };
-    let end = over.clone();
-    thread::spawn(move || carry(back, forth, None, &end));
-    carry(near, far, Some(line), over);
-}
-
-/// Copies data until one side closes.
-fn carry(mut from: TcpStream, mut to: TcpStream, line: Option<&Line>, over: &AtomicBool) {
-    let _ = from.set_read_timeout(Some(Duration::from_millis(100)));
-    let mut buffer = vec![0; CHUNK_BYTES];
-    let (mut free, mut first) = (Instant::now(), true);
-    while !over.load(Ordering::Relaxed) {
-        let len = match from.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(len) => len,
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => continue,
-            Err(_) => break,
-        };
-        if let Some(line) = line {
-            if std::mem::take(&mut first) {
-                *line.greeting.lock().expect("no thread panicked") = buffer[..len].to_vec();
-            }
-            while line.stalled.load(Ordering::Relaxed) && !over.load(Ordering::Relaxed) {
-                thread::sleep(LOOK);
-            }
-            let rate = line.rate.load(Ordering::Relaxed);
-            if rate > 0 {
-                free = free.max(Instant::now()) + Duration::from_secs_f64(len as f64 / rate as f64);
-                thread::sleep(free.saturating_duration_since(Instant::now()));
-            }
-            line.carried.fetch_add(len as u64, Ordering::Relaxed);
-        }
-        if to.write_all(&buffer[..len]).is_err() {
-            break;
-        }
-    }
-    let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
 }

@@ -11,6 +11,7 @@ use cluster_tests::cluster::Builder;
 use cluster_tests::disks::SmallDisk;
 use cluster_tests::fixture::{Fixture, Place, print};
 use cluster_tests::net::Net;
+use cluster_tests::proxy::Proxy;
 
 /// The host of the network that runs no node.
 const OUTSIDE: usize = 3;
@@ -302,6 +303,80 @@ fn cut_off() {
     for kind in CUTS {
         fixture.pause(200, 600);
         cut(&mut fixture, kind);
+    }
+    fixture.finish();
+}
+
+/// Two clients at each of two proxies, and none at a node: every commit that the test waits for went through a proxy.
+fn behind_proxies(name: &str, builder: Builder, seed: u64) -> (Fixture, [Proxy; 2]) {
+    let mut fixture = Fixture::start(name, builder, &[], seed);
+    let proxies = [(); 2].map(|()| Proxy::start(&fixture.cluster, &[]));
+    (0..4).for_each(|nth| fixture.add_client_of(&proxies[nth % 2], nth == 0));
+    fixture.wait_for_commits("the first commits", 20);
+    (fixture, proxies)
+}
+
+/// The node that the proxy follows, as the target of a fault. The proxy stays at a new master for a second.
+fn target(fixture: &mut Fixture, proxy: &Proxy, as_master: bool) -> usize {
+    fixture.cluster.wait_healthy();
+    let node = proxy.followed(&fixture.cluster);
+    if as_master {
+        // A pack may move the mastership at the same time.
+        fixture.cluster.ctl(&["promote", &fixture.cluster.nodes[node].name]);
+    }
+    fixture.harm(node);
+    node
+}
+
+fn works_without(fixture: &mut Fixture, proxy: &Proxy, node: usize) {
+    fixture.cluster.wait_for("the proxy to leave the node", 20, |cluster| {
+        (proxy.followed(cluster) != node).then_some(())
+    });
+    fixture.wait_for_commits("commits without the node", 30);
+}
+
+#[test]
+fn no_client_of_a_proxy_notices_that_its_node_is_killed_frozen_or_drained() {
+    let (mut fixture, [proxy, _other]) = behind_proxies("proxy's node", Builder::default(), 21);
+    for as_master in [false, true] {
+        let node = target(&mut fixture, &proxy, as_master);
+        fixture.cluster.kill(node);
+        works_without(&mut fixture, &proxy, node);
+        fixture.cluster.launch(node);
+
+        let node = target(&mut fixture, &proxy, as_master);
+        fixture.cluster.stop(node);
+        works_without(&mut fixture, &proxy, node);
+        fixture.cluster.cont(node);
+
+        let node = target(&mut fixture, &proxy, as_master);
+        let name = fixture.cluster.nodes[node].name.clone();
+        fixture.cluster.ctl(&["drain", &name]).done();
+        works_without(&mut fixture, &proxy, node);
+        fixture.cluster.ctl(&["drain", &name, "--undo"]).done();
+
+        fixture.cluster.wait_healthy();
+        fixture.cluster.type_line(&format!("packmaster proxy reload {}", proxy.socket)).done();
+    }
+    fixture.finish();
+}
+
+#[test]
+fn no_client_of_a_proxy_notices_that_its_node_is_cut_off() {
+    let Some(net) = network("proxy's node cut off", 22) else { return };
+    let (mut fixture, [proxy, _other]) =
+        behind_proxies("proxy's node cut off", Builder::default().network(net), 22);
+    for kind in 0..5 {
+        let node = target(&mut fixture, &proxy, kind < 2);
+        let (net, others) = (fixture.cluster.net(), [(node + 1) % 3, (node + 2) % 3, OUTSIDE]);
+        match kind {
+            0 => net.cut_off(node, &others),
+            1 | 2 => net.cut_off(node, &others[..2]),
+            3 => net.cut_way(OUTSIDE, node),
+            _ => net.cut_way(node, OUTSIDE),
+        }
+        works_without(&mut fixture, &proxy, node);
+        fixture.cluster.net().heal();
     }
     fixture.finish();
 }

@@ -350,6 +350,50 @@ fn members_join_and_leave_under_faults() {
 }
 
 #[test]
+fn proxies_keep_their_clients_under_faults() {
+    let wanted = [
+        "proxy moves in a request for oids",
+        "proxy moves in a load",
+        "proxy moves in a bulk load",
+        "proxy moves in a sync",
+        "proxy moves before a commit's data",
+        "proxy moves in a commit",
+        "load from a proxy's cache",
+        "gap in a proxy's feed",
+        "session handed over",
+        "handover given up",
+        "proxy killed",
+        "client of a proxy that stops",
+    ];
+    all_happen(&Options::with_proxies(), 40, &wanted);
+}
+
+#[test]
+fn proxies_in_every_kind_of_run() {
+    let usual = Options::with_proxies;
+    let options = |seed: u64| match seed % 10 {
+        0 | 1 => Options { forgets_proxies: true, ..usual() },
+        2 => Options { maintenance: true, ..usual() },
+        3 => Options { spares: 2, ..usual() },
+        4 => Options { live_rot_permille: 300, records: true, ..usual() },
+        5 => Options {
+            durability: Some("local"),
+            favour: vec![(weight::SETTING, 30), (weight::CUT, 40)],
+            ..usual()
+        },
+        6 => Options { rescue: true, gives_up: true, durability: Some("majority"), ..usual() },
+        7 => Options::with_accepted_loss(),
+        8 => Options { physics: Some(Physics::FAST), faults_ms: 3000, ..usual() },
+        _ => Options::of_seed(seed),
+    };
+    let (first, echo) = (number("SIM_FIRST").unwrap_or(0), std::env::var("SIM_ECHO").is_ok());
+    let seeds = first..first + number("SIM_COUNT").unwrap_or(30);
+    let total = run_seeds(seeds, |seed| Options { proxies: 2, echo, ..options(seed) });
+    println!("{total:#?}");
+    assert!(total.sometimes.contains_key("client of a forgotten proxy"));
+}
+
+#[test]
 fn planned_work_under_faults() {
     let options = Options { maintenance: true, siege_permille: 0, ..Options::default() };
     let wanted = [

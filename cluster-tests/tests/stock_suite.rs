@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::proxy::Proxy;
 use cluster_tests::python;
 
 /// How to run the checks of a test class.
@@ -320,6 +321,83 @@ fn stock_suite_through_a_slave_while_the_master_is_killed() {
     assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), failures.join("\n"));
     println!("the master was killed in the middle of {among} of {} checks", WHILE_KILLED.len());
     assert!(among >= 6, "only {among} kills in the middle of a check");
+}
+
+/// Kills the node that the proxy follows, and starts it again.
+fn kill_followed(cluster: &mut Cluster, proxy: &Proxy) {
+    let node = proxy.followed(cluster);
+    cluster.kill(node);
+    proxy.followed(cluster);
+    cluster.launch(node);
+    cluster.wait_healthy();
+}
+
+/// Most checks take much less than two seconds. So those that commit are slowed down, and the first kill follows their first commit.
+/// Before that, a new master would begin with other oids than one check expects.
+#[test]
+fn stock_suite_through_a_proxy_whose_node_is_killed() {
+    let listed = python::run("stock_suite.py", &["list"], 60);
+    let start = || {
+        let cluster = Cluster::start();
+        (Proxy::start(&cluster, &[]), cluster)
+    };
+    let (mut shared, mut count, mut kills) = (start(), 0, 0);
+    for (module, class, how) in PLAN.iter().filter(|(.., how)| !matches!(how, Left(_))) {
+        for check in
+            listed[module][class].as_array().expect("checks").iter().filter_map(|it| it.as_str())
+        {
+            let mut fresh = (!matches!(how, Shared)).then(start);
+            let (proxy, cluster) = fresh.as_mut().unwrap_or(&mut shared);
+            let address = if let Unix = how {
+                proxy.socket.clone()
+            } else {
+                proxy.address.port().to_string()
+            };
+            let mut arguments = vec!["run", module, class, check, &address];
+            let kills_node = WHILE_KILLED.contains(&(module, class, check));
+            let empty = proxy.status()["seq"].take();
+            arguments.extend(kills_node.then_some("slowly"));
+            let running = python::Workload::start("stock_suite.py", &arguments);
+            let running = std::thread::spawn(|| running.finish(60));
+            let mut next_kill = Instant::now();
+            while kills_node && !running.is_finished() {
+                if Instant::now() >= next_kill && proxy.status()["seq"] != empty {
+                    (next_kill, kills) = (Instant::now() + Duration::from_secs(2), kills + 1);
+                    kill_followed(cluster, proxy);
+                }
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            let failure = &running.join().expect("the check has ended")["failure"];
+            assert!(
+                failure.is_null(),
+                "{module}.{class}.{check}: {}",
+                failure.as_str().unwrap_or_default()
+            );
+            count += 1;
+        }
+    }
+    assert!(count == RUN && kills >= WHILE_KILLED.len() / 2, "{count} checks, {kills} kills");
+}
+
+#[test]
+fn stock_stress_test_through_a_proxy_whose_node_is_killed_every_two_seconds() {
+    let mut cluster = Cluster::start();
+    let proxy = Proxy::start(&cluster, &[]);
+    let port = proxy.address.port().to_string();
+    make_graph(&port);
+    let clients =
+        [(); 2].map(|()| python::Workload::start("stock_suite.py", &["stress", &port, "until"]));
+    for as_master in [false, true].repeat(3) {
+        std::thread::sleep(Duration::from_secs(2));
+        if as_master {
+            cluster.ctl(&["promote", &cluster.nodes[proxy.followed(&cluster)].name]);
+        }
+        kill_followed(&mut cluster, &proxy);
+    }
+    for said in clients.map(|client| client.finish(30)) {
+        assert!(said["failure"].is_null() && said["loops"].as_u64() > Some(5), "{said}");
+    }
+    cluster.finish();
 }
 
 /// Runs one check at the address of a Unix socket.

@@ -35,11 +35,14 @@ pub fn paired(
 }
 
 pub fn drive(cluster: &Cluster, workload: &str, clients: u32, seconds: u32, figure: &str) -> f64 {
-    let master = cluster.nodes[cluster.master()].durus;
+    drive_at(&cluster.nodes[cluster.master()].durus.to_string(), workload, clients, seconds, figure)
+}
+
+pub fn drive_at(address: &str, workload: &str, clients: u32, seconds: u32, figure: &str) -> f64 {
     let output = Command::new(packmaster())
         .args(["bench", "--output=json", "--objects=1000", "--workload", workload])
         .args([
-            format!("--address={master}"),
+            format!("--address={address}"),
             format!("--clients={clients}"),
             format!("--time={seconds}s"),
         ])

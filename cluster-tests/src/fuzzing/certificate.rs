@@ -33,7 +33,7 @@ fn named(names: &str) -> Option<[String; 3]> {
     let [_, _, cluster, role, name] = uri.split('/').collect::<Vec<_>>()[..] else { return None };
     let fits = |byte| matches!(byte, b'a'..=b'z' | b'@'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.');
     let is_name = |it: &str| !it.is_empty() && it.len() <= 64 && it.bytes().all(fits);
-    let is_role = ["node", "client", "viewer", "operator", "admin"].contains(&role);
+    let is_role = ["node", "proxy", "client", "viewer", "operator", "admin"].contains(&role);
     (is_name(cluster) && is_role && is_name(name)).then(|| [cluster, role, name].map(String::from))
 }
 

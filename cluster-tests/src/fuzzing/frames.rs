@@ -141,7 +141,7 @@ fn check_hello(frame: &Bytes) {
             assert_eq!(hello.disk_uuid[..], disk_uuid);
             assert_ne!(hello.boot, 0);
         }
-        Ok(Visitor::Admin) => assert_eq!(hello.node, 0),
+        Ok(Visitor::Admin | Visitor::Proxy) => assert_eq!(hello.node, 0),
         Ok(Visitor::Newcomer(member)) => {
             assert!(member.id == hello.node && member.id > 3 && member.disk_uuid.len() == 16);
         }

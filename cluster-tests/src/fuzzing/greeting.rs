@@ -25,6 +25,7 @@ pub fn run(bytes: &[u8]) {
     let judged = me.admit(&hello, &book).and_then(|visitor| {
         let belongs = match &visitor {
             Visitor::Admin => ["viewer", "operator", "admin"].into_iter().any(is_administrator),
+            Visitor::Proxy => uri.starts_with("spiffe://shop/proxy/"),
             Visitor::Peer { .. } => uri == format!("spiffe://shop/node/n{}", hello.node),
             Visitor::Newcomer(it) => uri == format!("spiffe://shop/node/{}", it.name),
         };

@@ -224,6 +224,7 @@ impl Machine {
                 self.said.push_back((conn.0, Word::Closed(reason)));
             }
             Action::Prefetch { .. } => unreachable!("nothing waits for a disk in memory"),
+            Action::LinkSend { .. } | Action::LinkClose { .. } => unreachable!("no proxy connects"),
             Action::AdminReply { .. } => {}
             Action::Disk { task, work } => self.tasks.push((task, work)),
             Action::RaftPersist { number, record } => self.records.push_back((number, record)),

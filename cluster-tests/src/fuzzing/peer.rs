@@ -421,8 +421,13 @@ impl Node {
             0 => {
                 let oids = (0..script.below(5)).map(|_| script.number()).collect();
                 let pools = vec![pb::SessionPool { session, oids }];
-                let register =
-                    pb::Register { epoch, boot, pools, told_generation: script.number() };
+                let register = pb::Register {
+                    epoch,
+                    boot,
+                    pools,
+                    told_generation: script.number(),
+                    proxy: None,
+                };
                 return self.says(from, Kind::Register(register));
             }
             1 => Ask::Sync(pb::Sync {}),
@@ -449,10 +454,20 @@ impl Node {
                 ahead_seq: script.number(),
                 ahead_epoch: script.number(),
                 again: script.byte() & 1 != 0,
+                claimed: Vec::new(),
             }),
         };
         let id = script.number();
-        self.says(from, Kind::ClientRequest(pb::ClientRequest { epoch, boot, id, ask: Some(ask) }));
+        self.says(
+            from,
+            Kind::ClientRequest(pb::ClientRequest {
+                epoch,
+                boot,
+                incarnation: 0,
+                id,
+                ask: Some(ask),
+            }),
+        );
     }
 }
 

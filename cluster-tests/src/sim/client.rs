@@ -63,6 +63,7 @@ pub struct Client {
     wait: Wait,
     cache: BTreeMap<u64, (Tag, Object)>,
     pool: Vec<u64>,
+    pub got_root_oid: bool,
     /// The number of oids that it has asked for.
     new_asked: u8,
     plan: Option<Plan>,
@@ -128,6 +129,7 @@ impl Client {
             wait: Wait::Nothing,
             cache: BTreeMap::new(),
             pool: Vec::new(),
+            got_root_oid: false,
             new_asked: 0,
             plan: None,
             reads: BTreeMap::new(),
@@ -167,6 +169,7 @@ impl Client {
         self.last_sent = 0;
         self.cache.clear();
         self.pool.clear();
+        self.got_root_oid = false;
         self.plan = None;
         self.hand = None;
         self.todo = None;
@@ -281,6 +284,7 @@ impl Client {
             }
             Wait::Oids => {
                 let oids = answer.chunks_exact(8).map(|oid| be64(oid, 0).expect("8"));
+                self.got_root_oid |= oids.clone().any(|oid| oid == 0);
                 // The oid of the root is for a new root only, which another client may have created meanwhile.
                 self.pool.extend(oids.filter(|oid| *oid != 0));
             }

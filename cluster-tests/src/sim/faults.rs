@@ -4,61 +4,9 @@
 //! minority of the nodes is chosen whose disks may be damaged, reset or replaced. All other faults can happen to every
 //! node.
 
+use super::Options;
 use super::disk::{Error, Gone, Part};
-use super::physics::Physics;
 use super::rng::Rng;
-
-/// In this many of 1,000 seeds, lines, disks and processors have a speed.
-const PHYSICS_PERMILLE: u64 = 50;
-
-#[derive(Clone, Debug)]
-pub struct Options {
-    pub nodes: usize,
-    /// Further hosts, which may become members. Then no disks are damaged.
-    pub spares: usize,
-    /// The last of the nodes is a witness. One disk may be damaged, except while it is the only copy.
-    pub witness: bool,
-    /// With `spares`: the first two nodes stay voters, so that the disk of the third one may be damaged, reset or replaced.
-    pub two_stay: bool,
-    /// In the middle of the faults, most disks are lost and the cluster is rescued. No other disk is damaged.
-    pub rescue: bool,
-    /// Commits are given up: by the rescue of a disk that is behind, or beside a witness by `promote --accept-loss`.
-    pub gives_up: bool,
-    /// Every process has a flight recorder, and its recording is replayed when it ends.
-    pub records: bool,
-    pub clients: usize,
-    /// Simulated milliseconds with faults. Afterwards all faults end, and the cluster must settle.
-    pub faults_ms: u64,
-    /// Whether to print the trace while it grows.
-    pub echo: bool,
-    /// An administrator drains and pauses nodes, and schedules promotes.
-    pub maintenance: bool,
-    /// Whether faults are injected at all.
-    pub faults: bool,
-    /// Weights for kinds of faults (see `weight`) that replace those of the seed.
-    pub favour: Vec<(usize, u64)>,
-    /// Microseconds between two faults, instead of the seed's choice.
-    pub every_us: Option<u64>,
-    /// How long a client waits for an answer before its node disconnects it, in milliseconds.
-    pub wait_max_ms: u64,
-    /// One node starts with another first file, and faults begin before all nodes have the same file.
-    pub differing_files: bool,
-    /// In this many of 1,000 runs, a long period of narrow lines follows the faults.
-    pub siege_permille: u64,
-    /// Raft entries between two snapshots. `None`: the usual number.
-    pub compact_every: Option<u64>,
-    /// All changes of settings set `durability` to this value.
-    pub durability: Option<&'static str>,
-    /// Of 1,000 commits that were refused because of a pack, this many arrive again after the pack. Applies only while
-    /// messages are repeated.
-    pub refused_again_permille: u64,
-    /// Of 1,000 faults, this many are flipped bits in a file of a running node.
-    pub live_rot_permille: u64,
-    /// In this many of 1,000 runs, a pack is requested at the end.
-    pub last_pack_permille: u64,
-    /// The speeds of lines, disks and processors. `None`: everything is unlimited and takes no time by its size.
-    pub physics: Option<Physics>,
-}
 
 /// The index of each kind of fault in `WEIGHTS`, for `Options::favour`.
 pub mod weight {
@@ -85,88 +33,6 @@ pub mod weight {
     pub const FORGE: usize = 28;
     pub const NARROW: usize = 29;
     pub const ROT_MOST: usize = 30;
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            nodes: 3,
-            spares: 0,
-            witness: false,
-            two_stay: false,
-            rescue: false,
-            gives_up: false,
-            records: false,
-            clients: 4,
-            faults_ms: 8000,
-            echo: false,
-            maintenance: false,
-            faults: true,
-            favour: Vec::new(),
-            every_us: None,
-            wait_max_ms: 6000,
-            differing_files: false,
-            siege_permille: 150,
-            compact_every: None,
-            durability: None,
-            refused_again_permille: 300,
-            live_rot_permille: 0,
-            last_pack_permille: 250,
-            physics: None,
-        }
-    }
-}
-
-impl Options {
-    /// The same as `with_witness`, and the master is given up while it is alone.
-    pub fn with_accepted_loss() -> Options {
-        Options { gives_up: true, durability: Some("majority"), ..Options::with_witness() }
-    }
-
-    /// Two data nodes and a witness.
-    pub fn with_witness() -> Options {
-        let favour = vec![(weight::CUT, 16), (weight::CRASH, 16)];
-        Options { witness: true, siege_permille: 0, favour, ..Options::default() }
-    }
-
-    /// Whether the voters can change during the run.
-    pub fn voters_change(&self) -> bool {
-        self.spares > 0 || self.witness || self.rescue
-    }
-
-    /// How many of the first members keep the data.
-    pub fn data_nodes(&self) -> usize {
-        self.nodes - usize::from(self.witness)
-    }
-
-    /// The options that a seed determines, so that the number of a failing seed is all one needs to repeat it.
-    pub fn of_seed(seed: u64) -> Options {
-        // The run itself must not draw the same random numbers.
-        let mut rng = Rng::new(seed ^ 0x6f70_7469_6f6e_7300);
-        let nodes = match rng.below(20) {
-            0 | 1 => 1,
-            2..=4 => 5,
-            _ => 3,
-        };
-        let clients = match nodes {
-            1 => rng.between(1, 4),
-            _ => rng.between(2, 7),
-        };
-        let faults_ms = match rng.below(8) {
-            0 => rng.between(1000, 4000),
-            7 => rng.between(10_000, 16_000),
-            _ => rng.between(4000, 9000),
-        };
-        // A node whose Raft log is damaged in both copies, so that it must give up, is the rarest situation.
-        let favour = match rng.chance(60) {
-            true => vec![(weight::ROT, 100)],
-            false => Vec::new(),
-        };
-        // Drawn last, so that seeds without it give the same runs as before this option existed.
-        let physics = rng.chance(PHYSICS_PERMILLE).then(|| Physics::new(&mut rng));
-        let clients = clients as usize;
-        Options { nodes, clients, faults_ms, favour, physics, ..Options::default() }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

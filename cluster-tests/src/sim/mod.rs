@@ -15,6 +15,7 @@ pub mod forge;
 pub mod history;
 pub mod ledger;
 pub mod oids;
+mod options;
 pub mod parse;
 pub mod physics;
 pub mod rng;
@@ -23,7 +24,7 @@ pub mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-pub use faults::Options;
+pub use options::Options;
 use trace::Trace;
 use world::World;
 

@@ -19,6 +19,7 @@ mod members;
 mod most;
 mod network;
 mod process;
+mod proxies;
 mod report;
 mod rescue;
 mod rounds;
@@ -38,11 +39,12 @@ use tempfile::NamedTempFile;
 use self::events::Event;
 use self::host::{Clocks, Host, Link, Process};
 use super::Counts;
+use super::Options;
 use super::askers::Askers;
 use super::book::{Book, Tag};
 use super::client::Client;
 use super::disk::{Loss, Medium, Room};
-use super::faults::{Options, Schedule};
+use super::faults::Schedule;
 use super::history;
 use super::ledger::Ledger;
 use super::oids;
@@ -71,6 +73,7 @@ pub struct World {
     hosts: Vec<Host>,
     links: Vec<Link>,
     clients: Vec<Client>,
+    proxies: proxies::Proxies,
     conns_made: u64,
     askers: Askers,
     maintainer: maintenance::Maintainer,
@@ -206,6 +209,7 @@ impl World {
             hosts,
             links: (0..nodes * nodes).map(|_| Link::default()).collect(),
             clients: machines::clients(options, &mut rng),
+            proxies: Default::default(),
             conns_made: 0,
             askers: Askers::default(),
             maintainer: Default::default(),
@@ -285,6 +289,7 @@ impl World {
             let after = self.rng.between(100_000, 1_000_000);
             self.turn(client, after);
         }
+        self.begin_proxies();
         if self.options.spares > 0 {
             self.at(1_500_000, Event::Members);
         }
@@ -316,6 +321,10 @@ impl World {
     /// Ends the run: all faults are healed, the cluster must settle, and the history is checked.
     fn come_to_rest(&mut self) {
         self.mend();
+        if self.options.rescue {
+            // A rescue without a Raft log makes a cluster with another origin, which only a new proxy follows.
+            (0..self.options.proxies).for_each(|proxy| self.proxy_dies(proxy));
+        }
         self.end_maintenance();
         self.settle_members();
         if self.options.faults && self.rng.chance(self.options.siege_permille) {
@@ -428,6 +437,7 @@ impl World {
                     self.client_turn(client);
                 }
             }
+            Event::Proxy(event) => self.on_proxy_event(event),
             Event::Fault => self.next_fault(),
             Event::Resume { node } => self.resume(node),
             Event::Uncut { way } => self.uncut(way),
@@ -461,9 +471,9 @@ impl World {
         }
     }
 
-    /// Whether the node must serve at the end of the run.
+    /// Whether the node or proxy must serve at the end of the run.
     fn takes_part(&self, node: usize) -> bool {
-        self.hosts[node].out.is_none()
+        self.hosts.get(node).is_none_or(|host| host.out.is_none())
     }
 
     fn process(&mut self, node: usize) -> &mut Process {

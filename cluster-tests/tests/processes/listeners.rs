@@ -161,7 +161,7 @@ os.execv(sys.argv[3 + count], sys.argv[3 + count:])
     command
 }
 
-fn activated(sockets: &[String]) -> Command {
+pub fn activated(sockets: &[String]) -> Command {
     activated_as(sockets, None)
 }
 

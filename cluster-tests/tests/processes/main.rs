@@ -18,6 +18,7 @@ mod listeners;
 mod maintenance;
 mod pack_objects;
 mod playground;
+mod proxy;
 mod python_helper;
 mod recorder;
 mod replicate;

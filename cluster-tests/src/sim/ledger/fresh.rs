@@ -108,7 +108,8 @@ impl Ledger {
         let Some(Message::ClientRequest(request)) = &message.kind else { return };
         let Some(Ask::Commit(commit)) = &request.ask else { return };
         let view = &self.disks[from];
-        if view.deceived {
+        // A proxy does not know what its node has.
+        if view.deceived || request.incarnation != 0 {
             return;
         }
         let Some(file) = view.current.and_then(|number| view.files.get(&number)) else { return };

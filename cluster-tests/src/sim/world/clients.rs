@@ -29,6 +29,9 @@ impl World {
             let node = match self.clients[client].probing {
                 Some(node) => node,
                 None if self.script.is_some() => client % self.hosts.len(),
+                None if self.options.proxies > 0 && self.rng.chance(750) => {
+                    self.hosts.len() + self.rng.index(self.options.proxies)
+                }
                 None => self.rng.index(self.hosts.len()),
             };
             self.connect(client, node);
@@ -70,18 +73,24 @@ impl World {
     }
 
     pub(super) fn connect(&mut self, client: usize, node: usize) {
-        let there = self.hosts[node].process.is_some();
+        let conn = self.conns_made + 1;
+        let there = match node.checked_sub(self.hosts.len()) {
+            Some(proxy) => self.connect_to_proxy(proxy, client, conn),
+            None => {
+                self.hosts[node].process.as_mut().map(|it| it.conns.insert(conn, client)).is_some()
+            }
+        };
         if !there {
             let after = self.rng.between(10_000, 100_000);
             self.turn(client, after);
             return;
         }
         self.conns_made += 1;
-        let conn = self.conns_made;
-        self.process(node).conns.insert(conn, client);
         let id = self.clients[client].id;
         self.trace.line(format_args!("c{id} connects to n{} as {conn}", node + 1));
-        self.put(node, Input::ClientOpened { conn: ConnId(conn), access: Default::default() });
+        if node < self.hosts.len() {
+            self.put(node, Input::ClientOpened { conn: ConnId(conn), access: Default::default() });
+        }
         let hello = self.clients[client].connected(node, conn, &mut self.book);
         self.say(client, hello);
     }
@@ -107,9 +116,12 @@ impl World {
         let now = self.now;
         let Some(connection) = &self.clients[client].connection else { return };
         let (node, conn) = (connection.node, connection.conn);
-        let life = self.hosts[node].life;
         let after = self.clients[client].departure(now, after_us);
-        self.at(after, Event::ToNode { node, life, conn, said });
+        let event = match node.checked_sub(self.hosts.len()) {
+            Some(proxy) => World::said_to_proxy(proxy, conn, said),
+            None => Event::ToNode { node, life: self.hosts[node].life, conn, said },
+        };
+        self.at(after, event);
     }
 
     pub(super) fn hang_up(&mut self, client: usize) {
@@ -164,8 +176,14 @@ impl World {
 
     pub(super) fn client_send(&mut self, node: usize, conn: ConnId, bytes: Bytes) {
         let Some(&client) = self.process(node).conns.get(&conn.0) else { return };
+        self.answer_client(node, client, conn, bytes);
+    }
+
+    /// `node` may be a proxy, which must never acknowledge what only one disk has.
+    pub(super) fn answer_client(&mut self, node: usize, client: usize, conn: ConnId, bytes: Bytes) {
+        let is_node = node < self.hosts.len();
         let current = self.clients[client].connection.as_ref().is_some_and(|c| c.conn == conn.0);
-        if !current {
+        if !current && is_node {
             // The client is gone, so the connection is reset.
             let (life, after) = (self.hosts[node].life, self.rng.delay(60, 2000));
             self.at(after, Event::ToNode { node, life, conn: conn.0, said: Said::Gone });
@@ -175,7 +193,7 @@ impl World {
             && bytes.first() == Some(&b'O')
         {
             let sent_at = self.sent_at.get(&tag).copied().unwrap_or(0);
-            let local = self.local_at.is_some_and(|at| at >= sent_at);
+            let local = is_node && self.local_at.is_some_and(|at| at >= sent_at);
             let (seq, alone) = self.ledger.on_acknowledged(node, &tag, local);
             if self.all_since.is_some_and(|since| since < sent_at) {
                 self.ledger.has_everybody(&tag, seq);
@@ -201,7 +219,7 @@ impl World {
                 tag_text(&tag)
             ));
         }
-        if current && self.clients[client].awaits_sync() {
+        if current && is_node && self.clients[client].awaits_sync() {
             self.answers_sync(node, client);
         }
         let after = self.rng.delay(30, 1000);
@@ -272,6 +290,9 @@ impl World {
     fn check_oids(&self, client: usize) {
         let is_alive = |client: usize| {
             self.clients[client].connection.as_ref().is_some_and(|connection| {
+                if let Some(proxy) = connection.node.checked_sub(self.hosts.len()) {
+                    return self.lives_in_proxy(proxy, connection.conn);
+                }
                 let process = self.hosts[connection.node].process.as_ref();
                 process.is_some_and(|process| process.conns.contains_key(&connection.conn))
             })

@@ -70,6 +70,10 @@ impl World {
                 {
                     "node's pause expired"
                 }
+                Some(Command::ProxyForgotten(it)) => {
+                    self.proxies.forgotten.insert(it.proxy);
+                    "proxy forgotten"
+                }
                 Some(Command::HookRan(_)) => "hook recorded",
                 Some(Command::Setting(_)) => "setting changed",
                 Some(Command::PackSeal(_)) => "pack sealed",

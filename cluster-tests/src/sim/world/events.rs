@@ -112,6 +112,7 @@ pub(super) enum Event {
         client: usize,
         turn: u64,
     },
+    Proxy(super::proxies::ProxyEvent),
     Fault,
     Resume {
         node: usize,

@@ -79,7 +79,7 @@ impl World {
             client.packs = false;
         }
         let first = self.clients.len();
-        for node in 0..self.hosts.len() {
+        for node in 0..self.hosts.len() + self.options.proxies {
             if self.takes_part(node) {
                 let mut client = Client::new(1000 + node as u64);
                 client.probing = Some(node);

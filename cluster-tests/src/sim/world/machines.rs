@@ -11,8 +11,8 @@ use packmaster::types::Now;
 
 use super::World;
 use super::host::Process;
+use crate::sim::Options;
 use crate::sim::client::{Client, HEAP_BYTES};
-use crate::sim::faults::Options;
 use crate::sim::physics::{self, LARGE_BYTES, LARGEST_BYTES, TOLD_PER_S, us};
 use crate::sim::rng::Rng;
 

@@ -74,6 +74,7 @@ impl World {
                     None => Timing::default().disk_bytes_per_s_min,
                 },
                 pack_failed_ms: 2000,
+                proxy_forgotten_ms: if self.options.forgets_proxies { 1000 } else { 13_000 },
                 opening_bytes_per_s_min: 300,
                 raft_compact_every: self
                     .options
@@ -227,6 +228,7 @@ impl World {
     /// Ends the process at once. With `power`, the machine may lose what was not synced.
     pub(super) fn dies(&mut self, node: usize, power: bool, down_us: u64) {
         self.count_death(node);
+        self.break_links_of(node, power);
         self.check_replay(node);
         if self.hosts[node].damage_unseen && self.options.live_rot_permille > 0 {
             // The node has acknowledged more since its file was damaged, and its next start may set the whole file

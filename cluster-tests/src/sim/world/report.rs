@@ -6,7 +6,8 @@ use super::World;
 use crate::sim::{Counts, Report};
 
 /// Rare branches of the nodes, each with the beginning of the message that a node logs when it takes that branch.
-const SAID: [(&str, &str); 43] = [
+const SAID: [(&str, &str); 44] = [
+    ("gap in a proxy's feed", "the node does not remember all changes"),
     ("torn tail cut", "the file ends inside its last transaction"),
     ("orphan made", "cut back to the common point"),
     ("local rebuild", "rebasing: building the generation from our own file"),

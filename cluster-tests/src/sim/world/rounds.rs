@@ -9,6 +9,7 @@ use packmaster::proto::admin::{self, Outcome};
 use packmaster::replication::quorum::Durability;
 
 use super::machines::Round;
+use super::proxies::Way;
 use super::words::describe;
 use super::{Event, World};
 
@@ -132,6 +133,8 @@ impl World {
         match action {
             Action::Send { to, message } => self.send(node, to.0 as usize - 1, message),
             Action::ClientSend { conn, bytes } => self.client_send(node, conn, bytes),
+            Action::LinkSend { link, message } => self.send_on_link(link, Way::ToProxy, message),
+            Action::LinkClose { link, reason } => self.close_link(link, &reason),
             Action::ClientRead { conn, on } => self.read_client(node, conn.0, on),
             Action::ClientDrain { conn } => {
                 self.count("client that had to take its answers first");

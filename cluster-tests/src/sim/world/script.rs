@@ -31,9 +31,9 @@ pub use stopped::STOPPED;
 
 use super::{Event, World};
 use crate::crash::watched::{Lies, Watched};
+use crate::sim::Options;
 use crate::sim::disk::SimDisk;
 use crate::sim::disk::crash::Fate;
-use crate::sim::faults::Options;
 use crate::sim::parse;
 use crate::sim::trace::Trace;
 

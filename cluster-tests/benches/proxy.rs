@@ -1,0 +1,204 @@
+//! What a proxy costs and gains: `cargo bench --workspace --bench proxy [-- PART]`, with the parts speed, pauses and clients.
+//!
+//! Clients use the proxy's Unix socket for the speed. A is the node that the proxy follows, over TCP, or a relay from a Unix socket to
+//! that node which only copies bytes.
+
+#[expect(dead_code, reason = "this bench names its servers itself")]
+mod pairs;
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::net::UnixListener;
+use std::sync::{Arc, Mutex};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use cluster_tests::client::{Busy, Client, Committed, record};
+use cluster_tests::cluster::Cluster;
+use cluster_tests::journal::median;
+use cluster_tests::proxy::Proxy;
+use pairs::{drive_at, paired};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::{Value, json};
+
+const PAIRS: usize = 7;
+/// Until a proxy has moved to the best node.
+const SETTLED: Duration = Duration::from_millis(1500);
+
+fn main() {
+    let wanted = std::env::args().skip(1).find(|arg| arg != "--bench");
+    let mut rows = Vec::new();
+    for (name, part) in [
+        ("speed", speed as fn(&mut Cluster) -> Vec<Value>),
+        ("pauses", pauses),
+        ("clients", clients),
+    ] {
+        if wanted.as_ref().is_none_or(|it| it == name) {
+            let mut cluster = Cluster::start();
+            let root = Client::connect(cluster.nodes[0].durus)
+                .and_then(|mut it| it.commit(&[(0, record(0, b"root", &[]))]));
+            assert_eq!(root.expect("create the root"), Committed::Yes);
+            rows.extend(part(&mut cluster));
+            cluster.finish();
+        }
+    }
+    println!("{}", json!({ "benchmark": "proxy", "rows": rows }));
+}
+
+fn speed(cluster: &mut Cluster) -> Vec<Value> {
+    pairs::print_head();
+    let mut rows = Vec::new();
+    for (cache, target) in [("0", ">= 0.7"), ("64MiB", ">= 1.5")] {
+        let proxy = Proxy::start(cluster, &["--set", &format!("cache={cache}")]);
+        sleep(SETTLED);
+        let node = cluster.nodes[proxy.followed(cluster)].durus;
+        let direct = node.to_string();
+        let rate = |address: &str, workload, clients| {
+            drive_at(address, workload, clients, 1, "/requests_per_second")
+        };
+        for (workload, target) in [("load", target), ("bulk", ""), ("commit", "")] {
+            let what = format!("{workload}s/s, 16 clients, cache {cache}");
+            rows.push(paired(&what, target, PAIRS, |which| {
+                rate([&direct, &proxy.socket][which], workload, 16)
+            }));
+        }
+        if cache == "0" {
+            let relayed = relay(cluster, node);
+            let us = |address: &str, workload| 1e6 / rate(address, workload, 1);
+            for workload in ["load", "commit"] {
+                let added = |which: usize| {
+                    us([&relayed, &proxy.socket][which], workload) - us(&direct, workload)
+                };
+                rows.push(paired(
+                    &format!("added us of a {workload}; A: relay"),
+                    "<= 1.3",
+                    PAIRS,
+                    added,
+                ));
+            }
+        }
+    }
+    rows
+}
+
+fn relay(cluster: &Cluster, to: SocketAddr) -> String {
+    fn copy(mut from: impl Read, mut to: impl Write) {
+        let mut buffer = vec![0; 64 << 10];
+        while from
+            .read(&mut buffer)
+            .is_ok_and(|len| len > 0 && to.write_all(&buffer[..len]).is_ok())
+        {}
+    }
+    let path = cluster.dir().join("relay");
+    let listener = UnixListener::bind(&path).expect("listen");
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let node = TcpStream::connect(to).expect("connect");
+            node.set_nodelay(true).expect("an option of TCP");
+            let back = (
+                node.try_clone().expect("a second handle"),
+                client.try_clone().expect("a second handle"),
+            );
+            thread::spawn(|| copy(back.0, back.1));
+            thread::spawn(move || {
+                copy(client, &node);
+                node.shutdown(std::net::Shutdown::Both)
+            });
+        }
+    });
+    path.display().to_string()
+}
+
+/// The longest commit of four clients that was not answered before the fault.
+fn pauses(cluster: &mut Cluster) -> Vec<Value> {
+    let proxy = Proxy::start(cluster, &[]);
+    let modes = [
+        ("kill -9", false, 50),
+        ("kill -9", true, 50),
+        ("SIGSTOP", false, 7),
+        ("SIGSTOP", true, 7),
+    ];
+    let rows = modes.map(|(fault, as_master, rounds)| {
+        let all = Vec::from_iter(
+            (0..rounds).map(|_| pause(cluster, &proxy, fault == "SIGSTOP", as_master)),
+        );
+        let what =
+            format!("{fault} of its node, {}", if as_master { "the master" } else { "a slave" });
+        let (worst, median) = (all.iter().copied().fold(0.0, f64::max), median(all));
+        println!("{what:<34} median {median:.1} ms, worst of {rounds}: {worst:.1} ms");
+        json!({ "what": what, "median_ms": median, "max_ms": worst })
+    });
+    rows.into()
+}
+
+fn pause(cluster: &mut Cluster, proxy: &Proxy, freezes: bool, as_master: bool) -> f64 {
+    let master = cluster.master();
+    let node = cluster.wait_for("a slave", 20, |cluster| {
+        Some(proxy.followed(cluster)).filter(|it| *it != master)
+    });
+    if as_master {
+        cluster.ctl(&["promote", &cluster.nodes[node].name]).done();
+    }
+    let longest = Arc::new(Mutex::new(Duration::ZERO));
+    let busy = Busy::start((0..4).map(|_| {
+        let (mut client, longest) =
+            (Client::connect(proxy.address).expect("connect"), longest.clone());
+        let oid = client.new_oids(1).expect("a new oid")[0];
+        move || {
+            let began = Instant::now();
+            assert_eq!(
+                client.commit(&[(oid, record(oid, &[0; 100], &[]))]).expect("commit"),
+                Committed::Yes
+            );
+            let mut longest = longest.lock().expect("no client has panicked");
+            *longest = began.elapsed().max(*longest);
+        }
+    }));
+    assert_eq!(proxy.followed(cluster), node, "the proxy has moved before the fault");
+    sleep(Duration::from_millis(100));
+    *longest.lock().expect("no client has panicked") = Duration::ZERO;
+    if freezes {
+        cluster.stop(node)
+    } else {
+        cluster.kill(node)
+    }
+    sleep(Duration::from_millis(100));
+    busy.finish();
+    if freezes {
+        cluster.cont(node)
+    } else {
+        cluster.launch(node)
+    }
+    cluster.wait_level();
+    sleep(Duration::from_millis(200));
+    longest.lock().expect("no client has panicked").as_secs_f64() * 1e3
+}
+
+fn clients(cluster: &mut Cluster) -> Vec<Value> {
+    const MANY: u32 = 5000;
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
+        .expect("allow more files");
+    let began = Instant::now();
+    let proxy = Proxy::launch(
+        cluster,
+        std::process::Command::new(cluster_tests::binary::packmaster()),
+        &[],
+    );
+    let visit = || Client::connect(proxy.address).and_then(|mut it| it.load(0).map(|_| it));
+    while visit().is_err() {
+        sleep(Duration::from_micros(200));
+    }
+    let (start_ms, empty, began) =
+        (began.elapsed().as_secs_f64() * 1e3, proxy.resident_bytes() >> 20, Instant::now());
+    (0..MANY).for_each(|_| drop(visit().expect("connect and load")));
+    let per_second = f64::from(MANY) / began.elapsed().as_secs_f64();
+    let _idle = Vec::from_iter((0..MANY).map(|_| visit().expect("connect and load")));
+    let full = proxy.resident_bytes() >> 20;
+    println!(
+        "first load {start_ms:.1} ms after the start; {per_second:.0} connections/s; {empty} MiB, with {MANY} idle clients {full} MiB"
+    );
+    vec![
+        json!({ "start_ms": start_ms, "connections_per_second": per_second, "empty_mib": empty, "idle_clients_mib": full }),
+    ]
+}

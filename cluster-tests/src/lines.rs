@@ -1,0 +1,166 @@
+//! Relays between the nodes of a cluster that limit the rate of their connections or hold them back.
+//!
+//! With `Builder::lines`, every node reaches every other node through its own relay, which passes everything on, in
+//! order. A node sends its messages on connections that it has opened itself. So each connection belongs to a directed
+//! pair of nodes, and the rate of a pair applies to each of its connections. The other direction, which carries only
+//! the answer to a hello, is never limited. If the other node refuses the connection, the relay resets its own.
+
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// Bytes that a relay passes on at a time.
+const CHUNK_BYTES: usize = 16 << 10;
+/// Approximate size of the kernel's buffer in front of a relay. It is small because a real line does not hold much
+/// either.
+const BUFFER_BYTES: usize = 64 << 10;
+/// How often a waiting thread checks whether it should continue.
+const LOOK: Duration = Duration::from_millis(5);
+
+/// The line from one node to another.
+#[derive(Default)]
+struct Line {
+    /// Bytes per second on each connection; 0 means unlimited.
+    rate: AtomicU64,
+    stalled: AtomicBool,
+    carried: AtomicU64,
+    /// The first bytes on the newest connection: the greeting.
+    greeting: Mutex<Vec<u8>>,
+}
+
+pub struct Lines {
+    lines: BTreeMap<(usize, usize), Arc<Line>>,
+    over: Arc<AtomicBool>,
+}
+
+/// The address at which `from` reaches `to` through the relay, and the address on which `to` listens.
+pub struct Way {
+    pub from: usize,
+    pub to: usize,
+    pub entrance: SocketAddr,
+    pub exit: SocketAddr,
+}
+
+impl Lines {
+    /// Starts a relay for each way.
+    ///
+    /// # Panics
+    /// If a relay cannot listen on its address.
+    pub fn open(ways: &[Way]) -> Lines {
+        let over = Arc::new(AtomicBool::new(false));
+        let mut lines = BTreeMap::new();
+        for way in ways {
+            let line = Arc::new(Line::default());
+            let listener = TcpListener::bind(way.entrance)
+                .unwrap_or_else(|e| panic!("listen on {} for a relay: {e}", way.entrance));
+            rustix::net::sockopt::set_socket_recv_buffer_size(&listener, BUFFER_BYTES)
+                .expect("a socket has this option");
+            listener.set_nonblocking(true).expect("make a listener non-blocking");
+            let (its, exit, end) = (line.clone(), way.exit, over.clone());
+            thread::spawn(move || accept(&listener, exit, &its, &end));
+            lines.insert((way.from, way.to), line);
+        }
+        Lines { lines, over }
+    }
+
+    fn line(&self, from: usize, to: usize) -> &Line {
+        self.lines.get(&(from, to)).expect("two different nodes")
+    }
+
+    /// Limits what `from` sends to `to`, in bytes per second. `None` removes the limit.
+    pub fn rate(&self, from: usize, to: usize, bytes_per_s: Option<u64>) {
+        self.line(from, to).rate.store(bytes_per_s.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Sets the same limit between all nodes.
+    pub fn rate_everywhere(&self, bytes_per_s: Option<u64>) {
+        self.lines.keys().for_each(|(from, to)| self.rate(*from, *to, bytes_per_s));
+    }
+
+    /// Holds back everything that `from` sends to `to`, until `resume`.
+    pub fn stall(&self, from: usize, to: usize) {
+        self.line(from, to).stalled.store(true, Ordering::Relaxed);
+    }
+
+    pub fn resume(&self, from: usize, to: usize) {
+        self.line(from, to).stalled.store(false, Ordering::Relaxed);
+    }
+
+    /// The greeting on the newest connection from `from` to `to`, with its length field.
+    pub fn greeting(&self, from: usize, to: usize) -> Vec<u8> {
+        self.line(from, to).greeting.lock().expect("no thread panicked").clone()
+    }
+
+    /// The number of bytes that `from` has sent to `to`.
+    pub fn carried(&self, from: usize, to: usize) -> u64 {
+        self.line(from, to).carried.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Lines {
+    fn drop(&mut self) {
+        self.over.store(true, Ordering::Relaxed);
+    }
+}
+
+fn accept(listener: &TcpListener, exit: SocketAddr, line: &Arc<Line>, over: &Arc<AtomicBool>) {
+    while !over.load(Ordering::Relaxed) {
+        match listener.accept() {
+            Ok((near, _)) => {
+                let (line, over) = (line.clone(), over.clone());
+                thread::spawn(move || serve(near, exit, &line, &over));
+            }
+            Err(_) => thread::sleep(LOOK),
+        }
+    }
+}
+
+fn serve(near: TcpStream, exit: SocketAddr, line: &Arc<Line>, over: &Arc<AtomicBool>) {
+    let _ = near.set_nonblocking(false);
+    let Ok(far) = TcpStream::connect(exit) else {
+        let _ = rustix::net::sockopt::set_socket_linger(&near, Some(Duration::ZERO));
+        return;
+    };
+    let _ = (near.set_nodelay(true), far.set_nodelay(true));
+    let (Ok(back), Ok(forth)) = (far.try_clone(), near.try_clone()) else { return };
+    let end = over.clone();
+    thread::spawn(move || carry(back, forth, None, &end));
+    carry(near, far, Some(line), over);
+}
+
+/// Copies data until one side closes.
+fn carry(mut from: TcpStream, mut to: TcpStream, line: Option<&Line>, over: &AtomicBool) {
+    let _ = from.set_read_timeout(Some(Duration::from_millis(100)));
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let (mut free, mut first) = (Instant::now(), true);
+    while !over.load(Ordering::Relaxed) {
+        let len = match from.read(&mut buffer) {
+            Ok(0) => break,
+            Ok(len) => len,
+            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => continue,
+            Err(_) => break,
+        };
+        if let Some(line) = line {
+            if std::mem::take(&mut first) {
+                *line.greeting.lock().expect("no thread panicked") = buffer[..len].to_vec();
+            }
+            while line.stalled.load(Ordering::Relaxed) && !over.load(Ordering::Relaxed) {
+                thread::sleep(LOOK);
+            }
+            let rate = line.rate.load(Ordering::Relaxed);
+            if rate > 0 {
+                free = free.max(Instant::now()) + Duration::from_secs_f64(len as f64 / rate as f64);
+                thread::sleep(free.saturating_duration_since(Instant::now()));
+            }
+            line.carried.fetch_add(len as u64, Ordering::Relaxed);
+        }
+        if to.write_all(&buffer[..len]).is_err() {
+            break;
+        }
+    }
+    let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
+}
