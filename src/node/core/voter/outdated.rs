@@ -60,7 +60,9 @@ impl Context {
             return self.on_peer_odd(from, OddityKind::Stranger, what);
         }
         let stands = self.peers.claims.make(from, Claim::DiskForgotten, self.now);
-        if !stands || self.voter.quarantined.is_some() {
+        // An earlier process may have ended between its two marks.
+        let has_other_cause = self.voter.quarantined.is_some() && !self.voter.amnesiac;
+        if !stands || has_other_cause || self.voter.succeeded {
             return;
         }
         let (name, me) = (self.name_of(from), self.name_of(self.setup.id));

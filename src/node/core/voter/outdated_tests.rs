@@ -31,10 +31,11 @@ fn node() -> Core {
 /// Node 2 sends heartbeats for half a second. Returns whether node 1 starts again.
 fn hears_second(core: &mut Core, rescues: &[[u8; 16]]) -> bool {
     let rescues: Vec<_> = rescues.iter().map(|id| id.to_vec().into()).collect();
+    let before = core.cx.voter.quarantined.clone();
     (0..5).any(|nth| {
         let beat = Beat { raft_leader: 2, rescues: rescues.clone(), ..Beat::default() };
         let out = says(core, at(nth * 100), 2, Kind::Beat(Box::new(beat)));
-        assert!(nth > 0 || core.cx.voter.quarantined.is_none(), "a single message proves nothing");
+        assert!(nth > 0 || core.cx.voter.quarantined == before, "a single message proves nothing");
         let out = carry_out(core, at(nth * 100), out);
         out.iter().any(|action| matches!(action, Action::StartAgain { .. }))
     })
@@ -47,6 +48,13 @@ fn a_node_whose_cluster_was_given_up_waits_to_be_let_in() {
     assert!(hears_second(&mut core, &[[7; 16]]));
     let why = core.cx.voter.why_quarantined();
     assert!(why.contains("n2 has begun a new one") && why.contains("member replace n1"), "{why}");
+}
+
+#[test]
+fn a_disk_that_is_marked_as_outdated_already_follows_a_successor_too() {
+    let mut core = node();
+    core.cx.quarantine_amnesiac("an earlier process has found that");
+    assert!(hears_second(&mut core, &[[7; 16]]));
 }
 
 /// Somebody has rescued one node although the others still work.
