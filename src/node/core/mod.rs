@@ -71,7 +71,8 @@ pub use start::{StartError, start, start_with, untouched_file};
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
 /// after a full stop.
 const REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a Raft leader. If it \
-    does not, `packmaster ctl status` says what to do";
+    does not although they have one, move its data directory away, start the node with an empty one, and let it in with \
+    `packmaster ctl member replace`. If they have none, see `packmaster ctl status`";
 
 /// What a node needs to start.
 #[derive(Serialize, Deserialize)]
