@@ -48,7 +48,6 @@ pub struct Logging {
     pub log: Logger,
     pub reopen: Reopen,
     pub control: Arc<Control>,
-    _global: slog_scope::GlobalLoggerGuard,
     _writer: slog_async::AsyncGuard,
 }
 
@@ -141,9 +140,10 @@ pub fn start(config: &Log, node: &str) -> Result<Logging, TelemetryError> {
     let reopen = Reopen::default();
     let control = Control::new(node, config.level);
     let (log, writer) = open(config, &reopen, &control)?;
-    let global = slog_scope::set_global_logger(log.new(slog::o!("from" => "library")));
+    // After a reset, a library that logs while the process ends would panic.
+    slog_scope::set_global_logger(log.new(slog::o!("from" => "library"))).cancel_reset();
     slog_stdlog::init().map_err(|_| TelemetryError::Twice)?;
-    Ok(Logging { log, reopen, control, _global: global, _writer: writer })
+    Ok(Logging { log, reopen, control, _writer: writer })
 }
 
 fn open(
