@@ -349,7 +349,7 @@ impl Advice {
             Advice::LookAtDirectory { at, why } => {
                 format!("{at} cannot restore files that were removed: {why}")
             }
-            Advice::LookAtDisk { at, why } => format!("{at} is failing: {why}. If there is space, look for a slow disk in dmesg"),
+            Advice::LookAtDisk { at, why } => format!("{at} is failing: {why}. If there is space, look for a slow disk in dmesg; `ctl drain` moves the clients away"),
             Advice::LookAtKernelLog { at, why } => format!("{at}'s file is damaged: {why}"),
             Advice::RenewCertificate { at, directory, why } => format!(
                 "where the authority's directory certs is; then copy the files in certs/node-{} to {directory} on {}: its \

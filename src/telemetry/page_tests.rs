@@ -51,7 +51,7 @@ fn decisions_become_elections_and_packs_with_their_causes() {
     assert_eq!(
         told,
         [
-            "Pack cancelled: automatic: garbage; lost",
+            "Pack not completed: automatic: garbage; lost",
             "Election without result: dead",
             "n1 elected: again",
             "Pack in progress: asked for by ann"

@@ -61,7 +61,7 @@ fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
                 Some(end) if end.what == "generation" => "Pack done",
                 Some(end) => {
                     cause += &format!("; {}", end.why);
-                    "Pack cancelled"
+                    "Pack not completed"
                 }
             };
             ("pack", end, title.to_owned())
