@@ -130,6 +130,13 @@ pub struct BlockRoot(pub [u8; 20]);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct CommitId(pub [u8; 16]);
 
+impl BootId {
+    /// The ids of proxies are even and those of nodes are odd, so that a proxy cannot make the commit ids of a node.
+    pub fn for_proxy(self) -> BootId {
+        BootId(self.0 & !1)
+    }
+}
+
 impl CommitId {
     /// For transactions without a client: seals and epoch starts.
     pub const NONE: CommitId = CommitId([0; 16]);

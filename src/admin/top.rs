@@ -53,7 +53,7 @@ impl Counts {
 /// One connection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TopClient {
-    /// Its number in the node's log.
+    /// Its number in the node's log; 0 for all clients of a proxy.
     pub connection: u64,
     /// Where it comes from; `null` if it has ended.
     pub from: Option<String>,

@@ -375,10 +375,7 @@ fn check_timing(timing: RawTiming) -> Result<RawTiming> {
     }
     // Requests never follow each other that slowly while clients are busy, so longer polling would only waste a
     // processor.
-    if let Some(busy_poll) = timing.busy_poll_us.filter(|us| *us > BUSY_POLL_US_MAX) {
-        let why = format!("{busy_poll} is out of range: 0 to {BUSY_POLL_US_MAX}");
-        return Err(invalid("timing.busy_poll_us", why));
-    }
+    check_busy_poll("timing.busy_poll_us", timing.busy_poll_us)?;
     let usual = Timing::default();
     let beat = timing.beat_ms.unwrap_or(usual.beat_ms);
     let silence = timing.silence_ms.unwrap_or(usual.silence_ms);
@@ -423,6 +420,13 @@ fn check_name(key: &str, name: &str) -> Result<()> {
 
 pub(super) fn check_address(key: &str, address: &str) -> Result<()> {
     check_tcp(address).map_err(|why| invalid(key, why.to_string()))
+}
+
+pub(super) fn check_busy_poll(key: &str, us: Option<u64>) -> Result<Option<u64>> {
+    match us.filter(|us| *us > BUSY_POLL_US_MAX) {
+        Some(us) => Err(invalid(key, format!("{us} is out of range: 0 to {BUSY_POLL_US_MAX}"))),
+        None => Ok(us),
+    }
 }
 
 pub(super) fn check_durus(key: &str, address: &str) -> Result<DurusAddress> {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::check::{
-    check_address, check_durus_list, check_limits, check_log, check_tls, check_unix, invalid,
+    check_address, check_busy_poll, check_durus_list, check_limits, check_log, check_tls,
+    check_unix, invalid,
 };
 use super::{
     Allow, ByteSize, ConfigError, DurusAddress, Finding, Host, Http, Limits, Listener, Log,
@@ -27,6 +28,7 @@ pub struct RawProxy {
     pub name: Option<String>,
     pub cache: Option<ByteSize>,
     pub drain: Option<Span>,
+    pub busy_poll_us: Option<u64>,
     pub listen: RawListen,
     pub listener: Vec<RawListener>,
     pub http: RawHttp,
@@ -45,6 +47,8 @@ pub struct ProxyConfig {
     pub cache_bytes_max: u64,
     /// How long clients may stay after the signal to stop.
     pub drain: Duration,
+    /// As `timing.busy_poll_us` of a node.
+    pub busy_poll_us: Option<u64>,
     pub durus: Vec<DurusAddress>,
     pub listeners: Vec<Listener>,
     pub unix: UnixSockets,
@@ -73,7 +77,12 @@ impl RawProxy {
             ));
         }
         for (nth, address) in self.nodes.iter().enumerate() {
-            check_address("nodes", address)?;
+            check_address("nodes", address).map_err(|_| {
+                invalid(
+                    "nodes",
+                    format!("{address:?} is not a peer address: write HOST:PORT, such as db1:3972"),
+                )
+            })?;
             if self.nodes[..nth].contains(address) {
                 return Err(invalid("nodes", format!("{address} is in the list twice")));
             }
@@ -99,6 +108,7 @@ impl RawProxy {
             name: self.name,
             cache_bytes_max: self.cache.map_or(CACHE_BYTES, |it| it.0),
             drain: self.drain.map_or(DRAIN, |it| it.0),
+            busy_poll_us: check_busy_poll("busy_poll_us", self.busy_poll_us)?,
             listeners: ports::check_listeners(self.listener, &durus, &allow, &limits.clients)?,
             durus,
             unix: check_unix(self.listen.unix.unwrap_or_default())?,

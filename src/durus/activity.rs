@@ -4,13 +4,15 @@
 //! which object caused them. So a conflict is blamed on all objects that were in the client's cache and had changed.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::sessions::Sessions;
+use crate::proto::proxy::{Counted, HotObject};
 use crate::types::{ConnId, Now, Oid};
 
 /// Greatest number of objects in one tally.
@@ -31,10 +33,15 @@ pub struct Tally(BTreeMap<Oid, u64>);
 
 impl Tally {
     fn add(&mut self, oids: impl IntoIterator<Item = Oid>) {
-        for oid in oids.into_iter().take(OIDS_MAX) {
-            *self.0.entry(oid).or_default() += 1;
+        self.add_counts(oids.into_iter().map(|oid| (oid, 1)));
+    }
+
+    fn add_counts(&mut self, counts: impl Iterator<Item = (Oid, u32)>) {
+        for (oid, count) in counts.take(OIDS_MAX).filter(|(_, count)| *count > 0) {
+            *self.0.entry(oid).or_default() += u64::from(count);
             if self.0.len() > OBJECTS_MAX {
-                self.0.values_mut().for_each(|count| *count -= 1);
+                let least = *self.0.values().min().expect("it is full");
+                self.0.values_mut().for_each(|count| *count -= least);
                 self.0.retain(|_, count| *count > 0);
             }
         }
@@ -99,7 +106,7 @@ impl Activity {
     pub(super) fn on_told(&mut self, conn: ConnId, told: &RoaringTreemap, cached: &RoaringTreemap) {
         let changed: Vec<Oid> = (told & cached).iter().take(OIDS_MAX).map(Oid).collect();
         let client = self.client(conn);
-        match std::mem::take(&mut client.is_refused) {
+        match take(&mut client.is_refused) {
             true => self.conflicts.add(changed),
             false => client.changed = changed,
         }
@@ -108,7 +115,7 @@ impl Activity {
     /// The client has begun a commit, and sends no data after what it was told.
     pub(super) fn on_aborted(&mut self, conn: ConnId) {
         let client = self.client(conn);
-        let changed = std::mem::take(&mut client.changed);
+        let changed = take(&mut client.changed);
         client.conflicts += u64::from(!changed.is_empty());
         self.conflicts.add(changed);
     }
@@ -195,7 +202,40 @@ impl Sessions {
 
     /// Begins to count.
     pub fn begin_count(&mut self) {
-        self.activity = Some(Box::default());
+        self.activity.get_or_insert_default();
+    }
+
+    /// On a proxy: what was counted since the last call. Ends the count if it is not wanted any more.
+    pub fn report_count(&mut self, is_wanted: bool) -> Option<Counted> {
+        self.activity.take_if(|_| !is_wanted);
+        let Activity { clients, conflicts, loads, writes } = self.activity.as_deref_mut()?;
+        let short = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+        let tallies = [writes, conflicts, loads].map(take);
+        let hot =
+            BTreeSet::from_iter(tallies.iter().flat_map(|it| it.most(OIDS_MAX / tallies.len())));
+        let objects = hot.into_iter().map(|oid| {
+            let [commits, conflicts, loads] = tallies.each_ref().map(|it| short(it.of(oid)));
+            HotObject { oid: oid.0, commits, conflicts, loads }
+        });
+        let mut sum =
+            |of: fn(&mut ClientCounts) -> &mut u64| clients.values_mut().map(of).map(take).sum();
+        Some(Counted {
+            commits: short(sum(|it| &mut it.commits)),
+            conflicts: short(sum(|it| &mut it.conflicts)),
+            loads: short(sum(|it| &mut it.loads)),
+            written_bytes: sum(|it| &mut it.written_bytes),
+            objects: objects.collect(),
+        })
+    }
+
+    /// On a node: adds the objects that a proxy has counted.
+    pub fn add_to_count(&mut self, objects: &[HotObject]) {
+        let Some(activity) = &mut self.activity else { return };
+        let by =
+            |count: fn(&HotObject) -> u32| objects.iter().map(move |it| (Oid(it.oid), count(it)));
+        activity.writes.add_counts(by(|it| it.commits));
+        activity.conflicts.add_counts(by(|it| it.conflicts));
+        activity.loads.add_counts(by(|it| it.loads));
     }
 
     /// Ends the count. Idle clients are in it, too.

@@ -243,7 +243,10 @@ impl OidPool {
 
     /// Those of these oids that are in the block of the session's proxy belong to the session from now on.
     pub fn claim(&mut self, key: SessionKey, oids: &[Oid]) {
-        if matches!(key.holder, Holder::Node(_)) || self.is_gone(key) {
+        if matches!(key.holder, Holder::Node(_))
+            || key.session == BLOCK_SESSION
+            || self.is_gone(key)
+        {
             return;
         }
         for oid in oids {

@@ -224,7 +224,7 @@ impl Sessions {
         self.live
     }
 
-    #[cfg(test)]
+    /// Whether no connection is open.
     pub fn is_empty(&self) -> bool {
         self.live == 0
     }

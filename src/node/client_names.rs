@@ -33,7 +33,7 @@ impl ClientNames {
     /// A refusal stays as it is.
     pub fn complete(&self, reply: AdminReply) -> AdminReply {
         let Ok(mut top) = serde_json::from_slice::<NodeTop>(&reply.json) else { return reply };
-        for client in &mut top.clients {
+        for client in top.clients.iter_mut().filter(|it| it.from.is_none()) {
             client.from = self.of(ConnId(client.connection));
         }
         data_reply(reply.id, &top)

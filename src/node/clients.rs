@@ -9,7 +9,7 @@
 //! client that has closed its sending side may still read: the core is told, sends the remaining answers, and closes.
 //! `ClientClosed` is sent exactly once for every `ClientOpened`, after all other inputs of that connection.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -201,9 +201,14 @@ impl Replies {
 }
 
 impl Clients {
-    /// Whether the kernel has everything that the core has sent.
-    pub fn are_flushed(&self) -> bool {
-        self.table().values().all(|it| it.unsent.bytes.load(Ordering::SeqCst) == 0)
+    /// The clients for which the kernel has not taken everything yet.
+    pub fn unflushed(&self) -> HashSet<ConnId> {
+        let table = self.table();
+        table
+            .iter()
+            .filter(|(_, it)| it.unsent.bytes.load(Ordering::SeqCst) > 0)
+            .map(|(conn, _)| *conn)
+            .collect()
     }
 
     /// With the name of its listener.
@@ -243,6 +248,8 @@ pub struct DurusPort {
     pub stop: StopSeen,
     /// For the connections of all listeners together.
     pub quota: Quota,
+    /// For clients of the previous program that do not fit into `quota`.
+    pub(super) surplus: Quota,
     pub accepted: AtomicU64,
     /// Listeners accept only while they hold this for reading. `interrupt` makes them release it.
     pub(super) accepting: RwLock<()>,
@@ -264,6 +271,7 @@ impl DurusPort {
             names,
             clients: Clients::default(),
             quota: Quota::new(taken.clients_max),
+            surplus: Quota::new(tokio::sync::Semaphore::MAX_PERMITS),
             session_bytes_max: usize::try_from(taken.session_bytes_max).unwrap_or(usize::MAX),
             stalled: Duration::from_millis(taken.command_max_ms),
             limits,
@@ -291,7 +299,7 @@ impl DurusPort {
                 Err(_) => self.interrupt.notify_waiters(),
             }
         };
-        while self.clients.table().len() < self.quota.taken() {
+        while self.clients.table().len() < self.quota.taken() + self.surplus.taken() {
             sleep(LOOK).await;
         }
         paused

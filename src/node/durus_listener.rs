@@ -108,8 +108,11 @@ pub async fn accept(
     let mut connections = JoinSet::new();
     let mut handshakes = Places::new(HANDSHAKES_MAX);
     for InheritedClient { conn, from, socket } in inherited {
-        match gate.count(&from).zip(Stream::new(socket).ok()) {
-            Some((counted, stream)) => {
+        // A lower limit applies to new clients only.
+        let own = gate.rules.quota.iter().filter_map(Quota::take);
+        let counted = own.chain(port.quota.take().or_else(|| port.surplus.take())).collect();
+        match Stream::new(socket).ok() {
+            Some(stream) => {
                 _ = connections.spawn(gate.clone().serve(conn, Ok(stream), counted, from))
             }
             None => port.to_core.put(Input::ClientClosed { conn }),

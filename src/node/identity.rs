@@ -221,11 +221,11 @@ fn read(disk: &dyn Disk, cluster: &str, node: NodeId) -> Result<Known, IdentityE
     Ok(known)
 }
 
-/// A random boot id, never 0.
+/// A random boot id. It is odd: see `BootId::for_proxy`.
 pub fn new_boot() -> Result<BootId, IdentityError> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(IdentityError::Random)?;
-    Ok(BootId(u64::from_be_bytes(bytes).max(1)))
+    Ok(BootId(u64::from_be_bytes(bytes) | 1))
 }
 
 #[cfg(test)]

@@ -347,13 +347,14 @@ mod tests {
         assert_eq!(here.matches("PosixDisk::").count(), 1);
         assert!(here.contains("CheckedDisk::new(Arc::new(disk))"));
         // No other code can open a file of a data directory: the remaining places open a configuration, a log, a
-        // socket, an imported file, a certificate, or the source of random numbers.
+        // socket, an imported file, a certificate, a proxy's sessions in memory, or the source of random numbers.
         for word in ["fs::File", "File::open", "OpenOptions"] {
             for user in users(word) {
                 let may = [
                     "disk/posix.rs",
                     "node/identity.rs",
                     "node/prepare.rs",
+                    "proxy/handover.rs",
                     "security/authority.rs",
                     "telemetry/log.rs",
                 ];

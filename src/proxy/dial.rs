@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use slog::{Logger, info, warn};
 use tokio::io::AsyncWriteExt;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::admin::shell::printable;
@@ -26,15 +27,14 @@ const NO_NODE: &str = "no node answers here: check that this is a peer address, 
 pub struct Dialer {
     guard: Guard,
     cluster: String,
-    links: ProxyLinks,
     /// Why there is no link, by address.
     errors: Mutex<HashMap<String, String>>,
     log: Logger,
 }
 
 impl Dialer {
-    pub fn new(guard: Guard, cluster: String, links: ProxyLinks, log: Logger) -> Arc<Dialer> {
-        Arc::new(Dialer { guard, cluster, links, errors: Mutex::default(), log })
+    pub fn new(guard: Guard, cluster: String, log: Logger) -> Arc<Dialer> {
+        Arc::new(Dialer { guard, cluster, errors: Mutex::default(), log })
     }
 
     pub fn errors(&self) -> MutexGuard<'_, HashMap<String, String>> {
@@ -47,21 +47,18 @@ impl Dialer {
         Some(keys.get().days_left())
     }
 
-    pub async fn keep_link(self: Arc<Self>, address: String) {
+    pub async fn keep_link(self: Arc<Self>, address: String, links: ProxyLinks) {
         let (route, mut pause) = (Route::new(&address), PAUSES.0);
         loop {
             let began = Instant::now();
-            let why = match timeout(HELLO_WITHIN, self.connect(&route))
-                .await
-                .unwrap_or_else(|_| Err("no answer".into()))
-            {
-                Ok(mut frames) => {
+            let why = match self.connect(&route).await {
+                Ok((mut frames, _)) => {
                     route.is_right();
                     self.errors().remove(&address);
                     info!(self.log, "connected to a node"; "address" => &address);
                     let shown = frames.stream().peer_certificate();
                     tokio::select! {
-                        why = self.links.converse(frames, &address) => why,
+                        why = links.converse(frames, &address) => why,
                         why = self.guard.until_refused(&shown, true) => why,
                     }
                 }
@@ -79,7 +76,34 @@ impl Dialer {
         }
     }
 
-    async fn connect(&self, route: &Route) -> Result<FrameReader<Socket>, String> {
+    /// Fails unless one of these nodes accepts this proxy, and belongs to the cluster with this origin, in hexadecimal.
+    pub async fn reach_any(
+        self: Arc<Self>,
+        addresses: &[String],
+        origin: &str,
+    ) -> Result<(), String> {
+        let mut attempts = JoinSet::from_iter(addresses.iter().map(|address| {
+            let (dialer, address) = (self.clone(), address.clone());
+            async move { (dialer.connect(&Route::new(&address)).await, address) }
+        }));
+        let mut reasons = Vec::new();
+        while let Some(Ok((outcome, address))) = attempts.join_next().await {
+            reasons.push(match outcome {
+                Ok((_, hello)) if origin.is_empty() || format!("{:x}", hello.origin) == origin => {
+                    return Ok(());
+                }
+                Ok(_) => format!("{address} is in another cluster, which needs a restart"),
+                Err(why) => format!("{address}: {why}"),
+            });
+        }
+        Err(reasons.join("; "))
+    }
+
+    async fn connect(&self, route: &Route) -> Result<(FrameReader<Socket>, Hello), String> {
+        timeout(HELLO_WITHIN, self.open(route)).await.unwrap_or_else(|_| Err("no answer".into()))
+    }
+
+    async fn open(&self, route: &Route) -> Result<(FrameReader<Socket>, Hello), String> {
         let stream = route.connect().await.map_err(|failure| match failure {
             Failure::Refused => "connection refused".to_owned(),
             Failure::Reset(why) | Failure::TurnedAway(why) | Failure::Other(why) => why,
@@ -99,7 +123,7 @@ impl Dialer {
                 directory with --tls".into()),
             Ok(Some(it)) if !it.refused.is_empty() => Err(format!("it refuses this proxy: {}", printable(&it.refused))),
             Ok(Some(it)) if !it.proxy => Err("its version knows no proxies: upgrade all nodes first".into()),
-            Ok(Some(_)) => Ok(frames),
+            Ok(Some(it)) => Ok((frames, it)),
             Err(FrameError::Io(error)) => Err(explain(&error).unwrap_or_else(|| NO_NODE.into())),
             Ok(None) | Err(_) => Err(NO_NODE.into()),
         }

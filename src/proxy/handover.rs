@@ -1,6 +1,6 @@
 //! `packmaster proxy reload`: the proxy becomes the program that is installed now, and keeps its process id, sockets and sessions.
 //!
-//! 1. The new program is tried in a child process. It reads its configuration and certificates, and prints what must stay the same.
+//! 1. The new program is tried in a child process. It reads its configuration, reaches a node, and prints what must stay the same.
 //! 2. The listeners pause, and the core brings its sessions to rest (`core::Proxy::save`).
 //! 3. The sessions and all sockets are sent into a Unix socket, where they outlive `exec`. Its other end becomes standard output: a
 //!    proxy does not use that, and it can be taken without unsafe code.
@@ -28,9 +28,10 @@ use rustix::net::{
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, mpsc};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::core::{HandoverError, Proxy, SAVED_FORMAT};
+use super::signals::Signals;
 use crate::config::ProxyConfig;
 use crate::delays::HANDOVER_PATIENCE_MS;
 use crate::node::bind::Bound;
@@ -39,7 +40,7 @@ use crate::node::core::Input;
 use crate::node::durus_listener::InheritedClient;
 use crate::types::ConnId;
 
-/// In the environment of the new program: `TRY` or `TAKE`.
+/// In the environment of the new program: `TRY` followed by the cluster's origin, or `TAKE`.
 const VARIABLE: &str = "PACKMASTER_HANDOVER";
 const TRY: &str = "try";
 const TAKE: &str = "take";
@@ -69,9 +70,9 @@ pub struct Inherited {
     pub gone: Vec<ConnId>,
 }
 
-/// Whether this process must only check its configuration, and print its `terms`.
-pub fn is_trial() -> bool {
-    std::env::var(VARIABLE).is_ok_and(|it| it == TRY)
+/// The cluster's origin, if this process must only check its configuration, and print its `terms`.
+pub fn trial() -> Option<String> {
+    Some(std::env::var(VARIABLE).ok()?.strip_prefix(TRY)?.to_owned())
 }
 
 /// What both programs must agree on. A new address could turn out to be in use when there is no way back.
@@ -143,12 +144,23 @@ impl Handover {
     }
 
     /// Returns only if the handover has failed, with the reason. Must not be cancelled.
-    pub async fn ask(&self) -> String {
+    pub async fn ask(&self, origin: &str) -> String {
         let Ok(mut failures) = self.failures.try_lock() else {
             return "another reload is in progress".into();
         };
-        if let Err(why) = self.try_program().await {
+        if let Err(why) = self.try_program(origin).await {
             return why;
+        }
+        // Nobody has to wait for a client that does not read its answer.
+        let mut behind = self.port.clients.unflushed();
+        let flushed = async {
+            while !behind.is_empty() {
+                sleep(Duration::from_millis(1)).await;
+                behind = &behind & &self.port.clients.unflushed();
+            }
+        };
+        if timeout(Duration::from_millis(HANDOVER_PATIENCE_MS), flushed).await.is_err() {
+            return HandoverError::Busy.to_string();
         }
         let _paused = self.port.pause().await;
         self.port.to_core.put(Input::Hold(true));
@@ -157,11 +169,11 @@ impl Handover {
         why
     }
 
-    async fn try_program(&self) -> Result<(), String> {
+    async fn try_program(&self, origin: &str) -> Result<(), String> {
         let ours = self.terms.as_ref().ok_or("a listener uses TLS, whose connections cannot be handed over: restart the proxy instead")?;
         let args = Vec::from_iter(std::env::args_os());
         let mut trial = tokio::process::Command::new(&args[0]);
-        trial.args(&args[1..]).env(VARIABLE, TRY);
+        trial.args(&args[1..]).env(VARIABLE, format!("{TRY}{origin}"));
         let tried =
             timeout(TRIED_WITHIN, trial.stdin(Stdio::null()).kill_on_drop(true).output()).await;
         let tried = tried
@@ -179,15 +191,18 @@ impl Handover {
     }
 
     /// For the core's thread, after `Action::StartAgain`. Returns only if the handover has failed.
-    pub fn carry_out(&self, proxy: &mut Proxy) {
-        let Err(error) = self.pack(proxy).and_then(exec);
+    pub fn carry_out(&self, proxy: &mut Proxy, signals: &Signals) {
+        let Err(error) = match signals.have_asked_to_stop() {
+            true => Err(io::Error::other(HandoverError::NotServing)),
+            false => self.pack(proxy).and_then(exec),
+        };
         self.failed.send(error.to_string()).expect("this has the receiver");
     }
 
     fn pack(&self, proxy: &mut Proxy) -> io::Result<OwnedFd> {
         let (sessions, conns) = proxy.save().map_err(io::Error::other)?;
         let (port, began) = (&self.port, Instant::now());
-        while !port.clients.are_flushed() {
+        while !port.clients.unflushed().is_empty() {
             if began.elapsed() > Duration::from_millis(HANDOVER_PATIENCE_MS) {
                 return Err(io::Error::other(HandoverError::Busy));
             }

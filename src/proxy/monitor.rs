@@ -115,7 +115,10 @@ impl Monitor {
     ) -> io::Result<()> {
         stream.write_all(&[&self.json().await.unwrap_or_default()[..], b"\n"].concat()).await?;
         if stream.read_u8().await? == RELOAD {
-            let why = handover.ask().await;
+            let why = match self.report().await {
+                Ok(report) => handover.ask(&report.status.origin).await,
+                Err(_) => "it is too busy; try again".into(),
+            };
             slog::warn!(self.port.log, "not reloaded"; "why" => &why);
             stream.write_all(why.as_bytes()).await?;
         }

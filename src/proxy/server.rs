@@ -14,6 +14,7 @@ use super::core::{HandoverError, Proxy, Setup};
 use super::dial::Dialer;
 use super::handover::{self, Handover, Inherited};
 use super::monitor::Monitor;
+use super::signals::Signals;
 use crate::config::{ConfigError, Finding, Host, ProxyConfig};
 use crate::durus::BLOCK_OIDS_MAX;
 use crate::node::activation::{self, ActivationError, Passed};
@@ -41,13 +42,15 @@ use crate::types::Now;
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
     #[error(
-        "there is no address for clients: name one, such as --listen /run/packmaster/proxy.sock"
+        "there is no address for clients: name one, such as --listen /run/packmaster-proxy.sock"
     )]
     NoListener,
     #[error(
         "cluster: is missing, but a port checks certificates: name the cluster that they are for"
     )]
     NoCluster,
+    #[error("it would reach no node: {0}")]
+    NoNode(String),
     #[error("cannot take over from the previous process: {0}")]
     Inherit(#[from] std::io::Error),
     #[error(transparent)]
@@ -79,6 +82,7 @@ impl Machine for Proxy {
 }
 
 pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyError> {
+    let signals = Signals::block();
     let (passed, inherited) = (activation::passed()?, handover::inherit()?);
     let host = || {
         std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
@@ -86,12 +90,8 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     let name = config.name.clone().unwrap_or_else(host);
     let logging = telemetry::start(&config.log, &name)?;
     let (guard, cluster, watch) = guard(&config)?;
-    if handover::is_trial() {
-        for files in config.http.iter().flat_map(|it| &it.1.tls) {
-            PortTls::open(files, Callers::Administrators, &cluster)?;
-        }
-        println!("{}", handover::terms(&config));
-        return Ok(());
+    if let Some(origin) = handover::trial() {
+        return try_out(&config, guard, cluster, &origin, &logging.log);
     }
     let log = &logging.log;
     end_on_panic(log.clone());
@@ -106,21 +106,41 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     if let Some(watch) = watch {
         runtime.spawn(watch.run(hung_up, to_core.clone(), log.clone()));
     }
+    reactor.set_busy_poll(Duration::from_micros(config.busy_poll_us.unwrap_or(BUSY_POLL_US)));
     let mut proxy = core(&mut config, name, inherited.as_ref(), log)?;
     let wiring = Wiring { config, guard, cluster, to_core, draining, stopped, log: log.clone() };
     let mut outlets = runtime.block_on(wiring.open(passed, inherited.unwrap_or_default()))?;
-    reactor.set_busy_poll(Duration::from_micros(BUSY_POLL_US));
     let clock = Clock::start();
-    while let Some(Pause::Handover) =
+    while let Some(Pause::Handover) = signals.receive_during(|| {
         run_loop::run(&mut proxy, clock, &mut reactor, &mut Default::default(), log, &mut outlets)
-    {
-        outlets.handover.carry_out(&mut proxy);
+    }) {
+        outlets.handover.carry_out(&mut proxy, &signals);
     }
     drain.give();
     stop.give();
     // Answers that a client does not take in time are lost, like its connection.
-    let _ = runtime.block_on(async { timeout(STOP_WITHIN, outlets.listeners.join_all()).await });
+    let flushed = async { timeout(STOP_WITHIN, outlets.listeners.join_all()).await };
+    let _ = signals.receive_during(|| runtime.block_on(flushed));
     runtime.shutdown_background();
+    Ok(())
+}
+
+/// The first step of a reload: fails if this program could not serve the clients of the cluster with this origin.
+fn try_out(
+    config: &ProxyConfig,
+    guard: Guard,
+    cluster: String,
+    origin: &str,
+    log: &Logger,
+) -> Result<(), ProxyError> {
+    for files in config.http.iter().flat_map(|it| &it.1.tls) {
+        PortTls::open(files, Callers::Administrators, &cluster)?;
+    }
+    let (runtime, dialer) = (server::runtime()?, Dialer::new(guard, cluster, log.clone()));
+    let reached = runtime.block_on(dialer.reach_any(&config.nodes, origin));
+    runtime.shutdown_background();
+    reached.map_err(ProxyError::NoNode)?;
+    println!("{}", handover::terms(config));
     Ok(())
 }
 
@@ -238,7 +258,7 @@ impl Wiring {
         port.accepted.store(inherited.accepted, Ordering::Relaxed);
         inherited.gone.into_iter().for_each(|conn| to_core.put(Input::ClientClosed { conn }));
         let links = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
-        let dialer = Dialer::new(guard, cluster.clone(), links.clone(), log.clone());
+        let dialer = Dialer::new(guard, cluster.clone(), log.clone());
         let (names, sockets) =
             bound.iter().map(|(it, _)| (it.name.clone(), Arc::downgrade(it))).unzip();
         let handover = Handover::new(&config, port.clone(), sockets);
@@ -251,7 +271,7 @@ impl Wiring {
             tokio::spawn(server::serve_pages(monitor.pages(), http, draining.clone(), log.clone()));
         }
         for address in config.nodes {
-            tokio::spawn(dialer.clone().keep_link(address));
+            tokio::spawn(dialer.clone().keep_link(address, links.clone()));
         }
         let mut listeners = JoinSet::new();
         for (bound, rules) in bound {

@@ -36,7 +36,11 @@ pub fn run(address: Option<&str>, output: Output) -> ExitCode {
 
 pub fn reload(address: Option<&str>) -> ExitCode {
     let (found, mut errors) = find(address);
-    for (Report { pid, .. }, stream) in found {
+    for (Report { pid, status, .. }, stream) in found {
+        if status.draining {
+            eprintln!("process {pid} is draining, and stays as it is");
+            continue;
+        }
         match reload_one(pid, stream) {
             Ok(it) => eprintln!(
                 "process {pid} is reloaded: version {}, {}",
@@ -107,7 +111,7 @@ fn find(address: Option<&str>) -> (Vec<(Report, UnixStream)>, Vec<String>) {
     if found.is_empty() && errors.is_empty() {
         let place = address
             .map_or("runs on this host".to_owned(), |it| format!("of this host listens on {it}"));
-        errors.push(format!("no proxy {place}. To start one, see: packmaster proxy --help"));
+        errors.push(format!("no proxy {place}. One with a socket of systemd starts with its first client. To start one, see: packmaster proxy --help"));
     }
     found.sort_by_key(|(it, _)| it.pid);
     (found, errors)
@@ -174,7 +178,7 @@ fn cache(it: &CacheStatus) -> String {
     let loads = it.hits.saturating_add(it.misses);
     let percent = 100.0 * it.hits as f64 / loads.max(1) as f64;
     format!(
-        "cache   {} objects, {} of {}; {percent:.0} % of {loads} loads",
+        "cache   objects: {}; {} of {}; {percent:.0} % of {loads} loads",
         it.objects,
         bytes(it.bytes),
         bytes(it.bytes_max)

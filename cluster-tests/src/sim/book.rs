@@ -56,6 +56,7 @@ pub(super) struct Home {
     pub(super) node: usize,
     pub(super) conn: u64,
     pub(super) tip: Option<Hash>,
+    pub(super) is_served: bool,
 }
 
 #[derive(Default)]
@@ -108,9 +109,15 @@ impl Book {
     }
 
     /// Commits after the seq `kept` may be lost, and all sessions so far belong to the history that ends in `tip`. Returns how many of
-    /// these commits were acknowledged.
-    pub fn give_up_after(&mut self, kept: u64, tip: Hash) -> u64 {
-        self.homes.iter_mut().for_each(|home| home.tip = Some(tip));
+    /// these commits were acknowledged. `revived`: the remaining file has it, although the lost history has cut it off.
+    pub fn give_up_after(&mut self, kept: u64, tip: Hash, revived: impl Fn(&Tag) -> bool) -> u64 {
+        // A client that still waits for its first answer from a proxy has seen nothing.
+        self.homes.iter_mut().filter(|home| home.is_served).for_each(|home| home.tip = Some(tip));
+        for (tag, sent) in &mut self.sent {
+            if sent.outcome == Outcome::Refused && revived(tag) {
+                sent.outcome = Outcome::Unknown;
+            }
+        }
         let mut lost = 0;
         for sent in self.sent.values_mut().filter(|sent| sent.seq > kept) {
             (sent.local, sent.alone) = (true, true);

@@ -164,7 +164,7 @@ impl Client {
         let session = book.sessions.len();
         let name = format!("session {session} of c{} at n{}", self.id, node + 1);
         book.sessions.push(Session { name, ..Session::default() });
-        book.homes.push(Home { node, conn, tip: None });
+        book.homes.push(Home { node, conn, tip: None, is_served: false });
         self.connection = Some(Connection { node, conn, session, received: Vec::new() });
         self.last_sent = 0;
         self.cache.clear();
@@ -278,6 +278,7 @@ impl Client {
         match wait {
             Wait::Nothing => return Err(format!("an unexpected answer: {answer:?}")),
             Wait::Version => {
+                book.homes[session].is_served = true;
                 if answer != [0, 0, 0, 1] {
                     return Err(format!("unexpected version {answer:?}"));
                 }

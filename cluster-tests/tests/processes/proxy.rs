@@ -11,8 +11,10 @@ use cluster_tests::client::{Busy, Client, Committed, Loaded, commit_data, record
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::ports::Ports;
 use cluster_tests::proxy::Proxy;
+use packmaster::node::frame;
+use packmaster::proto::control::Hello;
 use packmaster::security::Role;
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(20);
@@ -40,6 +42,21 @@ fn page(from: SocketAddr, path: &str) -> String {
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
     stream.read_to_string(&mut text).unwrap();
     text
+}
+
+fn send(stream: &mut impl Write, message: &impl prost::Message) {
+    let mut bytes = bytes::BytesMut::new();
+    frame::encode(message, &mut bytes);
+    stream.write_all(&bytes).unwrap();
+}
+
+fn greet_as_proxy(stream: &mut (impl Read + Write)) -> Hello {
+    send(stream, &Hello { protocol_version: 1, proxy: true, ..Hello::default() });
+    let mut len = [0; 4];
+    stream.read_exact(&mut len).unwrap();
+    let mut answer = vec![0; u32::from_be_bytes(len) as usize];
+    stream.read_exact(&mut answer).unwrap();
+    frame::decode("hello", answer.into()).unwrap()
 }
 
 fn wait_until(cluster: &Cluster, what: &str, mut is_so: impl FnMut() -> bool) {
@@ -213,21 +230,10 @@ fn only_the_certificate_of_a_proxy_is_let_in_and_it_allows_nothing_else() {
     // The proxy itself would not even start with these.
     let node = cluster.nodes[cluster.running()[0]].peer;
     for role in [Role::Client, Role::Viewer, Role::Admin, Role::Proxy] {
-        use packmaster::node::frame;
-        use packmaster::proto::control::Hello;
         let credentials =
             packmaster::security::Credentials::load(Some(&certs.issue(role, "eve"))).unwrap();
         let mut stream = credentials.connect("", TcpStream::connect(node).unwrap()).unwrap();
-        let (mut hello, mut len) = (bytes::BytesMut::new(), [0; 4]);
-        frame::encode(&Hello { protocol_version: 1, proxy: true, ..Hello::default() }, &mut hello);
-        stream.write_all(&hello).and_then(|()| stream.read_exact(&mut len)).unwrap();
-        let mut answer = vec![0; u32::from_be_bytes(len) as usize];
-        stream.read_exact(&mut answer).unwrap();
-        assert_eq!(
-            frame::decode::<Hello>("hello", answer.into()).unwrap().refused.is_empty(),
-            role == Role::Proxy,
-            "{role:?}"
-        );
+        assert_eq!(greet_as_proxy(&mut stream).refused.is_empty(), role == Role::Proxy, "{role:?}");
     }
     cluster.certificate = Some(own);
     assert!(cluster.try_status().unwrap_err().contains("not of an administrator"));
@@ -280,9 +286,11 @@ fn a_reload_changes_program_and_configuration_and_keeps_every_session() {
     store(&mut writer, 1, b"new");
     let visitors = Busy::start([move || _ = connect(to).load_all(&[2]).unwrap()]);
 
-    for (text, why) in
-        [("cachee = 0", "unknown field"), ("[[listener]]\naddress = '@other'", "needs a restart")]
-    {
+    for (text, why) in [
+        ("cachee = 0", "unknown field"),
+        ("cluster = 'other'", "would reach no node"),
+        ("[[listener]]\naddress = '@other'", "needs a restart"),
+    ] {
         std::fs::write(&config, text).unwrap();
         let refused = cluster.type_line(&reload);
         assert!(refused.code == Some(1) && refused.stderr.contains(why), "{refused:?}");
@@ -315,5 +323,72 @@ fn a_reload_changes_program_and_configuration_and_keeps_every_session() {
         );
     }
     visitors.finish();
+    std::fs::write(&config, "limits.clients_max = 5").unwrap();
+    (0..2).for_each(|_| _ = cluster.type_line(&reload).done());
+    readers.iter_mut().for_each(|it| _ = it.sync().unwrap());
+    assert!(Client::connect(to).is_err());
+    cluster.finish();
+}
+
+#[test]
+fn signals_during_a_reload_do_not_end_the_proxy() {
+    let cluster = Builder::default().nodes(1).start();
+    let mut proxy = Proxy::start(&cluster, &[]);
+    let (mut client, pid) = (fill(proxy.address), Pid::from_child(&proxy.child));
+    let hangups = Busy::start([move || {
+        kill_process(pid, Signal::HUP).unwrap();
+        std::thread::sleep(Duration::from_millis(1));
+    }]);
+    for _ in 0..5 {
+        cluster.type_line(&format!("packmaster proxy reload {}", proxy.socket)).done();
+        store(&mut client, 1, b"still served");
+    }
+    hangups.finish();
+    drop(client);
+    proxy.signal(Signal::TERM);
+    assert!(
+        cluster.wait_for("the proxy to end", 20, |_| proxy.child.try_wait().unwrap()).success()
+    );
+    cluster.finish();
+}
+
+#[test]
+fn top_names_the_proxy_and_the_object_of_its_conflicts() {
+    let cluster = Builder::default().nodes(1).start();
+    let proxy = Proxy::start(&cluster, &["--set", "name=web1"]);
+    let (mut writer, mut reader) = (fill(proxy.address), connect(proxy.address));
+    let busy = Busy::start([move || {
+        reader.sync().unwrap();
+        reader.load_all(&[7]).unwrap();
+        store(&mut writer, 7, b"hot");
+        assert_eq!(reader.load(7).unwrap(), Loaded::Invalid);
+    }]);
+    let top = cluster.ctl(&["top"]).json();
+    busy.finish();
+    let (node, hottest) = (&top["nodes"][0], &top["objects"][0]);
+    assert!(
+        node["connected"] == 2 && node["clients"][0]["from"] == "proxy web1 (127.0.0.1)",
+        "{top}"
+    );
+    assert!(
+        hottest["oid"] == 7
+            && hottest["counts"] == node["total"]
+            && node["total"]["conflicts"] != 0,
+        "{top}"
+    );
+    cluster.finish();
+}
+
+#[test]
+fn a_proxy_cannot_take_the_id_of_a_node() {
+    use packmaster::proto::proxy::link_message::Kind;
+    use packmaster::proto::proxy::{Follow, LinkMessage};
+    let cluster = Builder::default().nodes(1).start();
+    let mut stream = TcpStream::connect(cluster.nodes[0].peer).unwrap();
+    let follow = Follow { proxy: greet_as_proxy(&mut stream).boot, ..Follow::default() };
+    send(&mut stream, &LinkMessage { incarnation: 1, kind: Some(Kind::Follow(follow)) });
+    wait_until(&cluster, "the refusal", || {
+        cluster.nodes[0].log_text().contains("no proxy sends here")
+    });
     cluster.finish();
 }

@@ -26,7 +26,10 @@ pub(super) fn full_beat(core: &Core) -> Beat {
     report.commit_latency = core.clients.commit_latency(cx);
     report.scrub = Some(core.scrub.scrubbing(cx));
     report.files = core.names.files_report(cx);
-    (report.recent_commits, report.recent_conflicts) = core.clients.recent_outcomes(cx);
+    if cx.setup.timing.reports_times {
+        (report.recent_commits, report.recent_conflicts) =
+            core.proxies.add_outcomes(core.clients.recent_outcomes(cx));
+    }
     report.state = beats::unsound_text(cx)
         .or_else(|| core.generations.rebase_text(cx))
         .or_else(|| beats::busy_text(cx))

@@ -34,12 +34,13 @@ use crate::proto::admin::admin_request::Verb;
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{PeerMessage, Seen};
+use crate::proto::proxy::LinkMessage;
 use crate::replication::quorum::Durability;
 use crate::replication::requests;
 use crate::shelf::Shelf;
 use crate::storage::DiskError;
 use crate::storage::task::TaskDone;
-use crate::types::{Epoch, Generation, NodeId, Now, Tip};
+use crate::types::{Epoch, Generation, LinkId, NodeId, Now, Tip};
 use crate::work::{self, Work};
 
 /// How often every machine is asked in a step. What is possible after that is done in the next step, so that each one ends.
@@ -109,7 +110,7 @@ impl Core {
             | Input::ClientFinished { .. }
             | Input::ClientClosed { .. } => self.clients.on_client(input, cx),
             Input::LinkOpened { link, peer, .. } => self.proxies.on_opened(link, peer, cx),
-            Input::Link { link, message } => self.proxies.on_message(link, *message, cx),
+            Input::Link { link, message } => self.on_link(link, *message),
             Input::LinkClosed { link } => self.proxies.on_closed(link),
             Input::Prefetched { conn, read } if self.proxies.has_asked(conn) => {
                 self.proxies.on_prefetched(conn, read, cx)
@@ -140,6 +141,13 @@ impl Core {
         }
         mem::swap(&mut self.cx.out, out);
         self.work = work::take();
+    }
+
+    fn on_link(&mut self, link: LinkId, message: LinkMessage) {
+        if let Some((name, ping)) = self.proxies.as_ping(link, &message) {
+            self.clients.count_proxy(link, name, ping);
+        }
+        self.proxies.on_message(link, message, &mut self.cx);
     }
 
     /// The work of the last step.
@@ -206,7 +214,7 @@ impl Core {
             let has_delivered = self.poll_loopback();
             mem::take(&mut self.cx.raft.proposed) || has_delivered
         });
-        self.proxies.poll(self.clients.is_serving(), &mut self.cx);
+        self.proxies.poll(self.clients.is_serving(), self.clients.is_counting(), &mut self.cx);
         self.role.poll_transfer(&mut self.cx);
         self.names.poll_names(&mut self.cx);
         self.poll_beats();

@@ -14,6 +14,9 @@ use crate::mutants::{self, Mutant};
 use crate::shelf;
 use crate::types::Oid;
 
+/// Every registration lists the free oids, so their number is bounded. The next master finds those that are dropped.
+const FREE_MAX: usize = 1 << 16;
+
 #[derive(Default)]
 pub struct Block {
     size: u32,
@@ -54,6 +57,7 @@ impl Block {
                 self.waiting.retain(|(_, of, _)| of != session);
                 let lent = self.sessions.remove(session).unwrap_or_default().lent;
                 lent.iter().rev().for_each(|oid| self.free.push_front(Oid(oid)));
+                self.free.truncate(FREE_MAX);
             }
             _ => {}
         }

@@ -33,6 +33,9 @@ impl Proxy {
         let done = match message.kind {
             Some(Kind::Pong(pong)) => {
                 self.nodes.on_pong(link, pong, self.now);
+                if self.nodes.is_counting() {
+                    self.enrollment.sessions.begin_count();
+                }
                 return self.choose_node();
             }
             // Everything else waits behind the long message.
@@ -78,6 +81,8 @@ impl Proxy {
             ping.clients = sessions.len() as u64;
             ping.oldest_seq = sessions.reads_before().unwrap_or(sessions.newest_shown()).0;
             ping.loaded_bytes = loads.report();
+            (ping.recent_commits, ping.recent_conflicts) = sessions.recent_outcomes(self.now);
+            ping.counted = sessions.report_count(self.nodes.is_counting());
         }
         self.send(link, Kind::Ping(ping));
     }
@@ -215,7 +220,7 @@ impl Proxy {
             sessions.end_all(&CloseReason::ProxyForgotten, actions)
         });
         self.enrollment =
-            Enrollment::new(BootId(self.enrollment.id.0.wrapping_add(1)), &self.setup);
+            Enrollment::new(BootId(self.enrollment.id.0.wrapping_add(2)), &self.setup);
         self.resume();
     }
 
@@ -304,6 +309,9 @@ impl Proxy {
     }
 
     fn on_loaded(&mut self, loaded: pb::Loaded) {
+        if !loaded.failed.is_empty() {
+            self.nodes.avoid_followed(self.now);
+        }
         let Some((conn, arrived)) = self.enrollment.loads.on_loaded(loaded) else { return };
         self.nodes.progress.on_loaded();
         self.with_view(Some(&arrived), |sessions, now, view, actions| {

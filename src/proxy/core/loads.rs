@@ -11,11 +11,14 @@ use crate::types::{ConnId, Oid, Seq};
 pub const LOADS_MAX: usize = 256;
 /// A node answers no further load while this many bytes of records are on their way.
 pub const LOADED_WINDOW_BYTES: u64 = 8 << 20;
+/// After so many failed reads, the load fails. That is long enough to try several nodes.
+const FAILURES_MAX: u32 = 32;
 
 struct Wanted {
     conn: ConnId,
     oids: Vec<Oid>,
     as_of: Seq,
+    failures: u32,
 }
 
 #[derive(Default)]
@@ -23,7 +26,7 @@ pub struct Loads {
     last_id: u64,
     unsent: BTreeMap<u64, Wanted>,
     sent: BTreeMap<u64, Wanted>,
-    /// The node is repairing their first objects.
+    /// The node is repairing their first objects, or could not read them.
     put_off: BTreeMap<u64, Wanted>,
     arrived_bytes: u64,
     reported_bytes: u64,
@@ -32,7 +35,7 @@ pub struct Loads {
 impl Loads {
     pub fn add(&mut self, conn: ConnId, oids: Vec<Oid>, as_of: Seq) {
         self.last_id += 1;
-        self.unsent.insert(self.last_id, Wanted { conn, oids, as_of });
+        self.unsent.insert(self.last_id, Wanted { conn, oids, as_of, failures: 0 });
     }
 
     pub fn take_due(&mut self, sessions: &Sessions) -> Option<pb::Load> {
@@ -53,8 +56,9 @@ impl Loads {
 
     pub fn on_loaded(&mut self, loaded: pb::Loaded) -> Option<(ConnId, Arrived)> {
         self.arrived_bytes += loaded.objects.iter().map(|it| it.record.len() as u64).sum::<u64>();
-        let wanted = self.sent.remove(&loaded.id)?;
-        if loaded.objects.is_empty() && loaded.failed.is_empty() {
+        let mut wanted = self.sent.remove(&loaded.id)?;
+        wanted.failures += u32::from(!loaded.failed.is_empty());
+        if loaded.objects.is_empty() && wanted.failures < FAILURES_MAX {
             self.put_off.insert(loaded.id, wanted);
             return None;
         }

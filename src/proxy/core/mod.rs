@@ -125,7 +125,7 @@ impl Proxy {
             out: Vec::new(),
             nodes: Nodes::new(&setup.nodes, setup.id.0),
             incarnation: 0,
-            enrollment: Enrollment::new(setup.id, &setup),
+            enrollment: Enrollment::new(setup.id.for_proxy(), &setup),
             cache: Cache::new(setup.cache_bytes_max),
             startup_queue: StartupQueue::default(),
             pinged: Retry::default(),
@@ -292,10 +292,10 @@ impl Proxy {
                     });
                 }
                 if self.enrollment.index == 0
-                    || self.enrollment.sessions.len() == 0 && !self.nodes.is_fit(self.now)
+                    || self.enrollment.sessions.is_empty() && !self.nodes.is_fit(self.now)
                 {
                     self.end("asked to stop");
-                } else if self.enrollment.sessions.len() == 0 {
+                } else if self.enrollment.sessions.is_empty() {
                     self.stage = Stage::Leaving(self.now);
                     self.enrollment.requests = Unanswered::default();
                 } else if over_ms >= Some(STOP_PATIENCE_MS) {

@@ -72,7 +72,7 @@ impl Health {
         match self {
             Health::Fit => "ready",
             Health::Drained => "drained",
-            Health::Avoided(_) => "was too slow",
+            Health::Avoided(_) => "was slow or failed",
             Health::NoMaster => "has no master",
             Health::NotServing => "does not serve",
             Health::Silent => "silent",
@@ -226,6 +226,11 @@ impl Nodes {
             .filter(|it| *it == self.epoch && it.0 > 0)
     }
 
+    /// Whether the followed node wants to know what the clients do.
+    pub fn is_counting(&self) -> bool {
+        self.followed.is_some_and(|at| self.all[at].state().counts)
+    }
+
     /// Whether the followed node says that it serves and hears the master.
     pub fn is_fit(&self, now: Now) -> bool {
         self.followed.is_some_and(|at| self.health(&self.all[at], now) < Health::NoMaster)
@@ -260,9 +265,13 @@ impl Nodes {
         if !self.is_fit(now) {
             self.progress.restart();
         }
-        if self.progress.is_stuck(pending, newest, now)
-            && let Some(at) = self.followed
-        {
+        if self.progress.is_stuck(pending, newest, now) {
+            self.avoid_followed(now);
+        }
+    }
+
+    pub fn avoid_followed(&mut self, now: Now) {
+        if let Some(at) = self.followed {
             self.all[at].avoided_until_us = now.mono_us + NODE_AVOIDED_MS * 1000;
             self.progress.restart();
         }

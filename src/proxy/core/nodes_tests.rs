@@ -1,7 +1,13 @@
 use super::*;
 
-const SLAVE: NodeState =
-    NodeState { epoch: 1, serves: true, hears_master: true, is_master: false, drained: false };
+const SLAVE: NodeState = NodeState {
+    epoch: 1,
+    serves: true,
+    hears_master: true,
+    is_master: false,
+    drained: false,
+    counts: false,
+};
 const MASTER: NodeState = NodeState { is_master: true, ..SLAVE };
 
 struct Setting {

@@ -9,6 +9,8 @@ use super::{Proxy, Stage};
 pub struct Status {
     /// As `ctl status` shows it.
     pub name: String,
+    /// Identifies its cluster, in hexadecimal; empty before the first contact.
+    pub origin: String,
     /// It follows a node that hears the master, and is registered there.
     pub ready: bool,
     /// It was asked to stop, and accepts no more clients.
@@ -67,6 +69,7 @@ impl Proxy {
             self.nodes.epoch().is_some_and(|epoch| own.requests.is_registered(epoch));
         Status {
             name: self.setup.name.clone(),
+            origin: format!("{:x}", self.nodes.cluster().0),
             ready: is_registered && own.position.is_some() && self.nodes.is_fit(self.now),
             draining: self.stage != Stage::Serving,
             clients: own.sessions.len() as u64,

@@ -94,6 +94,7 @@ impl Plan {
         for node in &self.nodes {
             authority.certify(Role::Node, &node.name, CERTIFIED)?;
         }
+        authority.certify(Role::Proxy, "app", CERTIFIED)?;
         self.authority = Some(directory);
         Ok(authority.certify(Role::Admin, ADMINISTRATOR, CERTIFIED)?.directory)
     }

@@ -33,7 +33,14 @@ impl World {
     fn give_up_what_lacks(&mut self, node: usize, has_all: usize) {
         let (_, old) = self.ledger.current(has_all).expect("it has a file");
         let kept = self.ledger.give_up_what_lacks(node, old);
-        let lost = self.book.give_up_after(kept, old);
+        let (remaining, _) =
+            self.ledger.history(self.ledger.current(node).expect("it has a file").1);
+        let is_in_tail = |place: &_| {
+            remaining.iter().any(|tx| tx.seq > kept && (tx.seq, tx.data_hash) == *place)
+        };
+        let lost = self.book.give_up_after(kept, old, |tag| {
+            self.ledger.tags.get(tag).into_iter().flatten().any(is_in_tail)
+        });
         World::add(&mut self.sometimes, "acknowledged commit given up", lost);
     }
 

@@ -1,7 +1,7 @@
 //! Tells administrators what this node's clients do (`durus::activity`).
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,8 @@ use crate::durus::activity::Activity;
 use crate::node::core::clients::Clients;
 use crate::node::core::context::Context;
 use crate::proto::control::CommitLatency;
-use crate::types::Now;
+use crate::proto::proxy::Ping;
+use crate::types::{LinkId, Now};
 
 /// Greatest number of requests that wait for one count.
 const ASKERS_MAX: usize = 16;
@@ -25,6 +26,8 @@ pub(super) struct Counting {
     for_ms: u32,
     /// The shell's number and the id of each request.
     askers: Vec<(u64, u64)>,
+    /// Each proxy is listed like one client. With the number of its own clients.
+    proxies: BTreeMap<LinkId, (TopClient, u64)>,
 }
 
 impl Clients {
@@ -32,7 +35,12 @@ impl Clients {
     pub fn ask_top(&mut self, request: u64, id: u64, for_ms: u32, cx: &mut Context) {
         let counting = self.counting.get_or_insert_with(|| {
             self.sessions.begin_count();
-            Counting { since: cx.now, for_ms: for_ms.clamp(1, COUNT_MS_MAX), askers: Vec::new() }
+            Counting {
+                since: cx.now,
+                for_ms: for_ms.clamp(1, COUNT_MS_MAX),
+                askers: Vec::new(),
+                proxies: BTreeMap::new(),
+            }
         });
         match counting.askers.len() < ASKERS_MAX {
             true => counting.askers.push((request, id)),
@@ -43,9 +51,29 @@ impl Clients {
         }
     }
 
+    pub fn is_counting(&self) -> bool {
+        self.counting.is_some()
+    }
+
+    pub fn count_proxy(&mut self, link: LinkId, name: &str, ping: &Ping) {
+        let (Some(counting), Some(it)) = (&mut self.counting, &ping.counted) else { return };
+        let (row, clients) = counting.proxies.entry(link).or_default();
+        *clients = ping.clients.min(u32::MAX.into());
+        row.from = Some(format!("proxy {name}"));
+        row.counts += Counts {
+            commits: it.commits.into(),
+            conflicts: it.conflicts.into(),
+            loads: it.loads.into(),
+        };
+        row.written_bytes = row.written_bytes.saturating_add(it.written_bytes);
+        self.sessions.add_to_count(&it.objects);
+    }
+
     pub(super) fn poll_top(&mut self, cx: &mut Context) {
         let is_over = |it: &mut Counting| cx.now.since_ms(it.since) >= u64::from(it.for_ms);
-        let Some(Counting { since, askers, .. }) = self.counting.take_if(is_over) else { return };
+        let Some(Counting { since, askers, proxies, .. }) = self.counting.take_if(is_over) else {
+            return;
+        };
         let activity = self.sessions.end_count();
         let mut top = NodeTop {
             node: cx.name_of(cx.setup.id),
@@ -65,6 +93,11 @@ impl Clients {
                 written_bytes: it.written_bytes,
             });
         }
+        for (row, clients) in proxies.into_values() {
+            top.connected += clients;
+            top.total += row.counts;
+            top.clients.push(row);
+        }
         top.clients.sort_by_key(|client| Reverse(client.counts.sum()));
         top.clients.truncate(ROWS_MAX);
         for (request, id) in askers {
@@ -74,7 +107,7 @@ impl Clients {
 
     /// The numbers of recent commits and conflicts, for this node's report.
     pub fn recent_outcomes(&self, cx: &Context) -> (u64, u64) {
-        if cx.setup.timing.reports_times { self.sessions.recent_outcomes(cx.now) } else { (0, 0) }
+        self.sessions.recent_outcomes(cx.now)
     }
 
     /// For this node's report.

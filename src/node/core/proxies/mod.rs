@@ -21,7 +21,7 @@ use crate::node::core::Action;
 use crate::node::core::context::{Context, Handled, bad};
 use crate::proto::control::{ProxyReport, peer_message};
 use crate::proto::proxy::link_message::Kind;
-use crate::proto::proxy::{LinkMessage, NodeState, Pong};
+use crate::proto::proxy::{LinkMessage, NodeState, Ping, Pong};
 use crate::proto::replication as pb;
 use crate::replication::requests::{self, Reply, Request};
 use crate::shelf::Prefetched;
@@ -58,6 +58,8 @@ struct Follower {
     enrolled: u64,
     name: String,
     clients: u64,
+    /// Recent commits and conflicts.
+    outcomes: (u64, u64),
     feed: Feed,
 }
 
@@ -88,11 +90,14 @@ impl Proxies {
                 follower.take_if(|_| !ping.follows);
                 if let Some(follower) = follower {
                     follower.clients = ping.clients;
+                    follower.outcomes = (ping.recent_commits, ping.recent_conflicts);
                     follower.feed.on_ping(&ping);
                 }
                 link.pong(id, ping.sent_us, state, cx);
             }
-            (Kind::Follow(it), follower) if incarnation > 0 => {
+            (Kind::Follow(it), follower)
+                if incarnation > 0 && BootId(it.proxy).for_proxy().0 == it.proxy =>
+            {
                 let name: String = it.name.chars().take(NAME_MAX).collect();
                 *follower = Some(Follower {
                     proxy: BootId(it.proxy),
@@ -100,6 +105,7 @@ impl Proxies {
                     enrolled: it.enrolled,
                     name: format!("{} ({})", printable(&name), link.peer),
                     clients: 0,
+                    outcomes: (0, 0),
                     feed: Feed::new(id, incarnation, &it),
                 });
             }
@@ -143,6 +149,19 @@ impl Proxies {
         self.links.iter().filter_map(|(id, link)| Some((*id, link, link.follower.as_ref()?)))
     }
 
+    /// The sender's name, if this is a ping of a proxy that follows this node.
+    pub fn as_ping<'a>(&self, link: LinkId, message: &'a LinkMessage) -> Option<(&str, &'a Ping)> {
+        let Some(Kind::Ping(ping)) = &message.kind else { return None };
+        Some((&self.links.get(&link)?.follower.as_ref()?.name, ping))
+    }
+
+    /// Adds the proxies' recent commits and conflicts to those of this node's own clients.
+    pub fn add_outcomes(&self, own: (u64, u64)) -> (u64, u64) {
+        let add = |sum: u64, said: u64| sum + said.min(u32::MAX.into());
+        self.followers()
+            .fold(own, |sum, (.., it)| (add(sum.0, it.outcomes.0), add(sum.1, it.outcomes.1)))
+    }
+
     /// Whether this read of the disk was made for a proxy.
     pub fn has_asked(&self, read: ConnId) -> bool {
         read.0 >= feed::FIRST_READ
@@ -173,12 +192,12 @@ impl Proxies {
         }
     }
 
-    /// Called at the end of every step. `serving`: whether this node serves its own clients.
-    pub fn poll(&mut self, serving: bool, cx: &mut Context) {
+    /// Called at the end of every step. `serving`: whether this node serves its own clients; `counts`: for `ctl top`.
+    pub fn poll(&mut self, serving: bool, counts: bool, cx: &mut Context) {
         if self.links.is_empty() {
             return;
         }
-        let state = state(serving, cx);
+        let state = state(serving, counts, cx);
         let before =
             std::mem::replace(&mut self.polled, (state, feed::newest(cx), cx.control.applied()));
         if before == self.polled && cx.now.mono_us < self.due_us {
@@ -217,7 +236,7 @@ impl Proxies {
     }
 }
 
-fn state(serving: bool, cx: &Context) -> NodeState {
+fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
     let (me, master) = (cx.setup.id, cx.followed_master());
     NodeState {
         epoch: master.map_or(0, |(epoch, _)| epoch.0),
@@ -225,6 +244,7 @@ fn state(serving: bool, cx: &Context) -> NodeState {
         hears_master: master.is_some_and(|(_, id)| id == me || cx.is_heard(id)),
         is_master: master.is_some_and(|(_, id)| id == me),
         drained: cx.control.sends_clients_away(me) || cx.is_leaving(),
+        counts,
     }
 }
 

@@ -1,0 +1,40 @@
+//! A signal during a reload must neither be lost with the old program, nor end the new one before it has handlers.
+//!
+//! So only the core's thread receives signals, and it blocks them before `exec`. Blocked signals wait across `exec`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use nix::sys::signal::SigSet;
+use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
+
+pub struct Signals {
+    handled: SigSet,
+    asked_to_stop: Arc<AtomicBool>,
+}
+
+impl Signals {
+    /// Must be called before other threads start, which inherit that the signals are blocked.
+    pub fn block() -> Signals {
+        let handled = SigSet::from_iter([SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2]);
+        handled.thread_block().expect("they can be blocked");
+        let asked_to_stop = Arc::new(AtomicBool::new(false));
+        for signal in [SIGINT, SIGTERM] {
+            signal_hook::flag::register(signal as i32, asked_to_stop.clone())
+                .expect("it can be handled");
+        }
+        Signals { handled, asked_to_stop }
+    }
+
+    pub fn receive_during<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.handled.thread_unblock().expect("they can be unblocked");
+        let result = work();
+        self.handled.thread_block().expect("they can be blocked");
+        result
+    }
+
+    /// The core may not know it yet.
+    pub fn have_asked_to_stop(&self) -> bool {
+        self.asked_to_stop.load(Ordering::SeqCst)
+    }
+}
