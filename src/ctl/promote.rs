@@ -47,9 +47,13 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         force: args.force,
         accept_loss: args.accept_loss,
         reason: args.reason.clone(),
-    }))?;
+    }));
     if args.dry_run || before.master.as_deref() == Some(&args.node) {
-        return Ok(done(reply));
+        return reply.map(done);
+    }
+    // The target restarts when commits are given up, possibly before it has answered. The status then shows the outcome.
+    if !(args.accept_loss && matches!(reply, Err(Failure::Unknown(_)))) {
+        reply?;
     }
     // Other nodes may learn of the change a moment later than the leader, so ctl waits until a status shows it. A
     // target that lacks much data catches up first. ctl waits as long as the leader reports progress.
