@@ -25,7 +25,7 @@ use crate::security::Files;
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "\
-Example: packmaster proxy --listen /run/packmaster-proxy.sock --nodes db1:3972,db2:3972,db3:3972
+Example: packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972
 
 SIGTERM and SIGINT close the listeners at once, so that another proxy can take the addresses. Clients may stay for
 the time `drain`, and are then disconnected between two commands. SIGHUP opens the log and reads the certificate again."

@@ -41,9 +41,7 @@ use crate::types::Now;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    #[error(
-        "there is no address for clients: name one, such as --listen /run/packmaster-proxy.sock"
-    )]
+    #[error("there is no address for clients: name one, such as --listen /tmp/proxy.sock")]
     NoListener,
     #[error(
         "cluster: is missing, but a port checks certificates: name the cluster that they are for"
