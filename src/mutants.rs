@@ -177,6 +177,8 @@ mutants! {
     NeedlessCopy: "a node builds a generation from its own file whenever possible", "redis #5484, litefs #138";
     // Reading.
     BadBaseServed: "in a base that fails its hash, only blocks that match their checksums are read", "ZFS, TigerBeetle";
+    ReplacedRecordKept: "a record leaves a node's cache when a later one of its object becomes visible", "design";
+    CutRecordKept: "a node empties its cache of records when it cuts off visible transactions", "design";
     ReadUnchecked: "no byte of a data file is used that was not checked when it was read", "ZFS, TigerBeetle";
     // Single conditions of rules that have several.
     SuspectTakes: "a node that has lost data takes no appends", "KIP-966";

@@ -3,6 +3,7 @@
 //! A step reads files, and tables that grow with the database. A recording has neither. So every such access goes through [`read`], and the
 //! tables are marked `#[serde(skip)]`. Like `work`, the tape belongs to the thread, so that no function has to pass it on.
 
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::panic::resume_unwind;
 
@@ -126,6 +127,17 @@ pub fn filled(buf: &mut [u8]) {
             _ => resume_unwind(Box::new(Diverged)),
         },
     }
+}
+
+/// Like [`read`] for bytes that were found in a table, without a copy unless this is a replay.
+#[inline]
+pub fn borrowed(found: Option<&[u8]>) -> Option<Cow<'_, [u8]>> {
+    match MODE.get() {
+        Mode::Off => {}
+        Mode::Recording => WRITTEN.with_borrow_mut(|tape| tape.put(&found.map(Raw))),
+        Mode::Replaying => return next::<Option<Bytes>>().map(|bytes| Cow::Owned(bytes.into())),
+    }
+    found.map(Cow::Borrowed)
 }
 
 fn next<T: DeserializeOwned>() -> T {

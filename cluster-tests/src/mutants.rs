@@ -88,6 +88,13 @@ impl Hunt {
             | M::CacheOutlivesGap
             | M::BlockNotRegistered
             | M::ClaimedOidReturns => Options::with_proxies(),
+            M::CutRecordKept => Options {
+                clients: 8,
+                durability: Some("local"),
+                every_us: Some(200_000),
+                favour: vec![(weight::CUT, 60)],
+                ..usual
+            },
             M::LeavesUnknown => Options { spares: 2, siege_permille: 0, ..usual },
             M::RemovedNotRefused
             | M::MarkNotRechecked

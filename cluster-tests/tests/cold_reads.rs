@@ -23,7 +23,9 @@ fn commits_do_not_wait_for_another_clients_reads_from_disk() {
     let dir = tempfile::tempdir_in(cluster_tests::stock::target_dir()).expect("create a directory");
     let path = dir.path().join("made.durus");
     bigfile::write(&path, OBJECTS, TEXT).expect("make the file");
-    let cluster = Builder::default().nodes(1).slow_disks().import(&path).start();
+    // Otherwise the second load would find the records of the first one in the node's memory.
+    let uncached = Builder::default().set("limits.record_cache_bytes_max=0");
+    let cluster = uncached.nodes(1).slow_disks().import(&path).start();
     let node = &cluster.nodes[0];
     let connect = || Client::connect(node.durus).expect("connect");
     let (mut reader, mut other) = (connect(), connect());

@@ -14,6 +14,7 @@ use crate::control::{self, MEMBERS_MAX};
 use crate::durus;
 use crate::node::core::Timing;
 use crate::security::{Files, Role};
+use crate::shelf::RECORD_CACHE_BYTES;
 use crate::types::NodeId;
 
 const KEEP_GENERATIONS: u32 = 1;
@@ -299,8 +300,10 @@ pub(super) fn check_limits(raw: RawLimits, members: usize) -> Result<Limits> {
         0 => 0,
         bytes => in_range("recording_bytes_max", bytes, 1 << 20, 1 << 30)? as usize,
     };
+    let cache = raw.record_cache_bytes_max.map_or(RECORD_CACHE_BYTES as u64, |size| size.0);
     Ok(Limits {
         recording_bytes_max,
+        record_cache_bytes_max: in_range("record_cache_bytes_max", cache, 0, 1 << 30)? as usize,
         peer_queue_bytes_max: peers as usize,
         fetch_bytes_per_s_max: fetch,
         clients,

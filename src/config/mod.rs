@@ -155,6 +155,8 @@ pub struct Limits {
     pub fetch_bytes_per_s_max: u64,
     /// Memory of the flight recorder; 0: it is off.
     pub recording_bytes_max: usize,
+    /// Memory for the records of recently loaded objects; 0: every load reads the file.
+    pub record_cache_bytes_max: usize,
 }
 
 #[derive(Clone, Debug, PartialEq)]

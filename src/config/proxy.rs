@@ -92,6 +92,7 @@ impl RawProxy {
             ("tls.mode", self.tls.mode.is_some()),
             ("limits.fetch_bytes_per_s_max", self.limits.fetch_bytes_per_s_max.is_some()),
             ("limits.recording_bytes_max", self.limits.recording_bytes_max.is_some()),
+            ("limits.record_cache_bytes_max", self.limits.record_cache_bytes_max.is_some()),
             ("log.otlp_endpoint", self.log.otlp_endpoint.is_some()),
         ];
         if let Some((key, _)) = of_nodes.into_iter().find(|(_, is_set)| *is_set) {

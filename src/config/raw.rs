@@ -229,6 +229,7 @@ pub struct RawLimits {
     pub fetch_bytes_per_s_max: Option<ByteSize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recording_bytes_max: Option<ByteSize>,
+    pub record_cache_bytes_max: Option<ByteSize>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]

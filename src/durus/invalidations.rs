@@ -353,14 +353,17 @@ impl Invalidations {
     }
 
     fn read(&mut self, conn: ConnId, log: &ChangeLog) {
+        // If the session starts at a seq that is not visible yet, its cursor is ahead of the log.
+        if self.cursor >= log.last {
+            return;
+        }
         let from = log.changes.partition_point(|change| change.seq <= self.cursor);
         for change in log.changes.range(from..) {
             if change.owner != Some(conn) && change.seq > self.ahead {
                 self.oids.extend(change.oids.iter().map(|oid| oid.0));
             }
         }
-        // If the session starts at a seq that is not visible yet, its cursor is ahead of the log.
-        self.cursor = self.cursor.max(log.last);
+        self.cursor = log.last;
     }
 
     /// Whether a load of `oid` must be answered as invalid. `touched`: all that the client may have in its cache.

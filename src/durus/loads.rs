@@ -17,6 +17,8 @@ use crate::work;
 
 /// Longer records are sent in a buffer of their own, not copied.
 const COPY_BYTES_MAX: usize = 32 << 10;
+/// Greatest length of an answer's buffer before it is known to be needed.
+const RESERVED_BYTES_MAX: usize = 256 << 10;
 
 impl Sessions {
     /// Loads one or more objects: as many as the share of work allows and as are in memory. The others follow in later
@@ -86,17 +88,17 @@ impl Sessions {
         // no file.
         let same_file = bulk.generation == log.generation();
         let (as_of, invalid) = (bulk.as_of, &bulk.invalid);
-        let mut find = |session: &mut Session, oid: Oid| {
+        let mut find = |session: &mut Session, oid: Oid, answers: &mut Answers| {
             if invalid.contains(oid.0) {
                 return Ok(Err(wire::INVALID));
             }
             let Session { invalid, touched, .. } = session;
             let is_changed = invalid.contains(conn, oid, touched, log);
             if !is_changed || mutants::broken(Mutant::LoadedAsOfLater) {
-                return Ok(view.load(oid)?.ok_or(wire::KEY_ERROR));
+                return answers.load(oid, view);
             }
             let before = if same_file { view.load_before(oid, as_of)? } else { None };
-            Ok(before.map_or(Err(wire::INVALID), |found| found.ok_or(wire::KEY_ERROR)))
+            Ok(before.map_or(Err(wire::INVALID), |found| answers.found(found)))
         };
         let rest = &bulk.oids[bulk.done..];
         self.in_bulk.remove(&(as_of, conn));
@@ -122,18 +124,44 @@ struct Answers {
     /// The last piece, still being written.
     last: BytesMut,
     has_conflict: bool,
+    /// How many answers this share may still have, including the next one.
+    left: usize,
 }
 
 impl Answers {
-    fn record(&mut self, record: Bytes) {
-        wire::put_record_header(&mut self.last, &record);
-        if record.len() <= COPY_BYTES_MAX {
-            work::copied(record.len());
-            self.last.extend_from_slice(&record);
-        } else {
-            self.end_piece();
-            self.pieces.push(record);
+    /// Adds the visible record of an object.
+    fn load(&mut self, oid: Oid, view: &dyn View) -> Found {
+        let mut kept = None;
+        view.with_kept(oid, &mut |record| kept = Some(self.copy(record)));
+        match kept {
+            Some(len) => Ok(Ok(len)),
+            None => Ok(self.found(view.load(oid)?)),
         }
+    }
+
+    /// Adds the record if there is one, and returns its length.
+    fn found(&mut self, record: Option<Bytes>) -> Result<usize, u8> {
+        let record = record.ok_or(wire::KEY_ERROR)?;
+        let len = record.len();
+        if len <= COPY_BYTES_MAX {
+            return Ok(self.copy(&record));
+        }
+        wire::put_record_header(&mut self.last, &record);
+        self.end_piece();
+        self.pieces.push(record);
+        Ok(len)
+    }
+
+    fn copy(&mut self, record: &[u8]) -> usize {
+        if self.last.capacity() == 0 {
+            // Objects that are loaded together are often alike. A buffer that grows is copied several times.
+            let each = wire::RECORD_HEADER_BYTES + record.len();
+            self.last.reserve((each * self.left).min(RESERVED_BYTES_MAX));
+        }
+        wire::put_record_header(&mut self.last, record);
+        work::copied(record.len());
+        self.last.extend_from_slice(record);
+        record.len()
     }
 
     fn miss(&mut self, status: u8) {
@@ -146,7 +174,14 @@ impl Answers {
 
     fn end_piece(&mut self) {
         if !self.last.is_empty() {
-            self.pieces.push(self.last.split().freeze());
+            let piece = std::mem::take(&mut self.last);
+            // Limits count the length of an answer, so it must not hold much more memory than that.
+            let is_oversized = piece.capacity() > 2 * piece.len() + 64;
+            self.pieces.push(if is_oversized {
+                Bytes::copy_from_slice(&piece)
+            } else {
+                piece.freeze()
+            });
         }
     }
 
@@ -175,24 +210,24 @@ fn load(
     limits: &Limits,
     view: &dyn View,
 ) -> Result<Loaded, CloseReason> {
-    let mut find = |session: &mut Session, oid: Oid| {
+    let mut find = |session: &mut Session, oid: Oid, answers: &mut Answers| {
         let Session { invalid, touched, .. } = session;
         if invalid.contains(conn, oid, touched, log) && !mutants::broken(Mutant::ChangedIsLoaded) {
             return Ok(Err(wire::INVALID));
         }
-        Ok(view.load(oid)?.ok_or(wire::KEY_ERROR))
+        answers.load(oid, view)
     };
     load_with(session, oids, limits, &mut find)
 }
 
-/// A record, or the status to answer instead.
-type Found = Result<Result<Bytes, u8>, Unread>;
+/// The length of the record that was added to the answers, or the status to answer instead.
+type Found = Result<Result<usize, u8>, Unread>;
 
 fn load_with(
     session: &mut Session,
     oids: &[Oid],
     limits: &Limits,
-    find: &mut dyn FnMut(&mut Session, Oid) -> Found,
+    find: &mut impl FnMut(&mut Session, Oid, &mut Answers) -> Found,
 ) -> Result<Loaded, CloseReason> {
     let mut answers = Answers::default();
     for (done, oid) in oids.iter().enumerate() {
@@ -201,7 +236,8 @@ fn load_with(
             return Ok(Loaded::Answers(answers, done));
         }
         session.spent.oids += 1;
-        let found = match find(session, *oid) {
+        answers.left = (oids.len() - done).min(OIDS_AT_ONCE);
+        let found = match find(session, *oid, &mut answers) {
             Ok(found) => found,
             // The objects before this one are answered. This one is loaded again in the next share.
             Err(Unread::Damaged | Unread::NotCached) if done > 0 => {
@@ -214,8 +250,8 @@ fn load_with(
         if found != Err(wire::INVALID) {
             session.touch(*oid);
         }
-        let record = match found {
-            Ok(record) => record,
+        let len = match found {
+            Ok(len) => len,
             Err(status) => {
                 session.answered(1);
                 answers.miss(status);
@@ -225,9 +261,8 @@ fn load_with(
                 continue;
             }
         };
-        session.answered(wire::RECORD_HEADER_BYTES + record.len());
+        session.answered(wire::RECORD_HEADER_BYTES + len);
         session.check_held(session.unsent, limits)?;
-        answers.record(record);
     }
     Ok(Loaded::Answers(answers, oids.len()))
 }

@@ -22,7 +22,9 @@ pub enum Unread {
 pub trait View {
     /// The record of an object, as sent to clients; None if there is no such object.
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, Unread>;
-    /// The same as of transaction `seq`, which was once the newest visible one. The outer None: that state is not known
+    /// Calls `take` with that record if it is at hand without any work. Otherwise the caller uses `load`.
+    fn with_kept(&self, _oid: Oid, _take: &mut dyn FnMut(&[u8])) {}
+    /// The record as of transaction `seq`, which was once the newest visible one. The outer None: that state is not known
     /// any more.
     fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, Unread>;
     /// Seq of the newest visible transaction.

@@ -32,6 +32,8 @@ use crate::types::ConnId;
 
 /// Short answers are collected up to this length in bytes and sent with one write.
 const COLLECT_BYTES: usize = 64 << 10;
+/// The core's thread writes up to this many bytes to a client itself. That takes less time than making the answer did.
+const DIRECT_BYTES_MAX: usize = 1 << 20;
 /// Up to this many answers are sent from their own buffers. More are copied into one buffer.
 const PARTS_MAX: usize = 16;
 
@@ -99,7 +101,7 @@ impl Client {
         // Nothing waits and nothing is being written: only this thread adds data, and the task subtracts it after
         // writing.
         let idle = self.unsent.bytes.load(Ordering::Acquire) == 0;
-        let written = match idle && bytes <= COLLECT_BYTES {
+        let written = match idle && bytes <= DIRECT_BYTES_MAX && parts.len() <= PARTS_MAX {
             true => self.stream.try_write(&parts),
             false => 0,
         };

@@ -411,6 +411,7 @@ fn setup(
         fetch_bytes: FETCH_BYTES_MAX,
         sent_again_bytes_max: SENT_AGAIN_BYTES_MAX,
         follow_bytes: FOLLOW_BYTES,
+        record_cache_bytes: config.limits.record_cache_bytes_max,
         invalidations_at_once: INVALIDATIONS_AT_ONCE,
         fetch_bytes_per_s_max: Some(config.limits.fetch_bytes_per_s_max).filter(|max| *max > 0),
         pacing: Pacing::default(),

@@ -31,6 +31,7 @@ fn link(gate: &Arc<Gate>) -> (Link, UnboundedReceiver<Queued>) {
         clients: durus::Limits::default(),
         fetch_bytes_per_s_max: 0,
         recording_bytes_max: 0,
+        record_cache_bytes_max: 0,
         peer_queue_bytes_max: gate.queued_bytes_max,
     };
     let limits = Limits::new(&config, Logger::root(slog::Discard, slog::o!()));

@@ -84,13 +84,23 @@ impl OidMap {
     /// Returns the previous offset.
     pub fn remove(&mut self, oid: Oid) -> Option<u64> {
         let low = oid.0 as u8;
-        let old = match self.pages.get_mut(&(oid.0 >> 8))? {
+        let page = self.pages.get_mut(&(oid.0 >> 8))?;
+        let old = match page {
             Page::Few(few) => {
                 let found = few.binary_search_by_key(&low, |(low, _)| *low).ok()?;
                 few.remove(found).1
             }
             Page::Full(slots) => std::mem::take(&mut slots[usize::from(low)]),
         };
+        if let Page::Full(slots) = page
+            && slots.iter().filter(|offset| **offset != 0).nth(FEW_MAX / 2).is_none()
+        {
+            let used = (0..=u8::MAX).zip(**slots).filter(|(_, offset)| *offset != 0);
+            *page = Page::Few(used.collect());
+        }
+        if matches!(page, Page::Few(few) if few.is_empty()) {
+            self.pages.remove(&(oid.0 >> 8));
+        }
         self.len -= u64::from(old != 0);
         Some(old).filter(|old| *old != 0)
     }
@@ -125,6 +135,17 @@ impl OidMap {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn removed_oids_free_their_memory() {
+        let mut map = OidMap::new();
+        (0..1000).for_each(|oid| _ = map.insert(Oid(oid), oid + 1));
+        (0..999)
+            .filter(|oid| *oid != 255)
+            .for_each(|oid| assert_eq!(map.remove(Oid(oid)), Some(oid + 1)));
+        assert_eq!(map.iter().collect::<Vec<_>>(), [(Oid(255), 256), (Oid(999), 1000)]);
+        assert!(map.pages.len() == 2 && map.pages.values().all(|it| matches!(it, Page::Few(_))));
+    }
     use std::collections::BTreeMap;
 
     /// Repeatable pseudo-random numbers.

@@ -3,7 +3,7 @@
 //! Each read of a data file checks whole blocks (`storage::checked`), so a load of a small object costs the check of up
 //! to 8 KiB. Bulk loads ask for objects in about the order in which a pack has written them. Therefore the last read is
 //! kept for the next loads, and if they move forward in the file, the next read is longer. Nothing is kept after the
-//! step, which takes some milliseconds, so that later reads are checked again.
+//! step, which takes some milliseconds, so that later reads are checked again. (`record_cache` keeps single records.)
 //!
 //! A step does not wait for the disk, if its loads can. Another thread reads what is not in memory (`prefetch`), and
 //! the result is provided here for the loads of one step.

@@ -8,6 +8,7 @@
 //! memory. For each chained transaction, only the offset of its end is kept (8 bytes). The rest is read from the file
 //! when it is needed. Bytes that are not written yet are read from memory.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -20,12 +21,14 @@ use super::doubts::Doubts;
 use super::index::Index;
 use super::offset_map::OffsetMap;
 use super::oid_map::OidMap;
+use super::record_cache::RecordCache;
 use super::scan::Torn;
 use super::step_reads::StepReads;
 use super::transaction::{
     self, CHAIN_RECORD_LEN, ParsedTx, SealInfo, TxMeta, parse_chain_record, u64_at,
 };
 use super::{RecordAt, ShelfError};
+use crate::mutants::{self, Mutant};
 use crate::storage::DiskFile;
 use crate::tape;
 use crate::types::{Chain, Epoch, Generation, Oid, Seq, Tip};
@@ -58,7 +61,7 @@ pub enum OutOfOrder {
     Time { time_us: u64, seq: Seq, after: u64 },
 }
 
-/// An open data file with its index. `ends` and `index` grow with the file, so every access to them goes through `tape`.
+/// An open data file with its index. `ends`, `index` and `records` are large, so every read of them goes through `tape`.
 #[derive(Serialize, Deserialize)]
 pub struct Shelf {
     name: String,
@@ -91,6 +94,8 @@ pub struct Shelf {
     recent: Recent,
     doubts: Doubts,
     step_reads: StepReads,
+    #[serde(skip)]
+    records: RefCell<RecordCache>,
     /// Replaced at each cut. While it is the same, the bytes at an offset have not changed.
     lineage: Arc<()>,
 }
@@ -172,6 +177,7 @@ impl Shelf {
             recent: parts.recent,
             doubts: Doubts::default(),
             step_reads: StepReads::default(),
+            records: RefCell::default(),
             lineage: Arc::default(),
         }
     }
@@ -437,6 +443,9 @@ impl Shelf {
                 if let Some(before) = &mut self.before {
                     before.note(record.oid, tx.meta.seq, tape::read(|| self.index.get(record.oid)));
                 }
+                if !mutants::broken(Mutant::ReplacedRecordKept) {
+                    self.records.get_mut().remove(record.oid);
+                }
             }
             tape::read(|| self.index.add(tx.offset, &tx.records));
             let oids = tx.records.iter().map(|record| record.oid).collect();
@@ -477,6 +486,9 @@ impl Shelf {
             }
             self.indexed = seq;
             self.before = None;
+            if !mutants::broken(Mutant::CutRecordKept) {
+                self.records.get_mut().clear();
+            }
         }
         Ok(())
     }

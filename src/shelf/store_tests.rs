@@ -315,3 +315,23 @@ fn an_inconsistent_record_is_not_loaded() {
     }
     assert_eq!(shelf.load(Oid(2)).unwrap().unwrap(), whole);
 }
+
+#[test]
+fn a_cached_record_needs_no_read_and_is_always_the_visible_one() {
+    let disk = MemDisk::new();
+    let mut shelf = adopted(&disk);
+    shelf.cache_records(1 << 20);
+    let two = |shelf: &Shelf| shelf.load_cached(Oid(2)).unwrap().unwrap();
+    assert_eq!(two(&shelf), record(2, b"two", &[0]));
+    let file = get(&disk, "f");
+    shelf.file().write_at(0, &vec![0; file.len()]).unwrap();
+    assert_eq!(two(&shelf), record(2, b"two", &[0]));
+    shelf.file().write_at(0, &file).unwrap();
+
+    append(&mut shelf, Kind::Commit, &[(2, b"new", &[])]);
+    assert_eq!(two(&shelf), record(2, b"two", &[0]), "not visible yet");
+    shelf.index_to(Seq(1));
+    assert_eq!(two(&shelf), record(2, b"new", &[]));
+    shelf.cut_to(Seq(0)).unwrap();
+    assert_eq!(two(&shelf), record(2, b"two", &[0]));
+}

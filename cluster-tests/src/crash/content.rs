@@ -179,6 +179,7 @@ pub fn setup(disk: &Arc<dyn Disk>) -> Setup {
         sent_again_bytes_max: 64 << 10,
         follow_bytes: 512,
         found_after_ms: 0,
+        record_cache_bytes: 0,
         invalidations_at_once: 256,
         fetch_bytes_per_s_max: None,
         pacing: Pacing::default(),

@@ -101,6 +101,7 @@ fn setup(id: u64, nodes: u64, boots: u64, disk: &MemDisk) -> Setup {
         sent_again_bytes_max: 64 << 10,
         follow_bytes: 64,
         found_after_ms: 0,
+        record_cache_bytes: 4 << 10,
         invalidations_at_once: 256,
         fetch_bytes_per_s_max: None,
         pacing: Pacing::default(),

@@ -104,6 +104,8 @@ pub struct World {
     keep_generations: u32,
     /// Size of the blocks in which bases are fetched, which is small here.
     block_bytes: u64,
+    /// None, a few or all records stay in memory. Without a cache, loads meet more damage.
+    record_cache_bytes: usize,
     /// Transactions are fetched in short pieces, and repeated commits are sent with their id only, as if all were long.
     short_pieces: bool,
     /// One node that starts with a first file of its own, perhaps without objects. Only one node may do so.
@@ -234,6 +236,7 @@ impl World {
             never_master: None,
             keep_generations,
             block_bytes: 64 << (seed % 4),
+            record_cache_bytes: [0, 1 << 20, 1 << 10][(seed % 3) as usize],
             short_pieces: seed.is_multiple_of(3),
             asked_commits: BTreeMap::new(),
             brings: (options.differing_files || seed % 5 == 4)

@@ -341,6 +341,7 @@ fn setup(index: usize, members: &[Member], timing: &Timing, disk: &MemDisk) -> S
         fetch_bytes: FETCH_BYTES_MAX,
         sent_again_bytes_max: u64::MAX,
         follow_bytes: FOLLOW_BYTES,
+        record_cache_bytes: 0,
         invalidations_at_once: crate::durus::INVALIDATIONS_AT_ONCE,
         fetch_bytes_per_s_max: None,
         pacing: Default::default(),

@@ -112,6 +112,8 @@ pub struct Setup {
     pub sent_again_bytes_max: u64,
     /// Bytes of transactions that are re-chained for the next generation's file in one step.
     pub follow_bytes: u64,
+    /// Memory for the records of recently loaded objects, in bytes.
+    pub record_cache_bytes: usize,
     /// How many changed objects a client is told of in one share of its session's work.
     pub invalidations_at_once: usize,
     /// Greatest rate at which a base is fetched, in bytes per second. None: no limit.

@@ -232,7 +232,7 @@ pub fn start_with(
     crate::storage::names::clear(&*disk, &now.wall_us.to_string())?;
     let was_used =
         setup.born || (rejoins && !is_new) || promised > Epoch(0) || !recovered.is_blank();
-    let shelf = match verified {
+    let mut shelf = match verified {
         Some(shelf) if data_file::is_current(&*disk, &shelf)? => shelf,
         _ => data_file::open_current(&disk, promised, &log, now, others, was_used)?,
     };
@@ -274,6 +274,7 @@ pub fn start_with(
     let control = State::new(members);
     let me = setup.id;
     let peers = founders.iter().copied().filter(|id| *id != me);
+    shelf.cache_records(setup.record_cache_bytes);
     let tip = shelf.tip();
     let is_verified = !shelf.has_doubts();
     slog::info!(log, "started"; "generation" => shelf.generation().0, "tip" => %tip, "promised" => promised.0);

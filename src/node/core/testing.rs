@@ -69,6 +69,7 @@ pub(super) fn setup_of(nodes: u64, disk: Arc<dyn Disk>, born: bool) -> Setup {
         sent_again_bytes_max: 64 << 10,
         follow_bytes: 64,
         found_after_ms: 0,
+        record_cache_bytes: 0,
         invalidations_at_once: 256,
         fetch_bytes_per_s_max: None,
         pacing: Pacing::default(),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::Shelf;
 use crate::shelf::ShelfError;
 use crate::shelf::prefetch::{Place, Prefetch, Prefetched};
+use crate::shelf::record_cache::RecordCache;
 use crate::shelf::step_reads::Wait;
 use crate::tape;
 use crate::types::{Oid, Seq};
@@ -19,7 +20,25 @@ impl Shelf {
 
     /// The same without waiting for the disk: `DiskError::NotCached` if data is not in memory. `prefetch` can read it.
     pub fn load_cached(&self, oid: Oid) -> Result<Option<Bytes>, ShelfError> {
-        self.load_now(oid, Wait::No)
+        let mut kept = None;
+        self.with_kept(oid, &mut |record| kept = Some(Bytes::copy_from_slice(record)));
+        if kept.is_some() {
+            return Ok(kept);
+        }
+        let loaded = self.load_now(oid, Wait::No)?;
+        Ok(loaded.inspect(|record| self.records.borrow_mut().put(oid, record)))
+    }
+
+    /// Calls `take` with the record if `load_cached` has kept it in memory, which saves a copy.
+    pub fn with_kept(&self, oid: Oid, take: &mut dyn FnMut(&[u8])) {
+        if let Some(record) = tape::borrowed(self.records.borrow().get(oid)) {
+            take(&record);
+        }
+    }
+
+    /// From now on `load_cached` keeps up to `bytes_max` bytes of records in memory. Drops those that are kept.
+    pub fn cache_records(&mut self, bytes_max: usize) {
+        self.records = RecordCache::new(bytes_max).into();
     }
 
     fn load_now(&self, oid: Oid, wait: Wait) -> Result<Option<Bytes>, ShelfError> {

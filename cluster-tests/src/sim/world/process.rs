@@ -98,6 +98,7 @@ impl World {
             // In proportion to the rates of the lines.
             sent_again_bytes_max: if self.short_pieces { 0 } else { 2 << 10 },
             follow_bytes: self.block_bytes,
+            record_cache_bytes: self.record_cache_bytes,
             invalidations_at_once: INVALIDATIONS_AT_ONCE / SCALE as usize,
             fetch_bytes_per_s_max: None,
             pacing: SIM_PACING,

@@ -40,6 +40,10 @@ impl durus::View for ShelfView<'_> {
         self.shelf.load_cached(oid).map_err(unread)
     }
 
+    fn with_kept(&self, oid: Oid, take: &mut dyn FnMut(&[u8])) {
+        self.shelf.with_kept(oid, take);
+    }
+
     fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, Unread> {
         let unread = |error| self.damage.unread(self.shelf.generation(), &error);
         self.shelf.load_before(oid, seq).map_err(unread)

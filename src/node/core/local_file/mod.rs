@@ -98,7 +98,9 @@ impl Context {
         // Includes transactions that only this node has acknowledged (durability `local`).
         let shown = self.file.committed.max(self.file.shelf.indexed()).min(shelf.tip().seq);
         shelf.index_to(shown);
-        let old = std::mem::replace(&mut self.file.shelf, shelf);
+        shelf.cache_records(self.setup.record_cache_bytes);
+        let mut old = std::mem::replace(&mut self.file.shelf, shelf);
+        old.cache_records(0);
         old.keep_reads(false);
         self.file.shelf.keep_reads(true);
         self.file.durable = durable;

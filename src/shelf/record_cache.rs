@@ -1,0 +1,183 @@
+//! Keeps the newest visible records of recently loaded objects in memory.
+//!
+//! A load from the file costs a system call and the check of one or two blocks, and for an object of the base the same
+//! again for the offset map. A record enters this cache only from such a checked read. It leaves when its object is
+//! stored again, when visible transactions are cut off, or when its buffer is the oldest one and is needed again.
+//!
+//! A hit writes nothing, not even a reference count: a bulk load is bound by the speed of memory, and an atomic operation
+//! would wait for the copy of the record before it. So a record that is always in use is read again once per turnover.
+
+use std::collections::VecDeque;
+
+use super::oid_map::OidMap;
+use super::transaction::u64_at;
+use crate::types::Oid;
+
+/// The default of `limits.record_cache_bytes_max`.
+pub const RECORD_CACHE_BYTES: usize = 32 << 20;
+/// Longer records are not kept: each would displace many others, and the system call is a small part of their cost.
+const RECORD_BYTES_MAX: usize = 16 << 10;
+const BUFFER_BYTES_MAX: usize = 256 << 10;
+/// A small cache has shorter buffers, so that it does not lose most of its records at once.
+const BUFFERS_MIN: usize = 4;
+/// Each record follows its length, as 8 bytes, big-endian. It begins with its oid.
+const LEN_BYTES: usize = 8;
+
+/// Keeps nothing by default.
+#[derive(Default)]
+pub(super) struct RecordCache {
+    /// Where the record of an object begins, counted through all buffers that this cache has ever had.
+    places: OidMap,
+    /// Oldest first.
+    buffers: VecDeque<Vec<u8>>,
+    /// How many older buffers there were.
+    dropped: u64,
+    /// A power of two.
+    buffer_bytes: usize,
+    buffers_max: usize,
+}
+
+impl RecordCache {
+    /// An empty cache for at most `bytes_max` bytes of records. Its index needs some bytes more for each.
+    pub fn new(bytes_max: usize) -> RecordCache {
+        let buffer_bytes = 1 << (bytes_max / BUFFERS_MIN).clamp(1, BUFFER_BYTES_MAX).ilog2();
+        RecordCache {
+            buffer_bytes,
+            buffers_max: bytes_max / buffer_bytes,
+            ..RecordCache::default()
+        }
+    }
+
+    pub fn get(&self, oid: Oid) -> Option<&[u8]> {
+        let place = self.places.get(oid)?;
+        let buffer = &self.buffers[((place >> self.buffer_bytes.ilog2()) - self.dropped) as usize];
+        Some(record_at(buffer, place as usize & (self.buffer_bytes - 1)))
+    }
+
+    /// `record` begins with `oid`, like every record.
+    pub fn put(&mut self, oid: Oid, record: &[u8]) {
+        let bytes = LEN_BYTES + record.len();
+        if record.len() > RECORD_BYTES_MAX || bytes > self.buffer_bytes {
+            return;
+        }
+        if self.buffers.back().is_none_or(|newest| newest.len() + bytes > self.buffer_bytes) {
+            let empty = match self.buffers.len() < self.buffers_max {
+                true => Vec::with_capacity(self.buffer_bytes),
+                false => self.drop_oldest(),
+            };
+            self.buffers.push_back(empty);
+        }
+        let begins = self.begin_of(self.buffers.len() - 1);
+        let newest = self.buffers.back_mut().expect("made above");
+        newest.extend((record.len() as u64).to_be_bytes());
+        self.places.insert(oid, begins + newest.len() as u64);
+        newest.extend_from_slice(record);
+    }
+
+    pub fn remove(&mut self, oid: Oid) {
+        self.places.remove(oid);
+    }
+
+    pub fn clear(&mut self) {
+        (self.places, self.buffers) = Default::default();
+    }
+
+    fn begin_of(&self, nth_buffer: usize) -> u64 {
+        (self.dropped + nth_buffer as u64) * self.buffer_bytes as u64
+    }
+
+    /// Forgets the records of the oldest buffer, and returns it empty.
+    fn drop_oldest(&mut self) -> Vec<u8> {
+        let begins = self.begin_of(0);
+        let mut oldest = self.buffers.pop_front().expect("a full cache has buffers");
+        self.dropped += 1;
+        let mut at = LEN_BYTES;
+        while at < oldest.len() {
+            let record = record_at(&oldest, at);
+            let oid = Oid(u64_at(record, 0).expect("a record begins with its oid"));
+            // A later record of the object may be in another place.
+            if self.places.get(oid) == Some(begins + at as u64) {
+                self.places.remove(oid);
+            }
+            at += record.len() + LEN_BYTES;
+        }
+        oldest.clear();
+        oldest
+    }
+}
+
+fn record_at(buffer: &[u8], at: usize) -> &[u8] {
+    let len = u64_at(buffer, at - LEN_BYTES).expect("a record follows its length");
+    &buffer[at..at + len as usize]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn record(oid: u64, len: usize, filling: u8) -> Vec<u8> {
+        [&oid.to_be_bytes()[..], &vec![filling; len - 8]].concat()
+    }
+
+    fn kept(cache: &RecordCache, oids: std::ops::Range<u64>) -> Vec<u64> {
+        oids.filter(|oid| cache.get(Oid(*oid)).is_some()).collect()
+    }
+
+    #[test]
+    fn the_oldest_records_leave_when_their_memory_is_needed() {
+        // Two records fill a buffer exactly.
+        let mut cache = RecordCache::new(4 * 256);
+        (0..8).for_each(|oid| cache.put(Oid(oid), &record(oid, 120, 0)));
+        assert_eq!(kept(&cache, 0..9), [0, 1, 2, 3, 4, 5, 6, 7]);
+        cache.put(Oid(8), &record(8, 120, 0));
+        assert_eq!(kept(&cache, 0..9), [2, 3, 4, 5, 6, 7, 8]);
+    }
+
+    #[test]
+    fn a_hit_is_always_the_newest_record_and_memory_is_bounded() {
+        let (mut cache, mut newest) = (RecordCache::new(3000), BTreeMap::new());
+        let mut hits = 0;
+        for step in 0..20_000u64 {
+            let random = step.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
+            let oid = random % 40;
+            if step % 1000 == 999 {
+                cache.clear();
+                newest.clear();
+            } else if step % 3 == 0 {
+                cache.remove(Oid(oid));
+                newest.remove(&oid);
+            } else {
+                let record = record(oid, 12 + (random >> 8) as usize % 200, step as u8);
+                cache.put(Oid(oid), &record);
+                assert_eq!(cache.get(Oid(oid)), Some(&record[..]));
+                newest.insert(oid, record);
+            }
+            for oid in kept(&cache, 0..40) {
+                assert_eq!(cache.get(Oid(oid)), newest.get(&oid).map(Vec::as_slice));
+                hits += 1;
+            }
+            assert!(cache.buffers.iter().map(Vec::capacity).sum::<usize>() <= 3000);
+        }
+        assert!(hits > 100_000, "{hits}");
+    }
+
+    #[test]
+    fn long_records_displace_nothing() {
+        for (bytes_max, long) in [(1000, 200), (1 << 20, RECORD_BYTES_MAX + 1)] {
+            let mut cache = RecordCache::new(bytes_max);
+            cache.put(Oid(1), &record(1, 12, 0));
+            cache.put(Oid(2), &record(2, long, 0));
+            assert_eq!(kept(&cache, 0..3), [1]);
+        }
+    }
+
+    #[test]
+    fn without_memory_nothing_is_kept() {
+        for mut cache in [RecordCache::default(), RecordCache::new(0), RecordCache::new(3)] {
+            cache.put(Oid(1), &record(1, 12, 0));
+            assert_eq!(cache.get(Oid(1)), None);
+        }
+    }
+}
