@@ -140,6 +140,9 @@ pub const LOAD_AGAIN_MS: u64 = 20;
 
 // ---- replication ----
 
+/// A committed position for which no client of a slave waits goes along with the next append, if one follows within this time.
+/// Waking a slave for it would delay the next commit.
+pub const ANNOUNCE_US: u64 = 5000;
 /// A question for the common point of two files is repeated after this long, then after twice as long each time.
 pub const PROBE_RETRY_MS: u64 = 100;
 /// A new connection repeats that question if it is older than this.

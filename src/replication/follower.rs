@@ -8,6 +8,9 @@
 //! A long transaction is sent in pieces (`transfer`). Appends are numbered, and every reply names the newest append
 //! that the slave had processed. Messages on a connection keep their order. So a reply to number n covers everything up
 //! to n and nothing after it: what was sent after n is still on its way and is not sent again.
+//!
+//! Every append announces the committed position. An append without transactions is sent for that at once if the slave's
+//! clients wait for it, and otherwise only if no other append follows within `ANNOUNCE_US`.
 
 use std::collections::VecDeque;
 
@@ -15,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::transfer::{Moved, Pacing};
 use super::window::Window;
-use crate::delays::{PROBE_PAUSE_MS, PROBE_RETRY_MS, STALL_MS, STALL_MS_MAX};
+use crate::delays::{ANNOUNCE_US, PROBE_PAUSE_MS, PROBE_RETRY_MS, STALL_MS, STALL_MS_MAX};
 use crate::types::{Now, Seq, Tip};
 
 /// Limit for the transactions in the first probe, in bytes. Each new connection causes another first probe, so it never
@@ -111,6 +114,8 @@ pub struct Follower {
     /// Number of the newest append.
     number: u64,
     commit_sent: Seq,
+    /// When a greater committed position that nobody waits for is announced, in microseconds of the monotonic clock.
+    announce_us: Option<u64>,
     progress: Now,
     moved: Moved,
 }
@@ -129,6 +134,7 @@ impl Follower {
             window: Window::new(pacing, now),
             number: 0,
             commit_sent: Seq(0),
+            announce_us: None,
             progress: now,
             moved: Moved::default(),
         }
@@ -155,10 +161,12 @@ impl Follower {
     }
 
     /// What to send now, if anything. The master's file ends at `tip`, and `end_of` returns the end of a transaction.
+    /// The slave's clients may be waiting for the transactions up to `awaited` to be committed.
     pub fn plan(
         &mut self,
         tip: Tip,
         committed: Seq,
+        awaited: Seq,
         end_of: impl FnOnce(Seq) -> Option<u64>,
         now: Now,
     ) -> Option<Plan> {
@@ -195,11 +203,19 @@ impl Follower {
                     true => self.next_part(room, end_of(self.sent.seq.next())?),
                     false => Brings::Nothing,
                 };
-                let news = committed > self.commit_sent;
-                let want_reply = false;
-                (behind || news).then_some(Plan { prev, number, brings, want_reply })
+                let is_due = behind || self.announces(committed, awaited, now);
+                is_due.then_some(Plan { prev, number, brings, want_reply: false })
             }
         }
+    }
+
+    /// Whether the committed position needs an append of its own now.
+    fn announces(&mut self, committed: Seq, awaited: Seq, now: Now) -> bool {
+        if !self.has_update(committed) {
+            return false;
+        }
+        let due_us = *self.announce_us.get_or_insert(now.mono_us + ANNOUNCE_US);
+        self.commit_sent < awaited || now.mono_us >= due_us
     }
 
     /// Whether the slave has not been told yet that this much is committed.
@@ -223,7 +239,7 @@ impl Follower {
     /// The caller has sent an append without a piece that ends at `upto`.
     pub fn sent(&mut self, upto: Tip, bytes: u64, committed: Seq, now: Now) {
         self.number += 1;
-        self.commit_sent = self.commit_sent.max(committed);
+        (self.commit_sent, self.announce_us) = (self.commit_sent.max(committed), None);
         match &mut self.state {
             State::Probing { asked, .. } => {
                 let tries = asked.map_or(0, |(_, tries)| tries + 1);
@@ -243,7 +259,7 @@ impl Follower {
             return self.sent(self.sent, 0, committed, now);
         }
         self.number += 1;
-        self.commit_sent = self.commit_sent.max(committed);
+        (self.commit_sent, self.announce_us) = (self.commit_sent.max(committed), None);
         let upto = offset + bytes;
         let is_last = self.sent.offset + upto == end.offset;
         self.is_on_its_way(end.seq, bytes.max(1), !is_last, now);
@@ -406,8 +422,11 @@ impl Follower {
             State::Probing { asked, .. } => {
                 Some(asked.map_or(0, |(at, tries)| at.mono_us + (PROBE_RETRY_MS << tries) * 1000))
             }
-            State::Streaming if self.in_flight.is_empty() => None,
-            State::Streaming => Some(self.progress.mono_us + self.patience_ms() * 1000),
+            State::Streaming => {
+                let stalls_us = self.progress.mono_us + self.patience_ms() * 1000;
+                let stalls_us = (!self.in_flight.is_empty()).then_some(stalls_us);
+                stalls_us.into_iter().chain(self.announce_us).min()
+            }
         }
     }
 }

@@ -26,7 +26,7 @@ fn follower() -> Follower {
 
 fn plan(slave: &mut Follower, tip: Tip, committed: u64, ms: u64) -> Option<Plan> {
     let end_of = |seq: Seq| Some(if seq == tip.seq { tip.offset } else { seq.0 * 100 });
-    slave.plan(tip, Seq(committed), end_of, at(ms))
+    slave.plan(tip, Seq(committed), Seq(committed), end_of, at(ms))
 }
 
 fn said(durable: u64, written: u64, number: u64) -> AppendAck {
@@ -193,7 +193,7 @@ fn the_last_piece_is_followed_by_what_comes_next() {
     assert_eq!(pieces(&mut slave, long_tip(6), 1), [(LONG, 0)], "it is told to take it");
     let seventh = Tip { offset: long_tip(6).offset + 100, ..tip(7) };
     let end_of = |_| Some(seventh.offset);
-    let next = slave.plan(seventh, Seq(5), end_of, at(1)).unwrap();
+    let next = slave.plan(seventh, Seq(5), Seq(5), end_of, at(1)).unwrap();
     assert_eq!((next.prev, whole_bytes(&next)), (long_tip(6), 999));
     slave.sent(seventh, 100, Seq(5), at(1));
     let written = AppendAck { durable: tip(5), written: long_tip(6), number: 2, incoming: 0 };
@@ -202,4 +202,34 @@ fn the_last_piece_is_followed_by_what_comes_next() {
     let all = AppendAck { durable: seventh, written: seventh, number: 3, incoming: 0 };
     slave.matched(all, at(3));
     assert_eq!((slave.acked(), slave.in_flight_bytes), (seventh, 0));
+}
+
+/// A slave that has everything up to 6, and was told that 5 is committed.
+fn not_told_of_six() -> Follower {
+    let mut slave = streamed_to();
+    slave.sent(tip(6), 100, Seq(5), at(0));
+    slave.matched(said(6, 6, 2), at(0));
+    slave
+}
+
+#[test]
+fn a_commit_for_which_a_client_waits_is_announced_at_once() {
+    let plan = not_told_of_six().plan(tip(6), Seq(6), Seq(6), |_| None, at(1));
+    assert_eq!(plan.map(|it| it.brings), Some(Brings::Nothing));
+}
+
+#[test]
+fn other_commits_are_announced_with_the_next_append_or_after_a_delay() {
+    let plan = |slave: &mut Follower, tip, now| slave.plan(tip, Seq(6), Seq(5), |_| Some(700), now);
+    let mut slave = not_told_of_six();
+    assert_eq!(plan(&mut slave, tip(6), at(1)), None);
+    let due = at(1 + ANNOUNCE_US / 1000);
+    assert_eq!(slave.deadline_us(), Some(due.mono_us));
+    assert_eq!(plan(&mut slave, tip(6), due).map(|it| it.brings), Some(Brings::Nothing));
+    slave.sent(tip(6), 0, Seq(6), due);
+    assert_eq!(slave.deadline_us(), None);
+
+    let mut slave = not_told_of_six();
+    assert_eq!(plan(&mut slave, tip(6), at(1)), None);
+    assert!(whole_bytes(&plan(&mut slave, tip(7), at(2)).unwrap()) > 0);
 }

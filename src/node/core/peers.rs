@@ -12,7 +12,7 @@ use crate::plausible::{OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{Member, PeerMessage};
 use crate::proto::replication::Register;
-use crate::types::{Epoch, NodeId, Now};
+use crate::types::{Epoch, NodeId, Now, Seq};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Peers {
@@ -33,6 +33,8 @@ pub(super) struct Peers {
     pub(super) twins: BTreeMap<NodeId, String>,
     /// Newer members of which other nodes have told.
     pub(super) hinted: BTreeMap<NodeId, Member>,
+    /// For each node that this one has answered as master: the newest transaction for which the answered clients may wait.
+    pub(super) awaited: BTreeMap<NodeId, Seq>,
     /// The shell has been told whom to connect to.
     pub(super) connected: bool,
     /// When this process began.
@@ -73,6 +75,7 @@ impl Peers {
             moved: BTreeMap::new(),
             twins: BTreeMap::new(),
             hinted: BTreeMap::new(),
+            awaited: BTreeMap::new(),
             connected: false,
             begun: now,
         }

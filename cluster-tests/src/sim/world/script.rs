@@ -14,6 +14,7 @@ mod stopped;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use packmaster::delays::ANNOUNCE_US;
 use packmaster::node::core::FIRST;
 use packmaster::node::prepare;
 use packmaster::proto::admin::admin_request::Verb;
@@ -309,7 +310,13 @@ impl World {
             Step::Apart => self.move_apart(),
             Step::Unlink => self.unlink(),
             Step::LinkAgain => self.link_again(),
-            Step::Hold(what) => self.hold_back(what),
+            Step::Hold(what) => {
+                if what == Held::Appends {
+                    // The slaves must know what is committed, or their clients could not even begin.
+                    self.wait_for(2 * ANNOUNCE_US, |_| false);
+                }
+                self.hold_back(what);
+            }
             Step::SomeHeld => self.wait_for_held(),
             Step::Release => self.release(),
             Step::Drop => self.drop_held(),

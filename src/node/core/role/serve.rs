@@ -77,6 +77,10 @@ impl Asker {
 pub(super) fn send_answer(to: Asker, answer: Answer, cx: &mut Context) {
     let Asker { node, boot, id, .. } = to;
     let epoch = cx.voter.promised;
+    // After a sync or a conflict, a session may also wait for a transaction that is not committed yet.
+    let seq = if let Answer::Committed(seq) = answer { seq } else { cx.file.shelf.tip().seq };
+    let awaited = cx.peers.awaited.entry(node).or_default();
+    *awaited = seq.max(*awaited);
     cx.reply(node, Reply { epoch, boot, id, answer });
 }
 

@@ -38,7 +38,9 @@ impl Role {
         let (tip, committed, now) = (cx.file.shelf.tip(), cx.file.committed, cx.now);
         let Role::Master(master) = self else { return None };
         let shelf = &cx.file.shelf;
-        master.followers.get_mut(&id)?.plan(tip, committed, |seq| shelf.end_of(seq), now)
+        // A slave sends its clients' commits again when it has applied the epoch start.
+        let awaited = cx.peers.awaited.get(&id).copied().max(master.start).unwrap_or_default();
+        master.followers.get_mut(&id)?.plan(tip, committed, awaited, |seq| shelf.end_of(seq), now)
     }
 
     /// Whether the slave must learn of a new committed position. This is sent even if transactions cannot be.
