@@ -189,11 +189,12 @@ impl CommitChecker {
 
     /// The objects that the chain stores after `seq`. None if nothing follows, or if it is too old or too much.
     pub fn changed_after(&self, seq: Seq) -> Option<RoaringTreemap> {
-        if seq >= self.last || seq < self.changes_after {
+        let is_too_much = self.last.0.saturating_sub(seq.0) > AHEAD_OIDS_MAX as u64;
+        if seq >= self.last || seq < self.changes_after || is_too_much {
             return None;
         }
         tape::read(|| {
-            let from = self.changes.partition_point(|(at, _)| *at <= seq);
+            let from = self.first_after(seq);
             let mut oids = RoaringTreemap::new();
             let mut left = AHEAD_OIDS_MAX;
             for (_, changed) in self.changes.range(from..) {
@@ -202,6 +203,12 @@ impl CommitChecker {
             }
             Some(oids)
         })
+    }
+
+    /// The index of the first change after `seq`. The search begins at the end, which is in the processor's cache, and takes
+    /// no longer than reading these changes.
+    fn first_after(&self, seq: Seq) -> usize {
+        self.changes.iter().rposition(|(at, _)| *at <= seq).map_or(0, |nth| nth + 1)
     }
 
     /// The commit id and the objects of a transaction. None if it is not remembered.
@@ -319,7 +326,7 @@ impl CommitChecker {
             let why = format!("based on {base}, changes are remembered after {after}");
             return Some(conflict(&why, Seq(0)));
         }
-        let from = self.changes.partition_point(|(seq, _)| *seq <= base);
+        let from = self.first_after(base);
         let from =
             if mutants::broken(Mutant::ChangesNotChecked) { self.changes.len() } else { from };
         let read = request.touched.filter(|_| !mutants::broken(Mutant::ReadsNotChecked));
