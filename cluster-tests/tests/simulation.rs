@@ -79,7 +79,8 @@ const WITNESS_SEEDS: u64 = 40;
 const LOSS_SEEDS: u64 = 25;
 
 /// Rare branches of the nodes, each of which must be reached in some seed.
-const SOMETIMES: [&str; 108] = [
+const SOMETIMES: [&str; 109] = [
+    "input that shares its poll with the next one",
     "torn tail cut",
     "orphan made",
     "common point found",

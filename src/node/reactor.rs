@@ -18,7 +18,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 
 use super::core::io::Input;
 
-/// Greatest number of inputs in one round.
+/// A round takes no further inputs when it has this many.
 const ROUND_MAX: usize = 256;
 /// Bytes that are read from one socket before it is the next one's turn.
 const READ_BYTES: usize = 128 << 10;
@@ -51,6 +51,7 @@ pub struct SourceId(u64);
 
 enum Queued {
     Input(Input),
+    Inputs(Vec<Input>),
     Attach(SourceId, Box<dyn Source>),
     Detach(SourceId),
     Resume(SourceId),
@@ -88,6 +89,11 @@ impl InputSender {
 
     pub fn put(&self, input: Input) {
         self.send(Queued::Input(input));
+    }
+
+    /// The core gets these inputs in the same round.
+    pub fn put_all(&self, inputs: impl Iterator<Item = Input>) {
+        self.send(Queued::Inputs(inputs.collect()));
     }
 
     /// Starts to read a source, after all inputs that were sent before.
@@ -267,6 +273,7 @@ impl Reactor {
         while out.len() < ROUND_MAX {
             match self.queued.try_recv() {
                 Ok(Queued::Input(input)) => out.push(input),
+                Ok(Queued::Inputs(inputs)) => out.extend(inputs),
                 Ok(Queued::Attach(id, source)) => self.attach(id, source),
                 Ok(Queued::Detach(id)) => self.detach(id),
                 Ok(Queued::Resume(id)) => {

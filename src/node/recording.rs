@@ -14,7 +14,7 @@ use bytes::Bytes;
 use slog::{Drain, Level, Logger, crit, info, o, warn};
 
 use super::agreed::timing;
-use super::core::{Action, Core, Input};
+use super::core::{Action, Core, Input, Poll};
 use super::run_loop::Machine;
 use super::server::STOP_WITHIN;
 use crate::admin::{data_reply, done_reply, refusal};
@@ -158,10 +158,11 @@ impl RecordedCore {
     }
 
     /// Returns false if the core has panicked.
-    fn try_step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) -> bool {
+    fn try_step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) -> bool {
         IN_STEP.set(true);
-        let ran =
-            catch_unwind(AssertUnwindSafe(|| self.recorder.step(&mut self.core, now, input, out)));
+        let ran = catch_unwind(AssertUnwindSafe(|| {
+            self.recorder.step(&mut self.core, now, input, poll, out)
+        }));
         IN_STEP.set(false);
         if ran.is_err() {
             self.save("panic", STOP_WITHIN / 4);
@@ -174,13 +175,13 @@ impl RecordedCore {
 }
 
 impl Machine for RecordedCore {
-    fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
+    fn step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) {
         if let Input::Admin { request, message } = &input
             && let Some(reply) = self.answer(message, now)
         {
             return out.push(Action::AdminReply { request: *request, reply });
         }
-        if !self.try_step(now, input, out) {
+        if !self.try_step(now, input, poll, out) {
             abort();
         }
     }
@@ -235,10 +236,11 @@ mod tests {
         let (process, clock) = (Process::default(), Clock::start());
         let begun = begin(&config, &process, (Forming::Never, [1; 16]), None, clock, &log).unwrap();
         let mut core = RecordedCore::new(begun.core, &config, &process, log.clone());
-        assert!(core.try_step(clock.now(), Input::Tick, &mut Vec::new()));
+        assert!(core.try_step(clock.now(), Input::Tick, Poll::Now, &mut Vec::new()));
         assert!(!core.try_step(
             clock.now(),
             Input::RaftDone { number: 77, result: Ok(()) },
+            Poll::Now,
             &mut Vec::new()
         ));
         let file = recorder::file(&core.recording("test"));
@@ -265,7 +267,7 @@ mod tests {
             let now = Now { mono_us: start.mono_us + ms * 1000, ..start };
             let input =
                 Input::ClientData { conn: crate::types::ConnId(1), bytes: vec![0; 100_000].into() };
-            recorder.step(&mut begun.core, now, input, &mut Vec::new());
+            recorder.step(&mut begun.core, now, input, Poll::Now, &mut Vec::new());
             recorder.prepare();
         }
         let file = recorder::file(&recorder.recording(&Head::default()));

@@ -1,14 +1,15 @@
 //! The core's thread: collects inputs, runs the steps of the core, and passes on the actions.
 //!
-//! All waiting inputs are processed before any action is passed on. So things that belong together travel together, for
-//! example appends that arrived during the last sync. The loop blocks only while it waits for the next input.
+//! All waiting inputs are one *round*, and are processed before any action is passed on. So things that belong together
+//! travel together, for example appends that arrived during the last sync. The loop blocks only while it waits for the
+//! next input.
 
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use slog::{Logger, debug, warn};
 
-use super::core::io::{Action, Input};
+use super::core::io::{Action, Input, Poll};
 use super::reactor::Reactor;
 use crate::proto::control::peer_message::Kind;
 use crate::telemetry::observer::Observer;
@@ -26,7 +27,7 @@ const SLOW_STEP: Duration = Duration::from_millis(100);
 
 /// What the loop drives: the core, or a substitute in tests.
 pub trait Machine {
-    fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>);
+    fn step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>);
     /// When to run the step for `Tick`, in the time of `Now::mono_us`; `u64::MAX`: never.
     fn deadline(&self) -> u64;
     /// All actions have been passed on, so work that is done now delays none of them.
@@ -67,11 +68,18 @@ impl Clock {
 
     pub fn now(&self) -> Now {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Now {
-            // Never 0, which a machine may use for "not yet".
-            mono_us: 1 + self.start.elapsed().as_micros() as u64,
-            wall_us: wall.as_micros() as u64,
-        }
+        Now { mono_us: self.mono_us(), wall_us: wall.as_micros() as u64 }
+    }
+
+    /// The time a moment after `before`, from one read of a clock instead of two.
+    fn after(&self, before: Now) -> Now {
+        let mono_us = self.mono_us();
+        Now { mono_us, wall_us: before.wall_us + (mono_us - before.mono_us) }
+    }
+
+    /// Never 0, which a machine may use for "not yet".
+    fn mono_us(&self) -> u64 {
+        1 + self.start.elapsed().as_micros() as u64
     }
 }
 
@@ -88,20 +96,32 @@ pub fn run<M: Machine, E>(
     let (mut inputs, mut out) = (Vec::new(), Vec::new());
     loop {
         let deadline = machine.deadline();
-        let wait = Duration::from_micros(deadline.saturating_sub(clock.now().mono_us));
+        let wait = Duration::from_micros(deadline.saturating_sub(clock.mono_us()));
         if !reactor.poll_inputs(wait, &mut inputs) {
             return None;
         }
-        let overdue = Duration::from_micros(clock.now().mono_us.saturating_sub(deadline));
-        if overdue > AWAY {
+        let mut now = clock.now();
+        if Duration::from_micros(now.mono_us.saturating_sub(deadline)) > AWAY {
             std::thread::sleep(CATCH_UP);
             reactor.poll_inputs(Duration::ZERO, &mut inputs);
+            now = clock.now();
         }
-        for input in inputs.drain(..) {
-            step(machine, clock, input, &mut out, observer, log);
+        // Each step begins when the one before has ended.
+        let mut step = |machine: &mut M, now, input: Input, poll| {
+            let kind = kind(&input);
+            machine.step(now, input, poll, &mut out);
+            let ended = clock.after(now);
+            observer.on_step(kind, now, ended);
+            log_if_long(machine, kind, Duration::from_micros(ended.mono_us - now.mono_us), log);
+            ended
+        };
+        let mut round = inputs.drain(..);
+        while let Some(input) = round.next() {
+            let poll = input.poll_before(round.as_slice().first());
+            now = step(machine, now, input, poll);
         }
-        if clock.now().mono_us >= machine.deadline() {
-            step(machine, clock, Input::Tick, &mut out, observer, log);
+        if now.mono_us >= machine.deadline() {
+            step(machine, now, Input::Tick, Poll::Now);
         }
         for action in out.drain(..) {
             if let ControlFlow::Break(end) = outlet.dispatch(action) {
@@ -114,20 +134,7 @@ pub fn run<M: Machine, E>(
     }
 }
 
-fn step<M: Machine>(
-    machine: &mut M,
-    clock: Clock,
-    input: Input,
-    out: &mut Vec<Action>,
-    observer: &mut Observer,
-    log: &Logger,
-) {
-    let now = clock.now();
-    let kind = kind(&input);
-    machine.step(now, input, out);
-    let ended = clock.now();
-    observer.on_step(kind, now, ended);
-    let took = Duration::from_micros(ended.mono_us.saturating_sub(now.mono_us));
+fn log_if_long(machine: &impl Machine, kind: &str, took: Duration, log: &Logger) {
     if took <= STEP_MAX {
         return;
     }
@@ -189,7 +196,7 @@ mod tests {
     }
 
     impl Machine for Notes {
-        fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
+        fn step(&mut self, now: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
             self.seen.push(kind(&input));
             match input {
                 Input::Tick => {

@@ -242,7 +242,9 @@ struct Outlets {
     clients: Replies,
     proxies: Outbox,
     gateway: AdminGateway,
-    disk: Worker<(u64, DiskTask)>,
+    disk: Worker<Vec<(u64, DiskTask)>>,
+    /// The tasks of this round. The disk's thread gets them together, so that they share a sync.
+    disk_tasks: Vec<(u64, DiskTask)>,
     raft: Worker<RaftWork>,
     readers: Readers,
     jobs: Jobs,
@@ -336,6 +338,7 @@ impl Outlets {
             proxies: Outbox::new(proxies),
             gateway,
             disk,
+            disk_tasks: Vec::new(),
             raft,
             readers,
             jobs,
@@ -387,7 +390,7 @@ impl Outlet<Exit> for Outlets {
             Action::LinkSend { link, message } => self.proxies.send(link, &message),
             Action::LinkClose { link, reason } => self.proxies.close(link, reason),
             Action::AdminReply { request, reply } => self.gateway.answer(request, reply),
-            Action::Disk { task, work } => self.disk.give((task, work)),
+            Action::Disk { task, work } => self.disk_tasks.push((task, work)),
             Action::RaftPersist { number, record } => {
                 self.raft.give(RaftWork::Append(number, record));
             }
@@ -407,6 +410,9 @@ impl Outlet<Exit> for Outlets {
     }
 
     fn flush(&mut self) {
+        if !self.disk_tasks.is_empty() {
+            self.disk.give(std::mem::take(&mut self.disk_tasks));
+        }
         self.links.flush();
         self.proxies.flush();
         self.clients.flush();

@@ -14,7 +14,7 @@ use slog::Logger;
 
 use super::admission::Admission;
 use super::book;
-use super::core::io::{Action, Input};
+use super::core::io::{Action, Input, Poll};
 use super::frame;
 use super::hello::Me;
 use super::limits::Limits;
@@ -52,7 +52,7 @@ struct Echo {
 }
 
 impl Machine for Echo {
-    fn step(&mut self, _: Now, input: Input, out: &mut Vec<Action>) {
+    fn step(&mut self, _: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
         let event = match input {
             Input::PeerUp { peer } => Event::Up(peer),
             Input::PeerDown { peer, refused } => Event::Down { peer, refused },

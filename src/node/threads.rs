@@ -77,25 +77,24 @@ pub fn disk(
     disk: Arc<dyn Disk>,
     to_core: InputSender,
     syncs: Arc<Syncs>,
-) -> io::Result<Worker<(u64, DiskTask)>> {
+) -> io::Result<Worker<Vec<(u64, DiskTask)>>> {
     let mut performer = Performer::default();
-    let work = move |tasks: Receiver<(u64, DiskTask)>| {
+    let work = move |tasks: Receiver<Vec<(u64, DiskTask)>>| {
         let mut several = false;
-        while let Ok(first) = tasks.recv() {
-            let mut batch: Vec<_> = std::iter::once(first).chain(tasks.try_iter()).collect();
+        while let Ok(mut batch) = tasks.recv() {
+            batch.extend(tasks.try_iter().flatten());
             several |= batch.len() > 1;
             let yields = if several { YIELDS } else { 0 };
             for _ in 0..yields {
                 std::thread::yield_now();
-                batch.extend(tasks.try_iter());
+                batch.extend(tasks.try_iter().flatten());
             }
             several = batch.len() > 1;
             syncs.begin();
             let done = performer.perform(&*disk, batch);
             syncs.end();
-            for (task, result) in done {
-                to_core.put(Input::DiskDone { task, result });
-            }
+            to_core
+                .put_all(done.into_iter().map(|(task, result)| Input::DiskDone { task, result }));
         }
         !performer.is_broken()
     };
@@ -271,7 +270,7 @@ fn run_job(
 mod tests {
     use super::*;
     use crate::disk::posix::PosixDisk;
-    use crate::node::core::io::Action;
+    use crate::node::core::io::{Action, Poll};
     use crate::node::run_loop::{Clock, Machine, run};
     use crate::pack::Mark;
     use crate::storage::{DiskError, DiskFile};
@@ -288,7 +287,7 @@ mod tests {
     }
 
     impl Machine for Collect {
-        fn step(&mut self, _: Now, input: Input, out: &mut Vec<Action>) {
+        fn step(&mut self, _: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
             match input {
                 Input::DiskDone { task, result } => self.done.push((task, result.is_ok())),
                 Input::RaftDone { number, result } => self.done.push((number, result.is_ok())),
@@ -322,7 +321,7 @@ mod tests {
         let file = posix.create("g").unwrap();
         for n in 0..100u64 {
             let bytes = Bytes::copy_from_slice(&n.to_be_bytes());
-            worker.give((n, DiskTask::Append { file: file.clone(), offset: 8 * n, bytes }));
+            worker.give(vec![(n, DiskTask::Append { file: file.clone(), offset: 8 * n, bytes })]);
         }
         let done = collect(&mut inputs, 100);
         assert!(done.iter().enumerate().all(|(n, done)| *done == (n as u64, true)), "{done:?}");
@@ -330,9 +329,9 @@ mod tests {
         file.read_at(0, &mut bytes).unwrap();
         assert_eq!(bytes[792..], 99u64.to_be_bytes());
 
-        worker.give((100, DiskTask::Create { name: "../x".into() }));
+        worker.give(vec![(100, DiskTask::Create { name: "../x".into() })]);
         assert_eq!(collect(&mut inputs, 1), [(100, false)]);
-        worker.give((101, DiskTask::Create { name: "fine".into() }));
+        worker.give(vec![(101, DiskTask::Create { name: "fine".into() })]);
         assert_eq!(collect(&mut inputs, 1), [(101, false)]);
         assert_eq!(worker.finish(Duration::from_secs(5)), Some(false));
         assert!(!posix.exists("fine").unwrap());
@@ -390,7 +389,7 @@ mod tests {
         let file = Arc::new(SlowFile { syncs: Default::default(), written: Default::default() });
         for n in 0..50 {
             let bytes = Bytes::from_static(b"x");
-            worker.give((n, DiskTask::Append { file: file.clone(), offset: n, bytes }));
+            worker.give(vec![(n, DiskTask::Append { file: file.clone(), offset: n, bytes })]);
         }
         assert!(collect(&mut inputs, 50).iter().all(|(_, fine)| *fine));
         assert_eq!(file.len().unwrap(), 50);

@@ -23,7 +23,7 @@ use crate::node::admission::Admission;
 use crate::node::bind::{self, Bound};
 use crate::node::certificate::CertificateWatch;
 use crate::node::clients::{Closing, DurusPort, Replies};
-use crate::node::core::io::{Action, Input, SMALL_COMMIT_BYTES_MAX};
+use crate::node::core::io::{Action, Input, Poll, SMALL_COMMIT_BYTES_MAX};
 use crate::node::durus_listener::{self, Rules};
 use crate::node::hello::HelloError;
 use crate::node::http_port::HttpPort;
@@ -70,7 +70,7 @@ pub enum ProxyError {
 }
 
 impl Machine for Proxy {
-    fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
+    fn step(&mut self, now: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
         Proxy::step(self, now, input, out);
     }
 

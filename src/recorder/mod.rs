@@ -8,7 +8,7 @@
 //!
 //! A recording is `MAGIC`, and then frames: first a [`Head`], then the segments. A frame is its length (4 bytes, big-endian) and its
 //! content. A segment contains frames: the number of its first step with the state, and then one for each step. That has the time, the
-//! input, the reads, and the checksum (4 bytes, big-endian; 0 if the step has panicked). Values are encoded by postcard, in the layout of
+//! input, when to poll, the reads, and the checksum (4 bytes, big-endian; 0 if the step has panicked). Values are encoded by postcard, in the layout of
 //! this build's types. The file ends with the CRC32C of all this (4 bytes, big-endian).
 
 mod describe;
@@ -25,7 +25,7 @@ pub use describe::task as describe_task;
 pub use disk::recorded;
 pub use replay::{Outcome, Recording, ReplayError, Replayed, Shown};
 
-use crate::node::core::{Action, Core, Input};
+use crate::node::core::{Action, Core, Input, Poll};
 use crate::tape::{self, Tape};
 use crate::types::Now;
 
@@ -80,8 +80,15 @@ impl Recorder {
         Recorder { bytes_max, ..Recorder::default() }
     }
 
-    /// Calls [`Core::step`].
-    pub fn step(&mut self, core: &mut Core, now: Now, input: Input, out: &mut Vec<Action>) {
+    /// Calls [`Core::step_in_round`].
+    pub fn step(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        input: Input,
+        poll: Poll,
+        out: &mut Vec<Action>,
+    ) {
         self.steps += 1;
         let is_due = self.open.as_ref().is_none_or(|it| it.bytes.len() >= self.bytes_max / 8);
         if is_due
@@ -91,12 +98,14 @@ impl Recorder {
         {
             self.begin_segment(core, now);
         }
-        let Some(mut open) = self.open.take() else { return core.step(now, input, out) };
+        let Some(mut open) = self.open.take() else {
+            return core.step_in_round(now, input, poll, out);
+        };
         self.step_at = Some(begin_frame(&mut open));
-        open.put(&(now, &input));
+        open.put(&(now, &input, poll));
         tape::record(open);
         let earlier = out.len();
-        core.step(now, input, out);
+        core.step_in_round(now, input, poll, out);
         let sum = describe::checksum(&out[earlier..], &mut self.scratch);
         self.end_step(sum);
         // A single large step, such as a large commit, is no flood: it leaves a short segment.

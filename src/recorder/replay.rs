@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes};
 use slog::Logger;
 
 use super::{Head, MAGIC, PANICKED, describe};
-use crate::node::core::{Core, Input};
+use crate::node::core::{Core, Input, Poll};
 use crate::tape::{self, Diverged};
 use crate::types::Now;
 
@@ -132,11 +132,11 @@ impl Recording {
 
 fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, Shown), ReplayError> {
     let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Damaged)?).get_u32();
-    let (now, input): (Now, Input) = tape::take(&mut bytes)?;
+    let (now, input, poll): (Now, Input, Poll) = tape::take(&mut bytes)?;
     let (told, is_routine, mut out) =
         (describe::input(&input), describe::is_routine(&input), Vec::new());
     tape::replay(bytes);
-    let ran = catch_unwind(AssertUnwindSafe(|| core.step(now, input, &mut out)));
+    let ran = catch_unwind(AssertUnwindSafe(|| core.step_in_round(now, input, poll, &mut out)));
     let has_read_all = tape::end_replay();
     let outcome = match ran {
         Err(panic) if !panic.is::<Diverged>() => {

@@ -10,6 +10,8 @@ use crate::proto::admin::{AdminReply, AdminRequest};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{CertificateReport, Lane, Member, OddityKind, PeerMessage, RaftRecord};
 use crate::proto::proxy::{LinkMessage, link_message};
+use crate::proto::replication::ClientReply;
+use crate::proto::replication::client_reply::Answer;
 use crate::proto::replication::client_request::Ask;
 use crate::shelf::{Prefetch, Prefetched};
 use crate::storage::DiskError;
@@ -303,6 +305,45 @@ pub enum Action {
     },
 }
 
+/// When the core lets its machines continue after an input.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Poll {
+    /// At the end of this step.
+    Now,
+    /// At the end of a later step of the same round. So the commits of a round share one append for each slave, and its
+    /// finished writes share one acknowledgement.
+    Later,
+}
+
+impl Input {
+    /// When to poll, if `next` is the following input of this round. Only the traffic of loads and commits shares a poll.
+    /// Every other input finds the machines up to date, and has its effects at once.
+    pub fn poll_before(&self, next: Option<&Input>) -> Poll {
+        match self.is_traffic() && next.is_some_and(Input::is_traffic) {
+            true => Poll::Later,
+            false => Poll::Now,
+        }
+    }
+
+    fn is_traffic(&self) -> bool {
+        match self {
+            Input::ClientData { .. } | Input::DiskDone { result: Ok(_), .. } => true,
+            Input::Peer { message, .. } => matches!(
+                message.kind,
+                Some(
+                    Kind::Append(_)
+                        | Kind::AppendReply(_)
+                        | Kind::ClientRequest(_)
+                        | Kind::ClientReply(_)
+                        | Kind::Confirm(_)
+                        | Kind::ConfirmReply(_)
+                )
+            ),
+            _ => false,
+        }
+    }
+}
+
 impl Action {
     /// Gives the session's action back unless it is for the client's socket.
     pub(crate) fn for_client(action: SessionAction) -> Result<Action, SessionAction> {
@@ -341,12 +382,16 @@ pub const SMALL_COMMIT_BYTES_MAX: u64 = 64 << 10;
 ///   second copy of the commit can arrive during the session's next commit reservation, and end that; nothing depends
 ///   on a reservation (`durus::Reservations`).
 /// * The question what became of a large commit (`again`) must not overtake the commit, so both use the same lane.
-/// * An answer can arrive before the appends that it refers to. Sessions wait until these are applied.
+/// * An answer can arrive before the appends that it refers to. Sessions wait until these are applied. The answer that
+///   a commit is stored always needs an append with the new committed position, so both leave in one write.
 ///
 /// `small_max` is [`SMALL_COMMIT_BYTES_MAX`], except in the simulator.
 pub fn lane(message: &PeerMessage, small_max: u64) -> Lane {
     match &message.kind {
         Some(Kind::Append(_) | Kind::CommonPoint(_)) => Lane::Live,
+        Some(Kind::ClientReply(ClientReply { answer: Some(Answer::CommittedSeq(_)), .. })) => {
+            Lane::Live
+        }
         Some(Kind::ClientRequest(request)) => match &request.ask {
             Some(Ask::Commit(commit))
                 if commit.again || request.encoded_len() as u64 > small_max =>

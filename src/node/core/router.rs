@@ -24,7 +24,7 @@ use super::role::Role;
 use super::scrub::Scrub;
 use super::status::{admin, beats, copies};
 use super::timers;
-use super::{Action, Input};
+use super::{Action, Input, Poll};
 use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::core::role::serve;
@@ -44,7 +44,7 @@ use crate::types::{Epoch, Generation, LinkId, NodeId, Now, Tip};
 use crate::work::{self, Work};
 
 /// How often every machine is asked in a step. What is possible after that is done in the next step, so that each one ends.
-const ROUNDS_MAX: usize = 8;
+const PASSES_MAX: usize = 8;
 
 /// One node. See the module `core`.
 #[derive(Serialize, Deserialize)]
@@ -79,6 +79,11 @@ impl Core {
 
     /// Handles one input. Time must never go back between calls.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
+        self.step_in_round(now, input, Poll::Now, out);
+    }
+
+    /// The same for one of several inputs that have arrived together. [`Input::poll_before`] gives `poll`.
+    pub fn step_in_round(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) {
         self.work = Work::default();
         if self.cx.is_exited() {
             return;
@@ -129,7 +134,10 @@ impl Core {
             Input::Stop => cx.on_stop(),
         }
         self.on_events();
-        self.poll();
+        match poll {
+            Poll::Now => self.poll(),
+            Poll::Later => self.goes_on = true,
+        }
         self.cx.file.shelf.keep_reads(false);
         if let Some(end) = self.cx.ends() {
             if self.cx.stopped().is_some() {
@@ -178,7 +186,8 @@ impl Core {
     /// Lets every machine continue that can: first the state, then data, then clients, and at the end the messages to
     /// other nodes.
     fn poll(&mut self) {
-        const POLLS: [fn(&mut Core); 20] = [
+        const POLLS: [fn(&mut Core); 21] = [
+            |core| core.cx.poll_durable(),
             Core::poll_raft,
             |core| core.cx.poll_amnesia_check(),
             |core| core.cx.poll_new_disk(),
@@ -205,8 +214,8 @@ impl Core {
             |core| core.role.give_up_tail(&mut core.cx),
             |core| core.mending.poll_mend(&mut core.cx),
         ];
-        // Each round can make the next one possible.
-        self.goes_on = (0..ROUNDS_MAX).all(|_| {
+        // Each pass can make the next one possible.
+        self.goes_on = (0..PASSES_MAX).all(|_| {
             for poll in POLLS {
                 poll(self);
                 self.on_events();

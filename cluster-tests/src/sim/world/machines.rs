@@ -5,7 +5,7 @@
 //! there are no faults. The large commit must take about the time that its bytes take. The small ones must not wait
 //! long, and there must be no election.
 
-use packmaster::node::core::{Action, Input};
+use packmaster::node::core::{Action, Input, Poll};
 use packmaster::proto::control::Lane;
 use packmaster::types::Now;
 
@@ -65,9 +65,16 @@ impl Round {
         Round { timed, took_us: 0, inputs: 0, longest_us: 0 }
     }
 
-    pub fn step(&mut self, process: &mut Process, now: Now, input: Input, out: &mut Vec<Action>) {
+    pub fn step(
+        &mut self,
+        process: &mut Process,
+        now: Now,
+        input: Input,
+        poll: Poll,
+        out: &mut Vec<Action>,
+    ) {
         let Process { recorder, core, .. } = process;
-        recorder.step(core, now, input, out);
+        recorder.step(core, now, input, poll, out);
         if !self.timed {
             return;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use packmaster::node::core::{Action, Input};
+use packmaster::node::core::{Action, Input, Poll};
 use packmaster::pack::Pace;
 use packmaster::proto::admin::admin_request::Verb;
 use packmaster::proto::admin::{self, Outcome};
@@ -12,6 +12,9 @@ use super::machines::Round;
 use super::proxies::Way;
 use super::words::describe;
 use super::{Event, World};
+
+/// Of 1,000 inputs, this many are the last ones of their round although more wait.
+const ROUND_ENDS_PERMILLE: u64 = 200;
 
 impl World {
     /// Records which durability the nodes use, since that determines what an acknowledgement means.
@@ -59,13 +62,24 @@ impl World {
         process.wake_at = None;
         let started_us = process.started_us;
         let deadline = process.core.deadline();
-        let mut out = Vec::new();
+        let (mut out, mut shared_polls) = (Vec::new(), 0);
         while let Some(input) = process.inbox.pop_front() {
             if let Input::Admin { message, .. } = &input {
                 self.askers.taken(message.id, process.core.seen(message));
             }
             let at = clocks.at(now + round.took_us, started_us);
-            round.step(process, at, input, &mut out);
+            // A real round may end after any input, since it takes only what has arrived.
+            let next = process.inbox.front().filter(|_| !self.rng.chance(ROUND_ENDS_PERMILLE));
+            let poll = input.poll_before(next);
+            shared_polls += u64::from(poll == Poll::Later);
+            round.step(process, at, input, poll, &mut out);
+        }
+        if shared_polls > 0 {
+            World::add(
+                &mut self.sometimes,
+                "input that shares its poll with the next one",
+                shared_polls,
+            );
         }
         if out.len() > 10_000 {
             let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
@@ -93,7 +107,7 @@ impl World {
         }
         let at = clocks.at(now + round.took_us, started_us);
         if at.mono_us >= process.core.deadline() {
-            round.step(process, at, Input::Tick, &mut out);
+            round.step(process, at, Input::Tick, Poll::Now, &mut out);
         }
         process.round_us = if round.is_felt() { round.took_us } else { 0 };
         if round.is_felt() {

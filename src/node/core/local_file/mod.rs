@@ -34,6 +34,8 @@ pub struct LocalFile {
     pub shelf: Shelf,
     /// How far the disk has confirmed the current file.
     pub durable: Tip,
+    /// The machines have not been told of `durable` yet.
+    durable_is_new: bool,
     /// How far the current file is known to be committed, because a chain has matched.
     pub committed: Seq,
     /// Epoch of the newest epoch start that is committed and applied here.
@@ -72,6 +74,7 @@ impl LocalFile {
         let tip = shelf.tip();
         LocalFile {
             durable: tip,
+            durable_is_new: false,
             committed: shelf.cut(),
             applied_epoch: Epoch(0),
             verified: verified_wall_us.map_or_else(Default::default, |at| (tip.seq, at)),

@@ -203,7 +203,14 @@ impl Context {
         self.file.shelf.written_to(tip.offset);
         self.file.durable = tip;
         milestones::reach(Milestone::Durable(tip.seq));
-        self.tell(Event::Durable);
+        self.file.durable_is_new = true;
+    }
+
+    /// Tells the machines once about all appends that the disk has finished in this round.
+    pub fn poll_durable(&mut self) {
+        if std::mem::take(&mut self.file.durable_is_new) {
+            self.tell(Event::Durable);
+        }
     }
 
     pub fn remove(&mut self, names: Vec<String>) {
