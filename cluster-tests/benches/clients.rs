@@ -1,104 +1,93 @@
-//! Loads and commits of Durus clients, compared with stock Durus: `cargo bench --workspace --bench clients [-- SECONDS
-//! [RUNS]]`.
+//! Loads and commits of Durus clients, beside what is possible on this machine: `cargo bench --workspace --bench clients
+//! [-- SECONDS [RUNS [OLD]]]`. OLD is the binary of another build; `ROWS=bulk` runs only the rows with that word.
 //!
-//! `packmaster bench` drives a stock `durus -s` 4.3 and a cluster of three nodes on this machine in turns, so that
-//! other work on the machine affects both. The cluster syncs each commit (fdatasync) on a majority of the nodes before
-//! it answers. Stock Durus never syncs.
+//! `packmaster bench` drives all servers in turns, so that other work on the machine affects all of them:
 //!
-//! Two kinds of minimal servers take turns too. No-op servers (`floor`), three of them and one alone, show what a
-//! request costs in any case. Three replication-only servers (`floor::replicated`) show what it costs to sync a commit
-//! on a majority.
+//! * a cluster of three nodes, and one of the build OLD. They sync each commit (fdatasync) on a majority of the nodes.
+//! * the *ceiling*, minimal servers. For loads these are three no-op servers (`floor`). For commits they are three
+//!   replication-only servers (`floor::replicated`), which answer loads from memory.
+//! * a stock `durus -s` 4.3, which never syncs.
 //!
-//! Further rows: the processor time of each node while clients load from the slaves; and for a file of a million
-//! objects, the time until a node serves it, and its memory. The last line of the output has all figures as JSON.
+//! Ratios are medians of the ratios of each run. The last line of the output has all figures as JSON.
 
 mod floor;
 
-use std::fs::{self, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::Write;
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use cluster_tests::client::{Client, Loaded};
+use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::driver::drive;
 use cluster_tests::journal::median;
 use cluster_tests::ports::Ports;
-use cluster_tests::{bigfile, binary, stock};
+use cluster_tests::stock;
+use cluster_tests::usage::Usage;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
-const SECONDS: u64 = 4;
-const RUNS: u64 = 3;
-const OBJECTS: u64 = 1_000_000;
-/// Mean length of the text in an object, in bytes.
-const TEXT: usize = 190;
-const MIB: f64 = (1 << 20) as f64;
+const SECONDS: u64 = 2;
+const RUNS: usize = 5;
+/// The row of many clients has this many connections, and this many of them are busy.
+const CONNECTED: u32 = 5000;
+const BUSY: u32 = 100;
+const REQUESTS: &str = "/requests_per_second";
+const MEDIAN_MS: &str = "/latency_ms/p50";
 
-/// A row of the table: the arguments for `packmaster bench`, and the target.
-struct Row {
-    name: &'static str,
-    words: &'static [&'static str],
-    /// JSON pointer to the figure in the driver's answer. It is a latency if it is in `latency_ms`.
-    figure: &'static str,
-    target: &'static str,
-}
-
-const ROWS: [Row; 6] = [
-    Row {
-        name: "loads/s, 16 clients",
-        words: &["--workload", "load", "--clients", "16"],
-        figure: "/requests_per_second",
-        target: "10 times",
-    },
-    Row {
-        name: "load, 1 client, median ms",
-        words: &["--workload", "load", "--clients", "1"],
-        figure: "/latency_ms/p50",
-        target: "half",
-    },
-    Row {
-        name: "bulk loads, 16 clients, 1 KB objects/s",
-        words: &["--workload", "bulk", "--clients", "16"],
-        figure: "/objects_per_second",
-        target: "10 times",
-    },
-    Row {
-        name: "commits/s, 16 clients",
-        words: &["--workload", "commit", "--clients", "16"],
-        figure: "/requests_per_second",
-        target: "3 times",
-    },
-    Row {
-        name: "commit, 1 client, median ms",
-        words: &["--workload", "commit", "--clients", "1"],
-        figure: "/latency_ms/p50",
-        target: "1.5 fdatasync + round trips",
-    },
-    Row {
-        name: "mixed, 16 clients, requests/s",
-        words: &["--workload", "mixed", "--clients", "16"],
-        figure: "/requests_per_second",
-        target: "-",
-    },
+/// A row's name, the workload and the number of clients, the figure in the driver's answer, and the target.
+const ROWS: [(&str, &str, u32, &str, &str); 6] = [
+    ("loads/s, 16 clients", "load", 16, REQUESTS, "0.95"),
+    ("load, 1 client, ms", "load", 1, MEDIAN_MS, "0.035 ms"),
+    ("bulk loads, 1 KB objects/s", "bulk", 16, "/objects_per_second", "0.70"),
+    ("commits/s, 16 clients", "commit", 16, REQUESTS, "0.90"),
+    ("commit, 1 client, ms", "commit", 1, MEDIAN_MS, "1.10"),
+    ("mixed, requests/s", "mixed", 16, REQUESTS, "0.85"),
 ];
+
+struct Plan {
+    seconds: u64,
+    runs: usize,
+    /// The cluster of this build, and that of OLD if there is one.
+    clusters: Vec<Cluster>,
+}
 
 fn main() {
     // cargo adds the argument --bench.
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
     let number = |nth: usize| args.get(nth).map(|text| text.parse::<u64>().expect("a number"));
-    let (seconds, runs) = (number(0).unwrap_or(SECONDS), number(1).unwrap_or(RUNS));
+    let most = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
+        .expect("allow many sockets");
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let fdatasync_ms = fdatasync_ms(dir.path());
     println!("fdatasync of 1.2 KB: median {fdatasync_ms:.2} ms");
-    let rows = beside_stock(dir.path(), seconds, runs);
-    let reads = reads_at_slaves(seconds);
-    let large = large_file(dir.path());
-    println!(
-        "{}",
-        json!({ "benchmark": "clients", "fdatasync_ms": fdatasync_ms, "rows": rows,
-            "reads_at_slaves": reads, "large_file": large })
-    );
+    let plan = Plan {
+        seconds: number(0).unwrap_or(SECONDS),
+        runs: number(1).map_or(RUNS, |runs| runs as usize),
+        clusters: [Cluster::start()]
+            .into_iter()
+            .chain(args.get(2).map(|old| start_old(old)))
+            .collect(),
+    };
+    let mut rows = beside_ceilings(&plan, dir.path());
+    rows.extend(is_wanted("many clients").then(|| many_clients(&plan)));
+    plan.clusters.into_iter().for_each(Cluster::finish);
+    println!("{}", json!({ "benchmark": "clients", "fdatasync_ms": fdatasync_ms, "rows": rows }));
+}
+
+fn is_wanted(name: &str) -> bool {
+    std::env::var("ROWS").map_or(true, |words| words.split(',').any(|word| name.contains(word)))
+}
+
+fn start_old(binary: &str) -> Cluster {
+    let mut cluster = Builder::default().prepare();
+    (0..cluster.nodes.len()).for_each(|node| cluster.launch_by(node, Command::new(binary)));
+    cluster.wait_healthy();
+    cluster
 }
 
 /// Median time of an fdatasync after an append as large as a commit, on the disk that the bench uses.
@@ -117,152 +106,116 @@ fn fdatasync_ms(dir: &Path) -> f64 {
     median(times.collect())
 }
 
-fn beside_stock(dir: &Path, seconds: u64, runs: u64) -> Vec<Value> {
-    let cluster = Cluster::start();
-    let all: Vec<usize> = (0..cluster.nodes.len()).collect();
-    let addresses: Vec<String> = all.iter().map(|i| cluster.nodes[*i].durus.to_string()).collect();
+fn beside_ceilings(plan: &Plan, dir: &Path) -> Vec<Value> {
     let ports = Ports::reserve();
     let server = stock::Server::start(&dir.join("stock.durus"), ports.port(0));
-    let floor: Vec<String> = all.iter().map(|_| floor::start().to_string()).collect();
+    let no_op: Vec<SocketAddr> = (0..3).map(|_| floor::start()).collect();
     let replicated = floor::replicated::start(dir);
-    let replicated: Vec<String> = replicated.iter().map(|it| it.to_string()).collect();
     println!(
-        "{:<42} {:>10} {:>10} {:>8} {:>13} {:>11} {:>16}  target",
-        "median of runs", "stock", "ours", "ratio", "3 no-op", "1 no-op", "replication-only"
+        "{:<28} {:>11} {:>11} {:>11} {:>11} {:>10} {:>10} {:>8}  target",
+        "medians", "stock", "ceiling", "ours", "old", "of ceiling", "old of it", "of old"
     );
     let mut rows = Vec::new();
-    for row in &ROWS {
-        let (mut theirs, mut ours) = (Vec::new(), Vec::new());
-        let (mut bare, mut alone, mut copies) = (Vec::new(), Vec::new(), Vec::new());
-        let mut conflicts = 0;
-        for _ in 0..runs {
-            theirs.push(drive(row, &server.address.to_string(), seconds).0);
-            let (figure, refused) = drive(row, &addresses.join(","), seconds);
-            ours.push(figure);
-            conflicts += refused;
-            bare.push(drive(row, &floor.join(","), seconds).0);
-            alone.push(drive(row, &floor[0], seconds).0);
-            if row.words.contains(&"commit") {
-                copies.push(drive(row, &replicated.join(","), seconds).0);
-            }
+    for (name, workload, clients, figure, target) in ROWS.into_iter().filter(|row| is_wanted(row.0))
+    {
+        let ceiling = if matches!(workload, "commit" | "mixed") { &replicated } else { &no_op };
+        // One client uses the master, as the first replication-only server is.
+        let mut servers: Vec<Vec<SocketAddr>> = vec![ceiling.clone()];
+        servers.extend(plan.clusters.iter().map(master_first));
+        let mut processor_us = vec![Vec::new(); servers.len()];
+        let figures = in_turns(plan.runs, servers.len(), |which| {
+            let pids = match which {
+                0 => vec![std::process::id() as i32],
+                _ => plan.clusters[which - 1].pids(),
+            };
+            let spent = || pids.iter().map(|pid| Usage::of(*pid).processor_us).sum::<f64>();
+            let before = spent();
+            let measured = drive(&servers[which], workload, clients, plan.seconds);
+            processor_us[which].push((spent() - before) / measured.figure("/requests"));
+            measured.figure(figure)
+        });
+        let stock = drive(&[server.address], workload, clients, plan.seconds).figure(figure);
+        rows.push(row(name, Some(stock), &figures, target));
+        if (workload, clients) == ("commit", 16) {
+            rows.push(row("  processor per commit, µs", None, &processor_us, "115 µs"));
         }
-        let (theirs, ours) = (median(theirs), median(ours));
-        let (bare, alone) = (median(bare), median(alone));
-        let copies = (!copies.is_empty()).then(|| median(copies));
-        let shown = copies.map_or("-".to_string(), |figure| format!("{figure:.3}"));
-        println!(
-            "{:<42} {theirs:>10.3} {ours:>10.3} {:>8.2} {bare:>13.3} {alone:>11.3} {shown:>16}  {}",
-            row.name,
-            ours / theirs,
-            row.target
-        );
-        rows.push(json!({
-            "what": row.name, "stock": theirs, "ours": ours, "ratio": ours / theirs, "target": row.target,
-            "only_answers": bare, "only_answers_alone": alone, "only_replicates": copies,
-            "conflicts": conflicts, "runs": runs, "seconds": seconds,
-        }));
     }
-    drop(server);
-    cluster.finish();
     rows
 }
 
-/// Processor time of each node while clients load from the slaves only. The master needs nearly none, so each further
-/// node adds its full capacity for reads.
-fn reads_at_slaves(seconds: u64) -> Value {
-    let cluster = Cluster::start();
-    let all = 0..cluster.nodes.len();
-    let master = cluster.master();
-    let slaves = all.clone().filter(|node| *node != master);
-    let addresses: Vec<_> = slaves.map(|node| cluster.nodes[node].durus.to_string()).collect();
-    let spent = || all.clone().map(|node| processor_s(&cluster, node)).collect::<Vec<_>>();
-    let row = &ROWS[0];
-    drive(row, &addresses.join(","), 1);
-    let before = spent();
-    let (per_second, _) = drive(row, &addresses.join(","), seconds);
-    let after = spent();
-    cluster.finish();
-    let of = |node: usize| after[node] - before[node];
-    let at_slaves: f64 = all.clone().filter(|node| *node != master).map(of).sum();
-    println!(
-        "16 clients load from the two slaves: {per_second:.0}/s; processor time: slaves {at_slaves:.2} s, master {:.2} s",
-        of(master)
-    );
-    json!({ "loads_per_s": per_second, "slaves_processor_s": at_slaves, "master_processor_s": of(master) })
+fn master_first(cluster: &Cluster) -> Vec<SocketAddr> {
+    let mut addresses = cluster.addresses();
+    addresses.rotate_left(cluster.master());
+    addresses
 }
 
-/// Processor time of all threads of the node so far, in seconds.
-fn processor_s(cluster: &Cluster, node: usize) -> f64 {
-    let pid = cluster.nodes[node].pid().expect("the node is running").as_raw_nonzero();
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).expect("read the node's times");
-    // User and system time are the 14th and 15th field. The name, the second field, may contain spaces.
-    let (_, fields) = text.rsplit_once(") ").expect("a name in parentheses");
-    let ticks = fields.split(' ').skip(11).take(2).map(|it| it.parse::<f64>().expect("a number"));
-    ticks.sum::<f64>() / rustix::param::clock_ticks_per_second() as f64
+/// The figures of each server. Each run begins with another one.
+fn in_turns(runs: usize, servers: usize, mut measure: impl FnMut(usize) -> f64) -> Vec<Vec<f64>> {
+    let mut figures = vec![Vec::new(); servers];
+    for which in (0..runs).flat_map(|run| (run..run + servers).map(|nth| nth % servers)) {
+        figures[which].push(measure(which));
+    }
+    figures
 }
 
-/// Runs the driver. Returns the row's figure, and the number of commits that were refused as conflicts.
-fn drive(row: &Row, address: &str, seconds: u64) -> (f64, u64) {
-    let output = Command::new(binary::packmaster())
-        .args(["bench", "--output", "json", "--address", address])
-        .args(row.words)
-        .arg(format!("--time={seconds}s"))
-        .output()
-        .expect("start packmaster bench");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let answer: Value = serde_json::from_str(&said).expect("JSON");
-    let figure = answer.pointer(row.figure).and_then(Value::as_f64).expect("the figure");
-    (figure, answer["conflicts"].as_u64().unwrap_or(0))
-}
-
-/// Starts a single node with a million objects, about half of them garbage, after a clean stop and after kill -9.
-fn large_file(dir: &Path) -> Value {
-    let path = dir.join("large.durus");
-    let made = bigfile::write(&path, OBJECTS, TEXT).expect("write the file");
-    let mut cluster = Builder::default().nodes(1).import(&path).start();
-    let mut open = |clean: bool| {
-        match clean {
-            true => {
-                cluster.terminate(0);
-            }
-            false => cluster.kill(0),
-        }
-        let began = Instant::now();
-        cluster.launch(0);
-        while !serves(&cluster) {
-            std::thread::sleep(Duration::from_millis(1));
-            assert!(began.elapsed() < Duration::from_secs(120), "the node does not serve");
-        }
-        began.elapsed().as_secs_f64()
+/// `figures`: those of the ceiling, of this build, and perhaps of OLD.
+fn row(name: &str, stock: Option<f64>, figures: &[Vec<f64>], target: &str) -> Value {
+    let [ceiling, ours, old] = [0, 1, 2].map(|which| figures.get(which).cloned().map(median));
+    let ratios = [(1, 0), (2, 0), (1, 2)]
+        .map(|(one, other)| ratio(figures.get(one)?, figures.get(other)?).into());
+    let cell = |figure: Option<f64>, width: usize| match figure {
+        Some(it) => format!(" {it:>width$.digits$}", digits = if it < 10.0 { 3 } else { 0 }),
+        None => format!(" {:>width$}", "-"),
     };
-    let (clean_s, killed_s) = (open(true), open(false));
-    let pid = cluster.nodes[0].pid().expect("the node is running").as_raw_nonzero();
-    let resident = resident_bytes(pid.get());
-    let allowed = OBJECTS * 100 + (100 << 20);
+    let cells = [stock, ceiling, ours, old].map(|it| cell(it, 11)).concat();
+    let [of_ceiling, old_of_ceiling, of_old] = ratios;
     println!(
-        "{} objects, {:.0} MiB: a restart takes {clean_s:.2} s, after kill -9 {killed_s:.2} s (target 1); \
-         {:.0} MiB resident, including pages of the file (target {:.0})",
-        made.objects,
-        made.bytes as f64 / MIB,
-        resident as f64 / MIB,
-        allowed as f64 / MIB
+        "{name:<28}{cells}{}{}{}  {target}",
+        cell(of_ceiling, 10),
+        cell(old_of_ceiling, 10),
+        cell(of_old, 8)
     );
-    cluster.finish();
     json!({
-        "objects": made.objects, "file_bytes": made.bytes, "open_clean_s": clean_s, "open_killed_s": killed_s,
-        "resident_bytes": resident, "resident_allowed_bytes": allowed,
+        "what": name, "stock": stock, "ceiling": ceiling, "ours": ours, "old": old, "of_ceiling": of_ceiling,
+        "old_of_ceiling": old_of_ceiling, "of_old": of_old, "target": target, "runs": figures,
     })
 }
 
-fn serves(cluster: &Cluster) -> bool {
-    let loaded = Client::connect(cluster.nodes[0].durus).and_then(|mut client| client.load(0));
-    matches!(loaded, Ok(Loaded::Record(_)))
+fn ratio(one: &[f64], other: &[f64]) -> f64 {
+    median(one.iter().zip(other).map(|(one, other)| one / other).collect())
 }
 
-fn resident_bytes(pid: i32) -> u64 {
-    let text = fs::read_to_string(format!("/proc/{pid}/status")).expect("read the node's memory");
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
-    let kib = line.trim().trim_end_matches(" kB").trim().parse::<u64>().expect("a number");
-    kib * 1024
+/// The throughput of `BUSY` among `CONNECTED` clients, in proportion to that of 16 alone.
+fn many_clients(plan: &Plan) -> Value {
+    let workloads = ["load", "commit", "mixed"].map(|workload| {
+        let ratios = plan.clusters.iter().map(|cluster| {
+            let addresses = cluster.addresses();
+            let figures = in_turns(plan.runs, 2, |which| {
+                let (busy, idle) = [(16, 0), (BUSY, CONNECTED - BUSY)][which];
+                let idle: Vec<Client> =
+                    addresses.iter().cycle().take(idle as usize).map(connect).collect();
+                let measured = drive(&addresses, workload, busy, plan.seconds);
+                // This also shows that they were connected all the time.
+                idle.into_iter()
+                    .for_each(|mut client| _ = client.load(0).expect("an idle client loads"));
+                measured.figure(REQUESTS)
+            });
+            ratio(&figures[1], &figures[0])
+        });
+        let ratios: Vec<f64> = ratios.collect();
+        let old = ratios.get(1).map(|old| format!(", old {old:.2}")).unwrap_or_default();
+        println!(
+            "{workload}, {BUSY} busy of {CONNECTED} clients: {:.2} of 16 clients{old}  0.8",
+            ratios[0]
+        );
+        json!({ "workload": workload, "ours": ratios[0], "old": ratios.get(1) })
+    });
+    json!({ "what": "many clients", "workloads": workloads })
+}
+
+/// A client that has loaded the root, as every stock client does first.
+fn connect(to: &SocketAddr) -> Client {
+    let mut client = Client::connect(*to).expect("connect");
+    client.load(0).expect("load the root");
+    client
 }

@@ -240,6 +240,16 @@ impl Cluster {
         node.child = Some(command.spawn().expect("start a node"));
     }
 
+    /// Where the nodes serve Durus clients.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.iter().map(|node| node.durus).collect()
+    }
+
+    /// The process ids of the nodes that run.
+    pub fn pids(&self) -> Vec<i32> {
+        self.nodes.iter().filter_map(Node::pid).map(|pid| pid.as_raw_nonzero().get()).collect()
+    }
+
     /// Kills node `i` with SIGKILL.
     pub fn kill(&mut self, i: usize) {
         self.nodes[i].signal(Signal::KILL);

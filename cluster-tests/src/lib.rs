@@ -16,6 +16,8 @@ pub mod cluster;
 pub mod crash;
 pub mod damage;
 pub mod disks;
+pub mod driver;
+pub mod fixture;
 pub mod fuzzing;
 pub mod history;
 pub mod journal;
@@ -23,7 +25,6 @@ pub mod lines;
 pub mod load;
 pub mod models;
 // `mutants` is missing in release builds, which cannot break rules.
-pub mod fixture;
 #[cfg(debug_assertions)]
 pub mod mutants;
 pub mod net;
@@ -33,3 +34,4 @@ pub mod python;
 pub mod sim;
 pub mod status;
 pub mod stock;
+pub mod usage;
