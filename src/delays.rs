@@ -53,6 +53,8 @@ impl Retry {
 pub const CAMPAIGN_STEP_MS: u64 = 30;
 /// A Raft leader whose disk is stuck asks another node to lead; it asks again after this long.
 pub const YIELD_AGAIN_MS: u64 = 500;
+/// During an election, Raft's commit index waits this long for the next entry before it gets a record of its own.
+pub const COMMIT_INDEX_WAIT_MS: u64 = 2000;
 /// The controller runs after every event that concerns it, and at least this often.
 pub const CONTROLLER_EVERY_US: u64 = 10_000;
 /// A proposal to Raft that the state does not show was lost on its way: it is made again.
@@ -72,6 +74,8 @@ pub const STOP_PATIENCE_MS: u64 = 5000;
 
 // ---- heartbeats, status and administrators' requests ----
 
+/// A process sends each other node a pulse this often (`failover::silence`).
+pub const PULSE_EVERY_MS: u64 = 50;
 /// Heartbeats that carry news are sent without waiting for the interval, but at least this far apart: on a line that loses much,
 /// every loss would cause another one.
 pub const BEAT_SOON_US: u64 = 1000;
@@ -121,7 +125,7 @@ pub const LOSS_AGAIN_MS: u64 = 500;
 
 /// A proxy pings every node this often. A node that gets no ping reports by itself after one and a half times as long.
 pub const PING_EVERY_MS: u64 = 100;
-/// A proxy leaves a node that is silent for this long: sooner than the other nodes replace a silent master.
+/// A proxy leaves a node that is silent for this long: sooner than the other nodes replace a master whose core hangs.
 pub const NODE_SILENT_MS: u64 = 400;
 /// A proxy leaves a node that answers pings, but gets nothing else done for this long.
 pub const NODE_STUCK_MS: u64 = 1000;

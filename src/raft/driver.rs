@@ -11,7 +11,8 @@
 //! * Committed entries are returned when raft-rs considers them committed and they are durable here, and a leader's
 //!   snapshot when it is durable here. The caller applies them before it does anything else.
 //! * The commit index is written as well, but nothing waits for it. It is in the same record as the entries that it
-//!   came with, so a restarted node knows which earlier entries were committed when an entry arrived.
+//!   came with, so a restarted node knows which earlier entries were committed when an entry arrived. A record with nothing
+//!   else in it would delay the next one by its syncs, so the caller can let it wait for that one (`let_commit_wait`).
 //!
 //! **Members.** Changes of the members are ordinary commands. When the caller has applied one, it tells the driver who counts from
 //! then on (`set_members`). So nodes count by the members of what they have applied. This is safe because sets of voters that
@@ -127,6 +128,11 @@ impl Batch {
         let RaftRecord { hard_state, entries, snapshot } = &self.record;
         hard_state.is_none() && entries.is_empty() && snapshot.is_none()
     }
+
+    /// Whether it has nothing to store but a new commit index.
+    fn is_commit_only(&self) -> bool {
+        !self.must && self.record.snapshot.is_none()
+    }
 }
 
 /// This node's part in Raft: raft-rs with its log in memory, and the records that are not durable yet.
@@ -146,6 +152,8 @@ pub struct Driver {
     applied: u64,
     /// Output that was produced outside `poll`.
     out: Polled,
+    /// A new commit index gets no record of its own.
+    commit_waits: bool,
 }
 
 impl Driver {
@@ -190,6 +198,7 @@ impl Driver {
             records: 0,
             applied,
             out: Polled { restore, ..Default::default() },
+            commit_waits: false,
         })
     }
 
@@ -290,7 +299,21 @@ impl Driver {
         if command.len() > COMMAND_SIZE_MAX {
             return Err(DriverError::TooLarge(command.len()));
         }
+        if self.has_just_won() {
+            // raft-rs sends a follower nothing more before it has answered the first append. That one has not left yet, so
+            // it is made again, with this command in it.
+            let raft = &mut self.node.raft;
+            raft.msgs.retain(|message| message.msg_type != MessageType::MsgAppend);
+            raft.mut_prs().iter_mut().for_each(|(_, follower)| follower.resume());
+        }
         self.node.propose(Vec::new(), command).map_err(|_| DriverError::Dropped)
+    }
+
+    /// Whether this node has become leader since the last `poll`, and has proposed nothing. A command that is proposed now
+    /// shares the message and the record of the empty entry that begins the term.
+    pub fn has_just_won(&self) -> bool {
+        let unwritten = self.node.raft.raft_log.unstable_entries();
+        self.is_leader() && unwritten.last().is_some_and(|entry| entry.data.is_empty())
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -358,12 +381,25 @@ impl Driver {
         self.node.report_unreachable(node.0);
     }
 
+    /// While `waits` is true, a new commit index is written only together with a vote, an entry or a snapshot.
+    pub fn let_commit_wait(&mut self, waits: bool) {
+        self.commit_waits = waits;
+    }
+
+    /// Whether there is something to store that `poll` has not returned yet.
+    pub fn has_unwritten(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Returns everything that may be done now. Empty if there is nothing new.
     pub fn poll(&mut self) -> Polled {
         while self.node.has_ready() {
             self.take_ready();
         }
-        if self.outstanding.is_none() && !self.pending.is_empty() {
+        // Whether the commit index waits may depend on the commands that the caller is about to apply.
+        let waits = self.commit_waits || !self.out.committed.is_empty();
+        let is_due = self.has_unwritten() && !(waits && self.pending.is_commit_only());
+        if self.outstanding.is_none() && is_due {
             let batch = mem::take(&mut self.pending);
             self.records += 1;
             self.out.persist = Some((self.records, batch.record.clone()));

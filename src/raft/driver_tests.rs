@@ -404,6 +404,51 @@ fn a_follower_answers_only_when_its_record_is_durable() {
 }
 
 #[test]
+fn a_commit_index_that_waits_is_written_with_the_next_entry() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(1);
+    let known = |cluster: &Cluster| -> Vec<(u64, u64)> {
+        cluster.nodes.values().map(|node| (node.applied.index, node.kept_commit)).collect()
+    };
+    cluster.nodes.values_mut().for_each(|node| node.driver.let_commit_wait(true));
+    cluster.propose(1, 1);
+    assert_eq!(known(&cluster), [(2, 1); 3], "applied, but not written");
+    cluster.propose(1, 1);
+    assert_eq!(
+        known(&cluster),
+        [(3, 2); 3],
+        "an entry's record says that the one before is committed"
+    );
+    cluster.nodes.values_mut().for_each(|node| node.driver.let_commit_wait(false));
+    cluster.settle();
+    assert_eq!(known(&cluster), [(3, 3); 3]);
+}
+
+#[test]
+fn the_first_command_of_a_leader_travels_with_its_empty_entry() {
+    let mut cluster = Cluster::new(3);
+    cluster.driver(1).campaign();
+    while !cluster.driver(1).has_just_won() {
+        if !cluster.deliver() {
+            for id in (1..=3).map(NodeId) {
+                cluster.poll(id);
+                cluster.write(id);
+            }
+        }
+    }
+    cluster.driver(1).propose(b"x".to_vec()).unwrap();
+    assert!(!cluster.driver(1).has_just_won());
+    cluster.poll(NodeId(1));
+    let appends = cluster.network.iter().filter(|it| !it.entries.is_empty());
+    let mut sent: Vec<_> = appends.map(|it| (it.to, it.entries.len())).collect();
+    sent.sort_unstable();
+    assert_eq!(sent, [(2, 2), (3, 2)]);
+    assert_eq!(cluster.node(1).writing.as_ref().unwrap().1.entries.len(), 2);
+    cluster.settle();
+    assert_eq!(cluster.node(3).applied.index, 2);
+}
+
+#[test]
 fn a_leader_sends_heartbeats_while_its_disk_is_slow() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
@@ -591,7 +636,11 @@ fn storm(seed: u64) {
     for step in 0..3000u64 {
         let id = NodeId(1 + random.below(3));
         match random.below(100) {
-            0..10 => cluster.driver(id.0).tick(),
+            0..10 => {
+                // In every second run the commit index waits for some time.
+                cluster.driver(id.0).let_commit_wait(seed.is_multiple_of(2) && step % 1000 < 500);
+                cluster.driver(id.0).tick();
+            }
             10..40 => {
                 cluster.poll(id);
             }

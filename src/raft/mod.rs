@@ -38,5 +38,5 @@ pub(crate) mod test_disk;
 
 pub use driver::Driver;
 pub use driver::asks_for_vote;
-pub(crate) use driver::{DriverError, HEARTBEAT};
+pub(crate) use driver::{DriverError, HEARTBEAT, Polled};
 pub use log::{RaftLog, RaftLogError, Recovered};

@@ -440,7 +440,7 @@ impl Core {
     }
 
     fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
-        self.beats.on_peer_down(peer);
+        self.beats.on_peer_down(peer, refused);
         self.generations.fetch_connection(peer, false);
         self.mending.mend_connection(peer, false, &mut self.cx);
         if self.cx.peers.health.on_down(peer, refused, self.cx.now) {
@@ -453,8 +453,13 @@ impl Core {
 
     fn poll_raft(&mut self) {
         self.cx.poll_raft_clock();
+        if self.cx.raft.driver.has_just_won() {
+            // A fence that is proposed now needs no syncs of its own.
+            self.cx.decide_soon();
+            self.poll_leading();
+        }
         loop {
-            let polled = self.cx.raft.driver.poll();
+            let polled = self.cx.poll_driver();
             if polled.is_empty() {
                 break;
             }

@@ -149,6 +149,7 @@ fn restore(it: AtRest) -> Option<Driver> {
         records,
         applied,
         out,
+        commit_waits: false,
     };
     // raft-rs reports the new role.
     driver.poll().is_empty().then_some(driver)

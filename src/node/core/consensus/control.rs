@@ -2,8 +2,10 @@
 
 use prost::Message;
 
-use crate::control::{self, Refusal, State};
-use crate::delays::{CAMPAIGN_STEP_MS, PROPOSE_AGAIN_MS, Retry, YIELD_AGAIN_MS};
+use crate::control::{self, Phase, Refusal, State};
+use crate::delays::{
+    CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, Retry, YIELD_AGAIN_MS,
+};
 use crate::failover::controller::View;
 use crate::failover::health::PeerStatus;
 use crate::milestones::{self, Decided, Milestone};
@@ -18,7 +20,7 @@ use crate::proto::control::{
     Asked, Command, ControlState, Member as MemberMessage, MemberUp, OddityKind, Propose,
     QuarantineCause, RaftMessage, RaftRecord, SnapshotPlace,
 };
-use crate::raft::{Driver, DriverError, HEARTBEAT, asks_for_vote};
+use crate::raft::{Driver, DriverError, HEARTBEAT, Polled, asks_for_vote};
 use crate::replication::quorum::majority;
 use crate::storage::DiskError;
 use crate::types::NodeId;
@@ -487,6 +489,18 @@ impl Context {
         }
         self.replace_dead_leader();
         self.yield_leadership();
+    }
+
+    /// What Raft wants done now. During an election, entries follow each other at once and clients wait for each one. So the
+    /// commit index gets no record of its own then, which would stand in their way.
+    pub fn poll_driver(&mut self) -> Polled {
+        if !self.raft.driver.has_unwritten() {
+            self.raft.all_given = self.now;
+        }
+        let elects = self.control.phase() != Phase::None && !self.control.is_open();
+        let is_recent = self.now.since_ms(self.raft.all_given) < COMMIT_INDEX_WAIT_MS;
+        self.raft.driver.let_commit_wait(elects && is_recent && !self.is_leaving());
+        self.raft.driver.poll()
     }
 
     /// Gives the shell a record for the Raft log, and sends messages that need not wait for it.

@@ -20,6 +20,8 @@ pub struct Consensus {
     pub campaign_due_us: Option<u64>,
     /// When a record was last given to the disk; None once the disk has answered.
     pub persist_since: Option<Now>,
+    /// When Raft last had nothing more to give to the disk.
+    all_given: Now,
     /// When this leader last asked another node to lead.
     yielded: Retry,
     /// The Raft log was last compacted up to this index.
@@ -45,6 +47,7 @@ impl Consensus {
             tick_due_us: now.mono_us,
             campaign_due_us: None,
             persist_since: None,
+            all_given: now,
             yielded: Retry::default(),
             compacted_index: 0,
             proposed: false,

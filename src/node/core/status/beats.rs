@@ -48,8 +48,11 @@ impl Beats {
         self.told.insert(peer, Told::default());
     }
 
-    pub fn on_peer_down(&mut self, peer: NodeId) {
-        self.told.remove(&peer);
+    pub fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
+        // An election may wait for this news, so it does not wait for `BEAT_SOON_US`. It comes once for each process.
+        if self.told.remove(&peer).is_some() && refused {
+            self.sent = None;
+        }
     }
 
     /// Logs that a peer comes with an unknown disk, at most once per `COMPLAIN_EVERY_MS`.
