@@ -109,6 +109,8 @@ mutants! {
         "packmaster: 51 MB on a slow line, no master for ever";
     // Damaged blocks.
     MendUnjudged: "bytes from a peer are written as a repair only after SHA-1 has verified them", "packmaster: design";
+    // Failure detection.
+    SilenceNeverWidens: "a node whose pulses were late is given more time", "packmaster: design";
     // Raft.
     RaftUnsynced: "Raft records are durable before their messages are sent", "tikv #8381";
     RaftSendsEarly: "Raft messages wait for their records", "tikv #8381";

@@ -345,6 +345,7 @@ impl Hunt {
                 favour: vec![(weight::DISK_ERROR, 80)],
                 ..usual
             },
+            M::SilenceNeverWidens => Options::with_stalls(),
             // Machines with a speed. The situations for these rules occur at the end of a run.
             M::ToldWhatItNeverHad | M::ToldAllAtOnce => {
                 Options { faults: false, last_pack_permille: 1000, ..with_speed(Physics::FAST) }

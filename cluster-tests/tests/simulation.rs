@@ -412,6 +412,21 @@ fn planned_work_under_faults() {
 }
 
 #[test]
+fn silence_adapts_to_how_punctual_the_master_was() {
+    all_happen(&Options::with_stalls(), 12, &["election: overdue", "stalls tolerated"]);
+}
+
+/// With pulses, masters and Raft leaders are replaced sooner, also needlessly. No property depends on that.
+#[test]
+fn silence_adapts_under_faults() {
+    let rare = Some(1_500_000);
+    let options = Options { pulses: true, every_us: rare, siege_permille: 0, ..Options::default() };
+    all_happen(&options, 24, &["election: overdue"]);
+    all_happen(&Options { nodes: 5, every_us: None, ..options }, 4, &[]);
+    all_happen(&Options { pulses: true, every_us: rare, ..Options::with_witness() }, 6, &[]);
+}
+
+#[test]
 fn two_data_nodes_and_a_witness_under_faults() {
     all_happen(
         &Options::with_witness(),

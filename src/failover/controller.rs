@@ -190,7 +190,8 @@ impl Controller {
         let waited_ms = view.now.since_ms(since);
         let awaited = |voter: &NodeId| !self.reports.contains_key(voter) && view.is_alive(*voter);
         let awaits = voters.iter().any(awaited);
-        if waited_ms < view.timing.report_grace_ms && awaits {
+        let is_expected = |voter: &NodeId| awaited(voter) && !view.health.is_overdue(*voter);
+        if waited_ms < view.timing.report_grace_ms && voters.iter().any(is_expected) {
             return;
         }
         let all_in = !awaits || waited_ms >= view.timing.open_timeout_ms;
@@ -396,6 +397,13 @@ impl Controller {
                 opinions.refused + opinions.silent,
                 voters.len(),
                 view.timing.silence_ms
+            );
+            (Reason::MasterSilent, why)
+        } else if opinions.refused + opinions.silent + opinions.overdue >= enough {
+            let why = format!(
+                "{} of {} voters have heard nothing from {who} for much longer than usual",
+                opinions.refused + opinions.silent + opinions.overdue,
+                voters.len()
             );
             (Reason::MasterSilent, why)
         } else {

@@ -1,13 +1,16 @@
 //! What this node knows about the health of the others.
 //!
 //! A dead process shows at once: its connections close, and its port refuses new ones. A dead machine or a stopped
-//! process shows by silence. Each node's heartbeats say how it sees the others, so no single node's view decides.
+//! process shows by silence, and sooner if it was punctual before (`silence`). Each node's heartbeats say how it sees the
+//! others, so no single node's view decides.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::silence::{Delays, Pulses};
+use super::timing::Timing;
 use crate::delays::VIEW_VALID_MS;
 use crate::proto::control::{Beat, PeerView};
 use crate::types::{NodeId, Now};
@@ -25,12 +28,16 @@ pub struct Peer {
     pub promised: u64,
     /// (epoch, seq): the greatest seq that it has durably, in the history of that epoch's master.
     pub acked: (u64, u64),
+    pulses: Option<Pulses>,
+    /// At the last tick it had been silent for longer than its pulses allow, and nothing has arrived since.
+    overdue: bool,
 }
 
 /// What this node has seen of all other members.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Health {
     peers: BTreeMap<NodeId, Peer>,
+    own_delays: Delays,
 }
 
 /// How a node looks to one observer.
@@ -45,7 +52,7 @@ impl Health {
     /// All peers count as heard from at `now`.
     pub fn new(peers: impl IntoIterator<Item = NodeId>, now: Now) -> Health {
         let fresh = |id| (id, Peer { heard: now, ..Peer::default() });
-        Health { peers: peers.into_iter().map(fresh).collect() }
+        Health { peers: peers.into_iter().map(fresh).collect(), own_delays: Delays::default() }
     }
 
     /// The other members have changed.
@@ -70,7 +77,36 @@ impl Health {
     pub fn on_heard(&mut self, id: NodeId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.heard = now;
+            peer.overdue = false;
         }
+    }
+
+    /// The peer's process runs. Its core may hang, so it does not count as heard.
+    pub fn on_pulse(&mut self, id: NodeId, now: Now) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.pulses.get_or_insert_with(|| Pulses::new(now)).on_pulse(now);
+            peer.overdue = false;
+        }
+    }
+
+    /// This node's timer has come, `late_ms` after its time. Returns the peers that have become overdue, each with its limit in
+    /// milliseconds.
+    pub fn on_tick(&mut self, late_ms: u64, timing: &Timing, now: Now) -> Vec<(NodeId, u64)> {
+        self.own_delays.note(late_ms, now);
+        let mut news = Vec::new();
+        for (id, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.overdue) {
+            let exceeded = |it: &Pulses| it.exceeded_ms(peer.heard, &self.own_delays, timing, now);
+            if let Some(limit_ms) = peer.pulses.as_ref().and_then(exceeded) {
+                peer.overdue = true;
+                news.push((*id, limit_ms));
+            }
+        }
+        news
+    }
+
+    /// Whether the peer has been silent for longer than its pulses allow. It may still count as alive.
+    pub fn is_overdue(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.overdue)
     }
 
     pub fn on_beat(&mut self, id: NodeId, beat: Beat, now: Now) {
@@ -112,6 +148,7 @@ impl Health {
             Some(peer) => {
                 let news = peer.connected || peer.refused.is_some() != refused;
                 peer.connected = false;
+                peer.pulses = None;
                 peer.refused = refused.then_some(now);
                 news
             }
@@ -140,8 +177,16 @@ impl Health {
             acked_epoch: peer.acked.0,
             acked_seq: peer.acked.1,
             disk_uuid: Bytes::new(),
+            overdue: peer.overdue,
         };
         self.peers.iter().map(view).collect()
+    }
+
+    /// What the last heartbeat of `observer` says about `whom`; `None` if it is too old.
+    fn view_of(&self, observer: NodeId, whom: NodeId, now: Now) -> Option<&PeerView> {
+        let (beat, at) = self.peers.get(&observer)?.beat.as_ref()?;
+        let view = beat.views.iter().find(|view| view.node == whom.0);
+        view.filter(|_| now.since_ms(*at) <= VIEW_VALID_MS)
     }
 
     /// How `whom` looks to `observer`, by the observer's last heartbeat; `None` if that is too old.
@@ -152,12 +197,7 @@ impl Health {
         silence_ms: u64,
         now: Now,
     ) -> Option<PeerStatus> {
-        let (beat, at) = self.peers.get(&observer)?.beat.as_ref()?;
-        let age_ms = now.since_ms(*at);
-        if age_ms > VIEW_VALID_MS {
-            return None;
-        }
-        let view = beat.views.iter().find(|view| view.node == whom.0)?;
+        let view = self.view_of(observer, whom, now)?;
         let silent_ms = view.silent_ms;
         Some(match view.refused {
             true => PeerStatus::Refused,
@@ -193,8 +233,7 @@ impl Health {
         voters.iter().any(|id| 1 + heard(*id) >= majority)
     }
 
-    /// How many of `voters`, which include this node `me`, see that `whom` refuses connections, and how many see it
-    /// refuse or be silent.
+    /// How `voters`, which include this node `me`, see `whom`.
     pub fn count(
         &self,
         me: NodeId,
@@ -215,19 +254,28 @@ impl Health {
                     opinions.silent += 1;
                     opinions.silent_ms = opinions.silent_ms.max(ms);
                 }
-                _ => {}
+                Some(PeerStatus::Alive) if voter == me => {
+                    opinions.overdue += usize::from(self.is_overdue(whom));
+                }
+                Some(PeerStatus::Alive) => {
+                    let view = self.view_of(voter, whom, now);
+                    opinions.overdue += usize::from(view.is_some_and(|view| view.overdue));
+                }
+                None => {}
             }
         }
         opinions
     }
 }
 
-/// How the voters see one of them.
+/// How the voters see one of them. Each voter is counted at most once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FailureVotes {
     pub refused: usize,
     pub silent: usize,
     pub silent_ms: u64,
+    /// Voters for which it is overdue, but not yet silent for `silence_ms`.
+    pub overdue: usize,
 }
 
 #[cfg(test)]

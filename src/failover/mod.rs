@@ -20,5 +20,6 @@ mod members;
 mod packs;
 mod progress;
 mod recovered;
+mod silence;
 mod timing;
 mod view;

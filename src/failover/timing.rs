@@ -9,6 +9,8 @@ pub struct Timing {
     pub beat_ms: u64,
     /// A node that a majority has not heard from for this long counts as dead.
     pub silence_ms: u64,
+    /// A master or Raft leader whose pulses have been punctual for this long is replaced sooner (`failover::silence`). None: never.
+    pub silence_adapts_after_ms: Option<u64>,
     /// Length of a Raft tick.
     pub raft_tick_ms: u64,
     /// The first member waits this many ticks for a silent Raft leader before it starts an election, and each further one 3 more.
@@ -43,6 +45,7 @@ impl Default for Timing {
         Timing {
             beat_ms: 50,
             silence_ms: 500,
+            silence_adapts_after_ms: Some(10_000),
             raft_tick_ms: 25,
             raft_election_ticks: 16,
             open_timeout_ms: 2000,

@@ -22,7 +22,10 @@ pub fn of(config: &Config) -> Vec<String> {
 /// The timing with defaults for everything that is not given.
 pub fn timing(raw: &RawTiming) -> Timing {
     let default = Timing::default();
+    // Whoever has said how long a silent master or Raft leader is waited for gets exactly that.
+    let is_fixed = raw.silence_ms.or(raw.raft_tick_ms).or(raw.raft_election_ticks).is_some();
     Timing {
+        silence_adapts_after_ms: default.silence_adapts_after_ms.filter(|_| !is_fixed),
         beat_ms: raw.beat_ms.unwrap_or(default.beat_ms),
         silence_ms: raw.silence_ms.unwrap_or(default.silence_ms),
         raft_tick_ms: raw.raft_tick_ms.unwrap_or(default.raft_tick_ms),

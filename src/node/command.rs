@@ -458,7 +458,9 @@ mod tests {
         let config = Config::parse(&uncommented, "example", &[]).unwrap();
         assert!(config.timing.beat_ms.is_some());
         assert_eq!(config.timing.busy_poll_us, Some(super::super::server::BUSY_POLL_US));
-        assert_eq!(format!("{:?}", timing(&config.timing)), format!("{:?}", Timing::default()));
+        // Limits that are given do not adapt.
+        let fixed = Timing { silence_adapts_after_ms: None, ..Timing::default() };
+        assert_eq!(format!("{:?}", timing(&config.timing)), format!("{fixed:?}"));
     }
 
     fn shown_default(line: &str) -> Option<&str> {

@@ -135,6 +135,7 @@ impl Me {
             member: (lane == Lane::Control).then(|| (*self.member).clone()),
             origin: self.origin.get().cloned().unwrap_or_default(),
             moved: self.moved.load(Ordering::Acquire),
+            takes_pulses: true,
             ..Hello::default()
         }
     }

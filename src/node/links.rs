@@ -1,7 +1,7 @@
 //! The connections from this node to the others, one for each lane. They only carry our messages; the others' messages
 //! arrive on connections that those nodes open.
 //!
-//! A link is opened again at once when it closes, then after increasing pauses. Messages wait for a link until an
+//! A link is opened again when it closes, the control link at once, and then after increasing pauses. Messages wait for a link until an
 //! attempt to connect has failed. Then they are dropped, and so are all that had waited: senders must tolerate the loss
 //! of messages, as in any network. A queue is limited in bytes. If it is exceeded, the connection is closed and opened
 //! again with an empty queue.
@@ -16,12 +16,15 @@
 //! own control connection to this node closes, the peer's port is checked at once in the same way, without waiting for
 //! a timer.
 //!
+//! The task of the bulk lane sends a pulse whenever it has been idle for a short time. So the peer can tell a stopped process
+//! from a busy core (`failover::silence`). It is this lane because the core's thread never writes to it.
+//!
 //! A peer accepts our connections when they carry the token that it has sent to our address (`tokens`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -30,6 +33,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::book::Book;
 use super::core::io::{LANES, SMALL_COMMIT_BYTES_MAX, lane};
@@ -41,7 +45,9 @@ use super::reactor::InputSender;
 use super::route::{Failure, Route};
 use super::sockets::StopSeen;
 use crate::config::Member;
-use crate::proto::control::{Lane, PeerMessage};
+use crate::delays::PULSE_EVERY_MS;
+use crate::proto::control::peer_message::Kind;
+use crate::proto::control::{Lane, PeerMessage, Pulse};
 use crate::security::Guard;
 use crate::types::NodeId;
 
@@ -108,6 +114,8 @@ struct Gate {
     queued_bytes_max: usize,
     /// Whether there is a connection.
     connected: AtomicBool,
+    /// Whether pulses are sent on the connection.
+    pulses: AtomicBool,
     /// The connection, while the task sends on it.
     line: Mutex<Option<Arc<Line>>>,
     /// The queue has exceeded its limit since the connection was opened.
@@ -358,6 +366,7 @@ impl Gate {
             queued_bytes: AtomicUsize::new(0),
             queued_bytes_max,
             connected: AtomicBool::new(false),
+            pulses: AtomicBool::new(false),
             line: Mutex::new(None),
             overflowed: AtomicBool::new(false),
             overflow: Notify::new(),
@@ -401,6 +410,26 @@ enum End {
     Refused,
 }
 
+/// Sends pulses, if this link does that, until messages wait. Puts those into `batch`, which stays empty if the queue is closed.
+async fn next_batch(
+    queued: &mut UnboundedReceiver<Queued>,
+    batch: &mut Vec<Queued>,
+    gate: &Gate,
+    line: &Line,
+) -> std::io::Result<()> {
+    while gate.pulses.load(Ordering::Acquire) {
+        let idle = Duration::from_millis(PULSE_EVERY_MS);
+        if timeout(idle, queued.recv_many(batch, BATCH_MAX)).await.is_ok() {
+            return Ok(());
+        }
+        let mut pulse = BytesMut::new();
+        frame::encode(&PeerMessage { kind: Some(Kind::Pulse(Pulse {})) }, &mut pulse);
+        line.send(&pulse).await?;
+    }
+    queued.recv_many(batch, BATCH_MAX).await;
+    Ok(())
+}
+
 async fn write_queued(
     queued: &mut UnboundedReceiver<Queued>,
     gate: &Gate,
@@ -410,7 +439,10 @@ async fn write_queued(
     let mut out = BytesMut::new();
     let mut charges = Vec::new();
     loop {
-        if queued.recv_many(&mut batch, BATCH_MAX).await == 0 {
+        if let Err(error) = next_batch(queued, &mut batch, gate, line).await {
+            return End::Lost(error.to_string());
+        }
+        if batch.is_empty() {
             line.close();
             return End::Finished;
         }

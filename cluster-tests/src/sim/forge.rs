@@ -60,7 +60,7 @@ fn is_message(path: &[u64]) -> bool {
         [32, inner @ ..] => inner.is_empty(),
         [35, inner @ ..] => matches!(inner, [] | [6]),
         [36, inner @ ..] => inner.is_empty(),
-        [3 | 6 | 25..=28 | 30 | 33 | 34] => true,
+        [3 | 6 | 10 | 25..=28 | 30 | 33 | 34] => true,
         _ => false,
     }
 }

@@ -22,6 +22,8 @@ pub struct Options {
     pub gives_up: bool,
     /// Every process has a flight recorder, and its recording is replayed when it ends.
     pub records: bool,
+    /// Processes send pulses, so that the limit for silence adapts, and does so after a second.
+    pub pulses: bool,
     pub clients: usize,
     /// Number of proxies. Most connections of clients go to them.
     pub proxies: usize,
@@ -70,6 +72,7 @@ impl Default for Options {
             rescue: false,
             gives_up: false,
             records: false,
+            pulses: false,
             clients: 4,
             proxies: 0,
             forgets_proxies: false,
@@ -102,6 +105,12 @@ impl Options {
     pub fn with_proxies() -> Options {
         let favour = vec![(weight::CRASH, 20), (weight::PACK, 20)];
         Options { proxies: 2, clients: 6, siege_permille: 0, favour, ..Options::default() }
+    }
+
+    /// Pulses, and no faults except that the master is stopped at the end.
+    pub fn with_stalls() -> Options {
+        let usual = Options::default();
+        Options { pulses: true, faults: false, faults_ms: 2000, last_pack_permille: 0, ..usual }
     }
 
     /// Two data nodes and a witness.

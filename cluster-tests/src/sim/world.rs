@@ -25,6 +25,7 @@ mod rescue;
 mod rounds;
 pub mod script;
 mod siege;
+mod stalls;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -338,6 +339,7 @@ impl World {
         self.last_large();
         self.last_pack();
         self.check_told();
+        self.last_stalls();
         (0..self.hosts.len()).for_each(|node| self.check_replay(node));
         let node = (0..self.hosts.len()).find(|node| self.takes_part(*node));
         let (_, tip) = self
@@ -384,6 +386,7 @@ impl World {
             | Event::RaftRun { node, life }
             | Event::RaftDone { node, life, .. }
             | Event::RaftLook { node, life }
+            | Event::Pulse { node, life }
             | Event::Prefetch { node, life, .. }
             | Event::JobStep { node, life, .. } => Some((*node, *life)),
             _ => None,
@@ -410,6 +413,7 @@ impl World {
             Event::RaftRun { node, .. } => self.raft_run(node),
             Event::RaftDone { node, number, failed, .. } => self.raft_done(node, number, failed),
             Event::RaftLook { node, .. } => self.raft_look(node),
+            Event::Pulse { node, life } => self.pulse(node, life),
             Event::JobStep { node, job, .. } => self.job_step(node, job),
             Event::Prefetch { node, conn, read, .. } => {
                 self.put(node, Input::Prefetched { conn, read: read.run(|| 8) });

@@ -409,7 +409,8 @@ pub fn lane(message: &PeerMessage, small_max: u64) -> Lane {
             | Kind::ClientReply(_),
         ) => Lane::Requests,
         Some(
-            Kind::Probe(_)
+            Kind::Pulse(_)
+            | Kind::Probe(_)
             | Kind::ProbeReply(_)
             | Kind::Fetch(_)
             | Kind::FetchReply(_)

@@ -49,7 +49,10 @@ impl Context {
             self.peers.on_other_disk(from, from_disk, message, self.now);
             return Err(Ignored::OtherDisk);
         }
-        self.peers.health.on_heard(from, self.now);
+        match message.kind {
+            Some(MessageKind::Pulse(_)) => self.peers.health.on_pulse(from, self.now),
+            _ => self.peers.health.on_heard(from, self.now),
+        }
         Ok(message)
     }
 

@@ -106,6 +106,14 @@ impl Peers {
 }
 
 impl Context {
+    /// Finds out which peers have become overdue, and tells the others. `late_ms`: how late the timer for this is.
+    pub fn look_for_overdue(&mut self, late_ms: u64) {
+        for (peer, limit_ms) in self.peers.health.on_tick(late_ms, &self.setup.timing, self.now) {
+            slog::info!(self.log, "a node is overdue"; "peer" => self.name_of(peer), "limit_ms" => limit_ms);
+            self.beat_soon();
+        }
+    }
+
     /// The elected master, if this node follows its epoch.
     pub fn followed_master(&self) -> Option<(Epoch, NodeId)> {
         let (master, _) = self.control.master()?;

@@ -364,6 +364,7 @@ impl Core {
         let refused = match kind {
             Kind::Raft(message) => cx.on_raft_message(from, message),
             Kind::Beat(beat) => beats::on_beat(from, *beat, cx),
+            Kind::Pulse(_) => Ok(()),
             Kind::FenceRequest(request) => self.role.on_fence_request(from, request, cx),
             Kind::FenceReport(report) => cx.on_fence_report(from, report),
             Kind::Propose(propose) => cx.on_propose(from, propose),

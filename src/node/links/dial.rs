@@ -33,8 +33,10 @@ const TURNED_AWAY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// A refusal is logged only after this time: until both sides have connected once, both are refused (`tokens`).
 const TURNED_AWAY_LOG_AFTER: Duration = Duration::from_secs(1);
 /// A dying process closes its listening socket and its connections one after the other. A connection made in between is
-/// reset, and another attempt a moment later shows whether the port refuses.
-const RESETS_MAX: u32 = 3;
+/// reset, and another attempt shows whether the port refuses. Usually the reset comes from closing the listening socket, so
+/// the first attempts follow at once: the shortest pause of a timer would be a large part of a failover.
+const RESETS_AT_ONCE: u32 = 2;
+const RESETS_MAX: u32 = RESETS_AT_ONCE + 3;
 const RESET_PAUSE: Duration = Duration::from_millis(2);
 
 impl Dialler {
@@ -59,7 +61,9 @@ impl Dialler {
                             self.tell("connection lost", &why);
                             self.gate.new_era();
                             self.drop_queued();
-                            if opened.elapsed() < BACKOFF_MIN {
+                            // If the process has died, the control lane finds that out. Attempts of the others would only
+                            // take processor time from the failover.
+                            if self.lane != Lane::Control || opened.elapsed() < BACKOFF_MIN {
                                 sleep(BACKOFF_MIN).await;
                             }
                             continue;
@@ -178,8 +182,9 @@ impl Dialler {
     }
 
     async fn dial(&self) -> Result<Socket, Failure> {
-        for _ in 0..RESETS_MAX {
+        for resets in 0..RESETS_MAX {
             match self.dial_once().await {
+                Err(Failure::Reset(_)) if resets < RESETS_AT_ONCE => {}
                 Err(Failure::Reset(_)) => sleep(RESET_PAUSE).await,
                 other => return other,
             }
@@ -204,6 +209,7 @@ impl Dialler {
             let (peer, kind) = (self.peer.id, OddityKind::Configuration);
             self.to_core.put(Input::PeerOdd { peer, kind, what });
         }
+        self.gate.pulses.store(self.lane == Lane::Bulk && hello.takes_pulses, Ordering::Release);
         Ok(socket)
     }
 

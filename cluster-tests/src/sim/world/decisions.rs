@@ -22,6 +22,9 @@ impl World {
                         Reason::Promote if fence.asked_by.ends_with("(drain)") => "election: drain",
                         Reason::Promote => "election: promote",
                         Reason::MasterDead => "election: closed connections",
+                        Reason::MasterSilent if fence.why.ends_with("than usual") => {
+                            "election: overdue"
+                        }
                         Reason::MasterSilent => "election: silence",
                         Reason::MasterRestarted => "election: the master restarted",
                         Reason::MasterFailing => "election: the master is failing",

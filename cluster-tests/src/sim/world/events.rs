@@ -52,6 +52,10 @@ pub(super) enum Event {
         node: usize,
         life: u64,
     },
+    Pulse {
+        node: usize,
+        life: u64,
+    },
     JobStep {
         node: usize,
         life: u64,

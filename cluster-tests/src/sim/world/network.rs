@@ -1,11 +1,12 @@
 //! The network between nodes. Each connection is a lane, which keeps the order of its messages unless it breaks. If
 //! lines are narrow or have a speed (`physics`), a message occupies its lane for a time in proportion to its size.
 
+use packmaster::delays::PULSE_EVERY_MS;
 use packmaster::node::core::{Input, lane};
 use packmaster::proto::admin::admin_request::Verb;
 use packmaster::proto::admin::{Pack, PackVerb};
 use packmaster::proto::control::peer_message::Kind;
-use packmaster::proto::control::{Lane, PeerMessage};
+use packmaster::proto::control::{Lane, PeerMessage, Pulse};
 use packmaster::proto::replication::client_reply::Answer;
 use packmaster::proto::replication::client_request::Ask;
 use packmaster::types::NodeId;
@@ -95,6 +96,14 @@ impl World {
             self.at(after, Event::Deliver(Box::new(flight)));
         }
         self.fly(flight);
+    }
+
+    /// Sends the pulses of a process, which do not depend on its core.
+    pub(super) fn pulse(&mut self, node: usize, life: u64) {
+        for to in (0..self.hosts.len()).filter(|to| *to != node) {
+            self.send(node, to, PeerMessage { kind: Some(Kind::Pulse(Pulse {})) });
+        }
+        self.at(PULSE_EVERY_MS * 1000, Event::Pulse { node, life });
     }
 
     /// Repeats a commit that was refused because of a pack, after an administrator has cancelled that pack.

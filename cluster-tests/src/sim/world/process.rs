@@ -73,6 +73,7 @@ impl World {
                     Some(_) => Timing::default().disk_bytes_per_s_min / SCALE,
                     None => Timing::default().disk_bytes_per_s_min,
                 },
+                silence_adapts_after_ms: Some(1000),
                 pack_failed_ms: 2000,
                 proxy_forgotten_ms: if self.options.forgets_proxies { 1000 } else { 13_000 },
                 opening_bytes_per_s_min: 300,
@@ -222,6 +223,9 @@ impl World {
                 let after = self.rng.delay(500, 30_000);
                 self.at(after, Event::Dial { from: peer, life: their_life, to: node });
             }
+        }
+        if self.options.pulses {
+            self.pulse(node, life);
         }
         self.wake_soon(node, 0);
     }

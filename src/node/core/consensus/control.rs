@@ -85,7 +85,7 @@ impl Context {
     /// A follower that has a leader ignores vote requests. It forgets the leader only when a majority is known to find
     /// the leader's port closed. The vote request can arrive before the heartbeat in which the candidate reports that
     /// it finds the port closed. But a candidate has no leader, and this node itself knows that the port is closed. So
-    /// the vote is judged like any other.
+    /// the vote is judged like any other. The same holds for a leader that is overdue.
     fn leave_dead_leader(&mut self, message: &RaftMessage) {
         if !asks_for_vote(message) {
             return;
@@ -93,6 +93,7 @@ impl Context {
         let silence_ms = self.setup.timing.silence_ms;
         let is_dead = |id: &NodeId| {
             self.peers.health.peer_status(*id, silence_ms, self.now) == PeerStatus::Refused
+                || self.peers.health.is_overdue(*id)
         };
         if self.raft.driver.leader().filter(is_dead).is_some() {
             self.raft.driver.forget_leader();
@@ -180,15 +181,15 @@ impl Context {
         }
     }
 
-    /// If a majority finds the port of the Raft leader closed, its process is gone. Then a new leader is elected at
-    /// once, without waiting for timeouts.
+    /// If a majority finds the port of the Raft leader closed or the leader overdue, its process is gone or stopped. Then a
+    /// new leader is elected at once, without waiting for timeouts.
     fn replace_dead_leader(&mut self) {
         let me = self.setup.id;
         let voters = self.control.raft_voters();
         if let Some(leader) = self.raft.driver.leader().filter(|leader| *leader != me) {
             let silence_ms = self.setup.timing.silence_ms;
             let opinions = self.peers.health.count(me, leader, &voters, silence_ms, self.now);
-            if opinions.refused < majority(voters.len()) {
+            if opinions.refused + opinions.overdue < majority(voters.len()) {
                 self.raft.campaign_due_us = None;
                 return;
             }
@@ -212,6 +213,7 @@ impl Context {
         let (me, silence_ms) = (self.setup.id, self.setup.timing.silence_ms);
         let alive = |id: &NodeId| {
             self.peers.health.peer_status(*id, silence_ms, self.now) == PeerStatus::Alive
+                && !self.peers.health.is_overdue(*id)
         };
         let others = self.control.raft_voters().into_iter();
         let rank = others.filter(|id| *id < me).filter(alive).count() as u64;
@@ -479,6 +481,7 @@ impl Context {
     /// Counts Raft's ticks, replaces a leader whose process is gone, and resigns if this node's disk hangs.
     pub fn poll_raft_clock(&mut self) {
         if self.now.mono_us >= self.raft.tick_due_us {
+            self.look_for_overdue((self.now.mono_us - self.raft.tick_due_us) / 1000);
             // Without ticks this node never campaigns.
             if !self.is_silent() {
                 self.raft.driver.tick();

@@ -1,0 +1,147 @@
+//! Decides how long another node may be silent before it is *overdue*, from how punctual it has been.
+//!
+//! The limit `silence_ms` must allow for a core that is busy with one large input, on an overloaded machine. Most clusters
+//! can tell much sooner that a process has stopped or a machine is gone. For that, a thread beside the core sends *pulses* at
+//! regular intervals (`node::links`). They show that the process runs, however busy its core is. The receiver measures how
+//! late they come, and how late its own timer is. The limit is a multiple of the worst recent delay, so it widens at once when
+//! a machine or the network stalls, and narrows again after some calm minutes.
+//!
+//! Without enough pulses to judge by, or with great delays, no node is overdue, and only `silence_ms` applies. Pulses never
+//! count against that limit, so a core that hangs is noticed as well.
+//!
+//! A master or a Raft leader that is overdue for a majority is replaced. Nothing else depends on this module, and safety does
+//! not: a needless election only makes clients wait.
+
+use serde::{Deserialize, Serialize};
+
+use super::timing::Timing;
+use crate::delays::PULSE_EVERY_MS;
+use crate::mutants::{self, Mutant};
+use crate::types::Now;
+
+/// The narrowest limit.
+const LIMIT_MS_MIN: u64 = 4 * PULSE_EVERY_MS;
+/// A pulse may be this many times as late as the worst recent delay. Stalls have a long tail.
+const MARGIN: u64 = 8;
+/// A delay is remembered for one to two periods of this length.
+const PERIOD_MS: u64 = 60_000;
+
+/// The worst recent delay of something that should be regular.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Delays {
+    /// In the present period, and in the one before it.
+    worst_ms: [u64; 2],
+    /// The beginning of the present period.
+    since: Now,
+}
+
+impl Delays {
+    pub fn note(&mut self, late_ms: u64, now: Now) {
+        if now.since_ms(self.since) >= PERIOD_MS {
+            (self.worst_ms, self.since) = ([0, self.worst_ms[0]], now);
+        }
+        self.worst_ms[0] = self.worst_ms[0].max(late_ms);
+    }
+
+    fn worst_ms(&self) -> u64 {
+        match mutants::broken(Mutant::SilenceNeverWidens) {
+            true => 0,
+            false => self.worst_ms[0].max(self.worst_ms[1]),
+        }
+    }
+}
+
+/// The pulses of one peer since this node's connection to it was last lost.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Pulses {
+    first: Now,
+    last: Now,
+    delays: Delays,
+}
+
+impl Pulses {
+    /// The first pulse has arrived.
+    pub fn new(now: Now) -> Pulses {
+        Pulses { first: now, last: now, delays: Delays { since: now, ..Delays::default() } }
+    }
+
+    pub fn on_pulse(&mut self, now: Now) {
+        self.delays.note(self.late_ms(now), now);
+        self.last = now;
+    }
+
+    fn late_ms(&self, at: Now) -> u64 {
+        at.since_ms(self.last).saturating_sub(PULSE_EVERY_MS)
+    }
+
+    /// The limit in milliseconds, if the peer has been silent for longer. `heard`: when its last other message arrived. `own`:
+    /// the delays of this node's timer. While this node stalls, all others seem silent.
+    pub fn exceeded_ms(&self, heard: Now, own: &Delays, timing: &Timing, now: Now) -> Option<u64> {
+        let calm_ms = timing.silence_adapts_after_ms?;
+        // A pulse that other messages have overtaken is late, even if it never arrives.
+        let worst_ms = self.delays.worst_ms().max(own.worst_ms()).max(self.late_ms(heard));
+        let limit_ms = (PULSE_EVERY_MS + MARGIN * worst_ms).max(LIMIT_MS_MIN);
+        let applies = self.last.since_ms(self.first) >= calm_ms && limit_ms < timing.silence_ms;
+        let silent_ms = now.since_ms(heard).min(now.since_ms(self.last));
+        (applies && silent_ms >= limit_ms).then_some(limit_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Now {
+        Now { mono_us: ms * 1000, wall_us: 0 }
+    }
+
+    /// Pulses for that many seconds. The second one is late.
+    fn pulses(seconds: u64, late_ms: u64) -> Pulses {
+        let mut pulses = Pulses::new(at(0));
+        for nth in 1..=seconds * 1000 / PULSE_EVERY_MS {
+            pulses.on_pulse(at(nth * PULSE_EVERY_MS + late_ms));
+        }
+        pulses
+    }
+
+    /// After how much silence the peer is overdue, if ever.
+    fn limit_ms(pulses: &Pulses, own: &Delays, timing: &Timing) -> Option<u64> {
+        let last_ms = pulses.last.mono_us / 1000;
+        (0..2000)
+            .find(|ms| pulses.exceeded_ms(pulses.last, own, timing, at(last_ms + ms)).is_some())
+    }
+
+    #[test]
+    fn the_limit_follows_the_worst_recent_delay() {
+        let limit = |seconds, late_ms| {
+            limit_ms(&pulses(seconds, late_ms), &Delays::default(), &Timing::default())
+        };
+        assert_eq!(limit(9, 0), None, "too few pulses to judge by");
+        assert_eq!(limit(10, 0), Some(200));
+        assert_eq!(limit(10, 18), Some(200));
+        assert_eq!(limit(10, 40), Some(370));
+        assert_eq!(limit(10, 57), None, "only silence_ms applies");
+        assert_eq!(limit(119, 57), None);
+        assert_eq!(limit(121, 57), Some(200));
+    }
+
+    #[test]
+    fn a_node_that_stalls_itself_blames_no_other() {
+        let mut own = Delays::default();
+        own.note(180, at(10_200));
+        assert_eq!(limit_ms(&pulses(10, 0), &own, &Timing::default()), None);
+    }
+
+    #[test]
+    fn a_configured_silence_is_not_shortened() {
+        let fixed = Timing { silence_adapts_after_ms: None, ..Timing::default() };
+        assert_eq!(limit_ms(&pulses(10, 0), &Delays::default(), &fixed), None);
+    }
+
+    #[test]
+    fn a_busy_core_is_not_overdue_nor_one_whose_pulses_are_held_up() {
+        let (pulses, own, timing) = (pulses(10, 0), Delays::default(), Timing::default());
+        assert_eq!(pulses.exceeded_ms(at(9600), &own, &timing, at(10_040)), None);
+        assert_eq!(pulses.exceeded_ms(at(11_000), &own, &timing, at(11_400)), None);
+    }
+}
