@@ -107,6 +107,9 @@ pub const ASK_AGAIN_MS: u64 = 300;
 /// After a master has opened, every living node registers its sessions within this time; oids of the master before are given out
 /// only then.
 pub const REGISTER_MS: u64 = 20;
+/// A master asks Raft for oids only when it has been open for this long, unless a client needs some. The syncs of that command
+/// would delay the commits that have waited for the master.
+pub const OID_BLOCK_AFTER_MS: u64 = 10;
 /// A commit reservation ends after this long: a client that is fast and near has sent its data by then.
 pub const RESERVATION_MS: u64 = 30;
 /// A session that has no reservation after this long commits without one.

@@ -59,6 +59,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     // target that lacks much data catches up first. ctl waits as long as the leader reports progress.
     let (mut heard, mut said) = (started, false);
     while heard.elapsed() < client.timeout() {
+        // A request for the status at once would come in the middle of the election, and prolong it.
+        std::thread::sleep(POLL);
         if let Ok(now) = client.status() {
             if let Some(answer) = settled(client, args, &before, &now)? {
                 return Ok(answer);
@@ -77,7 +79,6 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
                 }
             }
         }
-        std::thread::sleep(POLL);
     }
     Err(unknown(&format!("{} was asked to take over, but is not master yet.", args.node)))
 }

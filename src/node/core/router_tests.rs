@@ -17,7 +17,7 @@ fn requests_that_a_client_sends_together_are_answered_without_a_pause() {
     const REQUESTS: usize = 3 * PASSES_MAX;
     let mut now = Now { mono_us: 1_000_000, wall_us: 1 };
     let mut core = first_of(1, Arc::new(MemDisk::default()), now);
-    while !core.role.is_open_master() {
+    while core.role.master().is_none_or(|master| master.oid_left() == 0) {
         now.mono_us += 10_000;
         let mut out = Vec::new();
         core.step(now, Input::Tick, &mut out);

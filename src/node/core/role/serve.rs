@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{ASK_AGAIN_MS, REGISTER_MS, Retry};
+use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, Retry};
 use crate::durus::{
     Allocation, Answer, Ask, BLOCK_OIDS_MAX, CommitAsk, CommitCheck, CommitRequest, Ground, Holder,
     Reservation, SessionKey,
@@ -502,7 +502,8 @@ impl Role {
         let Some(master) = self.master() else { return };
         let asked = !master.block_asked.is_due(ASK_AGAIN_MS, now);
         let enough = master.oid_left() + earlier >= OID_BLOCK_LOW;
-        if asked || enough && (soon || master.oids_wanted.is_empty()) {
+        let is_new = master.opened_at.is_none_or(|at| now.since_ms(at) < OID_BLOCK_AFTER_MS);
+        if asked || enough && soon || (enough || is_new) && master.oids_wanted.is_empty() {
             return;
         }
         master.block_asked = Retry::since(now);
