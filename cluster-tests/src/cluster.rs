@@ -120,6 +120,8 @@ impl Ctl {
 pub struct Cluster {
     pub nodes: Vec<Node>,
     settings: Vec<String>,
+    /// The program of the nodes, if it is not the one under test.
+    binary: Option<PathBuf>,
     dir: Option<TempDir>,
     net: Option<Net>,
     lines: Option<Lines>,
@@ -220,7 +222,8 @@ impl Cluster {
 
     #[track_caller]
     pub fn launch(&mut self, i: usize) {
-        let command = command_on(&self.nodes[i].host, &packmaster());
+        let binary = self.binary.clone().unwrap_or_else(packmaster);
+        let command = command_on(&self.nodes[i].host, &binary);
         self.launch_by(i, command);
     }
 

@@ -2,9 +2,9 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle, sleep};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::clock::monotonic;
@@ -13,9 +13,11 @@ use cluster_tests::journal::longest_gap;
 
 pub const CLIENTS: usize = 4;
 /// Clients commit for this time before the fault.
-const BEFORE: Duration = Duration::from_millis(500);
-/// The bench watches commits for this time after there is a new master.
-const AFTER: Duration = Duration::from_millis(500);
+const BEFORE: Duration = Duration::from_millis(100);
+/// The same before SIGSTOP. The nodes shorten their limit for silence only when they have measured each other for 10 s.
+const BEFORE_STOP: Duration = Duration::from_millis(10_500);
+/// The bench watches commits for at least this time after the fault, or after `ctl promote` has ended.
+const AFTER: Duration = Duration::from_millis(50);
 const GIVE_UP_S: f64 = 20.0;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -24,14 +26,18 @@ pub enum Mode {
     Kill,
     /// kill -9 of the master, which is also the Raft leader.
     KillWithLeader,
-    /// SIGSTOP of the master.
+    /// SIGSTOP of the master, while another node is the Raft leader.
     Stop,
+    /// SIGSTOP of the master, which is also the Raft leader.
+    StopWithLeader,
     /// `ctl promote`.
     Promote,
 }
 
 /// The results of one round, in seconds.
 pub struct Round {
+    /// The time of the fault, by the monotonic clock and by the wall clock.
+    pub blow: (f64, SystemTime),
     pub pause: f64,
     /// The longest time without an acknowledgement after the fault.
     pub gap: f64,
@@ -56,38 +62,41 @@ pub fn round(cluster: &mut Cluster, mode: Mode) -> Round {
     };
     let load = Load::start(cluster, &survivors);
     let started = monotonic();
-    sleep(BEFORE);
-    let blow = monotonic();
+    let stops = matches!(mode, Mode::Stop | Mode::StopWithLeader);
+    sleep(if stops { BEFORE_STOP } else { BEFORE });
+    let (blow, wall) = (monotonic(), SystemTime::now());
     match mode {
         Mode::Kill | Mode::KillWithLeader => cluster.kill(master),
-        Mode::Stop => cluster.stop(master),
+        Mode::Stop | Mode::StopWithLeader => cluster.stop(master),
         Mode::Promote => {
             let target = cluster.nodes[(master + 1) % 3].name.clone();
             cluster.ctl(&["promote", &target, "--reason", "benchmark"]).done();
         }
     }
     let struck = monotonic();
-    if mode != Mode::Promote {
-        cluster.wait_for("another master", GIVE_UP_S as u64, |cluster| {
-            let now = cluster.try_status().ok()?.master?;
-            (cluster.index(&now) != master).then_some(())
-        });
-    }
     sleep(AFTER);
+    // Asking for the status would start a process, which takes a processor from the failover. Each client may still get the
+    // answer to one commit from before the fault.
+    let enough = load.told.load(Ordering::Relaxed) + CLIENTS as u64;
+    while load.told.load(Ordering::Relaxed) <= enough {
+        assert!(monotonic() - struck < GIVE_UP_S, "no commits after the fault");
+        sleep(AFTER / 5);
+    }
     let end = monotonic();
     let (commits, errors) = load.finish();
     match mode {
         Mode::Kill | Mode::KillWithLeader => cluster.launch(master),
-        Mode::Stop => cluster.cont(master),
+        Mode::Stop | Mode::StopWithLeader => cluster.cont(master),
         Mode::Promote => {}
     }
     cluster.wait_healthy();
     let times: Vec<f64> = commits.iter().map(|commit| commit.told).collect();
     let (gap, _) = longest_gap(&times, blow, end);
-    let (usual, _) = longest_gap(&times, started + 0.1, blow);
+    let (usual, _) = longest_gap(&times, started + 0.02, blow);
     let next = commits.iter().find(|commit| commit.begun > struck).expect("a later commit");
-    let pause = if mode == Mode::Promote { gap } else { next.told - blow };
-    Round { pause, gap, usual, errors }
+    // A process may answer a last commit before SIGSTOP has reached all its threads.
+    let pause = if mode == Mode::Promote || stops { gap } else { next.told - blow };
+    Round { blow: (blow, wall), pause, gap, usual, errors }
 }
 
 /// Promotes a node if necessary, so that master and Raft leader are the same or different nodes, as the mode requires.
@@ -97,8 +106,8 @@ fn prepare(cluster: &Cluster, mode: Mode) -> usize {
     let master = cluster.index(status.master.as_deref().expect("a master"));
     let leader = cluster.index(status.raft_leader.as_deref().expect("a Raft leader"));
     let wanted = match mode {
-        Mode::Kill if leader == master => (leader + 1) % 3,
-        Mode::KillWithLeader => leader,
+        Mode::Kill | Mode::Stop if leader == master => (leader + 1) % 3,
+        Mode::KillWithLeader | Mode::StopWithLeader => leader,
         _ => master,
     };
     if wanted != master {
@@ -121,24 +130,30 @@ struct Commit {
 /// Clients that commit until `finish`.
 struct Load {
     stop: Arc<AtomicBool>,
+    /// Number of acknowledged commits.
+    told: Arc<AtomicU64>,
     threads: Vec<JoinHandle<(Vec<Commit>, usize)>>,
 }
 
 impl Load {
     fn start(cluster: &Cluster, on: &[usize]) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
+        let told = Arc::new(AtomicU64::new(0));
         let threads = (0..CLIENTS).map(|i| {
             let to = cluster.nodes[on[i % on.len()]].durus;
             let mut client = Client::connect(to).expect("connect");
             let oid = client.new_oids(1).expect("a new oid")[0];
-            let stop = stop.clone();
+            let (stop, told) = (stop.clone(), told.clone());
             thread::spawn(move || {
                 let mut commits = Vec::new();
                 let mut errors = 0;
                 while !stop.load(Ordering::Relaxed) {
                     let begun = monotonic();
                     match commit(&mut client, oid, commits.len()) {
-                        Ok(()) => commits.push(Commit { begun, told: monotonic() }),
+                        Ok(()) => {
+                            commits.push(Commit { begun, told: monotonic() });
+                            told.fetch_add(1, Ordering::Relaxed);
+                        }
                         Err(error) => {
                             eprintln!("client {i}: {error}");
                             errors += 1;
@@ -149,7 +164,7 @@ impl Load {
                 (commits, errors)
             })
         });
-        Load { stop: stop.clone(), threads: threads.collect() }
+        Load { stop: stop.clone(), told: told.clone(), threads: threads.collect() }
     }
 
     /// Stops the clients. Returns all acknowledged commits by the time of their answer, and the number of clients with

@@ -11,6 +11,7 @@ pub struct Builder {
     /// The index of the node with the highest priority. `None`: all priorities are equal.
     preferred: Option<usize>,
     import: Option<PathBuf>,
+    binary: Option<PathBuf>,
     net: Option<Net>,
     small_disks_mib: Option<u32>,
     slow_disks: bool,
@@ -29,6 +30,7 @@ impl Default for Builder {
             settings: Vec::new(),
             preferred: None,
             import: None,
+            binary: None,
             net: None,
             small_disks_mib: None,
             slow_disks: false,
@@ -73,6 +75,12 @@ impl Builder {
     /// Every node starts with a copy of this Durus file.
     pub fn import(mut self, file: &Path) -> Self {
         self.import = Some(file.to_path_buf());
+        self
+    }
+
+    /// The nodes run this program, such as an earlier build. `ctl` stays the one under test.
+    pub fn binary(mut self, path: &Path) -> Self {
+        self.binary = Some(path.to_path_buf());
         self
     }
 
@@ -194,7 +202,9 @@ impl Builder {
         }
         let lines = self.lines.then(|| Lines::open(&ways));
         let (settings, net, dir) = (self.settings, self.net, Some(dir));
-        let mut cluster = Cluster { nodes, settings, dir, net, lines, certificate: None, ports };
+        let binary = self.binary;
+        let mut cluster =
+            Cluster { nodes, settings, binary, dir, net, lines, certificate: None, ports };
         if self.tls {
             let certs = Certificates::make(&cluster.dir().join("certs"));
             (0..count).for_each(|i| cluster.protect(i, &certs, "tls"));
