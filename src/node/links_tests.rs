@@ -44,6 +44,22 @@ fn beat(failing: String) -> PeerMessage {
     PeerMessage { kind: Some(Kind::Beat(Box::new(Beat { failing, ..Beat::default() }))) }
 }
 
+#[tokio::test]
+async fn an_idle_link_sends_pulses_without_the_core() {
+    let (stream, mut other_end) = narrow().await;
+    let line = Arc::new(Line::new(Socket::Plain(stream)));
+    let gate = Arc::new(Gate::new(1 << 20));
+    gate.pulses.store(true, Ordering::Release);
+    let (_link, mut queued) = link(&gate);
+    let mut frames = FrameReader::new(&mut other_end);
+    let frame = tokio::select! {
+        _ = write_queued(&mut queued, &gate, &line) => panic!("the link has ended"),
+        frame = timeout(SOON, frames.next(1 << 20)) => frame.unwrap().unwrap().unwrap(),
+    };
+    let message: PeerMessage = frame::decode("message", frame).unwrap();
+    assert_eq!(message.kind, Some(Kind::Pulse(Pulse {})));
+}
+
 /// Found in review: the control lane fails, and messages that wait on other lanes are dropped, although their
 /// connections may still work. The rest of a partly sent message was dropped as well, and the next message followed in
 /// the middle of it.
