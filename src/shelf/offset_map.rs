@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::reader::Reader;
 use super::transaction::u64_at;
-use crate::storage::{DiskError, DiskFile};
+use crate::storage::{DiskError, DiskFile, crc};
 use crate::types::Oid;
 
 /// Length of the map's head, which is three numbers of 8 bytes: length of what follows, bytes per slot, number of
@@ -119,7 +119,7 @@ impl Sums {
     pub fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let (piece, rest) = bytes.split_at(bytes.len().min(self.block_len - self.summed));
-            self.crc = crc32c::crc32c_append(self.crc, piece);
+            self.crc = crc::append(self.crc, piece);
             self.summed += piece.len();
             if self.summed == self.block_len {
                 self.close_block();
@@ -264,7 +264,7 @@ impl OffsetMap {
     /// Checks that these are the bytes that were verified.
     fn check(&self, block: u64, at: u64, bytes: &[u8]) -> Result<(), DiskError> {
         match self.sums.get(block as usize) {
-            Some(sum) if *sum == crc32c::crc32c(bytes) => Ok(()),
+            Some(sum) if *sum == crc::of(bytes) => Ok(()),
             _ => Err(DiskError::Changed { name: self.file.name().to_owned(), offset: at }),
         }
     }

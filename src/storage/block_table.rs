@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::CHECK_BLOCK;
+use super::{CHECK_BLOCK, crc};
 
 /// Checksums of consecutive bytes, by block. They are added to a table when the bytes are verified.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ impl BlockSums {
     /// Adds the next bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         for (at, bytes) in in_blocks(self.end, bytes) {
-            self.open = crc32c::crc32c_append(self.open, bytes);
+            self.open = crc::append(self.open, bytes);
             self.end = at + bytes.len() as u64;
             if self.end.is_multiple_of(CHECK_BLOCK) {
                 self.done.push(std::mem::take(&mut self.open));
@@ -103,7 +103,7 @@ impl Piece {
 
     /// Whether the bytes have this checksum. Never true for a spoilt piece.
     pub fn is_of(&self, bytes: &[u8]) -> bool {
-        self.sum == Some(crc32c::crc32c(bytes))
+        self.sum == Some(crc::of(bytes))
     }
 }
 
@@ -183,9 +183,9 @@ impl BlockTable {
             let (from, sum) = match before {
                 Some((piece, sum)) => {
                     self.pieces.remove(&piece.from);
-                    (piece.from, crc32c::crc32c_append(sum, part))
+                    (piece.from, crc::append(sum, part))
                 }
-                None => (at, crc32c::crc32c(part)),
+                None => (at, crc::of(part)),
             };
             self.insert(Piece { from, to: end, sum: Some(sum) });
         }
@@ -195,6 +195,11 @@ impl BlockTable {
     pub fn vouch(&mut self, sums: &BlockSums) {
         let mut known = Vec::new();
         for (Range { start: from, end: to }, sum) in sums.pieces() {
+            // The usual case when a file is opened: nothing is known from here on.
+            if from >= self.bound() {
+                self.insert(Piece { from, to, sum: Some(sum) });
+                continue;
+            }
             known.clear();
             self.known(from..to, &mut known);
             let inside = |piece: &Piece| from <= piece.from && piece.to <= to;

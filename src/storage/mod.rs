@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) mod again;
 mod block_table;
 pub mod checked;
+pub(crate) mod crc;
 pub mod disk_space;
 pub mod loss;
 pub mod mem;

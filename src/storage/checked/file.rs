@@ -10,7 +10,7 @@ use super::table::Table;
 use crate::mutants::{self, Mutant};
 use crate::storage::block_table::{BlockSums, Piece, outside};
 use crate::storage::table_file::{self, BadBlocks, Identity};
-use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
+use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, crc};
 use crate::work;
 
 /// If a request begins or ends inside a block, the rest of the block is read with it up to this length, and separately
@@ -202,7 +202,7 @@ impl CheckedFile {
         // Two attempts, because the first read may return the data of another place.
         let is_sound = (0..2).any(|_| self.holds(piece, &range, new, &mut bytes));
         for rest in rests.iter_mut().filter(|_| is_sound) {
-            rest.sum = Some(crc32c::crc32c(within(&bytes, piece.from, rest.range())));
+            rest.sum = Some(crc::of(within(&bytes, piece.from, rest.range())));
         }
         rests
     }
@@ -244,8 +244,7 @@ fn first_bad<'a>(
 ) -> Read {
     let sum = |piece: &Piece| {
         let (head, middle, tail) = parts(piece.range());
-        let sum = crc32c::crc32c_append(crc32c::crc32c(head), middle);
-        crc32c::crc32c_append(sum, tail)
+        [head, middle, tail].into_iter().fold(0, crc::append)
     };
     match known.iter().find(|piece| piece.sum != Some(sum(piece))) {
         Some(piece) => Read::Bad(*piece),
@@ -331,7 +330,7 @@ impl DiskFile for CheckedFile {
             }
             let block = &piece[nth..nth + CHECK_BLOCK as usize];
             let known = saved.sum(at / CHECK_BLOCK).filter(|_| at + CHECK_BLOCK <= len);
-            if known != Some(crc32c::crc32c(block)) {
+            if known != Some(crc::of(block)) {
                 bad.push(at);
                 good.push(BlockSums::new(at + CHECK_BLOCK));
             } else if let Some(run) = good.last_mut() {

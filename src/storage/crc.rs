@@ -1,0 +1,42 @@
+//! CRC32C of the blocks of data files.
+//!
+//! Every read of a data file computes it for at least 4 KiB. The crate `crc-fast` does that with carry-less
+//! multiplication, where the processor has it. The values are those of the crate `crc32c`, which the small files use.
+
+use crc_fast::{CrcAlgorithm, Digest};
+
+/// The checksum of `bytes`.
+pub fn of(bytes: &[u8]) -> u32 {
+    crc_fast::crc32_iscsi(bytes)
+}
+
+/// The checksum of the bytes that have `sum`, followed by `bytes`. That of no bytes is 0.
+pub fn append(sum: u32, bytes: &[u8]) -> u32 {
+    if bytes.is_empty() {
+        return sum;
+    }
+    if sum == 0 {
+        return of(bytes);
+    }
+    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!sum));
+    digest.update(bytes);
+    digest.finalize() as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Tables that earlier builds have saved must stay valid.
+    #[test]
+    fn both_crates_agree_for_all_lengths_and_alignments() {
+        assert_eq!(of(b"123456789"), 0xe306_9283);
+        let bytes: Vec<u8> = (0..4400_u32).map(|at| (at * at % 251) as u8).collect();
+        for len in 0..=4200 {
+            let bytes = &bytes[len % 67..][..len];
+            assert_eq!(of(bytes), crc32c::crc32c(bytes), "{len} bytes");
+            let (head, tail) = bytes.split_at(len * 7 % (len + 1));
+            assert_eq!(append(of(head), tail), of(bytes), "{len} bytes in two parts");
+        }
+    }
+}
