@@ -181,9 +181,7 @@ impl Mark {
             return Ok(None);
         }
         let kept = walk.seen;
-        let exist = history.index.iter().map(|(oid, _)| oid.0);
-        let exist: RoaringTreemap = exist.collect();
-        let dead = exist - &kept;
+        let dead = history.index.oids() - &kept;
         let reached_bytes = self.reached_bytes;
         let kept_bytes = reached_bytes + self.touched_bytes;
         let Mark { p, f, .. } = *self;

@@ -154,12 +154,10 @@ impl Records {
 
     /// The record of `oid` as it is in the file, from its length field on.
     pub fn raw(&mut self, oid: Oid, offset: u64) -> Result<&[u8], JobError> {
-        let file = self.file.clone();
-        let changed = || JobError::Changed { name: file.name().to_owned(), oid, offset };
-        let room = self.end.checked_sub(offset).ok_or_else(changed)?;
-        let number = offset / BLOCK;
-        let at = (offset % BLOCK) as usize;
-        let nth = self.block(number)?;
+        let nth = if offset < self.end { Some(self.block(offset / BLOCK)?) } else { None };
+        let changed = || JobError::Changed { name: self.file.name().to_owned(), oid, offset };
+        let nth = nth.ok_or_else(changed)?;
+        let (room, at) = (self.end - offset, (offset % BLOCK) as usize);
         let len = match u64_at(&self.blocks[nth].bytes, at) {
             Some(len) => len,
             None if room >= 8 => {

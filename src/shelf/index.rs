@@ -97,7 +97,7 @@ impl Index {
 
     /// The oids of all objects.
     pub fn oids(&self) -> RoaringTreemap {
-        &self.base | &self.map.iter().map(|(oid, _)| oid.0).collect::<RoaringTreemap>()
+        &self.base | self.map.oids()
     }
 
     /// The place of an object that was stored after the base; None for all others.

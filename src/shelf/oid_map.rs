@@ -3,19 +3,29 @@
 //! Most oids are dense, so offsets are kept in pages of 256 consecutive oids, which takes about 9 bytes per object. A
 //! page with few objects is a short sorted list, so that memory depends on the number of oids and not on their
 //! distance. Iteration is in ascending order, so that everything made from it is the same on all nodes.
+//!
+//! The pages of low oids are in an array, as far as that takes little memory for each object. The others are in a tree.
 
 use std::collections::BTreeMap;
+
+use roaring::RoaringTreemap;
 
 use crate::types::Oid;
 
 const PAGE: usize = 256;
 /// A page with more objects than this is an array.
 const FEW_MAX: usize = 24;
+/// The array of pages may have this many, and one more for so many objects.
+const NEAR_PAGES: u64 = 64;
+const OBJECTS_PER_NEAR_PAGE: u64 = 16;
 
 /// A map from oids to numbers. A number is never 0, because no record is at offset 0.
 #[derive(Default, Clone)]
 pub struct OidMap {
-    pages: BTreeMap<u64, Page>,
+    /// The first pages, by their number.
+    near: Vec<Page>,
+    /// The pages after those.
+    far: BTreeMap<u64, Page>,
     len: u64,
 }
 
@@ -25,6 +35,10 @@ enum Page {
     Few(Vec<(u8, u64)>),
     /// Offsets by the low byte of the oid; 0 for none.
     Full(Box<[u64; PAGE]>),
+}
+
+impl Page {
+    const EMPTY: Page = Page::Few(Vec::new());
 }
 
 impl OidMap {
@@ -42,7 +56,8 @@ impl OidMap {
     }
 
     pub fn get(&self, oid: Oid) -> Option<u64> {
-        match self.pages.get(&(oid.0 >> 8))? {
+        let number = oid.0 >> 8;
+        match self.near.get(number as usize).or_else(|| self.far.get(&number))? {
             Page::Few(few) => {
                 let found = few.binary_search_by_key(&(oid.0 as u8), |(low, _)| *low).ok()?;
                 Some(few[found].1)
@@ -59,7 +74,7 @@ impl OidMap {
     pub fn insert(&mut self, oid: Oid, offset: u64) -> Option<u64> {
         assert!(offset != 0, "no record can be at offset 0: {oid:?}");
         let low = oid.0 as u8;
-        let page = self.pages.entry(oid.0 >> 8).or_insert_with(|| Page::Few(Vec::new()));
+        let page = self.page_for(oid.0 >> 8);
         if let Page::Few(few) = page
             && few.len() == FEW_MAX
         {
@@ -81,10 +96,30 @@ impl OidMap {
         Some(old).filter(|old| *old != 0)
     }
 
+    /// The page with this number, which is added if necessary.
+    fn page_for(&mut self, number: u64) -> &mut Page {
+        let near = self.near.len() as u64;
+        if number >= near {
+            if number >= NEAR_PAGES + self.len / OBJECTS_PER_NEAR_PAGE {
+                return self.far.entry(number).or_insert(Page::EMPTY);
+            }
+            let moved = (near..=number).map(|number| self.far.remove(&number));
+            self.near.extend(moved.map(|page| page.unwrap_or(Page::EMPTY)));
+        }
+        &mut self.near[number as usize]
+    }
+
+    /// All pages with their numbers, ascending.
+    fn pages(&self) -> impl DoubleEndedIterator<Item = (u64, &Page)> {
+        let near = self.near.iter().enumerate().map(|(number, page)| (number as u64, page));
+        near.chain(self.far.iter().map(|(number, page)| (*number, page)))
+    }
+
     /// Returns the previous offset.
     pub fn remove(&mut self, oid: Oid) -> Option<u64> {
         let low = oid.0 as u8;
-        let page = self.pages.get_mut(&(oid.0 >> 8))?;
+        let number = oid.0 >> 8;
+        let page = self.near.get_mut(number as usize).or_else(|| self.far.get_mut(&number))?;
         let old = match page {
             Page::Few(few) => {
                 let found = few.binary_search_by_key(&low, |(low, _)| *low).ok()?;
@@ -99,7 +134,8 @@ impl OidMap {
             *page = Page::Few(used.collect());
         }
         if matches!(page, Page::Few(few) if few.is_empty()) {
-            self.pages.remove(&(oid.0 >> 8));
+            *page = Page::EMPTY;
+            self.far.remove(&number);
         }
         self.len -= u64::from(old != 0);
         Some(old).filter(|old| *old != 0)
@@ -107,7 +143,7 @@ impl OidMap {
 
     /// All oids with their offsets, ascending.
     pub fn iter(&self) -> impl Iterator<Item = (Oid, u64)> + '_ {
-        self.pages.iter().flat_map(|(high, page)| {
+        self.pages().flat_map(|(high, page)| {
             let (few, full) = match page {
                 Page::Few(few) => (few.as_slice(), [].as_slice()),
                 Page::Full(slots) => ([].as_slice(), slots.as_slice()),
@@ -120,9 +156,31 @@ impl OidMap {
         })
     }
 
+    /// All oids, as a set.
+    pub fn oids(&self) -> RoaringTreemap {
+        let mut oids = RoaringTreemap::new();
+        // Long runs of oids are usual, and are added much faster than their oids one by one.
+        let mut add = |run: Option<(u64, u64)>| match run {
+            Some((first, last)) if last - first >= PAGE as u64 => {
+                _ = oids.insert_range(first..=last);
+            }
+            Some((first, last)) => oids.extend(first..=last),
+            None => {}
+        };
+        let last_run = self.iter().fold(None, |run, (Oid(oid), _)| match run {
+            Some((first, last)) if oid - 1 == last => Some((first, oid)),
+            ended => {
+                add(ended);
+                Some((oid, oid))
+            }
+        });
+        add(last_run);
+        oids
+    }
+
     /// The greatest oid.
     pub fn last(&self) -> Option<Oid> {
-        self.pages.iter().rev().find_map(|(high, page)| {
+        self.pages().rev().find_map(|(high, page)| {
             let low = match page {
                 Page::Few(few) => few.last().map(|(low, _)| u64::from(*low)),
                 Page::Full(slots) => slots.iter().rposition(|at| *at != 0).map(|low| low as u64),
@@ -136,21 +194,22 @@ impl OidMap {
 mod tests {
     use super::*;
 
-    #[test]
-    fn removed_oids_free_their_memory() {
-        let mut map = OidMap::new();
-        (0..1000).for_each(|oid| _ = map.insert(Oid(oid), oid + 1));
-        (0..999)
-            .filter(|oid| *oid != 255)
-            .for_each(|oid| assert_eq!(map.remove(Oid(oid)), Some(oid + 1)));
-        assert_eq!(map.iter().collect::<Vec<_>>(), [(Oid(255), 256), (Oid(999), 1000)]);
-        assert!(map.pages.len() == 2 && map.pages.values().all(|it| matches!(it, Page::Few(_))));
-    }
-    use std::collections::BTreeMap;
-
     /// Repeatable pseudo-random numbers.
     fn scrambled(n: u64) -> u64 {
         n.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17) ^ n
+    }
+
+    #[test]
+    fn removed_oids_free_their_memory() {
+        let mut map = OidMap::new();
+        let (kept, oids) =
+            ([255, (1 << 40) + 999], (0..1000).flat_map(|oid| [oid, (1 << 40) + oid]));
+        oids.clone().for_each(|oid| _ = map.insert(Oid(oid), oid + 1));
+        for oid in oids.filter(|oid| !kept.contains(oid)) {
+            assert_eq!(map.remove(Oid(oid)), Some(oid + 1));
+        }
+        assert!(map.iter().eq(kept.map(|oid| (Oid(oid), oid + 1))));
+        assert!(map.far.len() == 1 && map.pages().all(|(_, it)| matches!(it, Page::Few(_))));
     }
 
     #[test]
@@ -175,6 +234,22 @@ mod tests {
         assert_eq!(all, model.iter().map(|(oid, offset)| (*oid, *offset)).collect::<Vec<_>>());
         assert_eq!(map.last().map(|oid| oid.0), model.keys().last().copied());
         assert_eq!(map.get(Oid(4000)), None);
+        assert!(map.oids().iter().eq(model.keys().copied()));
+    }
+
+    #[test]
+    fn pages_move_into_the_array_when_there_are_enough_objects() {
+        let mut map = OidMap::new();
+        let early = [30_000, 70_001, 1 << 40, u64::MAX];
+        early.iter().for_each(|oid| assert_eq!(map.insert(Oid(*oid), 7), None));
+        assert_eq!((map.near.len(), map.far.len()), (0, 4));
+        let later = (0..20_000).chain([20_001, 70_000]);
+        later.clone().for_each(|oid| assert_eq!(map.insert(Oid(oid), 9), None));
+        assert_eq!((map.near.len(), map.far.len()), (70_000 / PAGE + 1, 2));
+        early.iter().for_each(|oid| assert_eq!(map.get(Oid(*oid)), Some(7)));
+        let all: std::collections::BTreeSet<u64> = later.chain(early).collect();
+        assert!(map.oids().iter().eq(all.iter().copied()));
+        assert_eq!(map.remove(Oid(30_000)), Some(7));
     }
 
     #[test]
