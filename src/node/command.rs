@@ -50,6 +50,7 @@ use crate::storage::{Disk, DiskError, synced};
 use crate::telemetry::metrics::{self, Exposition};
 use crate::telemetry::monitor::Monitor;
 use crate::telemetry::{self, Logging, TelemetryError};
+use crate::tools::HashBehind;
 use crate::types::{BootId, Generation, NodeId};
 
 /// Greatest size of a commit that is repeated in full, in bytes. For a longer one the node first asks by its id, on the
@@ -188,7 +189,7 @@ pub(super) fn begin(
     };
     let boot = new_boot()?;
     let setup = setup(config, process, &prepared, boot, forming, log);
-    let (core, raft_log) = start_with(setup, verified, clock.now())
+    let (core, raft_log) = start_with(setup, verified, HashBehind::start(), clock.now())
         .map_err(|error| error.in_directory(&config.data))?;
     mark_born(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
     Ok(Begun { prepared, boot, core, raft_log })

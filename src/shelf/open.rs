@@ -1,10 +1,12 @@
 //! Creates shelf files, and opens them in bounded steps.
 
+use sha1::{Digest, Sha1};
+
 use super::adopt::first_seal;
 use super::index::Index;
 use super::offset_map::{MapShape, OffsetMap};
 use super::reader::hash_before;
-use super::scan::{Found, PREFIX, Progress, Scan, Torn};
+use super::scan::{Found, Hashing, PREFIX, Progress, Scan, Torn};
 use super::store::{Opened, Parts, Recent, Shelf, remember};
 use super::{ShelfError, TxMeta, transaction};
 use crate::storage::table_file::Identity;
@@ -45,7 +47,17 @@ impl Shelf {
         disk: &dyn Disk,
         name: &str,
     ) -> Result<(Opened, Option<ShelfError>), ShelfError> {
+        Shelf::open_proved_by(disk, name, Box::new(Sha1::new()))
+    }
+
+    /// The same, and `hashing` computes the hash of the base, which takes most of the time.
+    pub fn open_proved_by(
+        disk: &dyn Disk,
+        name: &str,
+        hashing: Box<dyn Hashing>,
+    ) -> Result<(Opened, Option<ShelfError>), ShelfError> {
         let mut opening = Opening::new(disk, name)?;
+        opening.scan = opening.scan.hashed_by(hashing);
         let damage = loop {
             match opening.step(u64::MAX) {
                 Ok(Some(opened)) => return Ok((opened, None)),

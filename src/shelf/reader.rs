@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use sha1::{Digest, Sha1};
 
-use crate::storage::{BlockSums, DiskError, DiskFile};
+use crate::storage::{BlockSums, CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::Chain;
 
-/// Bytes read at a time.
-pub(super) const READ: usize = 1 << 20;
+/// Bytes read at a time. They stay in the processor's cache while they are checked, hashed and parsed.
+pub(super) const READ: usize = 128 << 10;
 /// A buffer that grew beyond this for a large transaction is freed after it.
 const KEEP_MAX: usize = 8 << 20;
 
@@ -16,14 +16,16 @@ const KEEP_MAX: usize = 8 << 20;
 pub struct Reader {
     file: Arc<dyn DiskFile>,
     end: u64,
+    /// Its first `filled` bytes are those of the file from `start` on. The rest is kept, so that it is not zeroed again.
     buf: Vec<u8>,
+    filled: usize,
     start: u64,
 }
 
 impl Reader {
     /// Reads `file` up to `end`, which must not be after the end of the file.
     pub fn new(file: Arc<dyn DiskFile>, end: u64) -> Reader {
-        Reader { file, end, buf: Vec::new(), start: 0 }
+        Reader { file, end, buf: Vec::new(), filled: 0, start: 0 }
     }
 
     /// The offset at which reading stops.
@@ -38,33 +40,33 @@ impl Reader {
             let name = self.file.name().to_owned();
             return Err(DiskError::Short { name, offset, wanted });
         }
-        let buffered = self.start..self.start + self.buf.len() as u64;
-        if offset < buffered.start || offset + wanted > buffered.end {
+        if offset < self.start || offset + wanted > self.start + self.filled as u64 {
             self.fill(offset, len)?;
         }
         let from = (offset - self.start) as usize;
         Ok(&self.buf[from..from + len])
     }
 
+    /// The bytes from `offset` on that were read already. There may be none.
+    pub(super) fn buffered(&self, offset: u64) -> &[u8] {
+        let from = offset.checked_sub(self.start).and_then(|from| usize::try_from(from).ok());
+        from.and_then(|from| self.buf[..self.filled].get(from..)).unwrap_or_default()
+    }
+
     fn fill(&mut self, offset: u64, len: usize) -> Result<(), DiskError> {
-        let have_end = self.start + self.buf.len() as u64;
-        if (self.start..have_end).contains(&offset) {
-            self.buf.drain(..(offset - self.start) as usize);
-        } else {
-            self.buf.clear();
+        let kept = self.buffered(offset).len();
+        self.buf.copy_within(self.filled - kept..self.filled, 0);
+        (self.start, self.filled) = (offset, kept);
+        // A checked file needs further reads for one that ends inside a block.
+        let end = (offset + len.max(kept + READ) as u64).next_multiple_of(CHECK_BLOCK);
+        let total = (end.min(self.end) - offset) as usize;
+        if self.buf.len() < total || (self.buf.len() > KEEP_MAX && len < READ) {
+            self.buf.resize(total, 0);
+            self.buf.shrink_to(total.max(KEEP_MAX));
         }
-        if self.buf.capacity() > KEEP_MAX && len < READ {
-            self.buf.shrink_to(READ);
-        }
-        self.start = offset;
-        let kept = self.buf.len();
-        let total = (len.max(READ) as u64).min(self.end - offset) as usize;
-        self.buf.resize(total, 0);
-        let read = self.file.read_at(offset + kept as u64, &mut self.buf[kept..]);
-        if read.is_err() {
-            self.buf.truncate(kept);
-        }
-        read
+        self.file.read_at(offset + kept as u64, &mut self.buf[kept..total])?;
+        self.filled = total;
+        Ok(())
     }
 }
 
@@ -89,4 +91,31 @@ pub(super) fn sum_before(
         at += piece as u64;
     }
     Ok((Chain(hash.finalize().into()), sums))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::Disk;
+    use crate::storage::mem::MemDisk;
+
+    #[test]
+    fn any_range_is_read_and_nothing_is_kept_of_a_failed_read() {
+        let content: Vec<u8> = (0..5 * READ + 77).map(|at| (at * 31 % 251) as u8).collect();
+        let file = MemDisk::new().create("f").unwrap();
+        file.write_at(0, &content).unwrap();
+        let mut reader = Reader::new(file.clone(), content.len() as u64);
+        let ranges =
+            [(0, 8), (READ - 3, 10), (READ + 7, 3 * READ), (5, 0), (9, 1), (5 * READ, 77), (1, 1)];
+        for (at, len) in ranges {
+            assert!(reader.bytes(at as u64, len).unwrap() == &content[at..at + len], "at {at}");
+            let buffered = reader.buffered(at as u64);
+            assert!(buffered.len() >= len && content[at..].starts_with(buffered), "at {at}");
+        }
+        assert!(reader.buffered(0).is_empty() && reader.buffered(u64::MAX).is_empty());
+        assert!(matches!(reader.bytes(5 * READ as u64, 78), Err(DiskError::Short { .. })));
+        file.truncate(2 * READ as u64).unwrap();
+        assert!(reader.bytes(100, 3 * READ).is_err());
+        assert!(content[100..].starts_with(reader.buffered(100)));
+    }
 }

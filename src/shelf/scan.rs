@@ -346,7 +346,7 @@ impl Scan {
         loop {
             match self.phase {
                 Phase::Start => self.start()?,
-                Phase::Base => self.base_record(visit)?,
+                Phase::Base => self.pass_base(until, visit)?,
                 Phase::Map => self.pass_map(until)?,
                 Phase::Tail => {
                     if self.stops_here()? || self.is_past()? {

@@ -232,6 +232,34 @@ fn a_file_that_uses_the_reserved_oid_is_refused() {
     }
 }
 
+/// Records in the buffer are read together, and those across its end one by one.
+#[test]
+fn a_base_of_many_reads_is_listed_and_hashed_whole() {
+    let data = vec![b'x'; 2 * READ];
+    let len = |oid: u64| if oid == 700 { data.len() } else { oid as usize * 37 % 900 };
+    let mut records: Vec<_> = (0..2000).map(|oid| (oid, &data[..len(oid)], &[0][..])).collect();
+    let bytes = plain_file(&records, &[]);
+    let disk = MemDisk::new();
+    put(&disk, "f", &bytes);
+    for budget in [1, 5000, u64::MAX] {
+        let mut scan = Scan::new(disk.open("f").unwrap(), None).unwrap();
+        let mut found = Vec::new();
+        let mut visit = |at: Found<'_>| {
+            if let Found::Base { oid, offset } = at {
+                found.push((offset, oid));
+            }
+        };
+        while let Progress::More = scan.step(budget, &mut visit).unwrap() {}
+        assert_eq!(found, scan.map().unwrap().places().unwrap());
+        assert_eq!(scan.base_records(), 2000);
+        assert_eq!(scan.whole_hash().unwrap().0, Sha1::digest(&bytes)[..]);
+    }
+    let offset = BASE_START + (0..1500).map(|oid| 36 + len(oid) as u64).sum::<u64>();
+    records[1500].2 = &[u64::MAX];
+    let refused = open(&plain_file(&records, &[]));
+    assert!(matches!(refused, Err(ShelfError::Corrupt { offset: at, .. }) if at == offset));
+}
+
 #[test]
 fn small_steps_and_one_step_give_the_same_result() {
     let (bytes, _) = sample();

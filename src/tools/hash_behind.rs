@@ -9,8 +9,8 @@ use crate::shelf::Hashing;
 use crate::types::Chain;
 
 /// Bytes are passed on in pieces of this length, and at most this many pieces wait.
-const PIECE: usize = 1 << 20;
-const WAITING_MAX: usize = 4;
+const PIECE: usize = 256 << 10;
+const WAITING_MAX: usize = 16;
 
 enum Task {
     Update(Vec<u8>),

@@ -40,6 +40,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use sha1::{Digest, Sha1};
 use slog::o;
 
 use crate::control::{Member, Role as MemberRole, Settings, State};
@@ -66,7 +67,7 @@ use crate::node::core::voter::{LostPromise, Voter};
 use crate::node::core::{Core, REMEDY, Setup, generations, mend, names, scrub};
 use crate::proto::control::{Quarantine, QuarantineCause};
 use crate::raft::{Driver, DriverError, RaftLog, RaftLogError, Recovered};
-use crate::shelf::{self, Shelf, ShelfError};
+use crate::shelf::{self, Hashing, Shelf, ShelfError};
 use crate::storage::loss::{self, LossBound};
 use crate::storage::promise::{self, PromiseError};
 use crate::storage::synced::{self, Note};
@@ -153,14 +154,15 @@ impl StartError {
 
 /// Reads and verifies everything. This blocks while the disk works. All repairs are durable when it returns.
 pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
-    start_with(setup, None, now)
+    start_with(setup, None, Box::new(Sha1::new()), now)
 }
 
 /// Like [`start`]. If `verified` is still the whole current file, that is not read again. It must come from [`untouched_file`], and be
-/// open on the same `Setup::disk`, which checks every later read.
+/// open on the same `Setup::disk`, which checks every later read. Otherwise `hashing` computes the hash of the file's base.
 pub fn start_with(
     setup: Setup,
     verified: Option<Shelf>,
+    hashing: Box<dyn Hashing>,
     now: Now,
 ) -> Result<(Core, RaftLog), StartError> {
     let log = setup.log.new(o!("node" => setup.id.0));
@@ -234,7 +236,7 @@ pub fn start_with(
         setup.born || (rejoins && !is_new) || promised > Epoch(0) || !recovered.is_blank();
     let mut shelf = match verified {
         Some(shelf) if data_file::is_current(&*disk, &shelf)? => shelf,
-        _ => data_file::open_current(&disk, promised, &log, now, others, was_used)?,
+        _ => data_file::open_current(&disk, promised, &log, now, others, was_used, hashing)?,
     };
     write_again(&*disk, &shelf, ended, &log)?;
     disk_space::begin(&*disk)?;

@@ -28,31 +28,45 @@ impl Scan {
         Ok(())
     }
 
-    pub(super) fn base_record(
+    /// Reads at least one record of the base, and none that begins at `until` or later. All that are in the buffer are
+    /// hashed together, which is faster than one by one.
+    pub(super) fn pass_base(
         &mut self,
+        until: u64,
         visit: &mut dyn FnMut(Found<'_>),
     ) -> Result<(), ShelfError> {
-        let offset = self.at;
-        let why = "a record of the base transaction contradicts itself";
-        if self.base_end - offset < RECORD_HEAD as u64 {
-            return Err(self.corrupt(why));
+        let mut at = self.at;
+        let mut rest = self.reader.buffered(at);
+        while at < until
+            && let Some(head) = Head::parse(rest, self.base_end - at)
+            && let Some((record, others)) = rest.split_at_checked(head.len as usize)
+            && !has_reserved(&record[head.refs_at as usize..])
+        {
+            self.base_records += 1;
+            visit(Found::Base { oid: head.oid, offset: at });
+            (at, rest) = (at + head.len, others);
         }
-        let head = self.reader.bytes(offset, RECORD_HEAD)?;
-        let field = |at| u64_at(head, at).unwrap_or_default();
-        let (len, oid, inner) = (field(0), field(8), field(16));
-        let data_len = field(20) & u64::from(u32::MAX);
-        let refs_len = len.checked_sub(20 + data_len);
-        let inside = len <= self.base_end - offset - 8 && refs_len.is_some_and(|n| n % 8 == 0);
-        if !inside || oid != inner || oid == u64::MAX {
-            return Err(self.corrupt(why));
+        match at > self.at {
+            true => self.accept(at)?,
+            false => self.base_record(visit)?,
         }
-        self.accept(offset + RECORD_HEAD as u64 + data_len)?;
-        self.base_refs(offset, offset + 8 + len)?;
-        self.base_records += 1;
-        visit(Found::Base { oid: Oid(oid), offset });
         if self.at == self.base_end {
             self.phase = Phase::Map;
         }
+        Ok(())
+    }
+
+    /// Reads one record of any length, or says what is wrong with it.
+    fn base_record(&mut self, visit: &mut dyn FnMut(Found<'_>)) -> Result<(), ShelfError> {
+        let (offset, room) = (self.at, self.base_end - self.at);
+        let head = self.reader.bytes(offset, room.min(RECORD_HEAD as u64) as usize)?;
+        let Some(Head { oid, len, refs_at }) = Head::parse(head, room) else {
+            return Err(self.corrupt("a record of the base transaction contradicts itself"));
+        };
+        self.accept(offset + refs_at)?;
+        self.base_refs(offset, offset + len)?;
+        self.base_records += 1;
+        visit(Found::Base { oid, offset });
         Ok(())
     }
 
@@ -60,8 +74,7 @@ impl Scan {
     fn base_refs(&mut self, offset: u64, end: u64) -> Result<(), ShelfError> {
         while self.at < end {
             let piece = (end - self.at).min(READ as u64) as usize;
-            let (refs, _) = self.reader.bytes(self.at, piece)?.as_chunks::<8>();
-            if refs.contains(&Oid::CHAIN.0.to_be_bytes()) {
+            if has_reserved(self.reader.bytes(self.at, piece)?) {
                 self.at = offset;
                 return Err(self.corrupt("a record of the base refers to the reserved oid"));
             }
@@ -101,6 +114,30 @@ impl Scan {
         }
         Ok(())
     }
+}
+
+/// What the first bytes of a record say. Lengths are in bytes, from the beginning of its length field.
+struct Head {
+    oid: Oid,
+    len: u64,
+    refs_at: u64,
+}
+
+impl Head {
+    /// None if the head is incomplete or contradicts itself, or if the record is longer than `room`.
+    fn parse(bytes: &[u8], room: u64) -> Option<Head> {
+        let head = bytes.first_chunk::<RECORD_HEAD>()?;
+        let field = |at| u64_at(head, at).unwrap_or_default();
+        let (len, oid, inner) = (field(0).checked_add(8)?, field(8), field(16));
+        let refs_at = RECORD_HEAD as u64 + (field(20) & u64::from(u32::MAX));
+        let fits = len <= room && len.checked_sub(refs_at)? % 8 == 0;
+        (fits && oid == inner && oid != u64::MAX).then_some(Head { oid: Oid(oid), len, refs_at })
+    }
+}
+
+/// Whether one of these references is the oid of chain records.
+fn has_reserved(refs: &[u8]) -> bool {
+    refs.as_chunks::<8>().0.contains(&Oid::CHAIN.0.to_be_bytes())
 }
 
 /// Says what a file is that does not begin like a SHELF-1 file, and what to do with it.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{StartError, at, links};
 use crate::mutants::{self, Mutant};
 use crate::node::core::local_file::FIRST;
-use crate::shelf::{self, Opened, Shelf, ShelfError};
+use crate::shelf::{self, Hashing, Opened, Shelf, ShelfError};
 use crate::storage::loss::{self, LossBound};
 use crate::storage::synced;
 use crate::storage::task::{CURRENT, generation_of};
@@ -34,6 +34,7 @@ pub(super) fn open_current(
     now: Now,
     others: bool,
     was_used: bool,
+    hashing: Box<dyn Hashing>,
 ) -> Result<Shelf, StartError> {
     let link = match disk.read_link(CURRENT)? {
         None => links::find(&**disk, promised, log)?,
@@ -64,7 +65,7 @@ pub(super) fn open_current(
             FIRST.to_string()
         }
     };
-    let opened = Shelf::open_proved(&**disk, &name);
+    let opened = Shelf::open_proved_by(&**disk, &name, hashing);
     if let Err(damage @ (ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. })) = &opened
         && others
         && promised > Epoch(0)
