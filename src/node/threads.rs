@@ -250,6 +250,8 @@ fn run_job(
         }
         match job.step(disk) {
             Ok(Step::More { permille }) => {
+                // Even a thread of low priority keeps its processor for milliseconds once it has it.
+                std::thread::yield_now();
                 if told.elapsed() >= PROGRESS_EVERY {
                     told = Instant::now();
                     let moved = job.moved();

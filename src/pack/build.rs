@@ -18,9 +18,9 @@ use crate::storage::{Disk, DiskError, DiskFile};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
 
 /// Bytes collected before they are written.
-const WRITE_BYTES: usize = 1 << 20;
-/// Bytes written between two syncs of a base, on a node that also syncs commits.
-const SYNC_EVERY: u64 = 1 << 20;
+const WRITE_BYTES: u64 = 1 << 20;
+/// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for so many.
+const SYNC_EVERY: u64 = 256 << 10;
 /// Greatest number of slots in an offset map: 16 to 32 GiB.
 const MAP_SLOTS_MAX: u64 = 1 << 32;
 /// Offsets of the base transaction's length and of its first record.
@@ -329,9 +329,7 @@ impl Base {
                 kept - seen
             }
             None => {
-                let exist = self.history.index.iter().map(|(oid, _)| oid.0);
-                let exist = RoaringTreemap::from_sorted_iter(exist).expect("an index is in order");
-                self.removed = exist - seen;
+                self.removed = self.history.index.oids() - seen;
                 RoaringTreemap::new()
             }
         }
@@ -413,7 +411,7 @@ impl Output {
 
     /// The buffer, with space for a little more.
     fn room(&mut self) -> Result<&mut Vec<u8>, DiskError> {
-        if self.buf.len() >= WRITE_BYTES {
+        if self.buf.len() as u64 >= WRITE_BYTES.min(self.sync_every) {
             self.flush()?;
         }
         Ok(&mut self.buf)

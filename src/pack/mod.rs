@@ -39,10 +39,10 @@ pub use judge::{Judge, Judged, Proof};
 pub use mark::{Mark, Marked};
 pub use pace::Pace;
 
-/// Bytes that a step reads or writes, approximately.
-const STEP_BYTES: u64 = 1 << 20;
+/// Bytes that a step reads or writes, approximately. A node offers the processor to other threads after each step.
+const STEP_BYTES: u64 = 128 << 10;
 /// Greatest number of objects that a step visits.
-const STEP_OBJECTS: u32 = 10_000;
+const STEP_OBJECTS: u32 = 1000;
 
 /// Long work on files, to be called in steps until it is done. A caller that stops before that, or after an error, must
 /// call `abandon`, because an unfinished file should not use space on a disk that may be full.
@@ -201,7 +201,7 @@ pub enum JobError {
 }
 
 impl Job {
-    /// Works for about 1 MiB or 10,000 objects. Must not be called again after `Done` or an error.
+    /// Works for about 128 KiB or 1,000 objects. Must not be called again after `Done` or an error.
     pub fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
         match self {
             Job::Mark(mark) => mark.step(disk),
