@@ -2,13 +2,13 @@
 //!
 //! A commit waits for one sync of the data disk, but a load of many cold objects for hundreds of reads. If both use the
 //! same disk and processors, unlimited reads leave only a quarter of the commits (`--bench cold`). So while commits are
-//! being synced, a read waits for the end of the present sync, and only a few reads run at a time. Without commits the
+//! being synced, a read waits for the end of the present sync, and only one read runs at a time. Without commits the
 //! reads are almost unlimited.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Sender};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::Builder;
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ const READERS: usize = 2;
 /// Nice value: such a thread gets a tenth of the processor time of one with normal priority.
 const NICE: i32 = 10;
 /// Number of reads at the same time, for all readers together: beside commits, and without any.
-const READS_BESIDE_COMMITS: usize = 2;
+const READS_BESIDE_COMMITS: usize = 1;
 const READS_ALONE: usize = 32;
 /// A commit that was longer ago no longer counts.
 const QUIET: Duration = Duration::from_millis(20);
@@ -38,6 +38,8 @@ pub struct Syncs {
     under_way: AtomicBool,
     /// When the last sync ended, in microseconds since `started`; 0: there was none.
     ended_us: AtomicU64,
+    /// Held by the one reader that may work beside commits.
+    reading: Mutex<()>,
 }
 
 impl Default for Syncs {
@@ -46,6 +48,7 @@ impl Default for Syncs {
             started: Instant::now(),
             under_way: AtomicBool::new(false),
             ended_us: AtomicU64::new(0),
+            reading: Mutex::default(),
         }
     }
 }
@@ -65,6 +68,11 @@ impl Syncs {
         let since_us = (self.started.elapsed().as_micros() as u64).saturating_sub(ended_us);
         let is_over = ended_us == 0 || u128::from(since_us) > QUIET.as_micros();
         is_over && !self.under_way.load(Ordering::Relaxed)
+    }
+
+    /// Beside commits: waits until no other reader has the result of this call.
+    fn take_turn(&self) -> Option<MutexGuard<'_, ()>> {
+        (!self.is_quiet()).then(|| self.reading.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Waits until a read may begin. Returns how many reads may run at the same time.
@@ -92,6 +100,7 @@ pub fn start(to_core: &InputSender, syncs: &Arc<Syncs>) -> io::Result<Readers> {
             // If this is not allowed, the first job reports it.
             let _ = stand_back(NICE);
             while let Some((conn, read)) = next() {
+                let _turn = syncs.take_turn();
                 busy.fetch_add(1, Ordering::Relaxed);
                 let share = || syncs.wait() / busy.load(Ordering::Relaxed).max(1);
                 to_core.put(Input::Prefetched { conn, read: read.run(share) });
@@ -118,5 +127,16 @@ mod tests {
         assert_eq!(syncs.wait(), READS_BESIDE_COMMITS, "the next commit comes in a moment");
         std::thread::sleep(2 * QUIET);
         assert_eq!(syncs.wait(), READS_ALONE);
+    }
+
+    #[test]
+    fn readers_take_turns_only_beside_commits() {
+        let syncs = Syncs::default();
+        assert!(syncs.take_turn().is_none());
+        syncs.begin();
+        let turn = syncs.take_turn();
+        assert!(syncs.reading.try_lock().is_err());
+        drop(turn);
+        assert!(syncs.reading.try_lock().is_ok());
     }
 }
