@@ -173,6 +173,8 @@ pub const HOLD_COMMITS_MS: u64 = 300;
 pub const HOLD_COMMITS_AGAIN_MS: u64 = 2000;
 /// The next generation's file is brought forward in steps that are this far apart: 64 KiB take about 0.6 ms of the core's thread.
 pub const FOLLOW_EVERY_US: u64 = 2000;
+/// While a node waits for the others to build, it writes and syncs its next file this often, and not with every commit.
+pub const FOLLOW_BATCH_US: u64 = 20_000;
 /// How often the directory is searched for files of older generations.
 pub const OLD_FILES_EVERY_MS: u64 = 5000;
 

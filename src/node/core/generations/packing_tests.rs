@@ -83,6 +83,36 @@ fn a_node_that_has_reported_ready_is_complete_when_it_promises() {
     assert!(core.cx.next_complete().is_some());
 }
 
+/// Otherwise every commit would wait for the syncs of two files, for as long as the other nodes build.
+#[test]
+fn a_node_that_waits_for_the_others_follows_in_batches_until_it_promises() {
+    let mut core = re_chaining();
+    let base_hash = core.cx.file.next.as_ref().unwrap().shelf.base_hash();
+    let first = own_generation(&core);
+    elect_second(&mut core, 5, first);
+    core.cx.setup.follow_bytes = 4096;
+    core.cx.follow_next(u64::MAX);
+    core.cx.file.next.as_mut().unwrap().said_ready = true;
+    let is_complete_at = |core: &mut Core, ms| {
+        core.cx.now = at(ms);
+        core.cx.poll_follow();
+        core.cx.next_complete().is_some()
+    };
+    commit(&mut core.cx.file.shelf, &[(0, b"not known as ready", &[])]);
+    assert!(is_complete_at(&mut core, 0));
+    ready_in_a_pack(&mut core, base_hash, [1, 3]);
+    commit(&mut core.cx.file.shelf, &[(0, b"waits", &[])]);
+    let batch_ms = crate::delays::FOLLOW_BATCH_US / 1000;
+    assert!(!is_complete_at(&mut core, batch_ms - 1));
+    assert!(is_complete_at(&mut core, batch_ms));
+    commit(&mut core.cx.file.shelf, &[(0, &[7; 4096], &[])]);
+    assert!(is_complete_at(&mut core, batch_ms), "a full batch");
+    commit(&mut core.cx.file.shelf, &[(0, b"the last one", &[])]);
+    assert!(!is_complete_at(&mut core, batch_ms));
+    core.role.promise(Epoch(6), &mut core.cx);
+    assert!(core.cx.next_complete().is_some() && !core.cx.follows_in_batches());
+}
+
 /// Its file is as good as the others', only late. Once it was removed and built again.
 #[test]
 fn a_node_that_is_late_for_the_switch_continues_and_flips() {
@@ -140,6 +170,12 @@ fn builds(core: &mut Core, ms: u64) -> bool {
 
 /// Applies all decisions of a pack, up to the election of the new generation.
 fn elected_in_the_new_generation(core: &mut Core, base_hash: Chain) {
+    let record = ready_in_a_pack(core, base_hash, [2, 3]);
+    elect_second(core, 6, record);
+}
+
+/// Applies the decisions of a pack until these nodes are ready. Returns the new generation.
+fn ready_in_a_pack(core: &mut Core, base_hash: Chain, nodes: [u64; 2]) -> GenerationRecord {
     let cut = core.cx.file.shelf.tip_at(Seq(1)).unwrap().unwrap();
     let (generation, base_hash) = (2, wire::put_chain(base_hash));
     let cut_chain = wire::put_chain(cut.chain);
@@ -161,13 +197,13 @@ fn elected_in_the_new_generation(core: &mut Core, base_hash: Chain) {
     let (pack_seq, cut_seq) = (1, 1);
     let seal = PackSeal { generation, pack_seq, cut_seq, cut_chain, ..PackSeal::default() };
     decide(core, CommandKind::PackSeal(seal));
-    for node in [2, 3] {
+    for node in nodes {
         let base_hash = base_hash.clone();
         let base = PackBase { generation, base_hash, node, ..PackBase::default() };
         decide(core, CommandKind::PackBase(base));
         decide(core, CommandKind::PackReady(PackReady { generation, node, ..Default::default() }));
     }
-    elect_second(core, 6, record);
+    record
 }
 
 /// Found by stock Durus's test check_oid_reuse on a busy machine: two slaves had synced a transaction before the master

@@ -4,7 +4,7 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use crate::delays::FOLLOW_EVERY_US;
+use crate::delays::{FOLLOW_BATCH_US, FOLLOW_EVERY_US};
 use crate::node::core::context::Context;
 use crate::node::core::local_file::rechain::{Long, rechain_onto};
 use crate::node::core::local_file::tasks::Purpose;
@@ -69,16 +69,29 @@ impl Context {
         }
     }
 
-    /// When the next step is due, in microseconds of the monotonic clock. What was just appended is re-chained at once.
+    /// When the next step is due, in microseconds of the monotonic clock. What was just appended is re-chained at once, or
+    /// with the next batch.
     pub fn follow_due_us(&self) -> Option<u64> {
         let next = self.file.next.as_ref()?;
         let end = self.file.shelf.end_of(next.shelf.tip().seq)?;
         match self.file.shelf.tip().offset - end {
             0 => None,
+            lacking if lacking < self.setup.follow_bytes && self.follows_in_batches() => {
+                Some(next.followed.mono_us + FOLLOW_BATCH_US)
+            }
             lacking if lacking < self.setup.follow_bytes => Some(self.now.mono_us),
             _ if next.said_ready && !next.stuck => Some(self.now.mono_us),
             _ => Some(next.followed.mono_us + FOLLOW_EVERY_US),
         }
+    }
+
+    /// Whether this node only waits for the others to build. Then its next file may lack the newest transactions, so that
+    /// not every commit waits for the syncs of two files. A promise re-chains the rest (`follow_at_once`).
+    pub fn follows_in_batches(&self) -> bool {
+        self.file.next.as_ref().is_some_and(|next| next.said_ready && !next.stuck)
+            && self.control.pack().is_some_and(|pack| pack.ready.contains(&self.setup.id))
+            && self.control.fencing().is_none()
+            && self.voter.promised <= self.control.epoch()
     }
 
     /// Re-chains what the next file lacks: all of it if this node has reported that it is ready, otherwise a bounded

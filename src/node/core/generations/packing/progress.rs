@@ -27,6 +27,7 @@ impl Generations {
         let phase = match (&self.pack.marking, &self.pack.building) {
             (_, Building::Failed(why)) => format!("failed: {why}"),
             (_, Building::Following { .. }) if cx.next_complete().is_some() => "ready".into(),
+            (_, Building::Following { .. }) if cx.follows_in_batches() => "ready".into(),
             (_, Building::Following { .. }) => "rechain".into(),
             (_, Building::Making { base: NewBase::Built { .. }, .. }) if is_held_back(cx) => {
                 "differs: another node has built another base, and a third must settle it".into()
