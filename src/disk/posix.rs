@@ -16,6 +16,9 @@
 //! **Reads from memory.** `read_cached` is preadv2 with RWF_NOWAIT, which ext4, XFS and Btrfs support. On other file
 //! systems (tmpfs, some network file systems), it is an ordinary read.
 //!
+//! **Large files** that have lost their last name are closed by another thread (`release`). So their space is free only
+//! some time after `remove` has returned.
+//!
 //! This module does not repeat failed calls, does not cache, and does not know the meaning of names.
 
 use std::collections::{BTreeSet, HashMap};
@@ -30,11 +33,14 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use rustix::fs::{Advice, fadvise};
 use rustix::io::{Errno, ReadWriteFlags};
 
+use super::release;
 use super::write_behind::WriteBehind;
 use crate::storage::{Disk, DiskError, DiskFile};
 
 /// The file whose lock shows that a process uses this directory.
 const LOCK: &str = "lock";
+/// A removed file of this length is closed on another thread.
+const LARGE_BYTES: u64 = 16 << 20;
 
 /// A directory as a `Disk`.
 pub struct PosixDisk {
@@ -259,7 +265,12 @@ impl Disk for PosixDisk {
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         let path = self.path_to_change("remove", name)?;
+        let is_large = fs::symlink_metadata(&path).is_ok_and(|meta| meta.len() >= LARGE_BYTES);
+        let held = is_large.then(|| File::open(&path).ok()).flatten();
         let removed = fs::remove_file(&path);
+        if let Some(file) = held {
+            self.shared.close(Arc::new(file));
+        }
         self.changed(&path);
         removed.map_err(failed("remove", name))
     }
@@ -337,6 +348,8 @@ enum Moment {
     Syncing,
     /// The last handle of a file was dropped, and the file will be closed.
     Closing,
+    /// A large file without a name is given to another thread.
+    ClosingBehind,
 }
 
 impl Shared {
@@ -350,6 +363,14 @@ impl Shared {
 
     fn syncing(&self) -> MutexGuard<'_, Option<String>> {
         self.syncing.lock().expect("a thread panicked while it synced a directory")
+    }
+
+    /// Closes a file, on another thread if that may free much space. The lock of a file without a name hinders nobody.
+    fn close(&self, file: Arc<File>) {
+        if file.metadata().is_ok_and(|meta| meta.nlink() == 0 && meta.len() >= LARGE_BYTES) {
+            self.reached(Moment::ClosingBehind, Path::new(""));
+            release::close_behind(file);
+        }
     }
 
     #[cfg(test)]
@@ -409,7 +430,9 @@ impl Drop for OpenFile {
     fn drop(&mut self) {
         self.shared.reached(Moment::Closing, Path::new(""));
         let opened = self.opened.get_mut().unwrap_or_else(PoisonError::into_inner);
-        drop(opened.file.take());
+        if let Some(file) = opened.file.take() {
+            self.shared.close(file);
+        }
         let mut table = self.shared.table.lock().unwrap_or_else(PoisonError::into_inner);
         table.open.remove(&opened.key);
         self.shared.closed.notify_all();

@@ -133,6 +133,30 @@ fn hook(disk: &PosixDisk, hook: impl Fn(Moment, &Path) + Send + Sync + 'static) 
     assert!(disk.shared.hook.set(Box::new(hook)).is_ok(), "one hook for each disk");
 }
 
+#[test]
+fn only_a_large_file_without_a_name_is_closed_on_another_thread() {
+    let (dir, disk) = disk();
+    let behind = Arc::new(AtomicUsize::new(0));
+    let count = behind.clone();
+    hook(&disk, move |moment, _| {
+        count.fetch_add(usize::from(matches!(moment, Moment::ClosingBehind)), Ordering::Relaxed);
+    });
+    let closed = || behind.swap(0, Ordering::Relaxed);
+    for (name, len) in [("small", LARGE_BYTES - 1), ("shut", LARGE_BYTES), ("open", LARGE_BYTES)] {
+        disk.create(name).unwrap().truncate(len).unwrap();
+    }
+    disk.remove("small").unwrap();
+    assert_eq!(closed(), 0);
+    disk.remove("shut").unwrap();
+    assert_eq!(closed(), 1);
+    let (ours, backup) = (disk.open("open").unwrap(), File::open(dir.path().join("open")).unwrap());
+    disk.remove("open").unwrap();
+    assert_eq!((closed(), disk.list().unwrap().len()), (1, 0));
+    drop(ours);
+    assert_eq!(closed(), 1, "the last handle");
+    assert_eq!(backup.metadata().unwrap().len(), LARGE_BYTES);
+}
+
 /// Records the synced directories, and whether `name` existed at that time. If so, it survives a power failure.
 #[derive(Default)]
 struct Kept {
@@ -173,7 +197,7 @@ fn a_sync_by_another_thread_does_not_miss_new_names() {
                 thread::spawn(move || disk.sync_dir().unwrap()).join().unwrap();
             }
             Moment::Syncing => watch.note(path, &name),
-            Moment::Closing => {}
+            Moment::Closing | Moment::ClosingBehind => {}
         });
         // A sync before the change must not matter.
         disk.sync_dir().unwrap();

@@ -38,6 +38,7 @@ use super::run_loop::{self, Clock, Machine, Outlet};
 use super::sockets::{Stop, StopSeen};
 use super::threads::{self, Jobs, RaftWork, Worker};
 use crate::config::Config;
+use crate::disk::release::drop_behind;
 use crate::proto::control::RaftRecord;
 use crate::security::{Guard, SecurityError};
 use crate::storage::task::DiskTask;
@@ -403,6 +404,7 @@ impl Outlet<Exit> for Outlets {
             }
             Action::CancelJob { job } => self.jobs.cancel(job),
             Action::JobRates(rates) => self.jobs.set_rates(rates),
+            Action::Free(large) => drop_behind(large),
             Action::Exit { reason, failed } => return ends(reason, failed, false),
             Action::StartAgain { reason } => return ends(reason, false, true),
         }

@@ -156,6 +156,7 @@ pub fn action(action: &Action) -> String {
         Action::Job { job, .. } => format!("start job {job}"),
         Action::CancelJob { job } => format!("cancel job {job}"),
         Action::JobRates(rates) => format!("limit jobs to {rates:?}"),
+        Action::Free(_) => "free memory".into(),
         Action::Exit { reason, failed } => {
             format!("{}: {reason}", if *failed { "fail" } else { "exit" })
         }

@@ -236,7 +236,7 @@ impl Machine {
                     work.abandon(&self.disk);
                 }
             }
-            Action::JobRates(_) | Action::Connect { .. } => {}
+            Action::JobRates(_) | Action::Free(_) | Action::Connect { .. } => {}
             Action::Exit { reason, failed } => self.exit = Some((reason, failed)),
             Action::StartAgain { reason } => self.exit = Some((reason, false)),
         }

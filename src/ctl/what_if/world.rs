@@ -293,6 +293,7 @@ impl World {
             | Action::LinkSend { .. }
             | Action::LinkClose { .. }
             | Action::CancelJob { .. }
+            | Action::Free(_)
             | Action::JobRates(_) => {}
         }
     }

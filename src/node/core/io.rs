@@ -291,6 +291,8 @@ pub enum Action {
     },
     /// From now on, all jobs keep to these rates for reading and writing (`pack::Pace`).
     JobRates(pack::Rates),
+    /// Drop this on another thread. To free an index of millions of objects takes longer than a step may.
+    Free(Box<dyn Send>),
     /// End the process, and log the reason.
     Exit {
         /// For the log.

@@ -89,6 +89,11 @@ impl Context {
         self.out.push(Action::CancelJob { job });
     }
 
+    /// Drops a value that grows with the database, outside of this step.
+    pub fn free(&mut self, large: impl Send + 'static) {
+        self.out.push(Action::Free(Box::new(large)));
+    }
+
     /// Returns why the job was started; None if it was cancelled.
     pub fn end_job(&mut self, job: u64) -> Option<JobPurpose> {
         self.jobs.running.remove(&job)

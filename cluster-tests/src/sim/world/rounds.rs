@@ -218,6 +218,7 @@ impl World {
                 }
             }
             Action::JobRates(rates) => self.process(node).job_rates = rates,
+            Action::Free(large) => drop(large),
             Action::Connect { members, last_node, .. } => {
                 self.hosts[node].last_node = last_node;
                 self.connect_members(node, &members);

@@ -310,9 +310,8 @@ impl Generations {
         if gone.is_empty() {
             return;
         }
-        for file in &gone {
-            cx.file.old.remove(&file.generation);
-        }
+        let open: Vec<_> = gone.iter().map(|file| cx.file.old.remove(&file.generation)).collect();
+        cx.free(open);
         let oldest =
             self.old_files.files.first().map_or(cx.file.shelf.generation(), |old| old.generation);
         cx.drop_lists_below(oldest);

@@ -20,7 +20,7 @@ use crate::node::core::events::{Event, MasterOf};
 use crate::node::core::generations::Generations;
 use crate::node::core::generations::new_base::{Advanced, NewBase};
 use crate::node::core::local_file::follow::Next;
-use crate::pack::{Built, Marked};
+use crate::pack::Built;
 use crate::policy::disk_space::{self, TooLittle};
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::{PackBase, PackReady, PackTurn};
@@ -44,7 +44,10 @@ enum Marking {
     },
     /// From now on commits that refer to dead objects are refused.
     Done {
-        marked: Marked,
+        p: Seq,
+        f: Seq,
+        /// Length of the new base in bytes, approximately.
+        kept_bytes: u64,
         proposed: Retry,
     },
 }
@@ -194,6 +197,7 @@ impl Generations {
     pub fn drop_next(&mut self, cx: &mut Context) {
         if let Some(next) = cx.file.next.take() {
             cx.remove(vec![next.shelf.name().to_string()]);
+            cx.free(next);
             self.pack.next_gone();
         }
     }

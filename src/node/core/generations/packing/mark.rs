@@ -79,10 +79,14 @@ impl Generations {
                 slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0,
                     "kept" => marked.kept.len(), "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.pack.began));
                 cx.file.dropped = Some(std::mem::take(&mut marked.dead));
-                self.pack.marking = Marking::Done { marked, proposed: Retry::since(cx.now) };
+                let (p, f, proposed) = (marked.p, marked.f, Retry::since(cx.now));
+                let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();
+                self.pack.marking = Marking::Done { p, f, kept_bytes, proposed };
+                cx.free(marked);
                 self.propose_seal(cx);
             }
             false if extensions >= EXTENSIONS_MAX => {
+                cx.free(marked);
                 self.cancel_pack("clients change objects faster than the mark can follow", cx);
             }
             false => {
@@ -104,8 +108,8 @@ impl Generations {
         if !is_its || mutants::broken(Mutant::LateSealBuilt) {
             return false;
         }
-        !matches!(&self.pack.marking, Marking::Done { marked, .. }
-            if (marked.p, marked.f) == (seal.pack_seq, seal.cut_seq))
+        !matches!(&self.pack.marking, Marking::Done { p, f, .. }
+            if (*p, *f) == (seal.pack_seq, seal.cut_seq))
     }
 
     pub(super) fn cancel_foreign(&mut self, seal: &Seal, cx: &mut Context) {
@@ -123,11 +127,10 @@ impl Generations {
     fn propose_seal(&mut self, cx: &mut Context) {
         let now = cx.now;
         let Some((id, generation)) = self.pack.of else { return };
-        let Marking::Done { marked, proposed } = &mut self.pack.marking else { return };
+        let Marking::Done { p, f, kept_bytes, proposed } = &mut self.pack.marking else { return };
         *proposed = Retry::since(now);
-        let (p, f) = (marked.p, marked.f);
+        let (p, f, kept_bytes) = (*p, *f, *kept_bytes);
         let dead_count = cx.file.dropped.as_ref().map_or(0, RoaringTreemap::len);
-        let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();
         let Ok(Some(cut)) = cx.file.shelf.tip_at(f) else { return };
         let seal = PackSeal {
             pack: id.0,

@@ -1,0 +1,79 @@
+//! Frees large files and large values on threads of their own, so that commits do not wait for that.
+//!
+//! When the last name and the last handle of a file are gone, the kernel frees all its cached pages in one go. That takes
+//! about 0.2 s for each GiB, and some kernels let no other thread have the processor meanwhile. So the pages are dropped
+//! piece by piece before the file is closed. The file is not shortened, because a backup may still be reading it.
+
+use std::fs::File;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::thread::{Builder, sleep};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Advice, fadvise};
+
+/// Bytes that are dropped from the page cache at a time.
+const PIECE_BYTES: u64 = 4 << 20;
+/// After each piece, the thread sleeps so many times as long as the piece took.
+const REST_TIMES: u32 = 3;
+/// A piece that took long has waited for a processor, and the space should be free soon.
+const REST_MAX: Duration = Duration::from_millis(3);
+
+/// Drops a value. The thread has the normal priority, since it takes locks of the allocator that others wait for.
+pub(crate) fn drop_behind(large: Box<dyn Send>) {
+    behind(move || drop(large));
+}
+
+/// Closes a file that has no name any more.
+pub(super) fn close_behind(file: Arc<File>) {
+    behind(move || uncache(&file));
+}
+
+fn behind(work: impl FnOnce() + Send + 'static) {
+    // If no thread can be started, `work` is dropped here, with all that it owns.
+    let _ = Builder::new().name("release".into()).spawn(work);
+}
+
+fn uncache(file: &File) {
+    let len = file.metadata().map_or(0, |meta| meta.len());
+    for at in (0..len).step_by(PIECE_BYTES as usize) {
+        let began = Instant::now();
+        // Only a hint: the pages that stay are freed when the file is closed.
+        let _ = fadvise(file, at, NonZeroU64::new(PIECE_BYTES), Advice::DontNeed);
+        sleep((began.elapsed() * REST_TIMES).min(REST_MAX));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::unix::fs::FileExt;
+    use std::sync::mpsc::{Sender, channel};
+    use std::thread::{self, ThreadId};
+
+    use super::*;
+
+    #[test]
+    fn a_value_is_dropped_on_another_thread() {
+        struct Tells(Sender<ThreadId>);
+        impl Drop for Tells {
+            fn drop(&mut self) {
+                self.0.send(thread::current().id()).unwrap();
+            }
+        }
+        let (tell, told) = channel();
+        drop_behind(Box::new(Tells(tell)));
+        assert_ne!(told.recv().unwrap(), thread::current().id());
+    }
+
+    #[test]
+    fn another_reader_of_a_removed_file_keeps_all_bytes() {
+        let content: Vec<u8> = (0..PIECE_BYTES + 5).map(|at| (at % 251) as u8).collect();
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(&content).unwrap();
+        uncache(&file);
+        let mut read = vec![0; content.len()];
+        file.read_exact_at(&mut read, 0).unwrap();
+        assert!(read == content);
+    }
+}
