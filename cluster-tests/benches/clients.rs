@@ -17,7 +17,6 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::process::Command;
 use std::time::Instant;
 
 use cluster_tests::client::Client;
@@ -70,7 +69,7 @@ fn main() {
         runs: number(1).map_or(RUNS, |runs| runs as usize),
         clusters: [Cluster::start()]
             .into_iter()
-            .chain(args.get(2).map(|old| start_old(old)))
+            .chain(args.get(2).map(|old| Builder::default().binary(Path::new(old)).start()))
             .collect(),
     };
     let mut rows = beside_ceilings(&plan, dir.path());
@@ -81,13 +80,6 @@ fn main() {
 
 fn is_wanted(name: &str) -> bool {
     std::env::var("ROWS").map_or(true, |words| words.split(',').any(|word| name.contains(word)))
-}
-
-fn start_old(binary: &str) -> Cluster {
-    let mut cluster = Builder::default().prepare();
-    (0..cluster.nodes.len()).for_each(|node| cluster.launch_by(node, Command::new(binary)));
-    cluster.wait_healthy();
-    cluster
 }
 
 /// Median time of an fdatasync after an append as large as a commit, on the disk that the bench uses.

@@ -152,9 +152,10 @@ impl Options {
             true => vec![(weight::ROT, 100)],
             false => Vec::new(),
         };
-        // Drawn last, so that seeds without it give the same runs as before this option existed.
+        // Drawn after the others, so that seeds without it give the same runs as before this option existed.
         let physics = rng.chance(PHYSICS_PERMILLE).then(|| Physics::new(&mut rng));
-        let clients = clients as usize;
-        Options { nodes, clients, faults_ms, favour, physics, ..Options::default() }
+        // Without pulses, nodes behave as they do with a configured `silence_ms`.
+        let (clients, pulses) = (clients as usize, rng.chance(400));
+        Options { nodes, clients, faults_ms, favour, physics, pulses, ..Options::default() }
     }
 }
