@@ -1,133 +1,169 @@
-//! What clients notice of a pack: `cargo bench --workspace --bench pack_cluster [-- OBJECTS]`.
+//! What clients notice of a pack: `cargo bench --workspace --bench pack_cluster [-- [--once] OBJECTS [RUNS [SECONDS]]]`.
 //!
 //! Three nodes have a generated file, about half of which is garbage. Eight clients at all of them load objects and
-//! change live ones without a pause. Then the cluster packs. The bench measures latencies before and during the pack,
-//! the longest time without an acknowledgement around the switch, and the file data that nodes fetched. Then the
-//! cluster packs again without one of the slaves, and the bench measures how long that slave takes to be in step after
-//! its start.
+//! change live ones without a pause. After SECONDS the cluster packs, and then removes the old file. The bench measures
+//! latencies before and during the pack, the longest time without an acknowledgement around the switch, and the file
+//! data that nodes fetched. Unless `--once` is given, the cluster then packs again without one of the slaves, and the
+//! bench measures how long that slave takes to be in step after its start.
 //!
-//! `target/bench/pack.svg` shows all commits over time, with the phases of the pack. The last line of the output has
-//! all figures as JSON.
+//! `large` says how other builds take turns with this one. `target/bench/pack.svg` shows the commits of this build's last
+//! run over time, with the phases of the pack. The last line of the output has all figures as JSON.
 
+mod large;
 mod steady;
 
 use std::fs;
+use std::io::{self, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
 use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::journal::longest_gap;
-use cluster_tests::{bigfile, stock};
+use cluster_tests::status::Status;
+use cluster_tests::{binary, stock};
 use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
 use serde_json::json;
 use steady::{Answer, Load, quantile_of};
 
 const OBJECTS: u64 = 1_000_000;
-/// Mean length of the text in an object, in bytes. An object takes about 300 bytes in the file.
-const TEXT: usize = 190;
+const RUNS: u64 = 1;
 /// Time before the pack, for comparison.
-const BEFORE: Duration = Duration::from_secs(10);
-const AFTER: Duration = Duration::from_secs(3);
+const BEFORE_S: u64 = 10;
+/// Time after the old file has lost its name: it is freed meanwhile.
+const AFTER: Duration = Duration::from_secs(1);
+const AFTER_PER_MILLION_LIVE: Duration = Duration::from_secs(1);
 /// Time before and after the switch in which a gap between commits counts as its effect, in seconds.
 const AROUND_SWITCH_S: f64 = 1.0;
 const GIVE_UP_S: f64 = 600.0;
-/// Time between two looks at the status. Each look is a process, which takes its share of the machine.
+/// Time between two looks at the status.
 const LOOK: Duration = Duration::from_millis(100);
 /// Slower commits are listed with the time at which they ended.
 const SLOW_MS: f64 = 20.0;
-const MIB: f64 = (1 << 20) as f64;
+/// Number of points in each line of the picture.
+const POINTS: f64 = 300.0;
+
+/// The figures of `under_load`, and then those of `late_slave`.
+const ROWS: [&str; 12] = [
+    "pack, s",
+    "commits/s before it",
+    "commits/s during it",
+    "99.9th percentile of commits before it, ms",
+    "the same during it, ms",
+    "their ratio (target 1.5)",
+    "longest stop at the switch, ms (target 15)",
+    "longest commit until the old file is gone, ms",
+    "errors",
+    "bytes of file data fetched",
+    "a slave that was away is in step, times a build",
+    "bytes of file data that it has fetched",
+];
 
 fn main() {
-    // cargo adds the argument --bench.
-    let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    let objects = args.first().map_or(OBJECTS, |text| text.parse().expect("a number"));
-    let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
-    let path = dir.path().join("made.durus");
-    let made = bigfile::write(&path, objects, TEXT).expect("write the file");
-    println!(
-        "{} objects, {} of them live, {:.0} MiB",
-        made.objects,
-        made.live.len(),
-        made.bytes as f64 / MIB
-    );
-    let mut cluster = Builder::default().import(&path).start();
-    fs::remove_file(&path).expect("remove the file");
-    let under_load = under_load(&cluster, &made.live);
-    let late = late_slave(&mut cluster, under_load["local_build_s"].as_f64().expect("a number"));
-    cluster.finish();
+    let (objects, runs) = (large::argument(0, OBJECTS), large::argument(1, RUNS));
+    let once = std::env::args().any(|arg| arg == "--once");
+    let (path, made) = large::file(objects);
+    let medians = large::in_turns(ROWS, runs, |program, _| {
+        let mut cluster = Builder::default().import(&path).prepare();
+        (0..cluster.nodes.len()).for_each(|i| cluster.launch_by(i, Command::new(program)));
+        large::wait_healthy(&cluster);
+        let (figures, build_s) = under_load(&cluster, &made.live, program == binary::packmaster());
+        let late = if once { [f64::NAN; 2] } else { late_slave(&mut cluster, program, build_s) };
+        cluster.finish();
+        [&figures[..], &late].concat().try_into().expect("a figure for each row")
+    });
     println!(
         "{}",
-        json!({ "benchmark": "pack in a cluster", "objects": made.objects, "file_bytes": made.bytes,
-            "under_load": under_load, "late_slave": late })
+        json!({ "benchmark": "pack in a cluster", "objects": objects, "file_bytes": made.bytes, "runs": runs,
+            "figures": large::json(&ROWS, &medians) })
     );
 }
 
 // ---- a pack under load ----
 
-fn under_load(cluster: &Cluster, live: &[u64]) -> serde_json::Value {
+/// Returns the figures, and the seconds of the shortest build.
+fn under_load(cluster: &Cluster, live: &[u64], draws: bool) -> ([f64; 10], f64) {
+    let old: Vec<PathBuf> =
+        cluster.nodes.iter().map(|node| node.file().canonicalize().expect("its file")).collect();
+    cluster.ctl(&["config", "set", "keep.bytes", "1"]).done();
     let load = Load::start(&cluster.nodes, live);
-    sleep(BEFORE);
+    // The looks at the status take their share of the machine before the pack, too.
+    let until = monotonic() + large::argument(2, BEFORE_S) as f64;
+    while monotonic() < until {
+        sleep(LOOK);
+        look(cluster);
+    }
     let asked = monotonic();
     cluster.ctl(&["pack"]).done();
-    let seen = watch(cluster, 2);
-    sleep(AFTER);
+    let mut seen = watch(cluster, 2);
+    cluster
+        .wait_for("the old files to go", 60, |_| old.iter().all(|it| !it.exists()).then_some(()));
+    seen.phases.push(("old files removed".into(), monotonic()));
+    sleep(AFTER + AFTER_PER_MILLION_LIVE.mul_f64(live.len() as f64 / 1e6));
     let (commits, loads, errors) = load.finish();
-    let began = commits.first().expect("commits").told;
-    let switch = seen.switched;
-    let between = |from: f64, to: f64, all: &[Answer]| -> Vec<f64> {
-        let within = all.iter().filter(|answer| answer.told >= from && answer.begun < to);
-        within.map(|answer| (answer.told - answer.begun) * 1e3).collect()
-    };
+    cluster.ctl(&["config", "set", "keep.bytes", "0"]).done();
     // The clients start during the first second.
-    let before = between(began + 1.0, asked, &commits);
-    let during = between(asked, switch, &commits);
+    let (began, switch) = (commits.first().expect("commits").told + 1.0, seen.switched);
+    let (before, during) = (between(began, asked, &commits), between(asked, switch, &commits));
+    print_quantiles(&[
+        ("commits before the pack", &before),
+        ("commits during the pack", &during),
+        ("loads before the pack", &between(began, asked, &loads)),
+        ("loads during the pack", &between(asked, switch, &loads)),
+    ]);
+    print_moments(&commits, &seen, asked);
+    if draws {
+        println!("picture: {}", draw(&commits, &seen, asked, began).display());
+    }
     let times: Vec<f64> = commits.iter().map(|answer| answer.told).collect();
     let (pause, _) = longest_gap(&times, switch - AROUND_SWITCH_S, switch + AROUND_SWITCH_S);
-    let (usual, _) = longest_gap(&times, began + 1.0, asked);
-    println!("{:<34} {:>8} {:>8} {:>8} {:>8}", "ms", "median", "99 %", "99.9 %", "max");
-    let mut rows = Vec::new();
-    for (what, latencies) in [
-        ("commits before the pack", before.clone()),
-        ("commits during the pack", during.clone()),
-        ("loads before the pack", between(began + 1.0, asked, &loads)),
-        ("loads during the pack", between(asked, switch, &loads)),
-    ] {
-        let at = |quantile| quantile_of(&latencies, quantile);
-        let (p50, p99, p999, most) = (at(0.5), at(0.99), at(0.999), at(1.0));
-        println!("{what:<34} {p50:>8.2} {p99:>8.2} {p999:>8.2} {most:>8.2}");
-        rows.push(json!({ "what": what, "count": latencies.len(), "p50_ms": p50, "p99_ms": p99, "p999_ms": p999,
-            "max_ms": most }));
-    }
-    let ratio = quantile_of(&during, 0.999) / quantile_of(&before, 0.999);
-    let status = cluster.wait_healthy();
-    let fetched: u64 = status.nodes.iter().map(|node| node.fetched_bytes).sum();
-    println!(
-        "pack took {:.1} s; 99.9th percentile of commits {ratio:.1} times that before (target 3); longest time without a commit \
-         around the switch {:.0} ms (target 50; before the pack {:.0}); {errors} errors; {fetched} bytes of file data \
-         fetched by slaves (target 0)",
+    let fetched: u64 = cluster.wait_healthy().nodes.iter().map(|node| node.fetched_bytes).sum();
+    let [p999_before, p999_during] = [&before, &during].map(|all| quantile_of(all, 0.999));
+    let figures = [
         switch - asked,
+        before.len() as f64 / (asked - began),
+        during.len() as f64 / (switch - asked),
+        p999_before,
+        p999_during,
+        p999_during / p999_before,
         pause * 1e3,
-        usual * 1e3,
-    );
+        quantile_of(&between(asked, f64::INFINITY, &commits), 1.0),
+        errors as f64,
+        fetched as f64,
+    ];
+    (figures, seen.local_build_s)
+}
+
+/// The latencies of the requests that were open at some time in this range, in milliseconds.
+fn between(from: f64, to: f64, all: &[Answer]) -> Vec<f64> {
+    let within = all.iter().filter(|answer| answer.told >= from && answer.begun < to);
+    within.map(|answer| (answer.told - answer.begun) * 1e3).collect()
+}
+
+fn print_quantiles(rows: &[(&str, &[f64])]) {
+    println!("{:<34} {:>8} {:>8} {:>8} {:>8}", "ms", "median", "99 %", "99.9 %", "max");
+    for (what, latencies) in rows {
+        let [p50, p99, p999, most] = [0.5, 0.99, 0.999, 1.0].map(|it| quantile_of(latencies, it));
+        println!("{what:<34} {p50:>8.2} {p99:>8.2} {p999:>8.2} {most:>8.2}");
+    }
+}
+
+/// Lists the phases, and the slow commits.
+fn print_moments(commits: &[Answer], seen: &Seen, asked: f64) {
     for (phase, from) in &seen.phases {
         println!("  {:>8.2} s  {phase}", from - asked);
     }
-    let slow = commits.iter().filter(|answer| (answer.told - answer.begun) * 1e3 > SLOW_MS);
-    let mut moments: Vec<(f64, f64)> =
-        slow.map(|answer| (answer.told - asked, (answer.told - answer.begun) * 1e3)).collect();
-    moments.sort_by(|a, b| a.0.total_cmp(&b.0));
-    for at in moments.chunk_by(|a, b| b.0 - a.0 < 0.02) {
+    let all =
+        commits.iter().map(|answer| (answer.told - asked, (answer.told - answer.begun) * 1e3));
+    let slow: Vec<(f64, f64)> = all.filter(|(_, ms)| *ms > SLOW_MS).collect();
+    for at in slow.chunk_by(|a, b| b.0 - a.0 < 0.02) {
         let most = at.iter().map(|(_, ms)| *ms).fold(0.0, f64::max);
         println!("  {:>8.2} s  {} commits of up to {most:.0} ms", at[0].0, at.len());
     }
-    let picture = draw(&commits, &seen, asked, began);
-    println!("picture: {}", picture.display());
-    json!({
-        "rows": rows, "pack_s": switch - asked, "p999_ratio": ratio, "pause_ms": pause * 1e3, "usual_gap_ms": usual * 1e3,
-        "errors": errors, "fetched_bytes": fetched, "local_build_s": seen.local_build_s,
-    })
 }
 
 /// What the status showed of a pack.
@@ -139,6 +175,16 @@ struct Seen {
     local_build_s: f64,
 }
 
+/// The status, by HTTP. A process of `ctl` for each look would delay commits about as much as the pack does.
+fn look(cluster: &Cluster) -> Option<Status> {
+    let node = cluster.nodes.iter().find(|node| node.pid().is_some())?;
+    let mut page = TcpStream::connect(node.http).ok()?;
+    page.write_all(b"GET /status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
+    let text = io::read_to_string(page).ok()?;
+    let (head, body) = text.split_once("\r\n\r\n")?;
+    head.starts_with("HTTP/1.1 200").then(|| serde_json::from_str(body).expect("a status"))
+}
+
 /// Reads the status until `generation` is the current one.
 fn watch(cluster: &Cluster, generation: u64) -> Seen {
     let began = monotonic();
@@ -146,7 +192,7 @@ fn watch(cluster: &Cluster, generation: u64) -> Seen {
     loop {
         assert!(monotonic() - began < GIVE_UP_S, "the pack takes too long: {phases:?}");
         sleep(LOOK);
-        let Ok(status) = cluster.try_status() else { continue };
+        let Some(status) = look(cluster) else { continue };
         let at = monotonic();
         if status.generation.as_ref().is_some_and(|now| now.number >= generation) {
             phases.push(("switch".into(), at));
@@ -179,7 +225,7 @@ fn shortest_build(phases: &[(String, f64)]) -> f64 {
     lengths.filter(|length| length.is_finite()).fold(f64::INFINITY, f64::min)
 }
 
-/// Draws every commit as a dot: the time of its acknowledgement, and its latency.
+/// Draws the median, the 99th percentile and the greatest latency of the commits over time.
 fn draw(commits: &[Answer], seen: &Seen, asked: f64, began: f64) -> PathBuf {
     let dir = stock::target_dir().join("bench");
     fs::create_dir_all(&dir).expect("create the directory");
@@ -195,8 +241,10 @@ fn plot(
     asked: f64,
     began: f64,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let end = commits.last().map_or(1.0, |last| last.told - began);
-    let most = commits.iter().map(|it| (it.told - it.begun) * 1e3).fold(1.0, f64::max);
+    let (from, to) = (began - asked, commits.last().map_or(1.0, |last| last.told - asked));
+    let most = quantile_of(&between(began, f64::INFINITY, commits), 1.0);
+    // The labels of the phases are above the lines.
+    let (bottom, top) = (0.5, most * 8.0);
     let root = SVGBackend::new(path, (1200, 600)).into_drawing_area();
     root.fill(&WHITE)?;
     let mut chart = ChartBuilder::on(&root)
@@ -204,20 +252,30 @@ fn plot(
         .margin(12)
         .x_label_area_size(40)
         .y_label_area_size(60)
-        .build_cartesian_2d(0.0..end, (0.1..most * 1.5).log_scale())?;
-    chart.configure_mesh().x_desc("seconds").y_desc("ms (logarithmic)").draw()?;
-    chart.draw_series(commits.iter().map(|it| {
-        let (x, y) = (it.told - began, (it.told - it.begun) * 1e3);
-        Circle::new((x, y.max(0.1)), 1, BLUE.mix(0.25).filled())
-    }))?;
-    let marks = std::iter::once(("pack requested".to_string(), asked));
-    for (nth, (what, at)) in marks.chain(seen.phases.iter().cloned()).enumerate() {
-        let x = at - began;
-        chart.draw_series(LineSeries::new([(x, 0.1), (x, most * 1.5)], RED.mix(0.4)))?;
-        // Each label is a little lower than the one before it, so that they do not overlap.
-        let height = most * 1.4 / 1.35_f64.powi(nth as i32 % 12);
-        chart.draw_series([Text::new(what, (x, height), ("sans-serif", 13).into_font())])?;
+        .build_cartesian_2d(from..to, (bottom..top).log_scale())?;
+    let mut mesh = chart.configure_mesh();
+    mesh.disable_x_mesh().label_style(("sans-serif", 15));
+    mesh.x_desc("seconds since the pack was requested").y_desc("ms (logarithmic)").draw()?;
+    let point = |answer: &Answer| ((answer.told - began) / (to - from) * POINTS).floor();
+    let spans: Vec<&[Answer]> = commits.chunk_by(|a, b| point(a) == point(b)).collect();
+    let lines = [("longest", 1.0, RED), ("99th percentile", 0.99, BLUE), ("median", 0.5, BLACK)];
+    for (name, quantile, colour) in lines {
+        let line = spans.iter().filter(|span| span[0].told >= began).map(|span| {
+            (span[0].told - asked, quantile_of(&between(0.0, f64::INFINITY, span), quantile))
+        });
+        let line = chart.draw_series(LineSeries::new(line, colour))?;
+        line.label(name).legend(move |(x, y)| PathElement::new([(x, y), (x + 20, y)], colour));
     }
+    for (nth, (what, at)) in seen.phases.iter().enumerate() {
+        // Each label is a little lower than the one before it, so that they do not overlap.
+        let (x, y) = (at - asked, top / 1.28_f64.powi(nth as i32 % 7));
+        chart.draw_series(LineSeries::new([(x, bottom), (x, y)], BLACK.mix(0.25)))?;
+        let style = TextStyle::from(("sans-serif", 15)).pos(Pos::new(HPos::Right, VPos::Top));
+        chart.draw_series([Text::new(what.clone(), (x, y), style)])?;
+    }
+    let mut legend = chart.configure_series_labels();
+    legend.position(SeriesLabelPosition::LowerMiddle).label_font(("sans-serif", 15));
+    legend.background_style(WHITE).border_style(BLACK.mix(0.25)).draw()?;
     root.present()?;
     Ok(())
 }
@@ -225,7 +283,7 @@ fn plot(
 // ---- a slave that was down ----
 
 /// Packs while one slave is down, then starts that slave.
-fn late_slave(cluster: &mut Cluster, local_build_s: f64) -> serde_json::Value {
+fn late_slave(cluster: &mut Cluster, program: &Path, local_build_s: f64) -> [f64; 2] {
     let status = cluster.wait_healthy();
     let master = cluster.index(status.master.as_deref().expect("a master"));
     let away = (master + 1) % 3;
@@ -239,7 +297,7 @@ fn late_slave(cluster: &mut Cluster, local_build_s: f64) -> serde_json::Value {
     cluster.ctl(&["pack"]).done();
     let seen = watch(cluster, 3);
     let began = monotonic();
-    cluster.launch(away);
+    cluster.launch_by(away, Command::new(program));
     let row = cluster.wait_for("the slave to be in step", GIVE_UP_S as u64, |cluster| {
         let status = cluster.try_status().ok()?;
         let row = status.node(&name).clone();
@@ -253,5 +311,5 @@ fn late_slave(cluster: &mut Cluster, local_build_s: f64) -> serde_json::Value {
         took / local,
         row.fetched_bytes
     );
-    json!({ "in_step_s": took, "local_build_s": local, "times": took / local, "fetched_bytes": row.fetched_bytes })
+    [took / local, row.fetched_bytes as f64]
 }

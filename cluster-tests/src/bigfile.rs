@@ -34,10 +34,19 @@ pub struct BigFile {
     pub bytes: u64,
 }
 
+/// The objects that the root reaches in a file of `objects` objects, in ascending order.
+pub fn live(objects: u64) -> Vec<u64> {
+    draw_live(objects, &mut ChaCha8Rng::seed_from_u64(objects))
+}
+
+fn draw_live(objects: u64, rng: &mut ChaCha8Rng) -> Vec<u64> {
+    (0..objects).filter(|oid| *oid == 0 || rng.next_u32().is_multiple_of(2)).collect()
+}
+
 /// Writes a file of `objects` objects with about `size` bytes of text each.
 pub fn write(path: &Path, objects: u64, size: usize) -> io::Result<BigFile> {
     let mut rng = ChaCha8Rng::seed_from_u64(objects);
-    let live: Vec<u64> = (0..objects).filter(|oid| *oid == 0 || rng.next_u32() % 2 == 0).collect();
+    let live = draw_live(objects, &mut rng);
     let mut children = vec![Vec::new(); objects as usize];
     for (place, oid) in live.iter().enumerate() {
         let first = (place * CHILDREN + 1).min(live.len());

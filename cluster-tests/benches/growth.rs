@@ -1,0 +1,87 @@
+//! How costs grow with the database: `cargo bench --workspace --bench growth [-- OBJECTS [RUNS]]`.
+//!
+//! For a file of OBJECTS and one of a tenth of them, both in the page cache: the time from the start of a single node
+//! until its file is open and until it answers a load, its memory then, and an offline pack. Beside them is what the machine needs to hash the
+//! file, and to write the packed one. `large` says how other builds take turns with this one. The last line of the
+//! output has all figures as JSON.
+
+mod large;
+
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use cluster_tests::client::{Client, Loaded};
+use cluster_tests::cluster::{Builder, Cluster};
+use serde_json::json;
+use sha1::{Digest, Sha1};
+
+const OBJECTS: u64 = 10_000_000;
+const RUNS: u64 = 5;
+
+/// The figures that `measure` returns, in order.
+const ROWS: [&str; 6] = [
+    "start until the file is open, s",
+    "until a master is elected and answers a load, s",
+    "memory then, MiB",
+    "offline pack, s",
+    "its greatest memory, MiB",
+    "writing and syncing as many bytes, s",
+];
+const PACK_ROW: usize = 3;
+
+fn main() {
+    let (objects, runs) = (large::argument(0, OBJECTS), large::argument(1, RUNS));
+    let sizes = [objects / 10, objects].map(|objects| {
+        let (path, made) = large::file(objects);
+        let hash_s = hash_seconds(made.bytes);
+        println!("SHA-1 of as many bytes takes {hash_s:.2} s");
+        let mut cluster = Builder::default().nodes(1).import(&path).prepare();
+        cluster.launch(0);
+        large::wait_healthy(&cluster);
+        cluster.terminate(0);
+        let medians = large::in_turns(ROWS, runs, |it, _| measure(&mut cluster, it, &path));
+        cluster.finish();
+        (objects, hash_s, medians)
+    });
+    let [small, big] = sizes.each_ref().map(|(.., medians)| &medians[PACK_ROW]);
+    let times: Vec<f64> = big.iter().zip(small).map(|(big, small)| big / small).collect();
+    println!("{:<56} {times:>12.3?}", "pack of the large file, times that of the small one");
+    let sizes = sizes.map(|(objects, hash_s, medians)| {
+        json!({ "objects": objects, "sha1_s": hash_s, "figures": large::json(&ROWS, &medians) })
+    });
+    println!("{}", json!({ "benchmark": "growth", "runs": runs, "sizes": sizes, "times": times }));
+}
+
+fn measure(cluster: &mut Cluster, program: &Path, made: &Path) -> [f64; ROWS.len()] {
+    let began = Instant::now();
+    cluster.launch_by(0, Command::new(program));
+    let address = cluster.nodes[0].durus;
+    let seconds_until = |is_done: &dyn Fn() -> bool| {
+        while !is_done() {
+            assert!(began.elapsed() < Duration::from_secs(300), "the node does not serve");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        began.elapsed().as_secs_f64()
+    };
+    // A node listens when it has verified its file.
+    let open_s = seconds_until(&|| TcpStream::connect(address).is_ok());
+    let load = || Client::connect(address).and_then(|mut client| client.load(0));
+    let start_s = seconds_until(&|| matches!(load(), Ok(Loaded::Record(_))));
+    let pid = cluster.nodes[0].pid().expect("it runs").as_raw_nonzero().get() as u32;
+    let memory = large::memory_mib(pid, "VmRSS:").expect("its memory");
+    cluster.terminate(0);
+    let packed = cluster.dir().join("packed");
+    let (pack_s, peak) = large::pack(program, made, &packed);
+    [open_s, start_s, memory, pack_s, peak, large::write_as_much(&packed)]
+}
+
+/// A start verifies the whole file, and one hash cannot use several processors.
+fn hash_seconds(bytes: u64) -> f64 {
+    const SAMPLE_MIB: u32 = 256;
+    let (piece, mut sha, began) = (vec![7_u8; 1 << 20], Sha1::new(), Instant::now());
+    (0..SAMPLE_MIB).for_each(|_| sha.update(&piece));
+    std::hint::black_box(sha.finalize());
+    began.elapsed().as_secs_f64() * bytes as f64 / large::MIB / f64::from(SAMPLE_MIB)
+}
