@@ -10,7 +10,7 @@
 //! count against that limit, so a core that hangs is noticed as well.
 //!
 //! A master or a Raft leader that is overdue for a majority is replaced. Nothing else depends on this module, and safety does
-//! not: a needless election only makes clients wait.
+//! not: a needless election only makes clients wait. With durability `local` it could lose commits, so no node is overdue then.
 
 use serde::{Deserialize, Serialize};
 

@@ -12,6 +12,7 @@ use crate::plausible::{OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{Member, PeerMessage};
 use crate::proto::replication::Register;
+use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now, Seq};
 
 #[derive(Serialize, Deserialize)]
@@ -108,6 +109,10 @@ impl Peers {
 impl Context {
     /// Finds out which peers have become overdue, and tells the others. `late_ms`: how late the timer for this is.
     pub fn look_for_overdue(&mut self, late_ms: u64) {
+        // With this setting, a needless election would lose what the master has acknowledged alone in the meantime.
+        if self.durability() == Durability::Local {
+            return;
+        }
         for (peer, limit_ms) in self.peers.health.on_tick(late_ms, &self.setup.timing, self.now) {
             slog::info!(self.log, "a node is overdue"; "peer" => self.name_of(peer), "limit_ms" => limit_ms);
             self.beat_soon();

@@ -10,7 +10,7 @@ type Due = fn(&Core) -> Option<u64>;
 const TIMERS: [(Due, u64); 17] = [
     (|core| core.goes_on.then_some(0), 0),
     (|core| Some(core.cx.raft.tick_due_us), 0),
-    (|core| core.cx.raft.campaign_due_us, 0),
+    (|core| core.cx.raft.campaign_due_us.filter(|_| !core.cx.is_silent()), 0),
     (|core| Some(core.beats.due_us(&core.cx)), 0),
     (|core| core.clients.due_us(&core.cx), 0),
     (|core| core.proxies.due_us(), 0),

@@ -2,8 +2,9 @@ use std::sync::Arc;
 
 use crate::node::core::testing::{carry_out, first_of_three, says};
 use crate::node::core::{Action, Core, Input};
-use crate::proto::control::RaftMessage;
 use crate::proto::control::peer_message::Kind;
+use crate::proto::control::{Pulse, RaftMessage};
+use crate::replication::quorum::Durability;
 use crate::storage::mem::MemDisk;
 use crate::types::{NodeId, Now};
 
@@ -90,4 +91,35 @@ fn a_node_that_forgets_a_dead_leader_plans_its_own_campaign() {
     answers(&mut core, at(4), raft(3, REQUEST_PRE_VOTE, 2));
     let due_ms = core.cx.raft.campaign_due_us.map(|due| (due - at(4).mono_us) / 1000);
     assert_eq!(due_ms, Some(crate::delays::CAMPAIGN_STEP_MS));
+}
+
+/// Found in review: the campaign stayed due, so the run loop never slept again.
+#[test]
+fn a_node_that_may_not_campaign_is_not_woken_for_it() {
+    let mut core = follower();
+    refuses(&mut core, at(3), 2);
+    answers(&mut core, at(4), raft(3, REQUEST_PRE_VOTE, 2));
+    core.cx.voter.quarantined = Some(Default::default());
+    for _ in 0..3 {
+        core.step(at(100), Input::Tick, &mut Vec::new());
+    }
+    assert!(core.cx.raft.campaign_due_us.is_some_and(|due| due < at(100).mono_us));
+    assert!(core.deadline() > at(100).mono_us);
+}
+
+#[test]
+fn no_node_is_overdue_while_an_election_could_lose_commits() {
+    let is_overdue = |durability| {
+        let mut core = follower();
+        core.cx.settings.durability = durability;
+        for ms in (10..11_300).step_by(10) {
+            if ms <= 11_000 && ms % 50 == 0 {
+                says(&mut core, at(ms), 2, Kind::Pulse(Pulse {}));
+            }
+            core.step(at(ms), Input::Tick, &mut Vec::new());
+        }
+        core.cx.peers.health.is_overdue(NodeId(2))
+    };
+    assert!(is_overdue(Durability::Majority) && is_overdue(Durability::All));
+    assert!(!is_overdue(Durability::Local));
 }
