@@ -19,6 +19,8 @@ use super::sockets::tune;
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Time before the next address is tried as well.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
+/// Time before the second attempt of `Route::unless_refused`.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(2);
 /// Longer than a resolver needs if its first servers do not answer (resolv.conf: 5 s for each, twice).
 const LOOK_UP_WITHIN: Duration = Duration::from_secs(30);
 /// The same limit if a working address is known.
@@ -89,6 +91,23 @@ impl Route {
         let (stream, address) = first_of(addresses).await?;
         self.state().good = Some(address);
         Ok(stream)
+    }
+
+    /// Runs an attempt to connect to a peer whose connection was just lost. If it takes long, a second one asks whether
+    /// the port refuses. The first may have been dropped, which TCP repeats after a second. Or it uses the same ports as an earlier
+    /// connection in TIME_WAIT, which delays the refusal by 10 ms.
+    pub async fn unless_refused<T>(
+        &self,
+        attempt: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let again = async {
+            sleep(ASK_AGAIN_AFTER).await;
+            self.connect().await
+        };
+        tokio::select! {
+            ended = attempt => ended,
+            Err(Failure::Refused) = again => Err(Failure::Refused),
+        }
     }
 
     /// There was no hello on the last connection.
@@ -205,6 +224,20 @@ mod tests {
         let failure = first_of(vec![silent, closed()]).await.unwrap_err();
         assert_eq!(failure, Failure::Other(format!("{silent} does not answer")));
         assert_eq!(first_of(vec![closed(), closed()]).await.unwrap_err(), Failure::Refused);
+    }
+
+    #[tokio::test]
+    async fn a_closed_port_is_noticed_although_the_first_attempt_gets_no_answer() {
+        let unanswered = std::future::pending::<Result<(), Failure>>();
+        let route = Route::new(&closed().to_string());
+        assert_eq!(route.unless_refused(unanswered).await, Err(Failure::Refused));
+        let there = TcpListener::bind("127.0.0.1:0").unwrap();
+        let slow = async {
+            sleep(10 * ASK_AGAIN_AFTER).await;
+            Ok(())
+        };
+        let route = Route::new(&there.local_addr().unwrap().to_string());
+        assert_eq!(route.unless_refused(slow).await, Ok(()));
     }
 
     #[tokio::test]

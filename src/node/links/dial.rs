@@ -44,7 +44,7 @@ impl Dialler {
         let mut backoff = BACKOFF_MIN;
         loop {
             let dialled = tokio::select! {
-                dialled = self.dial() => dialled,
+                dialled = self.dial_watching() => dialled,
                 () = self.stop.seen() => return,
             };
             let failure = match dialled {
@@ -179,6 +179,14 @@ impl Dialler {
     /// Frees the memory. These messages belong to an older era and would not be sent anyway.
     fn drop_queued(&mut self) {
         while self.queued.try_recv().is_ok() {}
+    }
+
+    /// A failover may wait for the first attempt after the control connection was lost.
+    async fn dial_watching(&self) -> Result<Socket, Failure> {
+        match self.lane == Lane::Control && self.up {
+            true => self.routes.present().unless_refused(self.dial()).await,
+            false => self.dial().await,
+        }
     }
 
     async fn dial(&self) -> Result<Socket, Failure> {
