@@ -42,7 +42,7 @@ use cluster_tests::sim::{Counts, Options, Report, run};
 /// Seeds that once failed, and the bug that each one showed. Since then the simulator's schedule has changed, so some
 /// seeds no longer lead to their bug. Those bugs have tests beside the code where possible. The seeds stay, because
 /// they are hard cases.
-const REMEMBERED: [(u64, &str); 12] = [
+const REMEMBERED: [(u64, &str); 13] = [
     (60, "a client of a quarantined node waited for ever"),
     (
         170,
@@ -66,6 +66,10 @@ const REMEMBERED: [(u64, &str); 12] = [
     (
         765,
         "a node that had started again was taken for one with another history; commits were cut off",
+    ),
+    (
+        500_387,
+        "the simulator gave a node that had lost identity, promise and Raft log its old identity again",
     ),
 ];
 

@@ -322,6 +322,8 @@ impl World {
         match what.is_final() {
             true => {
                 self.ledger.disk_damaged(node, Fate::Forgotten);
+                // If its promise and its Raft log are gone too, the node makes a new identity, which is random.
+                self.hosts[node].disk_uuid[0] ^= 0x80;
                 self.hosts[node].out = Some(format!("its disk has lost its {what:?}"));
             }
             false => self.ledger.disk_damaged(node, Fate::Damaged),
