@@ -5,7 +5,9 @@
 //! transactions, entries of the Raft log, snapshots) are not changed, since a chain, a hash or the Raft leader protects
 //! them.
 
+use packmaster::proto::admin::AdminRequest;
 use packmaster::proto::control::PeerMessage;
+use packmaster::proto::control::peer_message::Kind;
 use prost::Message as _;
 
 use super::rng::Rng;
@@ -145,13 +147,26 @@ pub fn forged(message: &PeerMessage, rng: &mut Rng) -> Option<(PeerMessage, Stri
         grown += prefix.len() as isize - (end - start) as isize;
         out.splice(start..end, prefix);
     }
-    let message = PeerMessage::decode(&out[..]).ok()?;
-    Some((message, format!("{:?} = {far}", chosen.path)))
+    let mut forged = PeerMessage::decode(&out[..]).ok()?;
+    sign_new_request(message, &mut forged);
+    Some((forged, format!("{:?} = {far}", chosen.path)))
+}
+
+/// Nodes tell the requests of administrators apart by their `Asked`. With another one, the copy is a second request,
+/// which the forger has made. It gets the forger's name, so that its result is not taken for that of the first.
+fn sign_new_request(original: &PeerMessage, forged: &mut PeerMessage) {
+    if let (Some(Kind::AdminForward(original)), Some(Kind::AdminForward(forged))) =
+        (&original.kind, &mut forged.kind)
+        && forged.asked != original.asked
+    {
+        let request = AdminRequest::decode(forged.request.clone()).expect("a node has encoded it");
+        let request = AdminRequest { asked_by: "forger".into(), ..request };
+        forged.request = request.encode_to_vec().into();
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use packmaster::proto::control::peer_message::Kind;
     use packmaster::proto::control::{Beat, PeerView, RaftMessage};
 
     use super::*;
