@@ -88,13 +88,6 @@ impl Hunt {
             | M::CacheOutlivesGap
             | M::BlockNotRegistered
             | M::ClaimedOidReturns => Options::with_proxies(),
-            M::CutRecordKept => Options {
-                clients: 8,
-                durability: Some("local"),
-                every_us: Some(200_000),
-                favour: vec![(weight::CUT, 60)],
-                ..usual
-            },
             M::LeavesUnknown => Options { spares: 2, siege_permille: 0, ..usual },
             M::RemovedNotRefused
             | M::MarkNotRechecked
@@ -368,6 +361,7 @@ impl Hunt {
             M::LateMismatchTaken => Some(&LATE_CUT),
             M::AppendWhileCutting => Some(&APPEND_AT_CUT),
             M::HeldGoOnEarly | M::HeldStillAsks => Some(&SHOWN_ALONE),
+            M::CutRecordKept => Some(&script::LOADED_ALONE),
             M::LocalToldElsewhere => Some(&LOST_ELSEWHERE),
             _ => None,
         };

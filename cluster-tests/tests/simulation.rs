@@ -666,6 +666,11 @@ fn a_client_that_saw_a_lost_transaction_is_told_of_the_loss() {
 }
 
 #[test]
+fn records_of_lost_transactions_are_not_served_from_the_cache() {
+    holds_and_is_reached(&script::LOADED_ALONE);
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in [7, 8, 9, 10, 11, 12] {
         let options = Options::of_seed(seed);

@@ -26,7 +26,7 @@ use packmaster::types::{CommitId, Epoch, Tip};
 use tempfile::NamedTempFile;
 
 pub use five::LATE_ACK;
-pub use forks::{APPEND_AT_CUT, Act, CUT_ID, LATE_CUT, SHOWN_ALONE};
+pub use forks::{APPEND_AT_CUT, Act, CUT_ID, LATE_CUT, LOADED_ALONE, SHOWN_ALONE};
 pub use held::{Held, LATE_SEAL, LOST_ELSEWHERE};
 pub use stopped::STOPPED;
 

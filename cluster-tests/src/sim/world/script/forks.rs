@@ -5,6 +5,7 @@
 //! * `LATE_CUT`: the message that says where two histories differ arrives a second time, when the file already has the
 //!   right history.
 //! * `APPEND_AT_CUT`: an append that was refused arrives a second time, while the slave's disk cuts the file back.
+//! * `LOADED_ALONE`: with durability `local`, a node has loaded records of transactions that it cuts off later.
 //! * `SHOWN_ALONE`: with durability `local`, a node has shown its clients transactions that will be cut off. One of
 //!   these clients syncs.
 //!
@@ -165,6 +166,33 @@ pub const SHOWN_ALONE: Script = {
             Equal,
         ],
         reaches: &[ASKS_ON_A_FORK, "orphan made"],
+    }
+};
+
+/// With all rules kept, the node's clients load the records that were there before the lost transactions.
+pub const LOADED_ALONE: Script = {
+    use Step::*;
+    Script {
+        name: "records of lost transactions are in a node's cache",
+        steps: &[
+            Commits(60),
+            Local,
+            Commits(2),
+            Equal,
+            Hold(Held::Appends),
+            // Clients connect again in each of these steps, and load what was committed in the one before.
+            Commits(30),
+            Commits(10),
+            Commits(4),
+            CutOff(Who::Master),
+            Drop,
+            Fork(Act::NewMaster),
+            Back,
+            Equal,
+            Commits(20),
+            Equal,
+        ],
+        reaches: &["orphan made"],
     }
 };
 
