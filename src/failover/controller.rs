@@ -194,6 +194,12 @@ impl Controller {
         if waited_ms < view.timing.report_grace_ms && voters.iter().any(is_expected) {
             return;
         }
+        // The administrator has chosen this node, so it gets as much time as an elected master gets to open.
+        let promoted =
+            fence.target.filter(|it| fence.reason == Reason::Promote && voters.contains(it));
+        if waited_ms < view.timing.open_timeout_ms && promoted.as_ref().is_some_and(is_expected) {
+            return;
+        }
         let all_in = !awaits || waited_ms >= view.timing.open_timeout_ms;
         let verdict = election::judge(view.state, fence, &self.reports, all_in);
         self.blocked = match &verdict {

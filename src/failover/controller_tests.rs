@@ -60,3 +60,36 @@ fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
     });
     assert_eq!(elected, Some((2, 20)));
 }
+
+/// Found with real processes on an overloaded machine: the report of the target came after 320 ms, and `ctl promote n1` elected n2.
+#[test]
+fn a_promote_waits_longer_for_its_target_than_for_other_voters() {
+    let elected_after = |target: u64, waited_ms: u64, reports_late: bool| {
+        let mut fixture = Fixture::new();
+        let reason = Reason::Promote.into();
+        fixture.ok(Kind::Fence(pb::FenceCommand {
+            epoch: 2,
+            reason,
+            target,
+            ..Default::default()
+        }));
+        fixture.decide();
+        for id in [1, 2] {
+            fixture.controller.on_report(NodeId(id), report(2, id, true));
+        }
+        fixture.later(waited_ms * 1000);
+        let mut decisions = fixture.decide();
+        if reports_late {
+            fixture.controller.on_report(NodeId(3), report(2, 3, true));
+            decisions.extend(fixture.decide());
+        }
+        decisions.into_iter().find_map(|decision| match decision {
+            ControllerAction::Propose(Kind::Elect(elect)) => Some(elect.master),
+            _ => None,
+        })
+    };
+    assert_eq!(elected_after(2, 320, false), Some(2), "node 3 is not awaited");
+    assert_eq!(elected_after(3, 320, true), Some(3));
+    assert_eq!(elected_after(3, 1999, false), None);
+    assert!(elected_after(3, 2000, false).is_some(), "clients do not wait for ever");
+}

@@ -24,7 +24,8 @@ pub struct Timing {
     pub disk_bytes_per_s_min: u64,
     /// A promote is cancelled when its target has not come closer to the master's position for this long.
     pub promote_patience_ms: u64,
-    /// How long an election waits for more voters that seem alive, once a majority has reported.
+    /// How long an election waits for more voters that seem alive, once a majority has reported. For the target of a promote it
+    /// waits up to `open_timeout_ms`.
     pub report_grace_ms: u64,
     /// How long a pack waits for slower nodes once a majority is ready.
     pub straggler_ms: u64,
