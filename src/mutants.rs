@@ -110,6 +110,7 @@ mutants! {
     // Damaged blocks.
     MendUnjudged: "bytes from a peer are written as a repair only after SHA-1 has verified them", "packmaster: design";
     // Failure detection.
+    LevelNotAwaited: "a command is proposed only if the versions of all members know it", "packmaster: design";
     SilenceNeverWidens: "a node whose pulses were late is given more time", "packmaster: design";
     // Raft.
     RaftUnsynced: "Raft records are durable before their messages are sent", "tikv #8381";

@@ -338,6 +338,7 @@ impl Hunt {
                 favour: vec![(weight::DISK_ERROR, 80)],
                 ..usual
             },
+            M::LevelNotAwaited => Options::with_older_version(),
             M::SilenceNeverWidens => Options::with_stalls(),
             // Machines with a speed. The situations for these rules occur at the end of a run.
             M::ToldWhatItNeverHad | M::ToldAllAtOnce => {

@@ -510,6 +510,12 @@ fn one_recording() {
     assert!(matches!(outcome, Outcome::Same | Outcome::Survived), "{outcome:?}");
 }
 
+#[test]
+fn a_node_of_an_older_version_meets_no_command_that_it_does_not_know() {
+    let wanted = ["election: a node counts again, by an older command"];
+    all_happen(&Options::with_older_version(), 20, &wanted);
+}
+
 /// Runs this many seeds, in which each of `wanted` must be counted. `SIM_FIRST` and `SIM_COUNT` select other seeds.
 fn all_happen(options: &Options, seeds: u64, wanted: &[&str]) {
     let echo = std::env::var("SIM_ECHO").is_ok();

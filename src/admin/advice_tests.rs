@@ -12,6 +12,7 @@ fn process(unit: &str) -> Process {
         config: "/etc/pack master/it's.toml".to_owned(),
         overrides: vec!["node=n3".to_owned()],
         data_dir: "/srv/data".to_owned(),
+        formats: None,
     }
 }
 

@@ -69,6 +69,20 @@ pub struct Status {
     /// Pairs of voters that both answer, and of which one does not hear the other.
     #[serde(default)]
     pub broken_links: Vec<[String; 2]>,
+    /// The highest level of commands that the cluster has used. A version that does not know it cannot run here.
+    #[serde(default)]
+    pub command_level: u32,
+}
+
+/// What the program of a node speaks and writes.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Formats {
+    /// The oldest version of the protocol between nodes that it speaks.
+    pub protocol_oldest: u32,
+    /// The newest one.
+    pub protocol_newest: u32,
+    /// The format of its data directory.
+    pub directory: u32,
 }
 
 /// Whether the cluster takes commits, and whether something is wrong.
@@ -247,6 +261,9 @@ pub struct NodeStatus {
     pub seen_ms_ago: Option<u64>,
     /// The version of packmaster that it runs.
     pub version: String,
+    /// `null` if it has not reported them. Version 0.1.0 does not, and all its numbers are 1.
+    #[serde(default)]
+    pub formats: Option<Formats>,
     /// Where clients and other nodes reach it.
     pub addresses: Addresses,
     /// It was seen recently enough to count.

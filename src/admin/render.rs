@@ -45,6 +45,7 @@ pub fn details(status: &Status, width: usize) -> String {
     out.push_str(&if_master_died(status));
     out.push_str(&status.durability_now.lines(&status.durability));
     out.push_str(&facts(status));
+    out.push_str(&versions(status));
     out.push_str(&status.proxies.lines());
     out.push_str(&held_back(status));
     out.push_str(&scrubs(status));
@@ -127,6 +128,17 @@ fn facts(status: &Status) -> String {
         out.push('\n');
     }
     out
+}
+
+/// A line if the nodes run different versions, as during an upgrade.
+fn versions(status: &Status) -> String {
+    let known = || status.nodes.iter().filter(|node| !node.version.is_empty());
+    if known().all(|node| known().all(|other| other.version == node.version)) {
+        return String::new();
+    }
+    let each =
+        known().map(|node| format!("{} {}", node.name, super::shell::printable(&node.version)));
+    format!("mixed   versions: {}\n", each.collect::<Vec<_>>().join(", "))
 }
 
 fn nodes(status: &Status) -> Table {

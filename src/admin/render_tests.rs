@@ -28,6 +28,7 @@ fn three() -> Status {
     Status {
         cluster_id: None,
         broken_links: Vec::new(),
+        command_level: 0,
         version: 1,
         cluster: "shop".into(),
         verdict: Verdict::Healthy,

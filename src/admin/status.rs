@@ -3,9 +3,9 @@
 use super::advice::{self, Advice};
 use super::lag::{lag, position, tip};
 use super::model::{
-    Addresses, Disbelieved, DiskStatus, FilesStatus, GenerationStatus, LastRebase, NodeStatus,
-    PackNode, PackStatus, Phase, PromoteStatus, RebaseMethodStatus, RebaseNow, RebaseStatus,
-    RotStatus, ScrubStatus, Status, Unrepaired, Verified,
+    Addresses, Disbelieved, DiskStatus, FilesStatus, Formats, GenerationStatus, LastRebase,
+    NodeStatus, PackNode, PackStatus, Phase, PromoteStatus, RebaseMethodStatus, RebaseNow,
+    RebaseStatus, RotStatus, ScrubStatus, Status, Unrepaired, Verified,
 };
 use super::safety::{self, fit};
 use super::view::{ClusterView, LastBeat};
@@ -55,6 +55,7 @@ pub fn status(view: &ClusterView) -> Status {
             .map(|ends| ends.map(|id| view.name(id)))
             .collect(),
         decisions: state.decisions,
+        command_level: state.command_level,
     };
     status.summary = summary::summary(view, &status);
     status.next = advice::advice(view, &status).iter().map(Advice::to_string).collect();
@@ -132,6 +133,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         },
         seen_ms_ago: view.heard.get(&id).map(|heard| heard.age_ms),
         version: beat.report().version.clone(),
+        formats: formats(beat),
         addresses: Addresses {
             durus: member.durus.clone(),
             peer: member.peer.clone(),
@@ -160,6 +162,15 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         certificate: certificate::certificate(view, id),
         data_dir: beat.report().process.as_ref().and_then(|process| non_empty(&process.data_dir)),
     }
+}
+
+fn formats(beat: &Beat) -> Option<Formats> {
+    let told = beat.report().process.as_ref()?.formats?;
+    Some(Formats {
+        protocol_oldest: told.protocol_oldest,
+        protocol_newest: told.protocol_newest,
+        directory: told.directory,
+    })
 }
 
 fn files(report: &FilesReport) -> FilesStatus {

@@ -5,6 +5,7 @@ use prost::Message;
 
 use super::codec::{get_fencing, get_mastership};
 use super::legacy;
+use super::levels::level_of;
 use super::packs::how_it_went;
 use super::refusal::Refusal;
 use super::settings;
@@ -40,8 +41,8 @@ pub(super) type Decided = Result<(), Refusal>;
 
 /// A command that the node `by` proposes, decided on a state of epoch `on_epoch`.
 pub fn command(on_epoch: Epoch, at_wall_us: u64, by: NodeId, kind: Kind) -> pb::Command {
-    let (on_epoch, by, kind) = (on_epoch.0, by.0, Some(kind));
-    pb::Command { on_epoch, at_wall_us, by, asked: None, format: COMMAND_FORMAT, kind }
+    let (on_epoch, by, level, kind) = (on_epoch.0, by.0, level_of(&kind), Some(kind));
+    pb::Command { on_epoch, at_wall_us, by, asked: None, format: COMMAND_FORMAT, level, kind }
 }
 
 /// What the history says about a decision.
@@ -77,6 +78,8 @@ impl State {
     /// Applies a committed command. Panics if `index` does not grow.
     pub fn apply(&mut self, index: u64, command: &pb::Command) -> Applied {
         self.pass(index);
+        // A refused command is in the log too.
+        self.command_level = self.command_level.max(command.level);
         match self.decide(command) {
             Ok(()) => Applied::Changed,
             Err(why) => Applied::Refused(why),

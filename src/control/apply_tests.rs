@@ -607,6 +607,9 @@ fn invalid_snapshots_are_refused() {
         State::decode(&state.encode_to_vec()).unwrap_err().to_string()
     };
     assert!(spoilt(|it| it.format = 2).contains("newer version"));
+    assert!(
+        spoilt(|it| it.command_level = crate::control::COMMAND_LEVEL + 1).contains("newer version")
+    );
     assert!(spoilt(|it| it.members[0].id = 0).contains("node 0"));
     assert!(spoilt(|it| it.members[0].role = "king".into()).contains("king"));
     assert!(spoilt(|it| it.generations[0].base_hash = Bytes::new()).contains("20"));

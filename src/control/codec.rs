@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::apply::{EPOCH_MAX, NUMBER_MAX};
+use super::levels::{COMMAND_LEVEL, INSTALL_NEWER};
 use super::losses::{ALONE_MAX, LOSSES_MAX, get_loss, put_loss};
 use super::state::{
     BuiltBase, Configured, Fencing, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry,
@@ -27,8 +28,15 @@ pub enum StateError {
     #[error("read the control state: {0}")]
     Decode(String),
     /// The state has this format number, which this build does not know.
-    #[error("read the control state: unknown format {0}, written by a newer version")]
+    #[error(
+        "read the control state: a newer version has written it, in format {0}. {INSTALL_NEWER}"
+    )]
     Format(u32),
+    /// The state results from commands of this level, which this build does not know.
+    #[error(
+        "read the control state: a newer version has applied commands of level {0} to it. {INSTALL_NEWER}"
+    )]
+    Level(u32),
     /// The message was decoded, but its content is impossible.
     #[error("read the control state: {0}")]
     Invalid(FieldError),
@@ -94,6 +102,7 @@ impl State {
             leaving: self.leaving.iter().map(|id| id.0).collect(),
             last_node: self.last_node.0,
             members_changed: self.members_changed,
+            command_level: self.command_level,
             rescues: self.rescues.iter().map(|id| Bytes::copy_from_slice(id)).collect(),
         };
         state.encode_to_vec()
@@ -105,6 +114,9 @@ impl State {
         let state = state.map_err(|error| StateError::Decode(error.to_string()))?;
         if state.format != STATE_FORMAT {
             return Err(StateError::Format(state.format));
+        }
+        if state.command_level > COMMAND_LEVEL {
+            return Err(StateError::Level(state.command_level));
         }
         from_message(state).map_err(StateError::Invalid)
     }
@@ -164,6 +176,7 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
         leaving: state.leaving.iter().copied().map(NodeId).collect(),
         last_node: NodeId(state.last_node),
         members_changed: state.members_changed,
+        command_level: state.command_level,
         rescues: rescues.collect::<Result<_, _>>()?,
     };
     // In states of older versions, all members counted.

@@ -13,6 +13,7 @@
 //!   below).
 //! * The epoch only grows. An epoch has at most one mastership. Only a pack starts a new generation.
 //! * Every list and text has a limit.
+//! * A node applies no command that it knows only in part (`levels`).
 //!
 //! What each command names, and what happens if it arrives late or twice in the same epoch:
 //!
@@ -45,6 +46,7 @@ mod accept_loss;
 mod apply;
 mod codec;
 pub(crate) mod legacy;
+mod levels;
 mod losses;
 mod maintenance;
 mod member_set;
@@ -59,6 +61,8 @@ mod state;
 pub use apply::command;
 pub(crate) use apply::{Applied, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
+pub(crate) use levels::RECOVER_LEVEL;
+pub use levels::{COMMAND_LEVEL, INSTALL_NEWER};
 pub use member_set::check_name;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub(crate) use proxies::PROXIES_MAX;

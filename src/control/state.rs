@@ -381,6 +381,8 @@ pub struct State {
     pub(super) origin: Option<[u8; 16]>,
     /// The rescues that this cluster began with, oldest first (see `rescue`).
     pub(super) rescues: Vec<[u8; 16]>,
+    /// The highest level of a command in the log (see `levels`).
+    pub(super) command_level: u32,
     /// Raft index of the last command.
     pub(super) applied: u64,
 }

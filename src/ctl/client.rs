@@ -20,12 +20,12 @@ use super::{Failure, accepted, other_port, unknown};
 use crate::admin::history::History;
 use crate::admin::model::Status;
 use crate::admin::shell;
+use crate::node::versions::{self, NoSharedProtocol};
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{self, AdminReply, AdminRequest, Outcome};
 use crate::proto::control::{Hello, Lane};
 use crate::security::{Credentials, Stream, explain};
 
-pub(crate) const PROTOCOL_VERSION: u32 = 1;
 /// Greatest length of a message in bytes. Replies are never longer.
 const FRAME_LEN_MAX: usize = 64 << 20;
 /// A node that does not accept and greet within this time is skipped: it may be suspended or cut off.
@@ -48,8 +48,8 @@ pub(crate) enum ConnectionError {
     TimedOut,
     #[error("closed the connection")]
     Closed,
-    #[error("uses protocol version {0}, but this ctl uses {PROTOCOL_VERSION}")]
-    Version(u32),
+    #[error(transparent)]
+    Version(#[from] NoSharedProtocol),
     #[error("sent a message of {0} bytes: this is not a packmaster node")]
     TooLong(usize),
     #[error("sent invalid data: this is not a packmaster node")]
@@ -382,6 +382,9 @@ pub(crate) fn greet(
             }
             // The node may have another address.
             Err(error @ ConnectionError::TimedOut) => why = error.to_string(),
+            Err(ConnectionError::Version(why)) => {
+                return Err(NoGreeting::Unreachable(why.to_string()));
+            }
             Err(why) => {
                 let why = other_port::recognise(node, &address).unwrap_or_else(|| why.to_string());
                 return Err(NoGreeting::Unreachable(why));
@@ -422,18 +425,11 @@ fn introduce(
 
 /// Exchanges hellos, and returns that of the other side.
 pub(crate) fn hello(stream: &mut (impl Read + Write)) -> Result<Hello, ConnectionError> {
-    let ours = Hello {
-        protocol_version: PROTOCOL_VERSION,
-        node: 0,
-        lane: Lane::Control.into(),
-        ..Default::default()
-    };
+    let ours = Hello { node: 0, lane: Lane::Control.into(), ..versions::hello() };
     send(stream, &ours)?;
     let theirs: Hello = receive(stream)?;
-    match theirs.protocol_version {
-        PROTOCOL_VERSION => Ok(theirs),
-        other => Err(ConnectionError::Version(other)),
-    }
+    versions::negotiate(&theirs)?;
+    Ok(theirs)
 }
 
 /// Never zero, which would mean "no timeout" for sockets.

@@ -24,6 +24,7 @@ mod schedule;
 mod status;
 mod support;
 mod top;
+mod upgrade;
 mod verify;
 mod watch;
 mod what_if;
@@ -119,6 +120,9 @@ enum Verb {
     /// Begin a new cluster when a majority of the disks is lost for good
     #[command(subcommand)]
     Rescue(rescue::Verb),
+    /// Check whether the version of this program may replace that of the nodes
+    #[command(subcommand)]
+    Upgrade(upgrade::Verb),
     /// Prepare a node for maintenance: hand over, send its clients away, pass it over in elections
     Drain(drain::Args),
     /// Stop automatic elections, of the cluster or for one node
@@ -222,6 +226,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Orphans(verb) => orphans::run(&client, &verb),
         Verb::Member(verb) => member::run(&client, &verb),
         Verb::Rescue(verb) => rescue::run(&client, &verb),
+        Verb::Upgrade(verb) => upgrade::run(&client, &verb),
         Verb::Drain(args) => drain::run(&client, &args),
         Verb::Pause(args) => pause::pause(&client, args),
         Verb::Resume(args) => pause::resume(&client, args),

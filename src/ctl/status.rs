@@ -39,7 +39,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
     Ok(Answer { text, json, code: 0 })
 }
 
-fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failure> {
+pub(super) fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failure> {
     let json = client.status_raw()?;
     let status = Status::deserialize(&json);
     let status = status.map_err(|error| {

@@ -163,10 +163,10 @@ fn an_epoch_ends_for_a_node_that_counts_from_the_next_on() {
         [] => None,
         other => panic!("{other:?}"),
     };
-    for (known, reason) in [(true, Reason::Recover), (false, Reason::NotOpened)] {
+    for (known, reason) in [(1, Reason::Recover), (0, Reason::NotOpened)] {
         let mut fixture = Fixture::new();
-        fixture.beats.values_mut().for_each(|beat| beat.knows_recover = true);
-        fixture.beat(3).knows_recover = known;
+        fixture.beats.values_mut().for_each(|beat| beat.command_level = 1);
+        fixture.beat(3).command_level = known;
         assert_eq!(fence(fixture.decide()), None);
         fixture.beat(2).awaits_epoch = 1;
         assert_eq!(fence(fixture.decide()), Some((reason, 1)));

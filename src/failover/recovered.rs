@@ -6,6 +6,7 @@
 //! announced. It prefers the same master, clients wait as in any election, and one process causes that at most once a minute.
 
 use super::controller::{Controller, ControllerAction, View, name};
+use crate::control::RECOVER_LEVEL;
 use crate::delays::RECOVER_ELECTION_EVERY_MS;
 use crate::proto::control::Reason;
 use crate::types::NodeId;
@@ -27,11 +28,11 @@ impl Controller {
         let Some(node) = view.state.data_members().map(|it| it.id).find(is_due) else {
             return false;
         };
-        // Older versions would refuse a command with this reason, and their states would differ from then on.
-        let known = |id| view.beat(id).is_some_and(|beat| beat.knows_recover);
-        let reason = match view.state.members().all(|member| known(member.id)) {
-            true => Reason::Recover,
-            false => Reason::NotOpened,
+        // The other reason has the same effect, and every version knows it.
+        let known = |id| view.beat(id).map(|beat| beat.command_level);
+        let reason = match view.state.member_below(RECOVER_LEVEL, known) {
+            None => Reason::Recover,
+            Some(_) => Reason::NotOpened,
         };
         let why = format!(
             "{} has recovered everything that its disk lost, as far as {} knows, and counts again from the next epoch \

@@ -397,6 +397,7 @@ fn setup(
         born: known.born,
         cluster: config.cluster.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
+        command_level: crate::control::COMMAND_LEVEL,
         process: process.clone(),
         members: founders.iter().map(member).collect(),
         me: book::message(config.me()),

@@ -13,14 +13,13 @@ use super::agreed;
 use super::book::{self, Book};
 use super::identity::IdentityError;
 use super::tokens::Tokens;
+use super::versions::{self, NoSharedProtocol};
 use crate::admin::shell::printable;
 use crate::config::{Config, Member, host_and_port};
 use crate::proto::control;
 use crate::proto::control::{Hello, Lane};
 use crate::security::{Identity, Role};
 use crate::types::{BootId, NodeId};
-
-pub const PROTOCOL_VERSION: u32 = 1;
 
 /// The identity of this process.
 #[derive(Clone)]
@@ -61,8 +60,8 @@ pub enum Visitor {
 /// Why the other side of a connection is refused. "It" in the texts is that side.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum HelloError {
-    #[error("it uses protocol version {0}, but this node uses {PROTOCOL_VERSION}")]
-    Version(u32),
+    #[error("it {0}")]
+    Version(NoSharedProtocol),
     #[error("it belongs to cluster {theirs:?}, but this node to {ours:?}")]
     OtherCluster { theirs: String, ours: String },
     #[error(
@@ -121,7 +120,6 @@ impl Me {
 
     pub fn hello(&self, lane: Lane) -> Hello {
         Hello {
-            protocol_version: PROTOCOL_VERSION,
             cluster: self.cluster.clone(),
             node: self.node.0,
             boot: self.boot.0,
@@ -136,7 +134,7 @@ impl Me {
             origin: self.origin.get().cloned().unwrap_or_default(),
             moved: self.moved.load(Ordering::Acquire),
             takes_pulses: true,
-            ..Hello::default()
+            ..versions::hello()
         }
     }
 
@@ -227,10 +225,7 @@ impl Me {
         hello: &Hello,
         may_be_empty: bool,
     ) -> Result<(), HelloError> {
-        let version = hello.protocol_version;
-        if version != PROTOCOL_VERSION {
-            return Err(HelloError::Version(version));
-        }
+        versions::negotiate(hello).map_err(HelloError::Version)?;
         if hello.cluster != self.cluster && !(may_be_empty && hello.cluster.is_empty()) {
             let theirs: String = hello.cluster.chars().take(64).collect();
             return Err(HelloError::OtherCluster { theirs, ours: self.cluster.clone() });
@@ -310,9 +305,9 @@ mod tests {
         assert_eq!(one.admit(&tool, &book), Ok(Visitor::Admin));
 
         let wrong = [
-            (Hello { protocol_version: 2, ..hello.clone() }, "it uses protocol version 2"),
+            (Hello { protocol_version: 9, ..hello.clone() }, "with protocol version 9"),
             (Hello { cluster: "other".into(), ..hello.clone() }, "it belongs to cluster \"other\""),
-            (Hello { cluster: "other".into(), ..tool }, "it belongs to cluster \"other\""),
+            (Hello { cluster: "other".into(), ..tool.clone() }, "it belongs to cluster \"other\""),
             (Hello { cluster: String::new(), ..hello.clone() }, "it belongs to cluster \"\""),
             (Hello { node: 1, ..hello.clone() }, "which is this node"),
             (Hello { node: 9, ..hello.clone() }, "not a member"),

@@ -17,6 +17,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::versions::{DIRECTORY_FORMAT, PROGRAM_VERSION};
+use crate::control::INSTALL_NEWER;
 use crate::raft::RaftLog;
 use crate::storage::names::Kept;
 use crate::storage::{Disk, DiskError, whole};
@@ -24,7 +26,6 @@ use crate::types::{BootId, NodeId};
 
 pub(super) const NAME: &str = "identity.toml";
 pub(super) const SECOND: &str = "identity-copy.toml";
-const IDENTITY_FORMAT: u32 = 1;
 /// Marks the copy at the end of the file. After it follow the checksum and the text, with tabs instead of newlines.
 const COPY: &str = "# not to be edited: ";
 /// An identity is never longer.
@@ -52,6 +53,11 @@ pub enum IdentityError {
     #[error("{NAME} in the data directory is damaged ({0}): {REMEDY}")]
     Damaged(String),
     #[error(
+        "a newer version has changed the data directory to format {0}, and packmaster {PROGRAM_VERSION} knows format \
+         {DIRECTORY_FORMAT}. {INSTALL_NEWER}"
+    )]
+    Newer(u32),
+    #[error(
         "the data directory belongs to node {node} of cluster {cluster:?}, but the configuration is for another node: \
          correct `data`, `node` or `cluster`"
     )]
@@ -60,6 +66,7 @@ pub enum IdentityError {
 
 #[derive(Debug, PartialEq, Deserialize, Serialize)]
 struct Identity {
+    /// Of the whole directory (see `versions`).
     format: u32,
     cluster: String,
     node: u64,
@@ -68,6 +75,12 @@ struct Identity {
     /// Everything else existed once.
     #[serde(default)]
     born: bool,
+}
+
+/// The part of an identity that every later format keeps.
+#[derive(Deserialize)]
+struct FormatOnly {
+    format: u32,
 }
 
 /// The identity of this disk.
@@ -135,7 +148,7 @@ fn exists(disk: &dyn Disk) -> Result<bool, DiskError> {
 
 fn text_of(cluster: &str, node: NodeId, known: Known) -> String {
     let identity = Identity {
-        format: IDENTITY_FORMAT,
+        format: DIRECTORY_FORMAT,
         cluster: cluster.to_string(),
         node: node.0,
         disk_uuid: format!("{:032x}", u128::from_be_bytes(known.disk_uuid)),
@@ -175,6 +188,8 @@ fn parsed(disk: &dyn Disk) -> Result<(Identity, bool), IdentityError> {
         (Ok((first, _)), Ok((second, _))) if first.disk_uuid != second.disk_uuid => {
             Err(IdentityError::Mixed)
         }
+        // The newer version may have stopped between the two files.
+        (_, Err(newer @ IdentityError::Newer(_))) => Err(newer),
         (Err(IdentityError::Damaged(_)), Ok((second, _))) => Ok((second, true)),
         (_, Err(failed @ IdentityError::Disk(_))) => Err(failed),
         (first, _) => first,
@@ -192,14 +207,20 @@ fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(Identity, bool), Identity
     let damaged = |why: &str| IdentityError::Damaged(why.to_string());
     let copy = copied(&bytes);
     let mended = copy.as_ref().is_some_and(|copy| !bytes.starts_with(copy.as_bytes()));
+    // Only with a checksum: a changed digit is damage, which the other file repairs.
+    if let Some(Ok(FormatOnly { format })) = copy.as_deref().map(toml::from_str)
+        && format > DIRECTORY_FORMAT
+    {
+        return Err(IdentityError::Newer(format));
+    }
     // If the copy is damaged, the rest is intact. The copy's line is the one with tabs.
     let text = copy.unwrap_or_else(|| {
         let text = String::from_utf8_lossy(&bytes).into_owned();
         text.split_inclusive('\n').filter(|line| !line.contains('\t')).collect()
     });
     let identity: Identity = toml::from_str(&text).map_err(|error| damaged(error.message()))?;
-    if identity.format != IDENTITY_FORMAT {
-        return Err(damaged(&format!("format {}, not {IDENTITY_FORMAT}", identity.format)));
+    if identity.format != DIRECTORY_FORMAT {
+        return Err(damaged(&format!("format {}, not {DIRECTORY_FORMAT}", identity.format)));
     }
     Ok((identity, mended))
 }

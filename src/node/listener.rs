@@ -27,13 +27,14 @@ use super::book::Book;
 use super::core::io::Input;
 use super::frame::{self, ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX, Taken};
 use super::handshakes::Handshakes;
-use super::hello::{Me, PROTOCOL_VERSION, Visitor};
+use super::hello::{Me, Visitor};
 use super::limits::{Quota, Seldom};
 use super::links::Bells;
 use super::proxy_link::ProxyLinks;
 use super::reactor::{self, InputSender, ReadStatus, Source};
 use super::sockets::{StopSeen, tune};
 use super::strangers::{PLACES, Place, Places};
+use super::versions;
 use crate::admin::shell::{printable, quoted};
 use crate::config::host_and_port;
 use crate::proto::admin::admin_request::Verb;
@@ -217,12 +218,12 @@ async fn converse(
         Err((why, needs_tls)) => {
             // Strangers learn no more than they need for the right connection.
             let answer = Hello {
-                protocol_version: PROTOCOL_VERSION,
                 cluster: port.me.cluster.clone(),
                 node: port.me.node.0,
                 refused: why.clone(),
                 needs_tls,
-                ..Hello::default()
+                program_version: String::new(),
+                ..versions::hello()
             };
             send(frames.stream(), &answer).await?;
             return Err(ProtocolError::Stranger(why));

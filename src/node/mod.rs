@@ -56,6 +56,7 @@ pub mod threads;
 mod tls_port;
 mod tokens;
 mod unix_socket;
+pub mod versions;
 mod whereabouts;
 
 pub use command::{Args, run};

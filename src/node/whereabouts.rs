@@ -18,6 +18,7 @@ pub(super) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> P
         config: absolute(config),
         overrides: overrides.to_vec(),
         data_dir: absolute(data_dir),
+        formats: Some(super::versions::formats()),
     }
 }
 

@@ -12,11 +12,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::admin::shell::printable;
 use crate::node::frame::{self, ADMIN_BYTES_MAX, FrameError, FrameReader};
-use crate::node::hello::PROTOCOL_VERSION;
 use crate::node::listener::HELLO_WITHIN;
 use crate::node::proxy_link::ProxyLinks;
 use crate::node::route::{Failure, Route};
 use crate::node::sockets::tune;
+use crate::node::versions;
 use crate::proto::control::{Hello, Lane};
 use crate::security::{Guard, Role, Socket, explain};
 
@@ -119,6 +119,7 @@ impl Dialer {
         }
         let mut frames = FrameReader::new(socket);
         match self.greet(&mut frames).await {
+            Ok(Some(it)) if let Err(why) = versions::negotiate(&it) => Err(format!("it {why}")),
             Ok(Some(it)) if it.needs_tls => Err("it requires TLS: make a certificate with `packmaster cert proxy NAME`, and name its \
                 directory with --tls".into()),
             Ok(Some(it)) if !it.refused.is_empty() => Err(format!("it refuses this proxy: {}", printable(&it.refused))),
@@ -132,16 +133,7 @@ impl Dialer {
     async fn greet(&self, frames: &mut FrameReader<Socket>) -> Result<Option<Hello>, FrameError> {
         let (cluster, lane, mut out) =
             (self.cluster.clone(), Lane::Requests.into(), BytesMut::new());
-        frame::encode(
-            &Hello {
-                protocol_version: PROTOCOL_VERSION,
-                cluster,
-                lane,
-                proxy: true,
-                ..Hello::default()
-            },
-            &mut out,
-        );
+        frame::encode(&Hello { cluster, lane, proxy: true, ..versions::hello() }, &mut out);
         frames.stream().write_all(&out).await?;
         frames.stream().flush().await?;
         frames.next(ADMIN_BYTES_MAX).await?.map(|frame| frame::decode("hello", frame)).transpose()

@@ -503,7 +503,9 @@ pub fn parse_chain_record(bytes: &[u8]) -> Result<(TxMeta, Chain), TxError> {
         return Err(bad("another preamble: the file uses the reserved oid for an object"));
     }
     if rest.take::<2>() != Some(VERSION.to_be_bytes()) {
-        return Err(bad("another format version"));
+        return Err(bad(
+            "another format version; if a newer packmaster wrote the file, use that one",
+        ));
     }
     let meta = parse_meta(&mut rest).ok_or(bad("unknown kind, or too short for its kind"))?;
     let chain = Chain::from_slice(rest.0).ok_or(bad("too long or too short"))?;

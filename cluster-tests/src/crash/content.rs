@@ -168,6 +168,7 @@ pub fn setup(disk: &Arc<dyn Disk>) -> Setup {
         born: false,
         cluster: "crashed".into(),
         version: "crashed".into(),
+        command_level: packmaster::control::COMMAND_LEVEL,
         process: Default::default(),
         members: (1..=3).map(member).collect(),
         me: member(1),

@@ -90,6 +90,7 @@ fn setup(id: u64, nodes: u64, boots: u64, disk: &MemDisk) -> Setup {
         born: false,
         cluster: "fuzzed".into(),
         version: "fuzzed".into(),
+        command_level: packmaster::control::COMMAND_LEVEL,
         process: Default::default(),
         members: (1..=nodes).map(member).collect(),
         me: member(id),

@@ -24,6 +24,8 @@ pub struct Options {
     pub records: bool,
     /// Processes send pulses, so that the limit for silence adapts, and does so after a second.
     pub pulses: bool,
+    /// The second node runs a version that does not know the newest level of commands.
+    pub older_version: bool,
     pub clients: usize,
     /// Number of proxies. Most connections of clients go to them.
     pub proxies: usize,
@@ -73,6 +75,7 @@ impl Default for Options {
             gives_up: false,
             records: false,
             pulses: false,
+            older_version: false,
             clients: 4,
             proxies: 0,
             forgets_proxies: false,
@@ -105,6 +108,12 @@ impl Options {
     pub fn with_proxies() -> Options {
         let favour = vec![(weight::CRASH, 20), (weight::PACK, 20)];
         Options { proxies: 2, clients: 6, siege_permille: 0, favour, ..Options::default() }
+    }
+
+    /// One node of an older version, and many lost files: after those, the newest command would be proposed.
+    pub fn with_older_version() -> Options {
+        let favour = vec![(weight::LOSE, 60)];
+        Options { older_version: true, siege_permille: 0, favour, ..Options::default() }
     }
 
     /// Pulses, and no faults except that the master is stopped at the end.

@@ -331,6 +331,7 @@ fn setup(index: usize, members: &[Member], timing: &Timing, disk: &MemDisk) -> S
         born: false,
         cluster: "simulated".into(),
         version: env!("CARGO_PKG_VERSION").into(),
+        command_level: crate::control::COMMAND_LEVEL,
         process: Default::default(),
         members: members.to_vec(),
         me: members[index].clone(),

@@ -89,6 +89,8 @@ pub struct Setup {
     pub cluster: String,
     /// The program's version, for status.
     pub version: String,
+    /// The highest level of commands that this node applies: `control::COMMAND_LEVEL`, or less for a simulated older version.
+    pub command_level: u32,
     /// Where and how this process runs, for advice to administrators.
     pub process: Process,
     /// The first members of the cluster. They are the same on all nodes, and count until the Raft log says otherwise.

@@ -58,6 +58,7 @@ pub(super) fn setup_of(nodes: u64, disk: Arc<dyn Disk>, born: bool) -> Setup {
         born,
         cluster: "c".into(),
         version: "v".into(),
+        command_level: control::COMMAND_LEVEL,
         process: Default::default(),
         members: (1..=nodes).map(member).collect(),
         me: member(1),

@@ -254,7 +254,9 @@ impl Dialler {
         let other = |why: frame::FrameError| Failure::Other(why.to_string());
         let hello: Hello = frame::decode("hello", answer).map_err(other)?;
         self.me.check_answer(&hello, &self.peer).map_err(|error| match error {
-            HelloError::OtherOrigin => Failure::TurnedAway(error.to_string()),
+            HelloError::OtherOrigin | HelloError::Version(_) => {
+                Failure::TurnedAway(error.to_string())
+            }
             _ => Failure::Other(error.to_string()),
         })?;
         if let Some(shown) = socket.identity().map_err(|why| Failure::Other(why.to_string()))? {

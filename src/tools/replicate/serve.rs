@@ -41,8 +41,8 @@ fn serve(
     mut output: impl Write,
 ) -> anyhow::Result<()> {
     let _: Hello = client::receive(&mut input)?;
-    let hello = Hello { protocol_version: client::PROTOCOL_VERSION, ..Hello::default() };
-    client::send(&mut output, &hello)?;
+    // The other side compares the versions.
+    client::send(&mut output, &crate::node::versions::hello())?;
     output.flush()?;
     while let Some(request) = client::receive_next::<AdminRequest>(&mut input)? {
         let id = request.id;

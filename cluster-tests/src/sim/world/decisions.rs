@@ -29,6 +29,9 @@ impl World {
                         Reason::MasterRestarted => "election: the master restarted",
                         Reason::MasterFailing => "election: the master is failing",
                         Reason::GenerationSwitch => "election: generation switch",
+                        Reason::NotOpened if fence.why.contains("has recovered everything") => {
+                            "election: a node counts again, by an older command"
+                        }
                         Reason::NotOpened => "election: not opened",
                         Reason::HandOver => "election: hand over at a stop",
                         Reason::Recover => "election: a node counts again",

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use packmaster::control::COMMAND_LEVEL;
 use packmaster::delays::FOUND_AFTER_MS;
 use packmaster::durus::{INVALIDATIONS_AT_ONCE, Limits};
 use packmaster::node::core::{Setup, Timing, start};
@@ -65,6 +66,7 @@ impl World {
             born: false,
             cluster: CLUSTER.into(),
             version: "simulated".into(),
+            command_level: COMMAND_LEVEL - u32::from(self.options.older_version && node == 1),
             process: Default::default(),
             me: self.member(node),
             members,

@@ -231,6 +231,11 @@ impl World {
                 self.dies(node, false, down_us);
             }
             Action::Exit { reason, failed } => {
+                assert!(
+                    !reason.contains("older than the cluster's"),
+                    "violated KnownToAll: node {}: {reason}",
+                    node + 1
+                );
                 let hurt = self.hosts[node].medium.lock().hurt();
                 assert!(
                     !failed || hurt.is_some(),

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use crate::control::{self, Phase, Refusal, State};
+use crate::control::{self, INSTALL_NEWER, Phase, Refusal, State};
 use crate::delays::{
     CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, Retry, YIELD_AGAIN_MS,
 };
@@ -270,10 +270,29 @@ impl Context {
     /// not in the log and never will be.
     pub fn propose_asked(&mut self, asked: Asked, kind: CommandKind) -> Result<(), Refusal> {
         let command = Command { asked: Some(asked), ..self.command(kind) };
-        self.propose_here(&command).map_err(|error| format!("{error}; try again").into())
+        self.propose_here(&command)
     }
 
-    fn propose_here(&mut self, command: &Command) -> Result<(), DriverError> {
+    fn propose_here(&mut self, command: &Command) -> Result<(), Refusal> {
+        self.check_level(command)?;
+        self.append_to_log(command).map_err(|error| format!("{error}; try again").into())
+    }
+
+    /// Refuses a command that the version of a member may not know (`control::levels`).
+    fn check_level(&self, command: &Command) -> Result<(), Refusal> {
+        let known = |id| match id == self.setup.id {
+            true => Some(self.setup.command_level),
+            false => self.peers.health.beat(id).map(|beat| beat.command_level),
+        };
+        let Some(member) = self.control.member_below(command.level, known) else { return Ok(()) };
+        Err(format!(
+            "{} does not answer, or runs a version that does not know this command: see `packmaster ctl upgrade check`",
+            member.name
+        )
+        .into())
+    }
+
+    fn append_to_log(&mut self, command: &Command) -> Result<(), DriverError> {
         // So every node that has a change of the members in its log knows that the one before it is committed (`raft::driver`).
         if changes_members(command) && !self.raft.driver.is_up_to_date() {
             return Err(DriverError::Busy);
@@ -360,10 +379,11 @@ impl Context {
         let command = self.command(kind);
         match self.raft.driver.leader() {
             Some(leader) if leader == self.setup.id => self.consider(command),
-            Some(leader) => {
+            // An older leader would drop the parts that it does not know.
+            Some(leader) if self.check_level(&command).is_ok() => {
                 self.send(leader, Kind::Propose(Propose { command: Some(command) }));
             }
-            None => {}
+            _ => {}
         }
     }
 
@@ -460,6 +480,9 @@ impl Context {
     /// Decodes a committed command. If this program does not know the command, the node stops.
     pub fn known_command(&mut self, index: u64, bytes: &[u8]) -> Option<Command> {
         let why = match Command::decode(bytes) {
+            Ok(Command { level, .. }) if level > self.setup.command_level => {
+                format!("level {level}")
+            }
             Ok(command) if command.kind.is_some() => return Some(command),
             Ok(_) => "unknown kind".to_string(),
             Err(error) => error.to_string(),
@@ -469,8 +492,7 @@ impl Context {
         let version = &self.setup.version;
         let why = format!(
             "the cluster has agreed on a command that this node's program (version {version}) does not know (Raft index \
-             {index}: {why}): the program is older than the cluster's. Install the version that the other nodes run, and \
-             start this node again. No data is lost"
+             {index}: {why}): the program is older than the cluster's. {INSTALL_NEWER}"
         );
         self.exit(&why, true);
         None

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use prost::Message;
 
-use crate::control::Applied;
+use crate::control::{Applied, COMMAND_LEVEL};
 use crate::node::core::heartbeat::full_beat;
 use crate::node::core::testing::{carry_out, first_of_three, says};
 use crate::node::core::{Action, Core};
@@ -10,8 +10,8 @@ use crate::plausible::{EPOCH_AHEAD_MAX, INDEX_AHEAD_MAX};
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{
-    Command, FenceCommand, FenceRequest, Pause, Propose, RaftConfState, RaftEntry, RaftMessage,
-    RaftSnapshot, Reason, SnapshotPlace,
+    Beat, Command, FenceCommand, FenceRequest, Pause, Propose, RaftConfState, RaftEntry,
+    RaftMessage, RaftSnapshot, Reason, SnapshotPlace,
 };
 use crate::storage::mem::MemDisk;
 use crate::types::{Epoch, NodeId, Now};
@@ -25,7 +25,10 @@ fn an_unknown_command_stops_the_node() {
     // Field 200 of a `Command`, a kind of a later version; and bytes that are no command.
     let later =
         [Command { on_epoch: 0, ..Command::default() }.encode_to_vec(), vec![0xc2, 0x0c, 0]];
-    for bytes in [later.concat(), vec![0xff; 9]] {
+    // A known kind, to which a later version has added something.
+    let kind = Some(CommandKind::Pause(Pause { paused: true, ..Pause::default() }));
+    let extended = Command { level: COMMAND_LEVEL + 1, kind, ..Command::default() };
+    for bytes in [later.concat(), vec![0xff; 9], extended.encode_to_vec()] {
         let mut core = first_of_three(Arc::new(MemDisk::default()), NOW);
         let applied = core.cx.control.applied();
         core.apply_command(applied + 1, &bytes);
@@ -47,6 +50,33 @@ fn an_unknown_command_stops_the_node() {
     let known = Command { kind, ..Command::default() };
     core.apply_command(1, &known.encode_to_vec());
     assert!(core.cx.control.paused() && !core.cx.is_exited());
+}
+
+#[test]
+fn a_command_is_proposed_only_if_all_members_know_its_level() {
+    let mut core = first_of_three(Arc::new(MemDisk::default()), NOW);
+    let fence = FenceCommand { epoch: 1, reason: Reason::Recover.into(), ..Default::default() };
+    let fence = CommandKind::Fence(fence);
+    let refusal = |core: &mut Core| {
+        core.cx.propose_asked(Default::default(), fence.clone()).unwrap_err().to_string()
+    };
+    let knows = |core: &mut Core, id: u64, command_level| {
+        let beat = Beat { boot: id, command_level, ..Beat::default() };
+        core.cx.peers.health.on_beat(NodeId(id), beat, NOW);
+    };
+    knows(&mut core, 2, 1);
+    assert!(refusal(&mut core).starts_with("n3 does not answer"), "it was never heard");
+    knows(&mut core, 3, 0);
+    assert!(refusal(&mut core).starts_with("n3 does not answer"), "it is older");
+    // Now only Raft refuses, since this node does not lead.
+    knows(&mut core, 3, 1);
+    assert!(refusal(&mut core).ends_with("try again"));
+    // A level that is in the log needs no heartbeats, also after a snapshot.
+    let command = crate::control::command(Epoch(9), 1, NodeId(1), fence.clone());
+    core.apply_command(1, &command.encode_to_vec());
+    let mut restarted = first_of_three(Arc::new(MemDisk::default()), NOW);
+    restarted.cx.control = crate::control::State::decode(&core.cx.control.encode()).unwrap();
+    assert!(refusal(&mut restarted).ends_with("try again"));
 }
 
 #[test]

@@ -224,7 +224,7 @@ pub fn beat(cx: &Context) -> Beat {
         views: cx.views(),
         leaving: cx.is_leaving(),
         stopped: cx.stopped().unwrap_or_default().to_owned(),
-        knows_recover: true,
+        command_level: cx.setup.command_level,
         rescues: cx.control.rescues().iter().map(|id| Bytes::copy_from_slice(id)).collect(),
         ..Beat::default()
     }
