@@ -1,7 +1,8 @@
-//! Builds the packmaster binary under test, in the same profile as the tests.
+//! Builds the packmaster binary under test, in the same profile as the tests, and that of the release before it.
 
 use std::env;
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
@@ -9,6 +10,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::stock;
+
+/// The version and the commit of the last release before this one. To be changed after each release.
+pub const PREVIOUS: (&str, &str) = ("0.1.0", "9a91653bcf1aa009fd45e472dc1c028c89c35404");
 
 /// The path of the binary: `PACKMASTER_BIN`, or the result of a cargo build that runs once in each test process.
 ///
@@ -18,25 +22,51 @@ pub fn packmaster() -> PathBuf {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     let path = BINARY.get_or_init(|| match env::var_os("PACKMASTER_BIN") {
         Some(path) => PathBuf::from(path),
-        None => build().unwrap_or_else(|error| panic!("cannot build packmaster: {error:#}")),
+        None => build(&stock::workspace(), |command| command.arg("--offline"))
+            .unwrap_or_else(|error| panic!("cannot build packmaster: {error:#}")),
     });
     path.clone()
 }
 
-fn build() -> Result<PathBuf> {
+/// The binary of the release `PREVIOUS`, built from git once for each target directory. None if this checkout lacks that commit.
+///
+/// # Panics
+/// If the build fails.
+pub fn previous_release() -> Option<PathBuf> {
+    let (version, commit) = PREVIOUS;
+    let git = || {
+        let mut git = Command::new("git");
+        git.current_dir(stock::workspace());
+        git
+    };
+    stock::run(git().args(["cat-file", "-e", commit])).ok()?;
+    let made = stock::made(&format!("packmaster-{version}"), |dir| {
+        let (archive, source) = (dir.join("source.tar"), dir.join("source"));
+        fs::create_dir(&source)?;
+        stock::run(git().args(["archive", commit, "--output"]).arg(&archive))?;
+        stock::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
+        let built = build(&source, |command| {
+            // The libraries that the tests have built are used again, and the binary under test stays where it is.
+            command.env("CARGO_BUILD_BUILD_DIR", stock::target_dir());
+            command.env("CARGO_TARGET_DIR", source.join("target")).env("CARGO_INCREMENTAL", "0");
+            // Optimizing would take longer than the tests with this binary.
+            command.args(["--config", "profile.dev.package.packmaster-pure.opt-level=0"])
+        })?;
+        fs::copy(built, dir.join("packmaster"))?;
+        Ok(fs::remove_dir_all(source).and_then(|()| fs::remove_file(archive))?)
+    });
+    let dir = made.unwrap_or_else(|error| panic!("cannot build packmaster {version}: {error:#}"));
+    Some(dir.join("packmaster"))
+}
+
+fn build(workspace: &Path, adjust: impl FnOnce(&mut Command) -> &mut Command) -> Result<PathBuf> {
     let _lock = stock::lock("build.lock")?;
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     // With the whole workspace, dependencies have the same features as in the tests, and cargo does not build them
     // twice.
-    command.args([
-        "build",
-        "--workspace",
-        "--bin",
-        "packmaster",
-        "--message-format=json",
-        "--offline",
-    ]);
+    command.args(["build", "--workspace", "--bin", "packmaster", "--message-format=json"]);
+    adjust(&mut command);
     // Cargo describes this package to its tests in the environment. The build script of `ring` would run again for that, and
     // after it everything that uses TLS would be compiled again, both now and in the next `cargo test`.
     let told = env::vars_os().map(|(name, _)| name);
@@ -55,7 +85,7 @@ fn build() -> Result<PathBuf> {
             command.args(["--profile", other]);
         }
     }
-    command.current_dir(stock::workspace()).stderr(Stdio::piped());
+    command.current_dir(workspace).stderr(Stdio::piped());
     let output = command.output().with_context(|| format!("start {command:?}"))?;
     ensure!(
         output.status.success(),

@@ -174,7 +174,7 @@ fn home() -> &'static Path {
 }
 
 /// The directory `name` below the target directory. `build` fills it if it does not exist yet.
-fn made(name: &str, build: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+pub(crate) fn made(name: &str, build: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
     let place = target_dir().join("cluster-tests").join(name);
     let _lock = lock(&format!("{name}.lock"))?;
     if place.exists() {
@@ -182,7 +182,7 @@ fn made(name: &str, build: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> 
     }
     let parent = place.parent().context("the target directory has no parent")?;
     let fresh = tempfile::Builder::new()
-        .prefix("stock-durus-")
+        .prefix(name)
         .tempdir_in(parent)
         .with_context(|| format!("make a temporary directory in {}", parent.display()))?;
     build(fresh.path())?;
@@ -233,7 +233,7 @@ fn only_entry(dir: &Path) -> Result<PathBuf> {
     }
 }
 
-fn run(command: &mut Command) -> Result<()> {
+pub(crate) fn run(command: &mut Command) -> Result<()> {
     // A virtual environment from which the tests were started must not affect this one.
     let command =
         command.env_remove("VIRTUAL_ENV").env_remove("PYTHONPATH").env_remove("PYTHONHOME");
