@@ -189,6 +189,14 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
         (told && barred && relieved).then_some(())
     });
     fixture.wait_for_commits("commits while a disk is nearly full", 20);
+    // A node that misses a pack for lack of space appends nothing any more, so nothing would stop it. It must catch up when there is
+    // space again, and the fault starts anew.
+    if has_missed_a_pack(fixture, &name) {
+        fixture.cluster.nodes[i].small_disk().empty();
+        fixture.cluster.wait_healthy();
+        fixture.healed(i);
+        return fill(fixture, whom);
+    }
     fixture.cluster.nodes[i].small_disk().fill(0);
     let out_of_space =
         |fixture: &Fixture| fixture.cluster.nodes[i].log_text().contains("No space left on device");
@@ -226,6 +234,15 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
     fixture.cluster.nodes[i].small_disk().empty();
     fixture.cluster.wait_healthy();
     fixture.healed(i);
+}
+
+/// Waits for the end of a pack that began before the node's disk was nearly full. No other one begins while it is.
+fn has_missed_a_pack(fixture: &Fixture, name: &str) -> bool {
+    fixture.cluster.wait_for("the end of a pack", 60, |cluster| {
+        let status =
+            cluster.try_status().ok().filter(|it| it.pack.is_none() && it.master.is_some())?;
+        Some(status.node(name).generation < status.generation.as_ref()?.number)
+    })
 }
 
 /// Whether the node's process has ended. It must have ended with an error.
