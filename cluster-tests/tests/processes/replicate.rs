@@ -309,7 +309,9 @@ fn a_replica_follows_a_file_on_another_host_over_ssh() {
     let dir = TempDir::new().expect("create a directory");
     let ports = Ports::reserve();
     let Some(sshd) = Sshd::start(dir.path(), ports.port(1)) else {
-        println!("SKIPPED: no /usr/sbin/sshd (on Debian: apt install openssh-server)");
+        cluster_tests::fixture::print(
+            "SKIPPED: replicate: no /usr/sbin/sshd (on Debian: apt install openssh-server)",
+        );
         return;
     };
     // A shell would split this name if it were not quoted.
