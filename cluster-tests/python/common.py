@@ -9,10 +9,18 @@ LOST = (ShortRead, OSError)
 HOST = '127.0.0.1'
 
 
+def address_of(port):
+    """`port` is a port of this machine, HOST:PORT, or the absolute path of a Unix socket."""
+    if str(port).startswith('/'):
+        return port
+    host, _, number = str(port).rpartition(':')
+    return host or HOST, int(number)
+
+
 def connect(port):
     """Connects to the server at this port. Raises an OSError if no server answers."""
     try:
-        storage = ClientStorage(host=HOST, port=port)
+        storage = ClientStorage(address=address_of(port))
     except AssertionError as error:
         raise OSError(str(error))
     return Connection(storage)
@@ -26,7 +34,7 @@ def close(connection):
 
 
 def add_source_options(parser):
-    parser.add_argument('--port', type=int, help='read through the server at this port')
+    parser.add_argument('--port', help='read through the server at this port')
     parser.add_argument('--file', help='read this file with stock FileStorage, read-only')
 
 
@@ -35,4 +43,4 @@ def open_source(options):
     assert (options.port is None) != (options.file is None), 'give either --port or --file'
     if options.file is not None:
         return FileStorage(options.file, readonly=True)
-    return ClientStorage(host=HOST, port=options.port)
+    return ClientStorage(address=address_of(options.port))

@@ -90,7 +90,7 @@ class Client(object):
             self.read_conflicts += 1
             return False
         if self.last_acknowledged and self.last_acknowledged not in numbers:
-            self.errors.append('%s: number %d was acknowledged, but the last numbers are %s at port %d' % (
+            self.errors.append('%s: number %d was acknowledged, but the last numbers are %s at port %s' % (
                 self.name, self.last_acknowledged, numbers[-5:], port))
         self.connection = connection
         self.reconnects += 1
@@ -150,7 +150,7 @@ def main():
     parser.add_argument('--stay', action='store_true', help='each client uses only its first port')
     options = parser.parse_args()
     os.makedirs(options.journal, exist_ok=True)
-    ports = [int(port) for port in options.ports.split(',')]
+    ports = options.ports.split(',')
     names = ['%s%d' % (options.prefix, i) for i in range(options.clients)]
     make_places(ports[0], names)
     stop = threading.Event()
