@@ -125,6 +125,10 @@ impl Client {
         Client { nodes: vec![node.to_owned()], ..self.clone() }
     }
 
+    pub(super) fn has_one_node(&self) -> bool {
+        self.nodes.len() == 1
+    }
+
     /// Who types the commands.
     pub fn asked_by(&self) -> &str {
         &self.asked_by

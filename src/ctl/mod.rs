@@ -17,6 +17,7 @@ mod orphans;
 mod other_port;
 mod pack;
 mod pause;
+mod probe;
 mod promote;
 mod record;
 mod rescue;
@@ -83,6 +84,8 @@ pub enum Output {
 enum Verb {
     /// Show the cluster at a glance
     Status(status::Args),
+    /// Ask one node whether it is healthy, ready, master or slave, for health checks
+    Probe(probe::Args),
     /// Show the busiest clients, and the objects with most conflicts and loads
     Top(top::Args),
     /// Hand the mastership over to a node
@@ -210,6 +213,7 @@ pub fn run(args: Args) -> ExitCode {
     };
     let result = match verb {
         Verb::Status(args) => status::run(&client, &args, output),
+        Verb::Probe(args) => probe::run(&client, &args),
         Verb::Top(args) => top::run(&client, &args),
         Verb::Promote(args) => promote::run(&client, &args),
         Verb::Pack(args) => pack::run(&client, &args),

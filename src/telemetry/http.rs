@@ -86,11 +86,11 @@ struct Shown {
 }
 
 /// `Ok` gives status 200 and `Err` 503. The text is for people.
-type Judgement = Result<&'static str, Unavailable>;
+pub(crate) type Judgement = Result<&'static str, Unavailable>;
 
 /// Why a page has status 503.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unavailable {
+pub(crate) enum Unavailable {
     #[error("this node is a witness, and serves no clients")]
     Witness,
     #[error("the core of this node does not answer")]
@@ -142,7 +142,7 @@ fn own(status: &Status) -> Result<&NodeStatus, Unavailable> {
     status.own().ok_or_else(|| Unavailable::NotMember(status.answered_by.clone()))
 }
 
-fn is_master(status: &Status) -> Judgement {
+pub(crate) fn is_master(status: &Status) -> Judgement {
     match &status.master {
         Some(master) if *master == status.answered_by => Ok("open master"),
         Some(master) => Err(Unavailable::OtherMaster(master.clone())),
@@ -150,7 +150,7 @@ fn is_master(status: &Status) -> Judgement {
     }
 }
 
-fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
+pub(crate) fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     let own = own(status)?;
     if is_master(status).is_ok() {
         return Err(Unavailable::IsMaster);
@@ -176,7 +176,7 @@ fn is_drained(status: &Status) -> bool {
 }
 
 /// Whether this node serves its clients at present.
-fn is_ready(status: &Status) -> Judgement {
+pub(crate) fn is_ready(status: &Status) -> Judgement {
     let own = own(status)?;
     match (own.in_step, &status.master) {
         _ if own.role == "witness" => Err(Unavailable::Witness),
@@ -188,7 +188,7 @@ fn is_ready(status: &Status) -> Judgement {
 }
 
 /// Whether this node itself works, whatever the state of the cluster.
-fn is_sound(status: &Status) -> Judgement {
+pub(crate) fn is_sound(status: &Status) -> Judgement {
     let own = own(status)?;
     match own.quarantined.as_ref().or(own.failing.as_ref()) {
         Some(_) => Err(Unavailable::Unsound(own.state.clone())),
