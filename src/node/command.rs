@@ -20,6 +20,7 @@ use super::core::{
     Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Setup, StartError, start_with, untouched_file,
 };
 use super::disk_space::{NeedsSpace, when_there_is_space};
+use super::first_process::EarlySignals;
 use super::hello::Me;
 use super::identity::{self, IdentityError, mark_born, new_boot};
 use super::join;
@@ -211,6 +212,7 @@ struct Lasting {
     hung_up: Arc<Notify>,
     /// Given to the signals when the first core is ready. Until then, a signal ends the process.
     stop: Option<Stop>,
+    early_signals: EarlySignals,
     asked_to_stop: StopSeen,
     exit_with_stdin: bool,
     /// The directory and the verified file, which the next core need not read again.
@@ -225,12 +227,20 @@ fn run_node(
     logging: &Logging,
 ) -> Result<Exit, NodeError> {
     let log = &logging.log;
+    let early_signals = EarlySignals::end_the_process();
     let runtime = runtime()?;
     let hung_up = Arc::new(Notify::new());
     mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
     let (stop, asked_to_stop) = Stop::pair();
-    let mut lasting =
-        Lasting { runtime, hung_up, stop: Some(stop), asked_to_stop, exit_with_stdin, kept: None };
+    let mut lasting = Lasting {
+        runtime,
+        hung_up,
+        stop: Some(stop),
+        early_signals,
+        asked_to_stop,
+        exit_with_stdin,
+        kept: None,
+    };
     // Passed sockets are closed with the core that has used them.
     let can_stay = passed.is_empty();
     loop {
@@ -259,7 +269,7 @@ fn run_core(
     logging: &Logging,
 ) -> Result<Exit, NodeError> {
     let (log, exit_with_stdin) = (&logging.log, lasting.exit_with_stdin);
-    let Lasting { runtime, hung_up, stop, asked_to_stop, kept, .. } = lasting;
+    let Lasting { runtime, hung_up, stop, early_signals, asked_to_stop, kept, .. } = lasting;
     let version = env!("CARGO_PKG_VERSION");
     let name = config.me().name.clone();
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
@@ -339,6 +349,7 @@ fn run_core(
     watchers.spawn_on(pass_on, runtime.handle());
     if let Some(stop) = stop.take().map(Arc::new) {
         stop_on_signals(runtime, stop.clone(), log.clone())?;
+        early_signals.are_handled_now();
         if exit_with_stdin {
             stop_with_stdin(stop, log.clone())?;
         }

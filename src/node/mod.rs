@@ -28,6 +28,7 @@ pub mod clients;
 mod command;
 mod disk_space;
 pub(crate) mod durus_listener;
+mod first_process;
 pub mod frame;
 mod handshakes;
 pub mod hello;
