@@ -380,7 +380,7 @@ fn turned_away(
         && let Some(said) = moved
     {
         port.to_core.put(Input::Moved { node, disk, peer: said.peer.clone(), certified });
-    } else if judged.stranger && !hello.moved {
+    } else if judged.stranger && !hello.moved && !port.me.tokens.may_wait_for_dns(node, address) {
         let what = format!(
             "from {}, which does not answer at {name}'s address {address}: it may be a copy of the node's directory, \
              a node of another cluster with the same name, or have a configuration with another address",

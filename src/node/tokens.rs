@@ -11,6 +11,7 @@
 //! The other side needs that one, connects at once, and delivers the missing one.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,9 @@ const CLAIMED_MAX: usize = 3;
 const START: Duration = Duration::from_secs(1);
 /// ...if no pause between the refusals is longer than this.
 const QUIET: Duration = Duration::from_secs(5);
+/// How long a member's host name may still lead elsewhere, or nowhere. Kubernetes gives a pod a new address at every start,
+/// and its name servers cache for 30 s.
+const NAME_LAGS: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Default)]
 pub struct Tokens(Arc<Mutex<BTreeMap<NodeId, Peer>>>);
@@ -122,6 +126,13 @@ impl Tokens {
         Judged { proved, news, stranger: now.duration_since(since) >= START }
     }
 
+    /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to date.
+    pub fn may_wait_for_dns(&self, peer: NodeId, address: &str) -> bool {
+        let turned_away = self.all().get(&peer).and_then(|peer| peer.turned_away);
+        address.parse::<SocketAddr>().is_err()
+            && turned_away.is_some_and(|(since, last)| last.duration_since(since) < NAME_LAGS)
+    }
+
     fn all(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Peer>> {
         self.0.lock().expect("a thread panicked while it held the tokens")
     }
@@ -157,6 +168,17 @@ mod tests {
         assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(false, true));
         assert_eq!(one.judge(TWO, &greeting(&two, ONE), now), judged(true, true));
         assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(true, false));
+    }
+
+    #[test]
+    fn only_a_host_name_excuses_refusals_and_not_for_long() {
+        let (one, two, start) = (tokens(TWO), tokens(ONE), Instant::now());
+        for second in 0..60 {
+            one.judge(TWO, &greeting(&two, ONE), start + Duration::from_secs(second));
+            assert_eq!(one.may_wait_for_dns(TWO, "db2:3972"), second < 45, "after {second} s");
+            assert!(!one.may_wait_for_dns(TWO, "10.0.0.2:3972"));
+            assert!(!one.may_wait_for_dns(TWO, "[fd00::2]:3972"));
+        }
     }
 
     #[test]
