@@ -1,0 +1,181 @@
+"""deploy/container: the image, and compose.yaml with the commands of deploy/CONTAINERS.md.
+
+Needs a running Docker Engine, docker-compose and readelf.
+"""
+import json
+import os
+import shutil
+
+import image
+from common import BINARY, DEPLOY, Scene, attempt, need, run, shell, step, wait_for
+
+NAMES = ['n1', 'n2', 'n3']
+PORTS = {name: 25972 + i for i, name in enumerate(NAMES)}
+ADDRESSES = [f'127.0.0.1:{port}' for port in PORTS.values()]
+
+
+class Project:
+    def __init__(self, scene, tag):
+        self.scene, self.tag = scene, tag
+        self.home = scene.home / 'container'
+        shutil.copytree(DEPLOY / 'container', self.home, ignore=lambda *_: ['certs'])
+        self.env = dict(os.environ, PACKMASTER_IMAGE=tag, COMPOSE_PROJECT_NAME=tag, COMPOSE_HTTP_TIMEOUT='300',
+                        **{f'{name.upper()}_PORT': str(port) for name, port in PORTS.items()})
+        shell(f'''
+            {BINARY} cert init shop
+            for node in n1 n2 n3; do {BINARY} cert node $node; done
+            {BINARY} cert proxy web1
+            chown -R 2972:2972 certs/node-* certs/proxy-*
+        ''', cwd=self.home)
+        scene.callback(self.compose, 'down --volumes --timeout 0')
+        scene.callback(lambda: (scene.home / 'compose.log').write_text(self.compose('logs --no-color')))
+
+    def compose(self, line):
+        return run('docker-compose', *line.split(), cwd=self.home, env=self.env)
+
+    def container(self, name):
+        """Faster than asking docker-compose."""
+        [found] = run('docker', 'ps', '--all', '--quiet', f'--filter=label=com.docker.compose.project={self.tag}',
+                      f'--filter=label=com.docker.compose.service={name}').split()
+        return found
+
+    def ctl(self, name, line):
+        return run('docker', 'exec', self.container(name), 'packmaster', 'ctl', *line.split())
+
+    def status(self, name):
+        return json.loads(self.ctl(name, 'status --output json'))
+
+    def health(self, name):
+        return image.inspect(self.container(name))['State']['Health']
+
+    def wait_healthy(self):
+        wait_for('a healthy cluster', lambda: all(self.status(name)['verdict'] == 'healthy' for name in NAMES))
+        return self.status('n1')['master']
+
+
+def first_start(project):
+    step('n1 starts before the names of the others exist')
+    project.compose('up -d n1')
+    wait_for('a failed look-up', lambda: 'cannot resolve its name' in image.log(project.container('n1')))
+    wait_for('a failed health check', lambda: any(it['ExitCode'] == 1 and 'no master' in it['Output']
+                                                  for it in project.health('n1')['Log']))
+    project.compose('up -d')
+    wait_for('healthy containers', lambda: all(project.health(name)['Status'] == 'healthy' for name in NAMES))
+    project.wait_healthy()
+    assert 'Healthy' in project.compose('exec -T n1 packmaster ctl status')
+    image.check_configuration(project.container('n1'), '/etc/packmaster/packmaster.toml')
+    with open(f'/proc/{image.inspect(project.container("n1"))["State"]["Pid"]}/status') as file:
+        process = dict(line.split(':', 1) for line in file)
+    assert (process['Uid'].split()[1], process['NSpid'].split()[-1]) == ('2972', '1'), process
+
+
+def start_proxy(project):
+    """Returns its container."""
+    proxy = image.start(project.scene, 'proxy', f'--network={project.tag}_cluster', '--read-only',
+                        f'--volume={project.home}/certs/proxy-web1:/etc/packmaster/tls:ro', project.tag,
+                        'proxy', '--listen=0.0.0.0:2972', '--nodes=n1:3972,n2:3972,n3:3972', '--tls=/etc/packmaster/tls')
+    wait_for('the proxy', lambda: run('docker', 'exec', proxy, 'packmaster', 'proxy', 'status'))
+    return proxy
+
+
+def stop_the_master(project, writers):
+    master = project.wait_healthy()
+    step(f'the master {master} is stopped, and hands over')
+    project.compose(f'stop {master}')
+    assert image.inspect(project.container(master))['State']['ExitCode'] == 0
+    writers.wait_for_progress()
+    history = project.ctl(next(name for name in NAMES if name != master), 'history')
+    assert f'{master} is shutting down' in history, history
+    project.compose(f'start {master}')
+
+
+def kill_the_master(project, writers):
+    master = project.wait_healthy()
+    step(f'the master {master} is killed, and returns at another address')
+    before = image.address(project.container(master))
+    run('docker', 'kill', project.container(master))
+    writers.wait_for_progress()
+    # Docker gives out the lowest free address.
+    other = image.start(project.scene, 'other', f'--network={project.tag}_cluster', project.tag, 'ctl', 'status', '--watch')
+    assert image.address(other) == before
+    project.compose(f'up -d --force-recreate {master}')
+    assert image.address(project.container(master)) != before
+    project.wait_healthy()
+    run('docker', 'rm', '--force', other)
+
+
+def replace_a_volume(project, writers):
+    step('n3 loses its volume, and is replaced')
+    project.compose('rm --stop --force n3')
+    run('docker', 'volume', 'rm', f'{project.tag}_n3')
+    project.compose('up -d n3')
+    wait_for('the advice', lambda: any('member replace n3' in it for it in project.status('n1')['next']))
+    project.compose('exec -T n1 packmaster ctl member replace n3 --wait')
+    project.wait_healthy()
+    project.ctl('n1', 'promote n3')
+    writers.wait_for_progress()
+
+
+def groups_by_name(scene, tag):
+    step('a single node finds groups by their names')
+    (scene.home / 'group').write_text((DEPLOY / 'container/etc/group').read_text() + 'www-data:x:33:\n')
+    (scene.home / 'single.toml').write_text('''
+        cluster = "shop"
+        node = "n1"
+        data = "/var/lib/packmaster"
+        member = [{ id = 1, name = "n1", durus = "/run/packmaster/durus.sock", peer = "localhost:3972", http = "localhost:4972" }]
+        listen.unix = { group = "www-data", umask = "0007" }
+        ctl.viewers = ["nogroup"]
+    ''')
+    node = image.start(scene, 'single', '--network=none', '--cap-drop=ALL', '--group-add=33', '--health-interval=1s',
+                       f'--volume={scene.home}/group:/etc/group:ro',
+                       f'--volume={scene.home}/single.toml:/etc/packmaster/packmaster.toml:ro', tag)
+    wait_for("the image's own health check", lambda: image.inspect(node)['State']['Health']['Status'] == 'healthy')
+    socket = f'/proc/{image.inspect(node)["State"]["Pid"]}/root/run/packmaster/durus.sock'
+    assert os.stat(socket).st_gid == 33
+    scene.writers([socket], name='single', clients=1).check(socket)
+    run('docker', 'exec', '--user=nobody', node, 'packmaster', 'ctl', 'status')
+    refused = attempt('docker', 'exec', '--user=nobody', node, 'packmaster', 'ctl', 'pack')
+    assert 'has the role viewer' in refused.stderr, refused
+
+
+def stop_before_the_start(scene, tag):
+    step('SIGTERM ends a node that waits for its cluster')
+    (scene.home / 'join.toml').write_text('''
+        cluster = "shop"
+        node = "n4"
+        data = "/var/lib/packmaster"
+        join = ["127.0.0.1:1"]
+        listen = { durus = "127.0.0.1:2972", peer = "127.0.0.1:3972", http = "127.0.0.1:4972" }
+    ''')
+    node = image.start(scene, 'join', '--network=none', f'--volume={scene.home}/join.toml:/etc/packmaster/packmaster.toml:ro', tag)
+    wait_for('the node to wait', lambda: '127.0.0.1:1' in image.log(node))
+    assert attempt('docker', 'exec', node, 'packmaster', 'ctl', 'probe', 'health').returncode == 1
+    run('docker', 'stop', '--time=30', node)
+    assert (code := image.inspect(node)['State']['ExitCode']) == 143, f'exit status {code}; 137 means that Docker had to kill it'
+
+
+def main():
+    need('docker-compose')
+    with Scene('container') as scene:
+        tag = image.build(scene)
+        step('the image is built')
+        refused = attempt(DEPLOY / 'container' / 'build', '/bin/sh')
+        assert refused.returncode == 1 and 'needs shared libraries' in refused.stderr, refused
+        stop_before_the_start(scene, tag)
+        groups_by_name(scene, tag)
+
+        project = Project(scene, tag)
+        first_start(project)
+        writers = scene.writers(ADDRESSES)
+        proxy = start_proxy(project)
+        proxied = scene.writers([f'{image.address(proxy)}:2972'], name='proxied', clients=1)
+        stop_the_master(project, writers)
+        kill_the_master(project, writers)
+        replace_a_volume(project, writers)
+        step(writers.check(*ADDRESSES))
+        step(counts := proxied.check(ADDRESSES[0]))
+        assert (counts['reconnects'], counts['unknown']) == (0, 0)
+
+
+main()
