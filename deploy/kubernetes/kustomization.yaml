@@ -1,0 +1,21 @@
+# For `kubectl apply -k`; see ../CONTAINERS.md.
+resources: [packmaster.yaml]
+
+images:
+  - name: packmaster
+    newName: registry.example.com/packmaster
+    newTag: 0.2.0
+
+# The files that `packmaster cert` makes in this directory.
+secretGenerator:
+  - name: packmaster-tls
+    # Running nodes take renewed certificates. Under a new name, the secret would restart them.
+    options: {disableNameSuffixHash: true}
+    files:
+      - ca.pem=certs/ca.pem
+      - packmaster-0.pem=certs/node-packmaster-0/cert.pem
+      - packmaster-0.key=certs/node-packmaster-0/key.pem
+      - packmaster-1.pem=certs/node-packmaster-1/cert.pem
+      - packmaster-1.key=certs/node-packmaster-1/key.pem
+      - packmaster-2.pem=certs/node-packmaster-2/cert.pem
+      - packmaster-2.key=certs/node-packmaster-2/key.pem

@@ -1,0 +1,211 @@
+# Three nodes in one namespace; see ../CONTAINERS.md. They need the image, and the secret packmaster-tls.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: packmaster
+  labels: {app.kubernetes.io/name: packmaster}
+data:
+  # The StatefulSet sets `node`, `tls.cert` and `tls.key`.
+  packmaster.toml: |
+    cluster = "shop"
+    # Not the top of the volume, which Kubernetes opens to the group.
+    data = "/var/lib/packmaster/data"
+
+    [listen]
+    durus = "0.0.0.0:2972"
+    peer = "0.0.0.0:3972"
+    http = "0.0.0.0:4972"
+
+    # Put the network of your pods here. The NetworkPolicy below chooses among them.
+    [listen.allow]
+    durus = ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16"]
+
+    [tls]
+    ca = "/etc/packmaster/tls/ca.pem"
+
+    [[member]]
+    id = 1
+    name = "packmaster-0"
+    durus = "packmaster-0.packmaster-peers:2972"
+    peer = "packmaster-0.packmaster-peers:3972"
+    http = "packmaster-0.packmaster-peers:4972"
+
+    [[member]]
+    id = 2
+    name = "packmaster-1"
+    durus = "packmaster-1.packmaster-peers:2972"
+    peer = "packmaster-1.packmaster-peers:3972"
+    http = "packmaster-1.packmaster-peers:4972"
+
+    [[member]]
+    id = 3
+    name = "packmaster-2"
+    durus = "packmaster-2.packmaster-peers:2972"
+    peer = "packmaster-2.packmaster-peers:3972"
+    http = "packmaster-2.packmaster-peers:4972"
+---
+# Gives each pod its name in DNS.
+apiVersion: v1
+kind: Service
+metadata:
+  name: packmaster-peers
+  labels: {app.kubernetes.io/name: packmaster}
+spec:
+  clusterIP: None
+  # A node becomes ready only after it has found the others.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: packmaster}
+  ports:
+    - {name: peer, port: 3972, targetPort: peer}
+    - {name: http, port: 4972, targetPort: http}
+---
+# For applications: any node that is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: packmaster
+  labels: {app.kubernetes.io/name: packmaster}
+spec:
+  selector: {app.kubernetes.io/name: packmaster}
+  ports:
+    - {name: durus, port: 2972, targetPort: durus}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: packmaster
+  labels: {app.kubernetes.io/name: packmaster}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: packmaster}
+---
+# Whoever reaches the Durus port can change all objects, and so run code in every client.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: packmaster
+  labels: {app.kubernetes.io/name: packmaster}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: packmaster}
+  policyTypes: [Ingress]
+  ingress:
+    # Applications. Their proxies use the peer port.
+    - from:
+        - podSelector:
+            matchLabels: {packmaster-client: "true"}
+      ports: [{port: durus}, {port: peer}]
+    - from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: packmaster}
+      ports: [{port: peer}]
+    # Monitoring, from anywhere. The node itself keeps its status from strangers.
+    - ports: [{port: http}]
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: packmaster
+  labels: {app.kubernetes.io/name: packmaster}
+spec:
+  serviceName: packmaster-peers
+  replicas: 3
+  # No node is ready alone, so none may wait for another. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  updateStrategy: {type: RollingUpdate}
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app.kubernetes.io/name: packmaster}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: packmaster}
+    spec:
+      # A master hands over first.
+      terminationGracePeriodSeconds: 30
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: packmaster}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: packmaster}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 2972
+        runAsGroup: 2972
+        fsGroup: 2972
+        # Otherwise every start would open all data files to the group.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: packmaster
+          image: packmaster
+          imagePullPolicy: IfNotPresent
+          args:
+            - node
+            - --config=/etc/packmaster/config/packmaster.toml
+            - --set=node=$(POD)
+            - --set=tls.cert=/etc/packmaster/tls/$(POD).pem
+            - --set=tls.key=/etc/packmaster/tls/$(POD).key
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            # The socket for ctl goes into the data directory. An emptyDir for it would stop `kubectl drain`.
+            - {name: RUNTIME_DIRECTORY, value: ""}
+            - {name: PACKMASTER_NODES, value: /var/lib/packmaster/data/ctl.sock}
+          ports:
+            - {name: durus, containerPort: 2972}
+            - {name: peer, containerPort: 3972}
+            - {name: http, containerPort: 4972}
+          # /metrics answers 200 whenever the node's core answers. /health would also fail for a node that is
+          # quarantined or short of disk space, and a restart cures neither.
+          # A node verifies its file before it opens its ports: this allows an hour.
+          startupProbe:
+            httpGet: {path: /metrics, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 3
+            failureThreshold: 1800
+          livenessProbe:
+            httpGet: {path: /metrics, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 3
+            failureThreshold: 6
+          # Longer than a failover, during which no node is ready.
+          readinessProbe:
+            httpGet: {path: /ready, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 3
+            failureThreshold: 3
+          # No limit for the processor: a throttled master looks dead, and is replaced.
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/packmaster}
+            - {name: config, mountPath: /etc/packmaster/config, readOnly: true}
+            - {name: tls, mountPath: /etc/packmaster/tls, readOnly: true}
+      volumes:
+        - name: config
+          configMap: {name: packmaster}
+        - name: tls
+          # 0440. A node refuses a key that every user can read, as with the default mode.
+          secret: {secretName: packmaster-tls, defaultMode: 288}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
