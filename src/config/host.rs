@@ -33,6 +33,11 @@ impl Host {
         }
     }
 
+    /// Not read from /proc/sys, which the systemd units hide.
+    pub fn name() -> String {
+        nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
     /// The mount point above `path` that is in /etc/fstab but has nothing mounted.
     fn unmounted(&self, path: &Path) -> Option<PathBuf> {
         // Both tables write spaces as \040.

@@ -474,8 +474,7 @@ pub(crate) fn receive_next<M: Message + Default>(
 /// user@host, for the history.
 fn whoami() -> String {
     let user = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let host = host.as_deref().map_or("unknown", str::trim);
+    let host = crate::config::Host::name();
     format!("{}@{host}", user.as_deref().unwrap_or("unknown"))
 }
 

@@ -4,7 +4,7 @@
 //! it cannot use and why, and does not start.
 
 use std::io::{self, ErrorKind, IoSlice};
-use std::net::IpAddr;
+use std::net::{IpAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr as UnixAddr;
@@ -67,6 +67,16 @@ enum Socket {
 pub async fn tcp(key: &'static str, address: &str) -> Result<TcpListener, BindError> {
     let failed = |source| BindError::Socket { key, name: address.to_string(), source };
     TcpListener::bind(address).await.map_err(failed)
+}
+
+/// Fails if HOST in HOST:PORT is no address of this machine now, as after a boot without a network. Leaves the port alone.
+pub fn check_local(key: &'static str, address: &str) -> Result<(), BindError> {
+    let bind_any_port = || {
+        let mut found = Vec::from_iter(address.to_socket_addrs()?);
+        found.iter_mut().for_each(|it| it.set_port(0));
+        std::net::UdpSocket::bind(found.as_slice()).map(drop)
+    };
+    bind_any_port().map_err(|source| BindError::Socket { key, name: address.to_string(), source })
 }
 
 /// Binds an address for Durus clients.

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use super::activation::{self, ActivationError, Passed};
 use super::admission::Admission;
 use super::agreed::timing;
+use super::bind;
 use super::book;
 use super::certificate::CertificateWatch;
 use super::core::{
@@ -33,6 +34,7 @@ use super::server::{
     stop_on_signals, stop_with_stdin,
 };
 use super::sockets::{Stop, StopSeen};
+use super::systemd;
 use super::threads;
 use super::whereabouts;
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
@@ -124,6 +126,7 @@ pub fn run(args: Args) -> ExitCode {
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
             error!(log, "cannot start"; "why" => %error);
+            systemd::status(&format!("cannot start: {error}"));
             // Neither a terminal nor systemd's journal shows the log file.
             if has_log_file {
                 eprintln!("packmaster: cannot start: {error}");
@@ -183,6 +186,7 @@ pub(super) fn begin(
     clock: Clock,
     log: &Logger,
 ) -> Result<Begun, NodeError> {
+    systemd::status("reading and verifying the data file");
     let (before, verified) = kept.unzip();
     let prepared = match before {
         Some(Prepared { disk, lock, .. }) => prepare_locked((disk, lock), config, new_disk, log)?,
@@ -273,13 +277,7 @@ fn run_core(
     let version = env!("CARGO_PKG_VERSION");
     let name = config.me().name.clone();
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
-    let host = Host::this();
-    for finding in config.findings(&host) {
-        match finding {
-            Finding::Odd(text) => warn!(log, "{}", text),
-            Finding::Wrong(text) => return Err(NodeError::Host(text)),
-        }
-    }
+    let host = check_host(&config, log)?;
     let (guard, certificate) = guard(&config.tls)?;
     let new_disk = identity::new_uuid()?;
     let forming = if config.join.is_some() { Forming::Never } else { Forming::WithAllListed };
@@ -371,6 +369,19 @@ fn run_core(
         *kept = untouched_file(core).map(|shelf| (prepared, shelf));
     }
     Ok(exit)
+}
+
+/// Finds what is wrong with this host before the data file is read, which can take minutes.
+fn check_host(config: &Config, log: &Logger) -> Result<Host, NodeError> {
+    let host = Host::this();
+    for finding in config.findings(&host) {
+        match finding {
+            Finding::Odd(text) => warn!(log, "{}", text),
+            Finding::Wrong(text) => return Err(NodeError::Host(text)),
+        }
+    }
+    bind::check_local("listen.peer", &config.listen.peer).map_err(ServeError::from)?;
+    Ok(host)
 }
 
 /// Records that the next start need not write the data again. If this fails, it will.

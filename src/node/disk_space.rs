@@ -21,6 +21,7 @@ use tokio::runtime::Runtime;
 use super::admission::Admission;
 use super::http_port::HttpPort;
 use super::server::runtime;
+use super::systemd;
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
 use crate::storage::{Disk, disk_space};
@@ -72,6 +73,7 @@ pub fn when_there_is_space<T, E: NeedsSpace>(
                  starts as soon as there is enough space"
             );
             warn!(log, "{}", word; "why" => &why);
+            systemd::waiting(&word);
             waiting = Some(Waiting::begin(config, ends_with_stdin, word, log));
         }
         std::thread::sleep(POLL_EVERY);

@@ -19,7 +19,7 @@ use super::hello::{HelloError, Visitor};
 use super::listener::{ACCEPT_PAUSE, HELLO_WITHIN, PeerPort, ProtocolError, answer_admin, send};
 use super::strangers::{Place, Places};
 use super::unix_socket::{self, SocketFile};
-use crate::config::{Config, HostSocket, UnixSockets};
+use crate::config::{Config, Host, HostSocket, UnixSockets};
 use crate::proto::control::{Hello, Lane};
 use crate::security::{Identity, Role, Shown};
 
@@ -143,8 +143,7 @@ fn identify(user: u32, rules: &HostSocket, cluster: &str) -> Result<Identity, Ac
     let name = known.as_ref().map_or_else(|| format!("user {user}"), |known| known.name.clone());
     let trusted = user == 0 || user == Uid::effective().as_raw();
     let role = if trusted { Some(Role::Admin) } else { known.and_then(|it| of_groups(&it, rules)) };
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let (cluster, at) = (cluster.to_owned(), format!("{name}@{}", host.trim()));
+    let (cluster, at) = (cluster.to_owned(), format!("{name}@{}", Host::name()));
     role.map(|role| Identity { cluster, role, name: at }).ok_or(AccessError::NoRole(name))
 }
 

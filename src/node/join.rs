@@ -18,7 +18,7 @@ use super::frame::{self, FrameError, FrameReader, HELLO_BYTES_MAX};
 use super::hello::{HelloError, Me};
 use super::identity::{self, IdentityError};
 use super::prepare::{PrepareError, has_votes};
-use super::{book, rescue};
+use super::{book, rescue, systemd};
 use crate::admin::shell::{printable, quoted};
 use crate::config::{Config, Member};
 use crate::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
@@ -138,6 +138,7 @@ async fn wait_for_members(
         };
         if why != logged {
             warn!(log, "this node waits for its cluster"; "why" => &why);
+            systemd::waiting(&format!("waiting for its cluster: {why}"));
             logged = why;
         }
         sleep(ASK_EVERY).await;

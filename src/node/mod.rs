@@ -11,6 +11,7 @@
 //! pages. `tls_port` is TLS for clients and readers. `strangers` limits connections of unknown origin,
 //! `route` finds the address of a peer, and `tokens` checks that a connection comes from the member that it names.
 //! `proxy_link` carries the messages of proxies. `agreed` compares configurations, and `limits` counts exceeded limits.
+//! `systemd` reports to the supervisor.
 //!
 //! Nothing here looks into a message, except for its sender and the connection that it needs. Nothing here decides what
 //! is durable, who is master, or what a client is told. No lock is held across a wait. Queues into the core are limited
@@ -53,6 +54,7 @@ pub mod run_loop;
 pub mod server;
 pub mod sockets;
 mod strangers;
+pub mod systemd;
 pub mod threads;
 mod tls_port;
 mod tokens;

@@ -11,6 +11,7 @@ use slog::{Logger, debug, warn};
 
 use super::core::io::{Action, Input, Poll};
 use super::reactor::Reactor;
+use super::systemd::Watchdog;
 use crate::proto::control::peer_message::Kind;
 use crate::telemetry::observer::Observer;
 use crate::types::Now;
@@ -89,6 +90,7 @@ pub fn run<M: Machine, E>(
     clock: Clock,
     reactor: &mut Reactor,
     observer: &mut Observer,
+    watchdog: &mut Watchdog,
     log: &Logger,
     outlet: &mut impl Outlet<E>,
 ) -> Option<E> {
@@ -96,7 +98,8 @@ pub fn run<M: Machine, E>(
     let (mut inputs, mut out) = (Vec::new(), Vec::new());
     loop {
         let deadline = machine.deadline();
-        let wait = Duration::from_micros(deadline.saturating_sub(clock.mono_us()));
+        let wake = deadline.min(watchdog.deadline());
+        let wait = Duration::from_micros(wake.saturating_sub(clock.mono_us()));
         if !reactor.poll_inputs(wait, &mut inputs) {
             return None;
         }
@@ -131,6 +134,7 @@ pub fn run<M: Machine, E>(
         }
         outlet.flush();
         machine.on_flushed();
+        watchdog.on_round(now.mono_us);
     }
 }
 
@@ -223,11 +227,23 @@ mod tests {
     }
 
     fn until_exit(machine: &mut Notes, inputs: &mut Reactor) -> Option<String> {
+        watched(machine, inputs, Watchdog::default())
+    }
+
+    fn watched(machine: &mut Notes, inputs: &mut Reactor, mut dog: Watchdog) -> Option<String> {
         let mut outlet = |action| match action {
             Action::Exit { reason, .. } => ControlFlow::Break(reason),
             _ => ControlFlow::Continue(()),
         };
-        run(machine, Clock::start(), inputs, &mut Observer::default(), &log(), &mut outlet)
+        run(
+            machine,
+            Clock::start(),
+            inputs,
+            &mut Observer::default(),
+            &mut dog,
+            &log(),
+            &mut outlet,
+        )
     }
 
     #[test]
@@ -258,6 +274,21 @@ mod tests {
         let mut machine = Notes::default();
         assert_eq!(until_exit(&mut machine, &mut inputs).as_deref(), Some("stop"));
         assert_eq!(machine.seen, ["client opened", "client closed", "stop"]);
+    }
+
+    #[test]
+    fn an_idle_loop_feeds_the_watchdog_without_a_tick() {
+        let (to_core, mut inputs) = InputSender::channel().unwrap();
+        let feeds = std::cell::Cell::new(0);
+        let feed = move || {
+            if feeds.replace(feeds.get() + 1) == 3 {
+                to_core.put(Input::Stop);
+            }
+        };
+        let watchdog = Watchdog::calling(Duration::from_millis(5), feed).unwrap();
+        let mut machine = Notes { tick_at: Some(60_000_000), ..Notes::default() };
+        watched(&mut machine, &mut inputs, watchdog);
+        assert_eq!(machine.seen, ["stop"]);
     }
 
     #[test]

@@ -36,6 +36,7 @@ use super::reactor::{InputSender, Reactor};
 use super::readers::{self, Readers};
 use super::run_loop::{self, Clock, Machine, Outlet};
 use super::sockets::{Stop, StopSeen};
+use super::systemd::{self, Watchdog};
 use super::threads::{self, Jobs, RaftWork, Worker};
 use crate::config::Config;
 use crate::disk::release::drop_behind;
@@ -141,11 +142,25 @@ pub fn serve<M: Machine>(
         Outlets::open(parts, to_core, runtime, &seen, &mut tasks)?
     };
     info!(log, "node is up");
-    let exit = run_loop::run(machine, clock, &mut reactor, &mut observer, &log, &mut outlets);
+    let mut watchdog = Watchdog::start("running; `packmaster ctl status` shows the cluster")
+        .map_err(|source| ServeError::Start { what: "a thread", source })?;
+    let exit = run_loop::run(
+        machine,
+        clock,
+        &mut reactor,
+        &mut observer,
+        &mut watchdog,
+        &log,
+        &mut outlets,
+    );
     let exit = exit.expect("the outlets hold a sender, so the loop ends only by an exit");
     match exit.failed {
         true => error!(log, "node has failed and stops"; "why" => &exit.reason),
         false => info!(log, "node stops"; "why" => &exit.reason),
+    }
+    match exit.again {
+        true => systemd::waiting(&format!("starting again: {}", exit.reason)),
+        false => systemd::stopping(&exit.reason),
     }
     stop.give();
     let (is_durable, mut links) = outlets.close(!exit.failed);

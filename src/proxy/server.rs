@@ -35,6 +35,7 @@ use crate::node::recording::end_on_panic;
 use crate::node::run_loop::{self, Clock, Machine, Outlet};
 use crate::node::server::{self, BUSY_POLL_US, Inlet, STOP_WITHIN, ServeError};
 use crate::node::sockets::{Stop, StopSeen};
+use crate::node::systemd::{self, Watchdog};
 use crate::security::{Callers, Guard, PortTls, Role, SecurityError};
 use crate::telemetry::{self, TelemetryError};
 use crate::types::Now;
@@ -82,10 +83,7 @@ impl Machine for Proxy {
 pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyError> {
     let signals = Signals::block();
     let (passed, inherited) = (activation::passed()?, handover::inherit()?);
-    let host = || {
-        std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
-    };
-    let name = config.name.clone().unwrap_or_else(host);
+    let name = config.name.clone().unwrap_or_else(Host::name);
     let logging = telemetry::start(&config.log, &name)?;
     let (guard, cluster, watch) = guard(&config)?;
     if let Some(origin) = handover::trial() {
@@ -108,12 +106,23 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     let mut proxy = core(&mut config, name, inherited.as_ref(), log)?;
     let wiring = Wiring { config, guard, cluster, to_core, draining, stopped, log: log.clone() };
     let mut outlets = runtime.block_on(wiring.open(passed, inherited.unwrap_or_default()))?;
-    let clock = Clock::start();
+    let (clock, mut observer) = (Clock::start(), Default::default());
+    let mut watchdog = Watchdog::start("running; `packmaster proxy status` shows its nodes")
+        .map_err(|source| ServeError::Start { what: "a thread", source })?;
     while let Some(Pause::Handover) = signals.receive_during(|| {
-        run_loop::run(&mut proxy, clock, &mut reactor, &mut Default::default(), log, &mut outlets)
+        run_loop::run(
+            &mut proxy,
+            clock,
+            &mut reactor,
+            &mut observer,
+            &mut watchdog,
+            log,
+            &mut outlets,
+        )
     }) {
         outlets.handover.carry_out(&mut proxy, &signals);
     }
+    systemd::stopping("closing the last connections");
     drain.give();
     stop.give();
     // Answers that a client does not take in time are lost, like its connection.

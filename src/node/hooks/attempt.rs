@@ -85,6 +85,8 @@ async fn command(
             .or_else(|| value.as_u64().map(|number| number.to_string()));
         command.env(format!("PACKMASTER_HOOK_{}", field.to_uppercase()), text.unwrap_or_default());
     }
+    // systemd would log each message of a hook's `systemctl` as one of a stranger.
+    command.env_remove("NOTIFY_SOCKET");
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut running = Running(command.spawn()?);
     let (mut stdin, mut stderr) =
