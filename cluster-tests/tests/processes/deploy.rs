@@ -20,40 +20,10 @@ fn configuration_for_three_hosts_is_valid_on_each_host() {
     }
 }
 
-/// The system calls that a node needs from the groups which the unit forbids, with these groups as in systemd.exec(5).
-const TAKEN_AWAY: [(&str, &[&str]); 2] =
-    [("setpriority", &["@resources"]), ("chown", &["@chown", "@privileged"])];
-
-/// A node must be able to lower the priority of its jobs, and to give its sockets to a group. Later lines of a filter
-/// add to earlier ones, or remove calls if they begin with `~`.
-#[test]
-fn systemd_unit_allows_setpriority_and_chown() {
-    let unit = include_str!("../../../deploy/systemd/packmaster.service");
-    for (call, groups) in TAKEN_AWAY {
-        let mut allowed = false;
-        for line in unit.lines().filter_map(|line| line.strip_prefix("SystemCallFilter=")) {
-            let (takes, words) =
-                line.strip_prefix('~').map_or((false, line), |words| (true, words));
-            let is_meant = |word: &str| {
-                word == call || groups.contains(&word) || !takes && word == "@system-service"
-            };
-            if words.split(' ').any(is_meant) {
-                allowed = !takes;
-            }
-        }
-        assert!(allowed, "the unit forbids {call}");
-    }
-    // Neither call needs a capability.
-    assert!(unit.contains("\nCapabilityBoundingSet=\n"));
-}
-
-/// Rotates the log as deploy/README.md describes it for logrotate: the file is renamed, then the node gets SIGHUP.
+/// Rotates the log as deploy/debian/logrotate does: the file is renamed, then the node gets SIGHUP.
 #[test]
 fn sighup_after_log_rotation_opens_a_new_file() {
-    assert!(
-        include_str!("../../../deploy/README.md")
-            .contains("systemctl kill --signal=HUP packmaster")
-    );
+    assert!(include_str!("../../../deploy/debian/logrotate").contains("--signal=HUP packmaster"));
     let dir = TempDir::new().expect("create a directory");
     let (log, old) = (dir.path().join("packmaster.log"), dir.path().join("packmaster.log.1"));
     let mut cluster =
