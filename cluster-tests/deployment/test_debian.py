@@ -1,0 +1,320 @@
+"""The Debian package and the systemd units, on four blank hosts with real systemd (hosts.py).
+
+The commands of deploy/INSTALL.md are read from that file. Stock clients commit throughout, and are checked at the end.
+Needs debootstrap, systemd-container, iproute2 and dpkg-dev. NO_NETWORK_S=600 sets how long the hosts boot without a network.
+"""
+import ctypes
+import json
+import os
+import re
+import sys
+import textwrap
+import time
+
+from common import BINARY, DEPLOY, Scene, attempt, need, run, step, wait_for
+from hosts import Lan
+
+NO_NETWORK_S = float(os.environ.get('NO_NETWORK_S', 8))
+# In place of the units' limits, which are too long to wait for.
+WATCHDOG_S = 5
+CONFIG = '/etc/packmaster/packmaster.toml'
+UNITS = ['packmaster', 'packmaster-proxy', 'packmaster-backup']
+
+
+def advised(guide, after):
+    """The first block of commands that follows these words in a guide."""
+    text = (DEPLOY / guide).read_text()
+    return textwrap.dedent(re.search(r'\n\n((?:    .*\n)+)', text[text.index(after):])[1])
+
+
+def sh(host, lines):
+    return run(*host.within(), 'bash', '-eo', 'pipefail', '-c', lines)
+
+
+def fails(host, lines):
+    return attempt(*host.within(), 'bash', '-c', lines).returncode != 0
+
+
+def show(host, name, unit='packmaster'):
+    return sh(host, f'systemctl show --value --property={name} {unit}').strip()
+
+
+def journal(host, unit='packmaster'):
+    return sh(host, f'journalctl --boot --output=cat --unit={unit}')
+
+
+def drop_in(host, unit, text):
+    """Changes a unit until the next call; its processes notice that at their next start."""
+    directory = host.path(f'/etc/systemd/system/{unit}.service.d')
+    directory.mkdir(exist_ok=True)
+    (directory / 'test.conf').write_text(text)
+    sh(host, 'systemctl daemon-reload')
+
+
+def outer_pid(host, unit):
+    """The id on this machine of a unit's only process."""
+    return int(next(host.cgroups[0].glob(f'**/{unit}.service/cgroup.procs')).read_text())
+
+
+def hold_thread(thread):
+    """Stops one thread until its process is killed. All other threads go on."""
+    seize, interrupt = 0x4206, 0x4207
+    libc = ctypes.CDLL(None, use_errno=True)
+    for request in seize, interrupt:
+        assert libc.ptrace(request, thread, None, None) == 0, os.strerror(ctypes.get_errno())
+    assert os.WIFSTOPPED(os.waitpid(thread, 0)[1])
+
+
+class Site:
+    def __init__(self, scene):
+        self.scene, self.lan = scene, Lan(scene.home / 'hosts')
+        scene.callback(self.lan.down)
+        scene.push(lambda failed, *_: failed and self.save_journals())
+        self.lan.up()
+        *self.nodes, self.app = self.lan.hosts.values()
+        self.addresses = [f'{host.address}:2972' for host in self.nodes]
+
+    def save_journals(self):
+        for host in filter(lambda host: host.init(), self.lan.hosts.values()):
+            (self.scene.home / f'{host.name}.journal').write_text(sh(host, 'journalctl'))
+
+    def package(self, revision):
+        # Compressing a test build would take longer than anything else here.
+        variables = os.environ | {'DPKG_DEB_COMPRESSOR_TYPE': 'none'}
+        words = [DEPLOY / 'debian/build', '--binary', BINARY, '--revision', revision, '--output', self.scene.home]
+        return run(*words, env=variables).strip()
+
+    def admin(self, lines):
+        """Types in the shell that step 6 of the guide leaves."""
+        exports = re.findall('export .*', advised('INSTALL.md', '**6.'))
+        return sh(self.app, '\n'.join([*exports, lines]))
+
+    def status(self):
+        return json.loads(self.admin('packmaster ctl status --output json'))
+
+    def wait_healthy(self):
+        wait_for('a healthy cluster', lambda: self.status()['verdict'] == 'healthy')
+
+    def writers(self, addresses, name):
+        return self.scene.writers(addresses, name=name, pace_s=0.1, within=self.lan.within())
+
+
+def install(site):
+    db1 = site.nodes[0]
+    run('cp', site.package(1), site.app.path('/root'))
+    sh(site.app, advised('INSTALL.md', '**1.'))
+    assert 'packmaster' not in sh(db1, 'systemctl list-unit-files --state=enabled; systemctl list-units --state=active,activating')
+    assert fails(db1, 'systemctl start packmaster') and show(db1, 'ActiveState') == 'inactive', 'it has no configuration'
+    assert sh(db1, 'dpkg --verify packmaster') == ''
+    assert 'drain' in sh(db1, 'zcat /usr/share/man/man1/packmaster-ctl-drain.1.gz')
+    sh(db1, '. /usr/share/bash-completion/completions/packmaster && complete -p packmaster')
+    sh(site.app, advised('INSTALL.md', '**2.'))
+    # Names, so that they can be missing later.
+    sh(site.app, '''sed -i 's/^peer = "10.0.0./peer = "db/' packmaster.toml''')
+    for number in 3, 4, 5:
+        sh(site.app, advised('INSTALL.md', f'**{number}.'))
+    for host in site.nodes:
+        assert show(host, 'StatusText').startswith('running')
+    site.wait_healthy()
+    site.admin(advised('INSTALL.md', '**6.'))
+    sh(db1, 'packmaster ctl pause && packmaster ctl resume')
+    assert 'root@db1' in sh(db1, 'packmaster ctl history'), 'the unit hides the name of the host'
+
+
+def sandbox(site):
+    db1 = site.nodes[0]
+    assert sh(db1, 'systemd-analyze verify --man=no /usr/lib/systemd/system/packmaster* 2>&1') == ''
+    for unit in UNITS:
+        exposure = float(re.search(r'Overall exposure level.*: (\S+)', sh(db1, f'systemd-analyze security {unit}'))[1])
+        step(f'  {unit}: {exposure}')
+        assert exposure < 1.5
+    assert (show(db1, 'WatchdogUSec'), show(db1, 'TimeoutStartUSec')) == ('1min', 'infinity')
+    site.admin('packmaster ctl pack --wait && packmaster ctl verify --wait')
+    assert not any('setpriority' in journal(host) for host in site.nodes), 'the pack could not lower its priority'
+    sh(site.app, advised('INSTALL.md', '**7.'))
+    sh(db1, 'packmaster shelf verify /var/backups/packmaster/backup-*.durus')
+
+
+def unix_socket(site):
+    db1, path = site.nodes[0], '/run/packmaster/durus.sock'
+    with open(db1.path(CONFIG), 'a') as config:
+        config.write(f'[listen]\ndurus = ["{db1.address}:2972", "{path}"]\n[listen.unix]\ngroup = "www-data"\numask = "0007"\n')
+    assert fails(db1, 'systemctl restart packmaster')
+    wait_for('the reason', lambda: 'INSTALL.md' in show(db1, 'StatusText'))
+    drop_in(db1, 'packmaster', advised('INSTALL.md', 'For `group = "www-data"`'))
+    wait_for('the socket', lambda: sh(db1, f'stat --format=%G:%a {path}') == 'www-data:770\n')
+    site.wait_healthy()
+
+
+def reload_and_rotate(site):
+    db1, log = site.nodes[0], '/var/log/packmaster/node.log'
+    sh(db1, f'''printf '[log]\\nfile = "{log}"\\n' >>{CONFIG} && systemctl restart packmaster''')
+    pid = show(db1, 'MainPID')
+    for rotate in 'logrotate --force /etc/logrotate.d/packmaster', f'mv {log} {log}.2 && systemctl reload packmaster':
+        wait_for('lines in the log', db1.path(log).read_text)
+        first = db1.path(log).read_text().splitlines()[0]
+        sh(db1, rotate)
+        wait_for('a new log file', lambda: first not in db1.path(log).read_text())
+    assert show(db1, 'MainPID') == pid
+    site.wait_healthy()
+
+
+def socket_activation(site):
+    db2 = site.nodes[1]
+    sh(db2, advised('INSTALL.md', '## Socket activation'))
+    assert "systemd's socket 1" in journal(db2)
+    site.wait_healthy()
+    # The new process waits until a client has connected.
+    drop_in(db2, 'packmaster', "[Service]\nExecStartPre=sh -c 'until [ -e /run/go ]; do sleep 0.1; done'\n")
+    sh(db2, 'systemctl restart --no-block packmaster')
+    wait_for('the end of the old process', lambda: show(db2, 'SubState') == 'start-pre')
+    client = site.scene.spawn('client', *site.lan.within(), sys.executable, '-c', textwrap.dedent(f"""
+        from durus.client_storage import ClientStorage
+        from durus.connection import Connection
+        assert len(Connection(ClientStorage(address=('{db2.address}', 2972))).get_root()) > 0"""))
+    wait_for('a waiting client', lambda: f'pid={client.pid},' in run(*site.lan.within(), 'ss', '-tnp', 'state', 'established'))
+    sh(db2, 'touch /run/go')
+    wait_for('the end of the client', lambda: client.poll() is not None)
+    assert client.returncode == 0
+    drop_in(db2, 'packmaster', '')
+    site.wait_healthy()
+
+
+def watchdog_restarts(host, unit):
+    """The unit must run with WATCHDOG_S, and must not have been restarted since."""
+    pid = outer_pid(host, unit)
+    assert show(host, 'NRestarts', unit) == '0', 'the watchdog has ended a process that worked'
+    # The core runs on the first thread.
+    hold_thread(pid)
+    wait_for('the watchdog', lambda: 'Watchdog timeout' in journal(host, unit))
+    assert os.WIFSIGNALED(os.waitpid(pid, 0)[1])
+    wait_for('a new process', lambda: (show(host, 'NRestarts', unit), show(host, 'ActiveState', unit)) == ('1', 'active'))
+    drop_in(host, unit, '')
+    sh(host, f'systemctl restart {unit}')
+
+
+def watchdogs_and_proxy(site):
+    db3, app = site.nodes[2], site.app
+    for host, unit in (db3, 'packmaster'), (app, 'packmaster-proxy'):
+        drop_in(host, unit, f'[Service]\nWatchdogSec={WATCHDOG_S}\n')
+    sh(db3, 'systemctl restart packmaster')
+    sh(app, 'packmaster cert proxy web1\n' + advised('PROXY.md', 'With the [package]'))
+    writers = site.writers([app.path('/run/packmaster-proxy.sock')], 'proxy')
+    wait_for('the name of its host', lambda: [it['name'].split(' (')[0] for it in site.status()['proxies']['connected']] == ['app'])
+    sh(app, 'systemctl reload packmaster-proxy')
+    assert 'reloaded' in journal(app, 'packmaster-proxy')
+    writers.wait_for_progress()
+    assert writers.check(site.addresses[0])['reconnects'] == 0
+    time.sleep(1.5 * WATCHDOG_S)
+    watchdog_restarts(db3, 'packmaster')
+    watchdog_restarts(app, 'packmaster-proxy')
+    site.wait_healthy()
+
+
+def replace_host(site):
+    site.nodes[2].lose()
+    for number in 1, 4, 5:
+        sh(site.app, advised('INSTALL.md', f'**{number}.').replace('1 2 3', '3'))
+    site.admin(advised('INSTALL.md', '**To replace a lost host**'))
+    site.wait_healthy()
+
+
+def upgrade(site):
+    package = site.package(2)
+    for host in site.nodes:
+        pid = show(host, 'MainPID')
+        run('cp', package, host.path('/root/new.deb'))
+        assert 'systemctl restart packmaster' in sh(host, 'apt-get install -y ./new.deb')
+        assert show(host, 'MainPID') == pid, 'the upgrade has restarted the node'
+        assert sh(host, f'readlink /proc/{pid}/exe').endswith('(deleted)\n')
+    for host in site.nodes:
+        sh(host, 'systemctl restart packmaster')
+        assert sh(host, f'readlink /proc/{show(host, "MainPID")}/exe') == '/usr/bin/packmaster\n'
+        site.wait_healthy()
+
+
+def power_cut(site):
+    """db1 lacks its disk, then its address; db2 its own name; db3 the names of the others."""
+    db1, db2, db3 = site.nodes
+    names = db1.path('/etc/hosts').read_text()
+    db1.path('/etc/systemd/system/slow-disk.service').write_text(
+        "[Unit]\nDefaultDependencies=no\n[Service]\nType=oneshot\nExecStart=sh -c 'until [ -e /run/go ]; do sleep 0.1; done'\n")
+    sh(db1, """systemctl stop packmaster && mv /var/lib/packmaster /srv/disk
+        echo /srv/disk /var/lib/packmaster none bind,nofail,x-systemd.requires=slow-disk.service >>/etc/fstab""")
+    sh(db3, f"""printf '[listen]\\ndurus = "0.0.0.0:2972"\\npeer = "0.0.0.0:3972"\\nhttp = "0.0.0.0:4972"\\n' >>{CONFIG}""")
+    for host in db2, db3:
+        host.path('/etc/hosts').write_text('')
+    for host in site.nodes:
+        host.power_off()
+    for host in site.nodes:
+        host.power_on()
+
+    wait_for('the rest of the boot', lambda: show(db1, 'ActiveState', 'ssh') == 'active')
+    assert re.search(r'packmaster.service +start +waiting', sh(db1, 'systemctl list-jobs')) and journal(db1) == ''
+    sh(db1, 'touch /run/go')
+    for host, why in (db1, 'no network interface'), (db2, 'resolve'):
+        wait_for(f'the reason on {host.name}', lambda: why in show(host, 'StatusText'))
+    time.sleep(NO_NETWORK_S)
+    assert (show(db3, 'ActiveState'), show(db3, 'NRestarts')) == ('active', '0')
+    step(f'  attempts to start: {show(db1, "NRestarts")} and {show(db2, "NRestarts")}')
+    for host in site.nodes:
+        host.path('/etc/hosts').write_text(names)
+        host.plug_in()
+    site.wait_healthy()
+
+
+def purge(site):
+    db1, db2, _ = site.nodes
+    sh(db2, 'apt-get remove -y packmaster')
+    assert fails(db2, 'pgrep packmaster') and ':2972' not in sh(db2, 'ss -ltn')
+    said = sh(db1, 'apt-get purge -y packmaster')
+    for kept in '/var/lib/packmaster', '/var/backups/packmaster', '/etc/packmaster':
+        assert f'{kept} is kept' in said, said
+    assert fails(db1, 'pgrep packmaster')
+    left = sh(db1, "find /etc /usr /var/log -name '*packmaster*' -not -path '/etc/packmaster/*'")
+    assert sorted(left.split()) == ['/etc/packmaster', '/etc/systemd/system/packmaster.service.d'], 'only what the operator made'
+    # What was kept is all that a node needs.
+    for host in db1, db2:
+        sh(host, 'dpkg -i new.deb && systemctl enable --now packmaster')
+    site.wait_healthy()
+
+
+def join_without_package(site):
+    """A node that waits to be added has started. The watchdog leaves it alone until its core runs."""
+    app = site.app
+    sh(app, 'cp /usr/bin/packmaster . && apt-get purge -y packmaster')
+    run('cp', '--recursive', DEPLOY, app.path('/root'))
+    sh(app, advised('INSTALL.md', '## Without the package'))
+    config = advised('INSTALL.md', '## Without a list').replace('"10.0.0.2"', f'"{app.address}"')
+    app.path(CONFIG).write_text(config + '[tls]\n' + ''.join(f'{it} = "/etc/packmaster/tls/{it}.pem"\n' for it in ('ca', 'cert', 'key')))
+    drop_in(app, 'packmaster', f'[Service]\nWatchdogSec={WATCHDOG_S}\n')
+    sh(app, """packmaster cert node n4 && cp -r certs/node-n4 /etc/packmaster/tls && chown -R packmaster: /etc/packmaster/tls
+        echo PACKMASTER_NODE=n4 >/etc/packmaster/node.env && systemctl enable --now packmaster""")
+    wait_for('the advice', lambda: 'packmaster ctl member add n4' in show(app, 'StatusText'))
+    time.sleep(1.5 * WATCHDOG_S)
+    site.admin('packmaster ctl member add n4 --role learner --wait')
+    watchdog_restarts(app, 'packmaster')
+
+
+def main():
+    need('debootstrap', 'systemd-nspawn', 'ip', 'dpkg-shlibdeps')
+    with Scene('debian') as scene:
+        step('boot')
+        site = Site(scene)
+        step('install')
+        install(site)
+        # Not at db3: a stock client would wait for ever for a host that is lost.
+        writers = site.writers(site.addresses[:2], 'w')
+        for part in sandbox, unix_socket, reload_and_rotate, socket_activation, watchdogs_and_proxy, replace_host, upgrade:
+            step(part.__name__)
+            part(site)
+            writers.wait_for_progress()
+        writers.stop()
+        for part in power_cut, purge, join_without_package:
+            step(part.__name__)
+            part(site)
+        site.writers(site.addresses, 'later').check(site.addresses[0])
+        step(f'all commits are on all nodes: {writers.check(*site.addresses)}')
+
+
+main()
