@@ -24,7 +24,7 @@ UNITS = ['packmaster', 'packmaster-proxy', 'packmaster-backup']
 def advised(guide, after):
     """The first block of commands that follows these words in a guide."""
     text = (DEPLOY / guide).read_text()
-    return textwrap.dedent(re.search(r'\n\n((?:    .*\n)+)', text[text.index(after):])[1])
+    return textwrap.dedent(re.search(r'\n\n((?:\n?    .*\n)+)', text[text.index(after):])[1])
 
 
 def sh(host, lines):
@@ -215,6 +215,7 @@ def replace_host(site):
     site.nodes[2].lose()
     for number in 1, 4, 5:
         sh(site.app, advised('INSTALL.md', f'**{number}.').replace('1 2 3', '3'))
+    wait_for('the new disk', lambda: 'has a new disk' in site.admin('packmaster ctl status'))
     site.admin(advised('INSTALL.md', '**To replace a lost host**'))
     site.wait_healthy()
 

@@ -108,6 +108,7 @@ pub fn run(args: Args) -> ExitCode {
         Ok(all) => all,
         Err(error) => {
             eprintln!("packmaster: {error}");
+            systemd::status(&format!("cannot start: {error}"));
             return ExitCode::FAILURE;
         }
     };
