@@ -19,7 +19,7 @@ mod signs;
 
 pub use commands::begin_anew;
 pub(super) use lost::has_successor;
-use lost::{accept_loss, others_suffice, repair_from_backup, rescue};
+use lost::{accept_loss, is_first_start, others_suffice, repair_from_backup, rescue};
 
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]
@@ -500,6 +500,10 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
         return Some(Advice::ReplaceDisk { at });
     }
     if beat.is_some_and(|beat| beat.rejoins) {
+        // It has lost nothing, and only waits for the others.
+        if is_first_start(view) {
+            return None;
+        }
         return Some(match others_suffice(view, member) {
             true => Advice::Watch { at },
             false => Advice::PutDirectoryBack { at },

@@ -729,3 +729,21 @@ mod events;
 
 #[path = "signs_tests.rs"]
 mod signs;
+
+/// Found by a newcomer: for some seconds after the first start, the status told them to restore every data directory.
+#[test]
+fn new_nodes_are_not_said_to_have_lost_their_votes() {
+    let says_lost = |promised_by_n3| {
+        let mut view = cluster(3);
+        (view.state.mastership, view.state.opened, view.state.epoch) = (None, false, 0);
+        view.raft_leader = None;
+        for (id, heard) in &mut view.heard {
+            let promised = if id.0 == 3 { promised_by_n3 } else { 0 };
+            let is_new = promised == 0;
+            heard.beat = Beat { promised, rejoins: is_new, raft_blank: is_new, ..Beat::default() };
+        }
+        status(&view).next.iter().any(|line| line.contains("has lost votes"))
+    };
+    assert!(!says_lost(0));
+    assert!(says_lost(7), "n3 remembers a cluster, so two disks are lost");
+}

@@ -14,6 +14,13 @@ pub fn has_successor(view: &ClusterView) -> bool {
     beats.into_iter().any(|beat| beat.rescues.len() > ours && beat.raft_leader != 0)
 }
 
+/// Whether no node that answers shows a sign of an earlier cluster.
+pub(super) fn is_first_start(view: &ClusterView) -> bool {
+    let mut beats = view.state.members.iter().filter_map(|it| view.fresh_beat(NodeId(it.id)));
+    view.state.epoch == 0
+        && beats.all(|beat| beat.promised == 0 && (beat.raft_blank || !beat.rejoins))
+}
+
 /// Whether a majority can elect a Raft leader without this member, which has lost its memory.
 pub(super) fn others_suffice(view: &ClusterView, member: &Member) -> bool {
     let remembers = |id: &NodeId| {
