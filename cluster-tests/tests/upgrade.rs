@@ -130,6 +130,8 @@ fn a_directory_of_a_newer_version_is_refused_and_not_changed() {
     assert!(!cluster.wait_ended(2, 30).success());
     let log = cluster.nodes[2].log_text();
     assert!(log.contains("a newer version has changed the data directory to format 2"), "{log}");
+    let rescue = cluster.ctl(&["rescue", "show", data.to_str().expect("a path in UTF-8")]);
+    assert!(rescue.code == Some(1) && rescue.stderr.contains("format 2"), "{}", rescue.stderr);
     assert!(contents(&data) == before, "the refused directory was changed");
 
     let advice = log.split('`').rfind(|part| part.starts_with("packmaster ")).expect("a command");

@@ -11,6 +11,7 @@ use crate::node::versions::{DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, Protoc
 
 /// What version 0.1.0 has, which does not report it.
 const FIRST_FORMATS: Formats = Formats { protocol_oldest: 1, protocol_newest: 1, directory: 1 };
+const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack --wait";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
@@ -65,8 +66,10 @@ fn check(status: &Status, program: &str) -> Check {
             status.command_level
         ));
     }
-    if !others.is_empty() {
-        obstacles.extend(bad_moment(status));
+    // Also after the last node: the upgrade is over only when that one works.
+    obstacles.extend(trouble(status));
+    if !others.is_empty() && status.pack.is_some() {
+        obstacles.push(PACKS.to_owned());
     }
     let node = |node: &NodeStatus| Node {
         name: node.name.clone(),
@@ -86,7 +89,7 @@ fn check(status: &Status, program: &str) -> Check {
 fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
     let (name, version) = (&node.name, printable(&node.version));
     if version.is_empty() {
-        // `bad_moment` reports it.
+        // `trouble` reports it.
         return None;
     }
     let formats = node.formats.unwrap_or(FIRST_FORMATS);
@@ -123,27 +126,22 @@ fn skips_a_release(one: &str, other: &str) -> bool {
     }
 }
 
-/// Why no node should be restarted at present.
-fn bad_moment(status: &Status) -> Option<String> {
+/// What is wrong with the cluster at present.
+fn trouble(status: &Status) -> Option<String> {
     if status.verdict != Verdict::Healthy {
         return Some(format!("{} Wait, or see `packmaster ctl status`.", status.summary));
     }
     // A learner does not count for the verdict.
-    if let Some(node) = status.nodes.iter().find(|node| !node.answering) {
-        return Some(format!(
-            "{} does not answer, so its version is unknown. See `packmaster ctl status`.",
-            node.name
-        ));
-    }
-    let packs = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack --wait";
-    status.pack.as_ref().map(|_| packs.to_owned())
+    let name = &status.nodes.iter().find(|node| !node.answering)?.name;
+    Some(format!("{name} does not answer, so its version is unknown. See `packmaster ctl status`."))
 }
 
 fn render(check: &Check, status: &Status) -> String {
     let program = &check.program;
     let mut text = match &check.order[..] {
+        [] if check.may_proceed => format!("All nodes run {program}.\n"),
+        [] => format!("All nodes last reported {program}, but the cluster needs attention.\n"),
         _ if !check.may_proceed => format!("Do not install {program} now.\n"),
-        [] => format!("All nodes run {program}.\n"),
         _ => format!("{program} may be installed now, on one node at a time.\n"),
     };
     for obstacle in &check.obstacles {
@@ -194,6 +192,8 @@ mod tests {
         assert!(back.may_proceed && back.order == ["n1"], "{back:?}");
         let none = check(&running(["0.2.0"; 3]), "0.2.0");
         assert!(none.may_proceed && none.order.is_empty(), "{none:?}");
+        let crashed = Status { verdict: Verdict::Degraded, ..running(["0.2.0"; 3]) };
+        assert!(!check(&crashed, "0.2.0").may_proceed, "the last node has not come back");
     }
 
     #[test]

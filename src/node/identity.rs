@@ -168,13 +168,14 @@ fn copied(bytes: &[u8]) -> Option<String> {
     (u32::from_str_radix(sum, 16).ok()? == crc32c::crc32c(text.as_bytes())).then_some(text)
 }
 
-/// The cluster and the node that a directory belongs to, without changing anything. None if it has no identity.
+/// The cluster and the node that a directory belongs to, without changing anything. None if it has no readable identity. The only
+/// error is that a newer version has written the directory: then its other files must not be judged either.
 pub fn look(disk: &dyn Disk) -> Result<Option<(String, NodeId)>, IdentityError> {
-    if !exists(disk)? {
-        return Ok(None);
+    match parsed(disk) {
+        Ok((identity, _)) => Ok(Some((identity.cluster, NodeId(identity.node)))),
+        Err(newer @ IdentityError::Newer(_)) => Err(newer),
+        Err(_) => Ok(None),
     }
-    let (identity, _) = parsed(disk)?;
-    Ok(Some((identity.cluster, NodeId(identity.node))))
 }
 
 /// Whether a first start has been completed in this directory.

@@ -62,9 +62,9 @@ pub async fn complete(
 ) -> Result<(), PrepareError> {
     let disk = PosixDisk::read_only(&config.data);
     let exists = config.data.is_dir();
+    // A damaged identity is reported when the directory is opened.
+    let own_id = identity::look(&disk)?.map(|(_, id)| id);
     let is_rescued = exists && rescue::decided(&disk)?.is_some();
-    // What is wrong with an identity is reported when the directory is opened.
-    let own_id = identity::look(&disk).unwrap_or_default().map(|(_, id)| id);
     let state = if exists { rescue::known_state(&disk)? } else { None };
     let knows = exists && has_votes(&disk)? && (state.is_some() || disk.exists(promise::NAME)?);
     let listed: Vec<_> = state.iter().flat_map(|it| it.members()).map(|it| it.message()).collect();

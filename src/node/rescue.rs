@@ -16,7 +16,7 @@ use slog::{Logger, info, warn};
 use super::book;
 use super::identity::{self, IdentityError, Known};
 use crate::config::Config;
-use crate::control::{GenerationRecord, State, StateError};
+use crate::control::{COMMAND_LEVEL, GenerationRecord, State, StateError};
 use crate::proto::control as pb;
 use crate::proto::control::Rescue;
 use crate::raft::{RaftLog, RaftLogError};
@@ -98,12 +98,30 @@ pub fn last_state(disk: &dyn Disk, prefix: &str) -> Result<Option<(State, u64, u
     let founders =
         super::prepare::known_founders(disk, &format!("{prefix}{}", super::prepare::MEMBERS))?;
     let snapshot = log.snapshot.as_ref();
+    refuse_newer(snapshot, &log.entries)?;
     let last = log.entries.last().map(|entry| (entry.term, entry.index));
     let (term, index) = last.or(snapshot.map(|it| (it.term, it.index))).unwrap_or_default();
     let entries = log.entries.iter().map(|entry| (entry.index, &entry.data[..]));
     let state =
         State::of_log(snapshot.map(|it| &it.data[..]), &founders.unwrap_or_default(), entries);
     Ok(state.map(|state| (state, term.max(log.hard_state.term), index)))
+}
+
+/// A log of a newer version must count neither as lost, nor with the parts that this version understands.
+fn refuse_newer(
+    snapshot: Option<&pb::RaftSnapshot>,
+    entries: &[pb::RaftEntry],
+) -> Result<(), StateError> {
+    if let Some(Err(newer @ (StateError::Format(_) | StateError::Level(_)))) =
+        snapshot.map(|it| State::decode(&it.data))
+    {
+        return Err(newer);
+    }
+    let commands = entries.iter().filter_map(|entry| pb::Command::decode(&entry.data[..]).ok());
+    match commands.map(|command| command.level).max() {
+        Some(level) if level > COMMAND_LEVEL => Err(StateError::Level(level)),
+        _ => Ok(()),
+    }
 }
 
 /// The last state of the cluster that a directory knows, also while a rescue is carried out there.
@@ -197,7 +215,7 @@ fn put_aside(
     rescue: &Rescue,
     me: &Rescued,
 ) -> Result<(), RescueError> {
-    if let Some((cluster, node)) = identity::look(disk).unwrap_or_default()
+    if let Some((cluster, node)) = identity::look(disk)?
         && (&cluster, node) != (&me.cluster, me.node)
     {
         return Err(IdentityError::Other { cluster, node: node.0 }.into());

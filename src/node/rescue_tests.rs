@@ -162,3 +162,17 @@ fn another_nodes_directory_and_a_damaged_decision_are_refused() {
     let error = carry_out(&any, &Rescued::of(&config), &log).unwrap_err().to_string();
     assert!(error.contains("repeat `packmaster ctl rescue apply`"), "{error}");
 }
+
+#[test]
+fn a_log_of_a_newer_version_is_refused() {
+    let entry = |level| {
+        let data = pb::Command { level, ..Default::default() }.encode_to_vec().into();
+        [pb::RaftEntry { data, ..Default::default() }]
+    };
+    let level = COMMAND_LEVEL + 1;
+    assert_eq!(refuse_newer(None, &entry(COMMAND_LEVEL)), Ok(()));
+    assert_eq!(refuse_newer(None, &entry(level)), Err(StateError::Level(level)));
+    let state = pb::ControlState { format: 1, command_level: level, ..Default::default() };
+    let snapshot = pb::RaftSnapshot { data: state.encode_to_vec().into(), ..Default::default() };
+    assert_eq!(refuse_newer(Some(&snapshot), &[]), Err(StateError::Level(level)));
+}

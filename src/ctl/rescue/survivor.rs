@@ -162,7 +162,7 @@ fn stopped(place: &str) -> Result<Survivor, Failure> {
     };
     let disk = PosixDisk::read_only(dir);
     let mut troubles = Vec::new();
-    let known = identity::look(&disk).unwrap_or_default();
+    let known = identity::look(&disk).map_err(|error| refused(format!("{place}: {error}")))?;
     let node = known.map(|(_, node)| node);
     if node.is_none() {
         troubles.push("its identity is lost".to_owned());
