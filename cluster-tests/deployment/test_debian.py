@@ -3,16 +3,18 @@
 The commands of deploy/INSTALL.md are read from that file. Stock clients commit throughout, and are checked at the end.
 Needs debootstrap, systemd-container, iproute2 and dpkg-dev. NO_NETWORK_S=600 sets how long the hosts boot without a network.
 """
+import contextlib
 import ctypes
 import json
 import os
 import re
+import signal
 import sys
 import textwrap
 import time
 
 from common import BINARY, DEPLOY, Scene, attempt, need, run, step, wait_for
-from hosts import Lan
+from hosts import Lan, Process
 
 NO_NETWORK_S = float(os.environ.get('NO_NETWORK_S', 8))
 # In place of the units' limits, which are too long to wait for.
@@ -56,13 +58,20 @@ def outer_pid(host, unit):
     return int(next(host.cgroups[0].glob(f'**/{unit}.service/cgroup.procs')).read_text())
 
 
-def hold_thread(thread):
-    """Stops one thread until its process is killed. All other threads go on."""
+@contextlib.contextmanager
+def held(thread):
+    """Stops the first thread of a process, and no other. Afterwards the process is dead."""
     seize, interrupt = 0x4206, 0x4207
     libc = ctypes.CDLL(None, use_errno=True)
     for request in seize, interrupt:
         assert libc.ptrace(request, thread, None, None) == 0, os.strerror(ctypes.get_errno())
     assert os.WIFSTOPPED(os.waitpid(thread, 0)[1])
+    try:
+        yield
+    finally:
+        # Its host cannot end before the tracer has collected it.
+        os.kill(thread, signal.SIGKILL)
+        os.waitpid(thread, 0)
 
 
 class Site:
@@ -185,9 +194,9 @@ def watchdog_restarts(host, unit):
     pid = outer_pid(host, unit)
     assert show(host, 'NRestarts', unit) == '0', 'the watchdog has ended a process that worked'
     # The core runs on the first thread.
-    hold_thread(pid)
-    wait_for('the watchdog', lambda: 'Watchdog timeout' in journal(host, unit))
-    assert os.WIFSIGNALED(os.waitpid(pid, 0)[1])
+    with held(pid):
+        wait_for('the watchdog', lambda: 'Watchdog timeout' in journal(host, unit))
+        wait_for('the end of the process', lambda: Process.stat(pid)[0] == 'Z')
     wait_for('a new process', lambda: (show(host, 'NRestarts', unit), show(host, 'ActiveState', unit)) == ('1', 'active'))
     drop_in(host, unit, '')
     sh(host, f'systemctl restart {unit}')
