@@ -4,27 +4,33 @@
 //! starts them, restarts them when they die, and stops them. It holds the writing end of their standard input: when the
 //! playground ends for any reason, they read the end of file and stop as well.
 
-mod nodes;
+mod chaos;
+mod home;
+pub(super) mod nodes;
+mod relay;
+mod stop;
 mod words;
+mod writers;
 
 use std::io::{IsTerminal, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::admin::model::{Status, Verdict};
 use crate::ctl::client::Client;
-use crate::disk::posix::{DirLock, PosixDisk};
 use crate::security::Published;
 use crate::tools::error_text;
+use chaos::Event;
+pub(super) use home::Home;
 use nodes::{Node, Plan};
+use relay::Relays;
+pub(super) use stop::Stop;
 
 /// Interval between checks of the processes.
 const TICK: Duration = Duration::from_millis(50);
@@ -43,6 +49,7 @@ Node i (n1 is 0) has its Durus port at base+i, its peer port at base+1000+i and 
 Ctrl-C stops all nodes; pressed again, it kills them.
 Examples: packmaster playground
           packmaster playground --data ./play --import site.durus
+          packmaster playground --chaos --seed 7 --rounds 20
           packmaster playground --output json --restart-after never   # for scripts")]
 pub struct Args {
     /// Number of nodes; 3 survive the loss of one, 5 the loss of two
@@ -63,13 +70,23 @@ pub struct Args {
     /// Restart a node that died after this time, or never
     #[arg(long, default_value = "5s", value_name = "5s|never", value_parser = restart_after)]
     restart_after: RestartAfter,
-    /// json: one line on standard output as soon as the cluster takes commits
+    /// Kill, freeze, cut off and pack at random while clients commit, and count whether a commit is lost; then the exit
+    /// status is 1
+    #[arg(long, conflicts_with = "import")]
+    chaos: bool,
+    /// Repeat the faults of an earlier --chaos [default: a random seed]
+    #[arg(long, requires = "chaos")]
+    seed: Option<u64>,
+    /// End after this many faults [default: at Ctrl-C]
+    #[arg(long, requires = "chaos", value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: Option<u32>,
+    /// json: one line on standard output as soon as the cluster takes commits; with --chaos, one more for each round
     #[arg(long, value_enum, default_value_t = Output::Human)]
     output: Output,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Output {
+pub(super) enum Output {
     Human,
     Json,
 }
@@ -87,7 +104,7 @@ fn restart_after(text: &str) -> anyhow::Result<RestartAfter> {
         .map_err(|_| anyhow::anyhow!("expected a time such as 5s, or never"))
 }
 
-/// Runs until a signal arrives. Exit status: 0 stopped as requested, 1 could not start.
+/// Runs until a signal arrives. Exit status: 0 stopped as requested, 1 could not start, or `--chaos` has found a fault.
 pub fn run(args: Args) -> ExitCode {
     match play(&args) {
         Ok(()) => ExitCode::SUCCESS,
@@ -99,19 +116,29 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn play(args: &Args) -> anyhow::Result<()> {
+    let restarts = args.restart_after.0.is_some();
+    anyhow::ensure!(restarts || !args.chaos, "--chaos kills nodes, so give --restart-after a time");
     let stop = Stop::on_signals()?;
-    let home = Home::of(args.data.as_deref())?;
+    let mut home = match args.chaos {
+        true => Home::empty("chaos", args.data.as_deref())?,
+        false => Home::of("playground", args.data.as_deref())?,
+    };
     let mut plan = Plan::new(args.nodes, args.port_base, home.path(), args.import.as_deref())?;
     plan.check_ports()?;
     let certificate = args.tls.then(|| plan.certify(home.path())).transpose()?;
     let peers: Vec<&str> = plan.nodes.iter().map(|node| node.peer.as_str()).collect();
     let published = Published::new(&peers, certificate.as_deref());
     let _published = published.context("cannot leave the certificate where ctl finds it")?;
+    let relays = args.chaos.then(|| Relays::start(&plan.nodes).map(Arc::new)).transpose()?;
+    plan.is_relayed = args.chaos;
     plan.write_configurations()?;
     let mut nodes = Vec::new();
-    let result =
-        start(&plan, &mut nodes).and_then(|()| Play::new(args, &plan, &stop).run(&mut nodes));
+    let mut play = Play::new(args, &plan, &stop, relays);
+    let result = start(&plan, &mut nodes).and_then(|()| play.run(&mut nodes));
     nodes::stop_all(&mut nodes, STOP_MAX, || stop.count() > 1);
+    if result.is_err() && play.chaos.is_some() {
+        eprintln!("The logs and data of the nodes are kept in {}", home.keep().display());
+    }
     result
 }
 
@@ -121,71 +148,6 @@ fn start(plan: &Plan, nodes: &mut Vec<Node>) -> anyhow::Result<()> {
         nodes.push(Node::start(node)?);
     }
     Ok(())
-}
-
-/// How often a signal has asked the playground to stop.
-#[derive(Clone)]
-struct Stop(Arc<AtomicU32>);
-
-impl Stop {
-    /// Catches SIGINT and SIGTERM from here on, but not SIGHUP, so that `nohup` works.
-    fn on_signals() -> anyhow::Result<Stop> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-        let stop = Stop(Arc::default());
-        let guard = runtime.enter();
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut terminate = signal(SignalKind::terminate())?;
-        drop(guard);
-        let count = stop.clone();
-        std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
-            runtime.block_on(async {
-                loop {
-                    tokio::select! {
-                        _ = interrupt.recv() => {}
-                        _ = terminate.recv() => {}
-                    }
-                    count.0.fetch_add(1, Ordering::Relaxed);
-                }
-            })
-        })?;
-        Ok(stop)
-    }
-
-    fn count(&self) -> u32 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    fn asked(&self) -> bool {
-        self.count() > 0
-    }
-}
-
-/// The directory with the data. A temporary one is removed when this is dropped.
-enum Home {
-    Kept { path: PathBuf, _lock: DirLock },
-    Temporary(tempfile::TempDir),
-}
-
-impl Home {
-    fn of(data: Option<&Path>) -> anyhow::Result<Home> {
-        let Some(path) = data else {
-            let made = tempfile::Builder::new().prefix("packmaster-playground-").tempdir();
-            return Ok(Home::Temporary(made.context("cannot create a temporary directory")?));
-        };
-        let name = path.display();
-        std::fs::create_dir_all(path).with_context(|| format!("cannot create {name}"))?;
-        let path = path.canonicalize().with_context(|| format!("cannot open {name}"))?;
-        // Taken before anything is written, since another playground may run here.
-        let lock = PosixDisk::new(&path).lock()?;
-        Ok(Home::Kept { path, _lock: lock })
-    }
-
-    fn path(&self) -> &Path {
-        match self {
-            Home::Kept { path, .. } => path,
-            Home::Temporary(dir) => dir.path(),
-        }
-    }
 }
 
 /// Requests the status in a separate thread, since a suspended node may delay the answer.
@@ -216,29 +178,77 @@ struct Play<'a> {
     screen: Screen,
     opened: bool,
     waiting_since: Instant,
+    /// With `--chaos`. The nodes need them until they have stopped.
+    relays: Option<Arc<Relays>>,
+    /// With `--chaos`, once the cluster has opened.
+    chaos: Option<Receiver<Event>>,
 }
 
 impl<'a> Play<'a> {
-    fn new(args: &'a Args, plan: &'a Plan, stop: &'a Stop) -> Play<'a> {
+    fn new(
+        args: &'a Args,
+        plan: &'a Plan,
+        stop: &'a Stop,
+        relays: Option<Arc<Relays>>,
+    ) -> Play<'a> {
         let screen = Screen::new(args.output == Output::Human);
-        Play { args, plan, stop, screen, opened: false, waiting_since: Instant::now() }
+        Play {
+            args,
+            plan,
+            stop,
+            screen,
+            opened: false,
+            waiting_since: Instant::now(),
+            relays,
+            chaos: None,
+        }
     }
 
     /// Runs until asked to stop. Returns an error if the cluster never opened.
     fn run(&mut self, nodes: &mut [Node]) -> anyhow::Result<()> {
         let peers = self.plan.nodes.iter().map(|node| node.peer.clone()).collect();
         let told = observe(peers, self.stop.clone());
-        while !self.stop.asked() {
+        // The chaos counts the commits once more after a signal, and then ends by itself.
+        while !self.stop.asked() || self.chaos.is_some() {
             for node in nodes.iter_mut() {
                 self.look_after(node)?;
             }
             while let Ok(status) = told.try_recv() {
-                self.on_status(status, nodes);
+                self.on_status(status, nodes)?;
+            }
+            if let Some(ended) = self.follow_chaos(nodes) {
+                self.screen.done("stopping ...");
+                return ended;
             }
             self.still_waiting();
             std::thread::sleep(TICK);
         }
         self.screen.done("stopping ...");
+        Ok(())
+    }
+
+    /// Does what the chaos asks for. Returns its result when it has ended.
+    fn follow_chaos(&self, nodes: &mut [Node]) -> Option<anyhow::Result<()>> {
+        for event in self.chaos.as_ref()?.try_iter() {
+            match event {
+                Event::Signal(node, signal) => nodes[node].signal(signal),
+                Event::Line(line) => self.screen.bar.suspend(|| print(&line)),
+                Event::Ended(result) => return Some(result),
+            }
+        }
+        (self.stop.count() > 1)
+            .then(|| Err(anyhow::anyhow!("stopped before the last count of the commits")))
+    }
+
+    fn start_chaos(&mut self) -> anyhow::Result<()> {
+        let Some(relays) = self.relays.clone() else { return Ok(()) };
+        let options = chaos::Options {
+            seed: self.args.seed.unwrap_or_else(|| fastrand::u64(..1_000_000)),
+            rounds: self.args.rounds.map(|rounds| rounds as usize),
+            restart_after: self.args.restart_after.0.unwrap_or_default(),
+            output: self.args.output,
+        };
+        self.chaos = Some(chaos::start(options, &self.plan.nodes, relays, self.stop.clone())?);
         Ok(())
     }
 
@@ -261,36 +271,48 @@ impl<'a> Play<'a> {
                 Some(time) => format!("restarting in {}", humantime::format_duration(time)),
                 None => "not restarted".to_owned(),
             };
-            self.screen.event(&format!("{name} died ({how}); {then}"));
+            // The chaos reports its own kills.
+            if !node.was_killed {
+                self.screen.event(&format!("{name} died ({how}); {then}"));
+            }
         }
-        let due = self.args.restart_after.0.is_some_and(|after| node.dead_for() >= Some(after));
-        if due && !node.removed {
+        let is_awaited = self.chaos.is_some() && self.stop.asked();
+        let after = if is_awaited { Some(Duration::ZERO) } else { self.args.restart_after.0 };
+        if after.is_some_and(|after| node.dead_for() >= Some(after)) && !node.removed {
+            let is_news = !node.was_killed;
             node.start_again()?;
-            self.screen.event(&format!("{} restarted, pid {}", node.plan.name, node.pid()));
+            if is_news {
+                self.screen.event(&format!("{} restarted, pid {}", node.plan.name, node.pid()));
+            }
         }
         Ok(())
     }
 
-    fn on_status(&mut self, status: Option<Status>, nodes: &[Node]) {
+    fn on_status(&mut self, status: Option<Status>, nodes: &[Node]) -> anyhow::Result<()> {
         let Some(status) = status else {
             if self.opened {
                 self.screen.live("no node answers", "no node answers");
             }
-            return;
+            return Ok(());
         };
         if !self.opened && status.verdict != Verdict::Unavailable {
             self.opened = true;
+            // Its clients create the root, so they come before all others.
+            self.start_chaos()?;
             let text = match self.args.output {
                 Output::Json => words::json(nodes),
+                Output::Human if self.args.chaos => words::chaos_welcome(nodes, &status),
                 Output::Human => {
                     words::welcome(nodes, &status, self.args.data.is_some(), self.args.tls)
                 }
             };
             print(&text);
         }
-        if self.opened {
+        // In a log, a line for each change would bury the rounds of the chaos.
+        if self.opened && !(self.args.chaos && self.screen.bar.is_hidden()) {
             self.screen.status(&status);
         }
+        Ok(())
     }
 
     fn still_waiting(&mut self) {
@@ -303,7 +325,7 @@ impl<'a> Play<'a> {
 }
 
 /// Prints to standard output. It is no error if the reader has closed the pipe.
-fn print(text: &str) {
+pub(super) fn print(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{text}").and_then(|()| out.flush());
 }
@@ -382,21 +404,15 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_usage_errors() {
-        for line in ["--nodes 0", "--nodes 8", "--restart-after soon", "--port-base 80", "--fast"] {
+        for line in [
+            "--nodes 0",
+            "--nodes 8",
+            "--restart-after soon",
+            "--port-base 80",
+            "--fast",
+            "--seed 1",
+        ] {
             assert_eq!(parse(line).unwrap_err().exit_code(), 2, "{line}");
         }
-    }
-
-    #[test]
-    fn a_temporary_directory_is_removed_and_a_given_one_stays() {
-        let kept = tempfile::tempdir().unwrap();
-        let wanted = kept.path().join("a/b");
-        assert!(Home::of(Some(&wanted)).unwrap().path().is_dir());
-        assert!(wanted.is_dir());
-        let home = Home::of(None).unwrap();
-        let path = home.path().to_owned();
-        assert!(path.is_dir());
-        drop(home);
-        assert!(!path.exists());
     }
 }

@@ -1,5 +1,5 @@
 //! `packmaster playground`: it starts a cluster, clients write, a killed node is restarted, SIGTERM ends every process,
-//! and ports that are in use are reported before anything starts.
+//! and ports that are in use are reported before anything starts. `--chaos` has real faults, and notices a lost commit.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -13,6 +13,7 @@ use cluster_tests::binary::packmaster;
 use cluster_tests::chaincheck::check_file;
 use cluster_tests::python::{self, Workload};
 use cluster_tests::status::Status;
+use cluster_tests::stock;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -215,4 +216,87 @@ fn a_second_playground_in_one_directory_changes_nothing() {
     assert!(!second.child.wait().expect("wait for the second playground").success());
     assert_eq!(std::fs::read(&file).expect("read the configuration"), before);
     playground.wait_healthy();
+}
+
+/// Runs this code with stock Durus imported, and returns what it prints.
+fn run_python(code: &str) -> String {
+    let script = format!(
+        "from durus.client_storage import ClientStorage\n\
+         from durus.file_storage import FileStorage\n\
+         from durus.connection import Connection\n{code}"
+    );
+    let output = Command::new(stock::python()).args(["-c", &script]).output().expect("run Python");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+#[test]
+fn chaos_has_every_kind_of_fault_and_finds_all_commits() {
+    let (base, _lock) = reserve_base();
+    let dir = tempfile::tempdir().expect("create a directory");
+    const SEED: &str = "7";
+    let options = ["--chaos", "--tls", "--seed", SEED, "--rounds", "5"];
+    let mut playground = Playground::start_with(base, dir.path(), &options);
+    let first = playground.line();
+    assert_eq!(first["nodes"][1]["peer"], format!("127.0.0.1:{}", base + 1001));
+    assert_eq!(playground.line()["seed"].to_string(), SEED);
+    let (mut faults, mut acknowledged, mut epoch) = (Vec::new(), 0, Some(1));
+    for _ in 0..5 {
+        let round = playground.line();
+        let now = round["acknowledged"].as_u64().expect("a number");
+        assert!(now > acknowledged && round["found"] == now, "{round}");
+        acknowledged = now;
+        let fault = round["fault"].as_str().expect("a fault").to_owned();
+        if ["kill", "stop", "isolate"].contains(&&*fault) {
+            let what = round["what"].as_str().expect("a text");
+            assert!(what.contains("(master)"), "choose a seed that hits the master: {round}");
+            assert!(round["epoch"].as_u64() > epoch, "the fault was not real: {round}");
+        }
+        epoch = round["epoch"].as_u64();
+        faults.push(fault);
+    }
+    faults.sort();
+    assert_eq!(faults, ["cut", "isolate", "kill", "pack", "stop"]);
+    assert_eq!(playground.line()["found"], acknowledged);
+    assert!(playground.child.wait().expect("wait for the playground").success());
+    assert!(!pids(&first).into_iter().any(runs), "a node still runs");
+
+    let file = dir.path().join("n1/current.durus");
+    let stored = run_python(&format!(
+        "def count(page): return len(page.numbers.split()) + count(page.older) if page else 0\n\
+         print(sum(map(count, Connection(FileStorage({file:?}, readonly=True)).get_root()['chaos'])))"
+    ));
+    assert!(stored.parse::<u64>().expect("a number") >= acknowledged, "stock Durus finds {stored}");
+}
+
+#[test]
+fn chaos_fails_if_the_database_loses_a_commit() {
+    let (base, _lock) = reserve_base();
+    let dir = tempfile::tempdir().expect("create a directory");
+    let mut playground = Playground::start_with(base, dir.path(), &["--chaos", "--nodes", "1"]);
+    playground.line();
+    // Faults and conflicts may get in the way, so the script tries until it has succeeded.
+    let lose = format!(
+        "import time\n\
+         def lose():\n \
+          connection = Connection(ClientStorage(port={base}))\n \
+          page = connection.get_root()['chaos'][0]\n \
+          page.numbers = page.numbers.split(' ', 1)[1]\n \
+          connection.commit()\n\
+         for attempt in range(3000):\n \
+          try: lose(); break\n \
+          except Exception: time.sleep(0.01)\n\
+         else: lose()"
+    );
+    run_python(&lose);
+    // The next count finds it, at the latest the one after the signal.
+    kill_process(Pid::from_child(&playground.child), Signal::INT).expect("stop the playground");
+    let said = std::io::read_to_string(&mut playground.stdout).expect("read from the playground");
+    let last: Value = serde_json::from_str(said.lines().last().expect("a line")).expect("JSON");
+    assert!(
+        last["found"].as_u64().expect("a number")
+            < last["acknowledged"].as_u64().expect("a number"),
+        "{said}"
+    );
+    assert_eq!(playground.child.wait().expect("wait for the playground").code(), Some(1));
 }

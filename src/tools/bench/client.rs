@@ -292,7 +292,8 @@ pub fn root() -> Vec<u8> {
     whole(0, DATA, &[])
 }
 
-fn whole(oid: u64, data: &[u8], refs: &[u64]) -> Vec<u8> {
+/// A record with any data.
+pub fn whole(oid: u64, data: &[u8], refs: &[u64]) -> Vec<u8> {
     let mut record = oid.to_be_bytes().to_vec();
     record.extend_from_slice(&(data.len() as u32).to_be_bytes());
     record.extend_from_slice(data);

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::relay;
 use crate::config::{RawConfig, RawMember, RawTls};
 use crate::node::core::REMOVED;
 use crate::security::{Authority, DAY, Files, Role, SecurityError, certificate_of};
@@ -32,6 +33,8 @@ pub struct Plan {
     import: Option<PathBuf>,
     /// The directory of the authority; None: without TLS.
     authority: Option<PathBuf>,
+    /// The nodes reach each other through relays.
+    pub is_relayed: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -44,6 +47,8 @@ pub struct NodePlan {
     pub data: PathBuf,
     pub config: PathBuf,
     pub log: PathBuf,
+    /// None: this program.
+    pub program: Option<PathBuf>,
 }
 
 /// The greatest number of nodes.
@@ -81,7 +86,7 @@ impl Plan {
             }
             None => None,
         };
-        Ok(Plan { nodes, import, authority: None })
+        Ok(Plan { nodes, import, authority: None, is_relayed: false })
     }
 
     /// Makes certificates for all nodes and for an administrator. Returns the directory of the latter.
@@ -126,13 +131,9 @@ impl Plan {
     }
 
     fn configuration(&self, node: &NodePlan) -> RawConfig {
-        let member = |node: &NodePlan| RawMember {
-            id: node.id,
-            name: node.name.clone(),
-            durus: node.durus.clone(),
-            peer: node.peer.clone(),
-            http: node.http.clone(),
-            ..RawMember::default()
+        let member = |other: &NodePlan| match self.is_relayed && other.id != node.id {
+            true => RawMember { peer: relay::address(node, other), ..other.member() },
+            false => other.member(),
         };
         RawConfig {
             cluster: CLUSTER.to_owned(),
@@ -162,6 +163,19 @@ impl NodePlan {
             config: home.join(format!("{name}.toml")),
             log: home.join(&name).join("node.log"),
             name,
+            program: None,
+        }
+    }
+
+    /// Its entry in a list of members.
+    pub fn member(&self) -> RawMember {
+        RawMember {
+            id: self.id,
+            name: self.name.clone(),
+            durus: self.durus.clone(),
+            peer: self.peer.clone(),
+            http: self.http.clone(),
+            ..RawMember::default()
         }
     }
 }
@@ -174,16 +188,24 @@ pub struct Node {
     died: Option<Instant>,
     /// It has ended because it was removed from the cluster.
     pub removed: bool,
+    /// The playground itself has killed the present process.
+    pub was_killed: bool,
 }
 
 impl Node {
     pub fn start(plan: &NodePlan) -> anyhow::Result<Node> {
-        Ok(Node { plan: plan.clone(), child: spawn(plan)?, died: None, removed: false })
+        Ok(Node {
+            plan: plan.clone(),
+            child: spawn(plan)?,
+            died: None,
+            removed: false,
+            was_killed: false,
+        })
     }
 
     pub fn start_again(&mut self) -> anyhow::Result<()> {
         self.child = spawn(&self.plan)?;
-        self.died = None;
+        (self.died, self.was_killed) = (None, false);
         Ok(())
     }
 
@@ -213,13 +235,15 @@ impl Node {
         tail(&self.plan.log).unwrap_or_else(|error| format!("(cannot read its log: {error})"))
     }
 
-    fn signal(&self, signal: Signal) {
-        // The process has not been waited for yet, so its pid cannot have been reused. A dead process ignores the
-        // signal.
-        let _ = kill_process(Pid::from_child(&self.child), signal);
+    pub fn signal(&mut self, signal: Signal) {
+        // The pid of a process that has been waited for may belong to another one by now.
+        if self.is_alive() {
+            self.was_killed |= signal == Signal::KILL;
+            let _ = kill_process(Pid::from_child(&self.child), signal);
+        }
     }
 
-    fn is_alive(&mut self) -> bool {
+    pub fn is_alive(&mut self) -> bool {
         self.died.is_none() && matches!(self.child.try_wait(), Ok(None))
     }
 }
@@ -229,7 +253,11 @@ fn spawn(plan: &NodePlan) -> anyhow::Result<Child> {
     // Somebody may have removed the directory, to see what happens.
     let make = || DirBuilder::new().recursive(true).mode(0o700).create(&plan.data);
     make().with_context(|| format!("cannot create {}", plan.data.display()))?;
-    let program = std::env::current_exe().context("cannot find the path of this program")?;
+    let program = plan
+        .program
+        .clone()
+        .map_or_else(std::env::current_exe, Ok)
+        .context("cannot find the path of this program")?;
     let open = || OpenOptions::new().append(true).create(true).open(&plan.log);
     let log = open().with_context(|| format!("cannot open {}", plan.log.display()))?;
     let mut command = Command::new(program);
@@ -356,7 +384,13 @@ mod tests {
 
     fn process(script: &str) -> Node {
         let child = Command::new("sh").args(["-c", script]).stdin(Stdio::piped()).spawn().unwrap();
-        Node { plan: NodePlan::new(0, 2972, Path::new("/home")), child, died: None, removed: false }
+        Node {
+            plan: NodePlan::new(0, 2972, Path::new("/home")),
+            child,
+            died: None,
+            removed: false,
+            was_killed: false,
+        }
     }
 
     #[test]

@@ -33,7 +33,17 @@ pub fn welcome(nodes: &[Node], status: &Status, kept: bool, tls: bool) -> String
     text
 }
 
-fn text(nodes: &[(&NodePlan, u32)], status: &Status, kept: bool) -> String {
+/// With `--chaos`, process ids and the master change too soon for advice.
+pub fn chaos_welcome(nodes: &[Node], status: &Status) -> String {
+    let told: Vec<(&NodePlan, u32)> = nodes.iter().map(|node| (&node.plan, node.pid())).collect();
+    let node = node_option(&told);
+    format!(
+        "{}\nWatch it with: packmaster ctl {node}status --watch\nCtrl-C counts the commits a last time, and stops all nodes.\n",
+        list(&told, status)
+    )
+}
+
+fn list(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     let mut out = format!("A cluster of {} is up; {master} is master.\n\n", nodes.len());
     for (plan, pid) in nodes {
@@ -43,6 +53,11 @@ fn text(nodes: &[(&NodePlan, u32)], status: &Status, kept: bool) -> String {
             plan.data.display()
         ));
     }
+    out
+}
+
+fn text(nodes: &[(&NodePlan, u32)], status: &Status, kept: bool) -> String {
+    let mut out = list(nodes, status);
     let (host, port) = nodes[0].0.durus.split_once(':').expect("we made it");
     out.push_str(&format!(
         "
@@ -67,14 +82,19 @@ Try next:
     out
 }
 
-fn next(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
+/// What `ctl` needs to find these nodes.
+fn node_option(nodes: &[(&NodePlan, u32)]) -> String {
     let peers: Vec<&str> = nodes.iter().map(|(plan, _)| plan.peer.as_str()).collect();
     // ctl tries the first three default ports by itself.
     let usual = ["127.0.0.1:3972", "127.0.0.1:3973", "127.0.0.1:3974"];
-    let node = match peers.iter().all(|peer| usual.contains(peer)) {
+    match peers.iter().all(|peer| usual.contains(peer)) {
         true => String::new(),
         false => format!("--node {} ", peers.join(",")),
-    };
+    }
+}
+
+fn next(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
+    let node = node_option(nodes);
     let mut tries = vec![
         (format!("packmaster ctl {node}status --watch"), "show the cluster, every second"),
         (format!("packmaster ctl {node}pack --wait"), "remove garbage while clients continue"),

@@ -1,0 +1,130 @@
+//! Lines between the nodes that can be cut without root.
+//!
+//! Each node's configuration names relays in place of the other nodes' peer ports: n1 reaches 127.0.0.1:3973 at
+//! 127.0.72.1:3973. So the relays need no further ports, and `ctl` and proxies reach every node directly. A cut line is silent,
+//! like a pulled cable: nothing arrives, not even the end of a connection, until it is mended.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::nodes::NodePlan;
+
+const BUFFER_BYTES: usize = 64 << 10;
+/// Interval between attempts to reach a node whose port refuses.
+const PROBE_EVERY: Duration = Duration::from_millis(10);
+
+/// Pairs of node ids. Both directions are cut.
+type Cuts = Vec<[u64; 2]>;
+
+pub struct Relays {
+    cuts: watch::Sender<Cuts>,
+    _runtime: Runtime,
+}
+
+/// The address at which `from` reaches the peer port of `to`.
+pub fn address(from: &NodePlan, to: &NodePlan) -> String {
+    let (_, port) = to.peer.rsplit_once(':').expect("we made it");
+    format!("127.0.72.{}:{port}", from.id)
+}
+
+impl Relays {
+    pub fn start(nodes: &[NodePlan]) -> anyhow::Result<Relays> {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name("relays").enable_all().build()?;
+        let cuts = watch::Sender::default();
+        for from in nodes {
+            for to in nodes.iter().filter(|to| to.id != from.id) {
+                let address = address(from, to);
+                let listener = runtime.block_on(TcpListener::bind(&address));
+                let listener = listener.with_context(|| format!("cannot listen on {address}"))?;
+                let line = Line { ends: [from.id, to.id], cuts: cuts.subscribe() };
+                runtime.spawn(relay(listener, address, to.peer.clone(), line));
+            }
+        }
+        Ok(Relays { cuts, _runtime: runtime })
+    }
+
+    /// Cuts exactly these lines, and mends all others.
+    pub fn cut(&self, cuts: Cuts) {
+        self.cuts.send_replace(cuts);
+    }
+}
+
+#[derive(Clone)]
+struct Line {
+    ends: [u64; 2],
+    cuts: watch::Receiver<Cuts>,
+}
+
+impl Line {
+    async fn until_whole(&mut self) {
+        let [a, b] = self.ends;
+        let is_whole = |cuts: &Cuts| !cuts.contains(&[a, b]) && !cuts.contains(&[b, a]);
+        // Fails only when the playground ends.
+        let _ = self.cuts.wait_for(is_whole).await;
+    }
+}
+
+/// Nodes replace a master at once if its port refuses. So the relay's port refuses while that of its `target` does.
+async fn relay(mut listener: TcpListener, address: String, target: String, line: Line) {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => _ = connections.spawn(carry(stream, target.clone(), line.clone())),
+                Err(_) => tokio::time::sleep(PROBE_EVERY).await,
+            },
+            Some(ended) = connections.join_next() => {
+                if matches!(ended, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused) {
+                    drop(listener);
+                    listener = listen_again(&address, &target).await;
+                }
+            }
+        }
+    }
+}
+
+async fn listen_again(address: &str, target: &str) -> TcpListener {
+    loop {
+        tokio::time::sleep(PROBE_EVERY).await;
+        if TcpStream::connect(target).await.is_ok()
+            && let Ok(listener) = TcpListener::bind(address).await
+        {
+            return listener;
+        }
+    }
+}
+
+async fn carry(mut near: TcpStream, target: String, mut line: Line) -> std::io::Result<()> {
+    line.until_whole().await;
+    let mut far = TcpStream::connect(target).await?;
+    near.set_nodelay(true)?;
+    far.set_nodelay(true)?;
+    let ((near_read, near_write), (far_read, far_write)) = (near.split(), far.split());
+    tokio::try_join!(pump(near_read, far_write, line.clone()), pump(far_read, near_write, line))?;
+    Ok(())
+}
+
+async fn pump(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    mut line: Line,
+) -> std::io::Result<()> {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    loop {
+        let read = from.read(&mut buffer).await;
+        line.until_whole().await;
+        match read? {
+            0 => return to.shutdown().await,
+            len => to.write_all(&buffer[..len]).await?,
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! The signals that end a playground or a drill.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use tokio::signal::unix::{SignalKind, signal};
+
+/// How often a signal has asked this program to stop.
+#[derive(Clone)]
+pub struct Stop(Arc<AtomicU32>);
+
+impl Stop {
+    /// Catches SIGINT and SIGTERM from here on, but not SIGHUP, so that `nohup` works.
+    pub fn on_signals() -> anyhow::Result<Stop> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        let stop = Stop(Arc::default());
+        let guard = runtime.enter();
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
+        drop(guard);
+        let count = stop.clone();
+        std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
+            runtime.block_on(async {
+                loop {
+                    tokio::select! {
+                        _ = interrupt.recv() => {}
+                        _ = terminate.recv() => {}
+                    }
+                    count.0.fetch_add(1, Ordering::Relaxed);
+                }
+            })
+        })?;
+        Ok(stop)
+    }
+
+    pub fn count(&self) -> u32 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub fn asked(&self) -> bool {
+        self.count() > 0
+    }
+}

@@ -1,0 +1,217 @@
+//! The clients of `--chaos`, one for each node, and the count of their commits.
+//!
+//! Each writer appends its numbers 1, 2, 3, ... to a list of its own in the database, one in each commit. It loads the list
+//! every time, so a commit that the cluster has lost stays lost. The lists are `root["chaos"]`: Python can read them, and
+//! packs keep them.
+
+use std::collections::HashSet;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use crate::tools::bench::client::{Answer, Client, Committed, broken, whole};
+
+/// Pause between two commits of a writer, and before it connects again.
+const PACE: Duration = Duration::from_millis(20);
+/// A writer returns to its own node after this many commits.
+const COMMITS_PER_CONNECTION: usize = 100;
+const NUMBERS_PER_PAGE: usize = 200;
+
+/// The writers end when this is dropped.
+pub struct Writers(Arc<Shared>);
+
+struct Shared {
+    addresses: Vec<String>,
+    /// The oid of each writer's newest page.
+    heads: Vec<u64>,
+    ended: AtomicBool,
+    told: Mutex<Acknowledged>,
+}
+
+struct Acknowledged {
+    /// For each writer.
+    numbers: Vec<Vec<u64>>,
+    last: Instant,
+    longest_pause: Duration,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct Tally {
+    pub acknowledged: usize,
+    /// Acknowledged commits that the database has.
+    pub found: usize,
+    pub stored_twice: usize,
+}
+
+impl Writers {
+    /// The database must be empty.
+    pub fn start(addresses: Vec<String>) -> io::Result<Writers> {
+        let heads = create_lists(&mut Client::connect(&addresses[0])?, addresses.len())?;
+        let numbers = vec![Vec::new(); heads.len()];
+        let told = Acknowledged { numbers, last: Instant::now(), longest_pause: Duration::ZERO };
+        let shared =
+            Shared { addresses, heads, ended: AtomicBool::new(false), told: Mutex::new(told) };
+        let writers = Writers(Arc::new(shared));
+        for writer in 0..writers.0.heads.len() {
+            let shared = writers.0.clone();
+            std::thread::Builder::new()
+                .name("writer".into())
+                .spawn(move || shared.write(writer))?;
+        }
+        Ok(writers)
+    }
+
+    /// Looks at this node for all commits that have been acknowledged so far.
+    pub fn count_at(&self, address: &str) -> io::Result<Tally> {
+        let acknowledged = self.0.told().numbers.clone();
+        let mut client = Client::connect(address)?;
+        let mut tally = Tally::default();
+        for (head, acknowledged) in self.0.heads.iter().zip(acknowledged) {
+            let mut stored = HashSet::new();
+            let mut next = Some(*head);
+            while let Some(oid) = next {
+                let Page { numbers, older } = load(&mut client, oid)?;
+                tally.stored_twice += numbers.iter().filter(|it| !stored.insert(**it)).count();
+                next = older;
+            }
+            tally.acknowledged += acknowledged.len();
+            tally.found += acknowledged.iter().filter(|number| stored.contains(number)).count();
+        }
+        Ok(tally)
+    }
+
+    pub fn have_committed_since(&self, time: Instant) -> bool {
+        self.0.told().last > time
+    }
+
+    /// The longest time without any acknowledged commit since the last call.
+    pub fn take_longest_pause(&self) -> Duration {
+        std::mem::take(&mut self.0.told().longest_pause)
+    }
+}
+
+impl Drop for Writers {
+    fn drop(&mut self) {
+        self.0.ended.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Shared {
+    fn told(&self) -> MutexGuard<'_, Acknowledged> {
+        self.told.lock().expect("a thread panicked while it held the commits")
+    }
+
+    fn write(&self, writer: usize) {
+        let (mut node, mut number) = (writer, 0);
+        while !self.ended.load(Ordering::Relaxed) {
+            node = match self.write_at(&self.addresses[node], writer, &mut number) {
+                Ok(()) => writer,
+                Err(_) => (node + 1) % self.addresses.len(),
+            };
+            std::thread::sleep(PACE);
+        }
+    }
+
+    fn write_at(&self, address: &str, writer: usize, number: &mut u64) -> io::Result<()> {
+        let mut client = Client::connect(address)?;
+        for _ in (0..COMMITS_PER_CONNECTION).take_while(|_| !self.ended.load(Ordering::Relaxed)) {
+            *number += 1;
+            if append(&mut client, self.heads[writer], *number)? == Committed::Yes {
+                let mut told = self.told();
+                told.numbers[writer].push(*number);
+                told.longest_pause = told.longest_pause.max(told.last.elapsed());
+                told.last = Instant::now();
+            }
+            std::thread::sleep(PACE);
+        }
+        Ok(())
+    }
+}
+
+fn create_lists(client: &mut Client, count: usize) -> io::Result<Vec<u64>> {
+    // The first oid of an empty database is that of the root.
+    let is_first = client.new_oids(1)? == [0];
+    let heads = client.new_oids(count as u8)?;
+    let lists: Vec<u8> = heads.iter().flat_map(|oid| reference(*oid)).collect();
+    let root = [ROOT_BEFORE, &lists, ROOT_AFTER].concat();
+    let mut records = vec![(0, whole(0, &root, &heads))];
+    records.extend(heads.iter().map(|oid| Page::default().record(*oid)));
+    match is_first && client.commit(&records)? == Committed::Yes {
+        true => Ok(heads),
+        false => Err(broken("another client has created the root".into())),
+    }
+}
+
+fn append(client: &mut Client, head: u64, number: u64) -> io::Result<Committed> {
+    client.sync()?;
+    let (mut page, mut records) = (load(client, head)?, Vec::new());
+    if page.numbers.len() >= NUMBERS_PER_PAGE {
+        let oid = client.new_oids(1)?[0];
+        records.push(page.record(oid));
+        page = Page { numbers: Vec::new(), older: Some(oid) };
+    }
+    page.numbers.push(number);
+    records.push(page.record(head));
+    client.commit(&records)
+}
+
+/// A page that is gone, or is no page any more, has no numbers.
+fn load(client: &mut Client, oid: u64) -> io::Result<Page> {
+    loop {
+        let mut page = None;
+        client.load_all(&[oid], |_, answer, record| {
+            page = match answer {
+                Answer::Record => Some(Page::parse(record).unwrap_or_default()),
+                Answer::Missing => Some(Page::default()),
+                Answer::Invalid => None,
+            };
+            Ok(())
+        })?;
+        match page {
+            Some(page) => return Ok(page),
+            None => drop(client.sync()?),
+        }
+    }
+}
+
+/// The pickles of a PersistentDict with the key "chaos", around the items of a tuple.
+const ROOT_BEFORE: &[u8] =
+    b"\x80\x03cdurus.persistent_dict\nPersistentDict\n.\x80\x03}X\x04\0\0\0data}X\x05\0\0\0chaos(";
+const ROOT_AFTER: &[u8] = b"tss.";
+/// The pickles of a Persistent, up to the length of its text `numbers`.
+const PAGE_BEFORE: &[u8] = b"\x80\x03cdurus.persistent\nPersistent\n.\x80\x03}X\x07\0\0\0numbersX";
+
+/// The pickle of a reference to a page.
+fn reference(oid: u64) -> Vec<u8> {
+    [b"C\x08", &oid.to_be_bytes()[..], b"cdurus.persistent\nPersistent\n\x86Q"].concat()
+}
+
+/// A part of a list. In Python it has the attributes `numbers`, which is a text, and `older`.
+#[derive(Debug, Default, PartialEq)]
+struct Page {
+    numbers: Vec<u64>,
+    older: Option<u64>,
+}
+
+impl Page {
+    fn record(&self, oid: u64) -> (u64, Vec<u8>) {
+        let text = self.numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
+        let len = (text.len() as u32).to_le_bytes();
+        let older = self.older.map_or(b"N".to_vec(), reference);
+        let data =
+            [PAGE_BEFORE, &len, text.as_bytes(), b"sX\x05\0\0\0older", &older, b"s."].concat();
+        (oid, whole(oid, &data, self.older.as_slice()))
+    }
+
+    fn parse(record: &[u8]) -> Option<Page> {
+        let (len, rest) = record.get(8..)?.split_first_chunk()?;
+        let (data, references) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
+        let (len, rest) = data.strip_prefix(PAGE_BEFORE)?.split_first_chunk()?;
+        let text = str::from_utf8(rest.get(..u32::from_le_bytes(*len) as usize)?).ok()?;
+        let numbers = text.split_whitespace().map(|it| it.parse().ok()).collect::<Option<_>>()?;
+        Some(Page { numbers, older: references.try_into().ok().map(u64::from_be_bytes) })
+    }
+}
