@@ -20,6 +20,8 @@ struct Cli {
 enum Command {
     /// Start a whole cluster on this machine, to try things out
     Playground(tools::playground::Args),
+    /// Rehearse restarts, failures and restores on a cluster of its own, and report on them
+    Drill(tools::drill::Args),
     /// Run one node
     Node(node::Args),
     /// Keep the clients of this host connected, whichever node dies
@@ -53,6 +55,7 @@ enum Command {
 fn main() -> ExitCode {
     match Cli::parse_from(ctl::member_as_argument(std::env::args_os().collect())).command {
         Command::Playground(args) => tools::playground::run(args),
+        Command::Drill(args) => tools::drill::run(args),
         Command::Node(args) => node::run(args),
         Command::Proxy(args) => proxy::run(args),
         Command::Cluster(verb) => node::init::run(verb),

@@ -8,6 +8,7 @@ mod archive;
 mod bench_tool;
 mod client_limits;
 mod deploy;
+mod drill;
 mod durability;
 mod garbage_input;
 mod hooks;

@@ -1,0 +1,180 @@
+//! `packmaster drill`: the short one passes, one whose database loses a commit fails, and SIGINT leaves nothing behind.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read};
+use std::path::Path;
+use std::process::{Child, ChildStderr, Command, Stdio};
+
+use cluster_tests::binary::packmaster;
+use cluster_tests::ports::Ports;
+use cluster_tests::stock;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// A short drill, which is killed when this is dropped. Its temporary directory and its report are in `dir`.
+struct Drill {
+    child: Child,
+    progress: BufReader<ChildStderr>,
+    ports: Ports,
+    dir: TempDir,
+}
+
+impl Drill {
+    fn start() -> Drill {
+        let (ports, dir) = (Ports::reserve(), TempDir::new().expect("create a directory"));
+        let mut child = Command::new(packmaster())
+            .args(["drill", "--short", "--output", "json", "--report", "report.txt"])
+            .args(["--port-base", &ports.port(0).to_string(), "--python"])
+            .arg(stock::python())
+            .current_dir(dir.path())
+            .env("TMPDIR", dir.path())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("start a drill");
+        let progress = BufReader::new(child.stderr.take().expect("a pipe"));
+        Drill { child, progress, ports, dir }
+    }
+
+    fn wait_for_step(&mut self, name: &str) {
+        let mut lines = self.progress.by_ref().lines().map(|line| line.expect("read the progress"));
+        assert!(lines.any(|line| line.contains(name) && line.contains(" ok ")), "{}", self.text());
+    }
+
+    /// The exit status and the report. No process of the drill is left.
+    fn finish(&mut self) -> (Option<i32>, Value) {
+        let mut json = String::new();
+        self.child.stdout.take().expect("a pipe").read_to_string(&mut json).expect("read");
+        let code = self.child.wait().expect("wait for the drill").code();
+        let mut said = String::new();
+        self.progress.read_to_string(&mut said).expect("read the progress");
+        assert_eq!(processes_in(self.dir.path()), [""; 0]);
+        (code, serde_json::from_str(&json).unwrap_or_else(|e| panic!("{e} in {json:?}: {said}")))
+    }
+
+    fn text(&self) -> String {
+        fs::read_to_string(self.dir.path().join("report.txt")).expect("read the report")
+    }
+
+    fn files(&self) -> usize {
+        fs::read_dir(self.dir.path()).expect("list the directory").count()
+    }
+}
+
+impl Drop for Drill {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            self.dir.disable_cleanup(true);
+            eprintln!("the drill is kept in {}", self.dir.path().display());
+        }
+    }
+}
+
+/// The command lines of all processes that work in this directory or below it.
+fn processes_in(dir: &Path) -> Vec<String> {
+    let all = fs::read_dir("/proc").expect("list the processes").flatten().map(|it| it.path());
+    all.filter(|it| fs::read_link(it.join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir)))
+        .map(|it| fs::read_to_string(it.join("cmdline")).unwrap_or_default())
+        .collect()
+}
+
+#[test]
+fn the_short_drill_passes_and_states_its_losses() {
+    let mut drill = Drill::start();
+    let (code, report) = drill.finish();
+    let text = drill.text();
+    assert_eq!((code, report["verdict"].as_str()), (Some(0), Some("passed")), "{text}");
+    let steps = report["steps"].as_array().expect("steps");
+    assert_eq!(steps.len(), 13);
+    for step in steps {
+        let number = |key: &str| step[key].as_u64().expect("a number");
+        let name = step["name"].as_str().expect("a name");
+        assert!(number("found") > 0 && number("reads") > 0, "{step:#}");
+        let loses = ["rescue", "restore a backup"].contains(&name);
+        assert_eq!(number("found") < number("acknowledged"), loses, "{step:#}");
+        if ["rolling restart", "lose a disk"].contains(&name) {
+            assert!(step["errors"].as_object().is_some_and(|it| !it.is_empty()), "{step:#}");
+        }
+    }
+    assert!(text.starts_with("PASSED."), "{text}");
+    for part in ["No upgrade was tested", "    packmaster ctl member add n5 --wait\n"] {
+        assert!(text.contains(part), "{part} is missing in\n{text}");
+    }
+    assert_eq!(drill.files(), 1, "only the report is left");
+}
+
+#[test]
+fn a_drill_fails_if_the_database_loses_a_commit() {
+    // Takes the newest commit of a book out of both its books.
+    const LOSE: &str = "
+import sys
+from durus.client_storage import ClientStorage
+from durus.connection import Connection
+from durus.error import ConflictError
+connection = Connection(ClientStorage(port=int(sys.argv[1])))
+while True:
+    try:
+        connection.abort()
+        books = connection.get_root()['books']
+        tag = max(book['last'] for book in books)
+        both = [book for book in books if book['last'] == tag and len(book['entries']) > 1]
+        if len(both) == 2:
+            for book in both:
+                book.update(entries=book['entries'][:-1], count=book['count'] - 1, last=book['entries'][-2])
+            connection.commit()
+            break
+    except ConflictError:
+        pass
+print(tag)";
+    let mut drill = Drill::start();
+    drill.wait_for_step("deploy");
+    // The clients work on, and the drill cannot get to a step that ends this connection.
+    let signal = |signal| kill_process(Pid::from_child(&drill.child), signal).expect("a signal");
+    signal(Signal::STOP);
+    let port = drill.ports.port(0).to_string();
+    let lost =
+        Command::new(stock::python()).args(["-c", LOSE, &port]).output().expect("run Python");
+    signal(Signal::CONT);
+    assert!(lost.status.success(), "{lost:?}");
+    let tag = String::from_utf8_lossy(&lost.stdout).trim().to_owned();
+
+    let (code, report) = drill.finish();
+    assert_eq!((code, report["verdict"].as_str()), (Some(1), Some("failed")), "{report:#}");
+    let says = format!("commit {tag} was acknowledged, but the database does not have it");
+    assert!(report["summary"].as_str().expect("a summary").contains(&says), "{report:#}");
+    assert!(drill.text().starts_with("FAILED in step"), "{}", drill.text());
+    let kept = Path::new(report["directory"].as_str().expect("the directory is kept"));
+    assert!(kept.join("db1/node.log").exists());
+}
+
+#[test]
+fn an_interrupted_drill_leaves_nothing_but_its_report() {
+    let mut drill = Drill::start();
+    drill.wait_for_step("deploy");
+    assert!(processes_in(drill.dir.path()).len() >= 9, "the drill, three nodes and five clients");
+    kill_process(Pid::from_child(&drill.child), Signal::INT).expect("interrupt the drill");
+    let (code, report) = drill.finish();
+    assert_eq!((code, report["verdict"].as_str()), (Some(1), Some("interrupted")), "{report:#}");
+    assert_eq!(drill.files(), 1);
+}
+
+#[test]
+fn a_drill_without_durus_says_how_to_install_it() {
+    let dir = TempDir::new().expect("create a directory");
+    let mut make = Command::new(stock::python());
+    make.args(["-m", "venv", "--without-pip", "bare"]).current_dir(dir.path());
+    assert!(make.status().expect("run Python").success());
+    for (python, says) in
+        [("bare/bin/python", "No module named 'durus'"), ("./none", "cannot be run")]
+    {
+        let mut drill = Command::new(packmaster());
+        drill.args(["drill", "--python", python]).current_dir(dir.path());
+        let output = drill.output().expect("run the drill");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{said}");
+        assert!(said.contains(says) && said.contains("pip install Durus"), "{said}");
+    }
+}

@@ -1,0 +1,341 @@
+//! Compares what the clients have recorded with what the database contains. Nothing here uses code of the server.
+//!
+//! Each commit of `client.py` appends its unique tag to two *books*, after it has read their lengths and last entries. So the
+//! books show which commits are stored, and in which order, and every answer to a client must agree with that order.
+//!
+//! The checker of `cluster-tests` takes the order from the files of all generations. A drill destroys those.
+
+use std::collections::{BTreeMap, HashMap};
+
+use serde::{Deserialize, Serialize};
+
+/// Nanoseconds of the machine's monotonic clock.
+pub type Time = u64;
+/// Identifies one commit. 0 is the last entry of an empty book.
+pub type Tag = u64;
+/// The entries of each book, the oldest first.
+pub type Books = Vec<Vec<Tag>>;
+/// The number of a book, its length, and its last entry.
+type Seen = (usize, usize, Tag);
+
+/// A line of a client's record.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Line {
+    Connected {},
+    /// A sync, and what the client has read after it.
+    Read {
+        asked: Time,
+        answered: Time,
+        seen: Vec<Seen>,
+    },
+    /// A commit that appends to the books of the last read. If no answer follows, its outcome is unknown.
+    Send {
+        at: Time,
+        tag: Tag,
+    },
+    Acknowledged {
+        at: Time,
+    },
+    Conflict {},
+    Disconnected {
+        at: Time,
+        error: String,
+    },
+}
+
+/// Everything that one client has recorded.
+#[derive(Debug, Default)]
+pub struct Record {
+    connections: usize,
+    reads: Vec<Read>,
+    commits: Vec<Commit>,
+    errors: Vec<(Time, String)>,
+}
+
+#[derive(Debug)]
+struct Read {
+    connection: usize,
+    asked: Time,
+    answered: Time,
+    seen: Vec<Seen>,
+}
+
+#[derive(Debug)]
+struct Commit {
+    tag: Tag,
+    sent: Time,
+    after: Vec<Seen>,
+    outcome: Outcome,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Outcome {
+    Acknowledged(Time),
+    Conflict,
+    Unknown,
+}
+
+/// A period of time.
+#[derive(Clone, Copy, Debug)]
+pub struct Period {
+    pub from: Time,
+    pub until: Time,
+}
+
+impl Period {
+    fn has(self, time: Time) -> bool {
+        self.from <= time && time < self.until
+    }
+
+    fn overlaps(self, from: Time, until: Time) -> bool {
+        from < self.until && self.from <= until
+    }
+}
+
+/// A promise that was broken.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum Violation {
+    #[error("commit {0} was acknowledged, but the database does not have it")]
+    Lost(Tag),
+    #[error("commit {0} is stored twice")]
+    Twice(Tag),
+    #[error("commit {0} is stored, but no client has sent it")]
+    NeverSent(Tag),
+    #[error("commit {0} was refused as a conflict, but it is stored")]
+    RefusedButStored(Tag),
+    #[error("commit {0} is stored only in part, or not directly after what its client had read")]
+    NotAsSent(Tag),
+    #[error("a client has read commit {0} at a place where the database does not have it")]
+    ReadNotStored(Tag),
+    #[error("a client has read commit {0} before it was sent")]
+    ReadBeforeSent(Tag),
+    #[error("a client has read data without commit {0}, which was acknowledged before")]
+    StaleRead(Tag),
+    #[error("a client has read commit {0}, and later a state without it")]
+    ReadBackwards(Tag),
+    #[error("a client has read only a part of commit {0}")]
+    ReadInPart(Tag),
+}
+
+/// What the clients have experienced in a period.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct Tally {
+    pub acknowledged: u64,
+    /// Acknowledged commits that the database has.
+    pub found: u64,
+    pub conflicts: u64,
+    /// Commits whose connection broke before the answer.
+    pub unanswered: u64,
+    /// Those of them that the database has.
+    pub unanswered_found: u64,
+    pub reads: u64,
+    /// The longest time between two acknowledged commits of one client.
+    pub longest_pause_seconds: f64,
+    /// Exceptions that have ended a connection, by their names in Python.
+    pub errors: BTreeMap<String, u64>,
+}
+
+impl Record {
+    pub fn add(&mut self, line: Line) {
+        match line {
+            Line::Connected {} => self.connections += 1,
+            Line::Read { asked, answered, seen } => {
+                self.reads.push(Read { connection: self.connections, asked, answered, seen });
+            }
+            Line::Send { at, tag } => {
+                let after = self.reads.last().map(|read| read.seen.clone()).unwrap_or_default();
+                self.commits.push(Commit { tag, sent: at, after, outcome: Outcome::Unknown });
+            }
+            Line::Acknowledged { at } => self.answer(Outcome::Acknowledged(at)),
+            Line::Conflict {} => self.answer(Outcome::Conflict),
+            Line::Disconnected { at, error } => self.errors.push((at, error)),
+        }
+    }
+
+    fn answer(&mut self, outcome: Outcome) {
+        if let Some(commit) = self.commits.last_mut() {
+            commit.outcome = outcome;
+        }
+    }
+
+    /// Whether a commit was acknowledged that the client has sent after this time.
+    pub fn has_committed_since(&self, time: Time) -> bool {
+        let mut newer = self.commits.iter().rev().take_while(|commit| commit.sent > time);
+        newer.any(|commit| commit.acknowledged().is_some())
+    }
+}
+
+impl Commit {
+    fn acknowledged(&self) -> Option<Time> {
+        match self.outcome {
+            Outcome::Acknowledged(at) => Some(at),
+            Outcome::Conflict | Outcome::Unknown => None,
+        }
+    }
+
+    fn is_at_its_place(&self, books: &Books) -> bool {
+        self.after.iter().all(|&(book, length, last)| {
+            last_of(books, book, length) == Some(last)
+                && last_of(books, book, length + 1) == Some(self.tag)
+        })
+    }
+}
+
+/// The last entry that a book had when it was this long.
+fn last_of(books: &Books, book: usize, length: usize) -> Option<Tag> {
+    let entries = books.get(book)?.get(..length)?;
+    Some(entries.last().copied().unwrap_or(0))
+}
+
+/// Counts a period, whether or not the records pass the `check`.
+pub fn tally(records: &[Record], books: &Books, period: Period) -> Tally {
+    let mut tally = Tally::default();
+    for record in records {
+        let mut previous = None;
+        for (index, commit) in record.commits.iter().enumerate() {
+            let found = || u64::from(commit.is_at_its_place(books));
+            match commit.outcome {
+                Outcome::Acknowledged(at) if period.has(at) => {
+                    tally.acknowledged += 1;
+                    tally.found += found();
+                    let pause = (at - previous.unwrap_or(at)) as f64 / 1e9;
+                    tally.longest_pause_seconds = tally.longest_pause_seconds.max(pause);
+                }
+                Outcome::Conflict if period.has(commit.sent) => tally.conflicts += 1,
+                // The last one may still get its answer.
+                Outcome::Unknown if period.has(commit.sent) && index + 1 < record.commits.len() => {
+                    tally.unanswered += 1;
+                    tally.unanswered_found += found();
+                }
+                _ => {}
+            }
+            previous = commit.acknowledged().or(previous);
+        }
+        tally.reads += record.reads.iter().filter(|read| period.has(read.answered)).count() as u64;
+        for (_, error) in record.errors.iter().filter(|(at, _)| period.has(*at)) {
+            *tally.errors.entry(error.clone()).or_default() += 1;
+        }
+    }
+    tally
+}
+
+/// Checks all that the clients were told before `asked`. The `books` were read after that time, and the `records` after the
+/// books. What happened in a period that was `given_up` by a rescue or a restore may be gone.
+pub fn check(
+    records: &[Record],
+    books: &Books,
+    asked: Time,
+    given_up: &[Period],
+) -> Result<(), Violation> {
+    let is_given_up = |from, until| given_up.iter().any(|period| period.overlaps(from, until));
+    let commits = || records.iter().flat_map(|record| &record.commits);
+    let mut times_stored: HashMap<Tag, usize> = HashMap::new();
+    for tag in books.iter().flatten() {
+        *times_stored.entry(*tag).or_default() += 1;
+    }
+    for commit in commits() {
+        let times = times_stored.get(&commit.tag).copied().unwrap_or(0);
+        match commit.outcome {
+            _ if times > commit.after.len() => return Err(Violation::Twice(commit.tag)),
+            Outcome::Acknowledged(at)
+                if times == 0 && at < asked && !is_given_up(commit.sent, at) =>
+            {
+                return Err(Violation::Lost(commit.tag));
+            }
+            // A rescue keeps the end of a file, whether or not it was committed.
+            Outcome::Conflict if times > 0 && !is_given_up(commit.sent, commit.sent) => {
+                return Err(Violation::RefusedButStored(commit.tag));
+            }
+            _ => {}
+        }
+    }
+    let order = Order::of(books, &commits().map(|commit| (commit.tag, commit)).collect())?;
+    for record in records {
+        let reads = record.reads.iter();
+        let reads = reads.filter(|it| it.answered < asked && !is_given_up(it.asked, it.answered));
+        let (mut connection, mut lengths) = (0, Vec::new());
+        for read in reads {
+            if read.connection != connection || lengths.is_empty() {
+                (connection, lengths) = (read.connection, vec![0; books.len()]);
+            }
+            order.check_read(read, &mut lengths)?;
+        }
+    }
+    Ok(())
+}
+
+/// What follows from the books, for each book and each length that it has had.
+struct Order<'a> {
+    books: &'a Books,
+    states: Vec<Vec<State>>,
+}
+
+#[derive(Clone)]
+struct State {
+    /// When its last entry was sent.
+    sent: Time,
+    /// The first time at which a later entry was acknowledged, and that entry.
+    outdated: (Time, Tag),
+    /// Whoever sees this state must see at least these lengths of all books, since a commit is seen as a whole.
+    implies: Vec<usize>,
+}
+
+impl<'a> Order<'a> {
+    fn of(books: &'a Books, commits: &HashMap<Tag, &Commit>) -> Result<Order<'a>, Violation> {
+        let mut all = Vec::new();
+        for entries in books {
+            let mut state =
+                State { sent: 0, outdated: (Time::MAX, 0), implies: vec![0; books.len()] };
+            let mut states = vec![state.clone()];
+            for tag in entries {
+                let commit = commits.get(tag).ok_or(Violation::NeverSent(*tag))?;
+                if !commit.is_at_its_place(books) {
+                    return Err(Violation::NotAsSent(*tag));
+                }
+                state.sent = commit.sent;
+                for &(book, length, _) in &commit.after {
+                    state.implies[book] = state.implies[book].max(length + 1);
+                }
+                states.push(state.clone());
+            }
+            for (length, tag) in entries.iter().enumerate().rev() {
+                let acknowledged = commits[tag].acknowledged().unwrap_or(Time::MAX);
+                states[length].outdated = states[length + 1].outdated.min((acknowledged, *tag));
+            }
+            all.push(states);
+        }
+        Ok(Order { books, states: all })
+    }
+
+    /// `lengths` has what the same connection has seen before.
+    fn check_read(&self, read: &Read, lengths: &mut [usize]) -> Result<(), Violation> {
+        for &(book, length, last) in &read.seen {
+            if last_of(self.books, book, length) != Some(last) {
+                return Err(Violation::ReadNotStored(last));
+            }
+        }
+        let entry = |book: usize, length: usize| self.books[book][length - 1];
+        for &(book, length, last) in &read.seen {
+            let State { sent, outdated, implies } = &self.states[book][length];
+            if *sent > read.answered {
+                return Err(Violation::ReadBeforeSent(last));
+            }
+            if outdated.0 < read.asked {
+                return Err(Violation::StaleRead(outdated.1));
+            }
+            if length < lengths[book] {
+                return Err(Violation::ReadBackwards(entry(book, lengths[book])));
+            }
+            lengths[book] = length;
+            if let Some(&(other, ..)) = read.seen.iter().find(|seen| seen.1 < implies[seen.0]) {
+                return Err(Violation::ReadInPart(entry(other, implies[other])));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[path = "check_tests.rs"]
+mod tests;

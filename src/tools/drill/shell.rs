@@ -1,0 +1,137 @@
+//! Runs command lines as an operator types them, in the directory of the drill, and remembers them for the report.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{Read, Seek};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::tools::playground::Stop;
+
+/// Time limit for one command or one wait. It only ends a drill that hangs, and says nothing about speed.
+const PATIENCE: Duration = Duration::from_secs(180);
+/// The error of every wait after a signal.
+pub const INTERRUPTED: &str = "a signal has ended the drill";
+
+pub struct Shell {
+    home: PathBuf,
+    stop: Stop,
+    exported: Vec<(&'static str, OsString)>,
+    typed: Vec<String>,
+}
+
+/// The result of a command.
+pub struct Ended {
+    pub succeeded: bool,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+/// Ends a process and all that it has started, when dropped.
+struct Group(Child);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        if matches!(self.0.try_wait(), Ok(None)) {
+            let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
+            let _ = self.0.wait();
+        }
+    }
+}
+
+impl Shell {
+    /// Programs in `home`/bin come first.
+    pub fn new(home: &Path, stop: Stop) -> Result<Shell> {
+        let inherited = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
+        let path = [home.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
+        let path = std::env::join_paths(path).context("the directory cannot be part of PATH")?;
+        Ok(Shell { home: home.to_owned(), stop, exported: vec![("PATH", path)], typed: Vec::new() })
+    }
+
+    pub fn export(&mut self, name: &'static str, value: &str) {
+        if !self.exported.iter().any(|it| it.0 == name && it.1 == value) {
+            self.note(format!("export {name}={value}"));
+            self.exported.retain(|it| it.0 != name);
+            self.exported.push((name, value.into()));
+        }
+    }
+
+    /// Lists a line in the report without running it.
+    pub fn note(&mut self, line: String) {
+        self.typed.push(line);
+    }
+
+    /// The lines since the last call.
+    pub fn take_typed(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.typed)
+    }
+
+    /// Runs a line that must succeed, lists it in the report, and returns its standard output.
+    pub fn type_line(&mut self, line: &str) -> Result<String> {
+        self.note(line.to_owned());
+        let Ended { succeeded, stdout, stderr } = self.try_line(line)?;
+        ensure!(succeeded, "`{line}` has failed: {}", (stdout + &stderr).trim());
+        Ok(stdout)
+    }
+
+    /// Runs a line that only looks at something. The report does not list it.
+    pub fn try_line(&self, line: &str) -> Result<Ended> {
+        self.run(Command::new("sh").args(["-c", line]), &format!("the end of `{line}`"))
+    }
+
+    /// The process has its own group, so that Ctrl-C on the terminal only reaches the drill.
+    pub fn run(&self, command: &mut Command, what: &str) -> Result<Ended> {
+        let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+        command.current_dir(&self.home).envs(self.exported.iter().cloned()).process_group(0);
+        command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
+        let child = command.spawn();
+        let name = command.get_program().display();
+        let mut group = Group(child.with_context(|| format!("cannot start {name}"))?);
+        let mut wait = self.wait(what, Duration::from_millis(5));
+        loop {
+            if let Some(status) = group.0.try_wait()? {
+                let (stdout, stderr) = (text(stdout)?, text(stderr)?);
+                return Ok(Ended { succeeded: status.success(), stdout, stderr });
+            }
+            wait.pause("")?;
+        }
+    }
+
+    pub fn wait(&self, what: &str, interval: Duration) -> Wait {
+        Wait { what: what.to_owned(), interval, since: Instant::now(), stop: self.stop.clone() }
+    }
+}
+
+/// The pauses of a loop that waits for something.
+pub struct Wait {
+    what: String,
+    interval: Duration,
+    since: Instant,
+    stop: Stop,
+}
+
+impl Wait {
+    /// Fails after a signal, or if the wait is too long. `present` describes the state for that message.
+    pub fn pause(&mut self, present: &str) -> Result<()> {
+        ensure!(!self.stop.asked(), INTERRUPTED);
+        if self.since.elapsed() > PATIENCE {
+            let text =
+                format!("waited {} s in vain for {}. {present}", PATIENCE.as_secs(), self.what);
+            bail!("{}", text.trim());
+        }
+        std::thread::sleep(self.interval);
+        Ok(())
+    }
+}
+
+fn text(mut file: File) -> Result<String> {
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
