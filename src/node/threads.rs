@@ -310,7 +310,10 @@ mod tests {
         let mut machine = Collect { done: Vec::new(), wanted };
         let log = Logger::root(slog::Discard, slog::o!());
         let observer = &mut Default::default();
-        run(&mut machine, Clock::start(), inputs, observer, &log, &mut |_| ControlFlow::Break(()));
+        let watchdog = &mut Default::default();
+        run(&mut machine, Clock::start(), inputs, observer, watchdog, &log, &mut |_| {
+            ControlFlow::Break(())
+        });
         machine.done
     }
 
