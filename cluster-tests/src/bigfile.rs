@@ -4,6 +4,10 @@
 //! a tree with sixteen children per object. Nearby objects are in random order in the file. The writer has its own code
 //! for the format and uses none of packmaster's.
 
+mod shape;
+
+pub use shape::Shape;
+
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
