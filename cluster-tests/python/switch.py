@@ -9,6 +9,9 @@ Each line on standard input is JSON with all faults from then on. The answer is 
 * `cut`: a list of [from, to], the stations between which frames are lost.
 * `loss`: the share of lost frames, in thousandths.
 * `delay_ms`: the least and greatest delay. Each frame has its own delay, so frames may overtake each other.
+* `far`: the stations of a second site. If there are any, only frames between the two sites are lost and delayed.
+
+The line `carried` is answered with the number of bytes that were sent between the sites so far.
 
 The program ends with standard input. It does not use netem, since many kernels lack that module.
 """
@@ -53,14 +56,20 @@ class Switch(object):
         self.cut = set()
         self.loss = 0
         self.delay = [0, 0]
+        self.far = set()
+        self.carried = 0
         self.waiting = []
         self.count = 0
 
     def order(self, line):
+        if line == b'carried':
+            os.write(1, b'%d\n' % self.carried)
+            return
         faults = json.loads(line)
         self.cut = set(tuple(pair) for pair in faults.get('cut', []))
         self.loss = faults.get('loss', 0)
         self.delay = faults.get('delay_ms', [0, 0])
+        self.far = set(faults.get('far', []))
         os.write(1, b'ok\n')
 
     def frames_from(self, station):
@@ -78,7 +87,13 @@ class Switch(object):
                 self.pass_on(station, to, frame)
 
     def pass_on(self, station, to, frame):
-        if (station, to) in self.cut or self.random.randrange(1000) < self.loss:
+        if (station, to) in self.cut:
+            return
+        if self.far and (station in self.far) == (to in self.far):
+            self.deliver(to, frame)
+            return
+        self.carried += len(frame)
+        if self.random.randrange(1000) < self.loss:
             return
         least, most = self.delay
         if most == 0:
