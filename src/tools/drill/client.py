@@ -1,6 +1,6 @@
 """The clients of `packmaster drill`. They use nothing but stock Durus.
 
-    client.py fill ADDRESS MEGABYTES      makes the books, and other data of this size, of which half is garbage
+    client.py fill ADDRESS MEGABYTES      makes the books if needed, and adds other data, of which half is garbage
     client.py work NUMBER PACE RECORD     commits and reads, and writes everything into the file RECORD
     client.py read ADDRESS...             prints all entries of the books, one line for each address
 
@@ -46,11 +46,14 @@ def connect(address):
 def fill(address, megabytes):
     connection = connect(address)
     root = connection.get_root()
-    root['books'] = PersistentList(
-        [PersistentDict(count=0, last=0, entries=(), older=None) for _ in range(BOOKS)])
-    root['filler'] = filler = PersistentDict()
+    if 'books' not in root:
+        root['books'] = PersistentList(
+            [PersistentDict(count=0, last=0, entries=(), older=None) for _ in range(BOOKS)])
+        root['filler'] = PersistentDict()
+    filler = root['filler']
+    first = len(filler)
     for number in range(int(megabytes)):
-        filler[number // 2] = PersistentList(
+        filler[first + number // 2] = PersistentList(
             [PersistentDict(data=os.urandom(FILLER_BYTES)) for _ in range(10 ** 6 // FILLER_BYTES)])
         connection.commit()
 

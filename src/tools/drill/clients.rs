@@ -19,6 +19,8 @@ const SCRIPT: &str = include_str!("client.py");
 pub const CLIENTS: usize = 5;
 /// Mean pause between two transactions of a client, in seconds. A drill is no benchmark.
 const PACE: &str = "0.02";
+/// The database is filled in such portions, since the time limit of a command is not meant to judge speed.
+const FILL_MEGABYTES: u32 = 10;
 const POLL: Duration = Duration::from_millis(50);
 
 /// The time on the clock of the clients.
@@ -126,7 +128,10 @@ impl Clients {
 
     /// Fills an empty database, and starts the clients.
     pub fn start(&mut self, shell: &Shell, addresses: &[String], megabytes: u32) -> Result<()> {
-        self.run(shell, "fill", &[addresses[0].clone(), megabytes.to_string()])?;
+        for done in (0..megabytes).step_by(FILL_MEGABYTES as usize) {
+            let portion = FILL_MEGABYTES.min(megabytes - done);
+            self.run(shell, "fill", &[addresses[0].clone(), portion.to_string()])?;
+        }
         for number in 1..=CLIENTS {
             let path = self.directory.join(format!("{number}.json"));
             let log = path.with_extension("log");
