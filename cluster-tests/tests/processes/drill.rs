@@ -108,26 +108,32 @@ fn the_short_drill_passes_and_states_its_losses() {
 
 #[test]
 fn a_drill_fails_if_the_database_loses_a_commit() {
-    // Takes the newest commit of a book out of both its books.
+    // Takes an early commit out of both its books.
     const LOSE: &str = "
 import sys
 from durus.client_storage import ClientStorage
 from durus.connection import Connection
 from durus.error import ConflictError
 connection = Connection(ClientStorage(port=int(sys.argv[1])))
-while True:
-    try:
-        connection.abort()
-        books = connection.get_root()['books']
-        tag = max(book['last'] for book in books)
-        both = [book for book in books if book['last'] == tag and len(book['entries']) > 1]
-        if len(both) == 2:
-            for book in both:
-                book.update(entries=book['entries'][:-1], count=book['count'] - 1, last=book['entries'][-2])
-            connection.commit()
-            break
-    except ConflictError:
-        pass
+books = connection.get_root()['books']
+def until_no_conflict(work):
+    while True:
+        try:
+            connection.abort()
+            return work()
+        except ConflictError:
+            pass
+def oldest(page):
+    return oldest(page['older']) if page['older'] else page
+entries = [until_no_conflict(lambda: oldest(book)['entries']) for book in list(books)]
+tag = min(sum(entries, ()))
+def lose():
+    for book, tags in zip(books, entries):
+        if tag in tags:
+            page = oldest(book)
+            page['entries'] = tuple(other for other in page['entries'] if other != tag)
+    connection.commit()
+until_no_conflict(lose)
 print(tag)";
     let mut drill = Drill::start();
     drill.wait_for_step("deploy");
