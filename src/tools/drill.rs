@@ -34,7 +34,7 @@ Exit status: 0 passed; 1 failed, interrupted, or could not start; 2 usage.
 Examples: packmaster drill --short
           packmaster drill --python venv/bin/python --from /usr/bin/packmaster --report drill.txt")]
 pub struct Args {
-    /// The same steps with little data and no rest between them: about a minute in place of six
+    /// The same steps with little data and no rest between them: under a minute in place of seven
     #[arg(long)]
     short: bool,
     /// The Python for the clients; it must have Durus
