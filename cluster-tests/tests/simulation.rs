@@ -42,7 +42,7 @@ use cluster_tests::sim::{Counts, Options, Report, run};
 /// Seeds that once failed, and the bug that each one showed. Since then the simulator's schedule has changed, so some
 /// seeds no longer lead to their bug. Those bugs have tests beside the code where possible. The seeds stay, because
 /// they are hard cases.
-const REMEMBERED: [(u64, &str); 14] = [
+const REMEMBERED: [(u64, &str); 16] = [
     (60, "a client of a quarantined node waited for ever"),
     (
         170,
@@ -72,6 +72,8 @@ const REMEMBERED: [(u64, &str); 14] = [
         "the simulator gave a node that had lost identity, promise and Raft log its old identity again",
     ),
     (501_298, "a request with a forged sender was taken for that of the administrator"),
+    (706226, "the checker left a node no time to rebase"),
+    (707972, "a large commit was queued on a slow line a dozen times"),
 ];
 
 /// In the normal test. Before a change of the protocol is taken, `every_fault_and_rare_branch_occurs` runs more of them.

@@ -39,7 +39,7 @@ impl Sessions {
             Answer::Reserved(seq) => self.reserved(id, *seq, now, view, out),
             Answer::Root(seq) => self.first_root(id, *seq, now, view, out),
             Answer::Refused(why) => self.refused(id, why, out),
-            Answer::SendRecords | Answer::RegisterFirst | Answer::Done => {}
+            Answer::SendRecords { .. } | Answer::RegisterFirst | Answer::Done => {}
         }
     }
 

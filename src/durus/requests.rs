@@ -17,8 +17,8 @@ pub enum Ask {
     /// with `touched`.
     Commit(Arc<CommitAsk>),
     /// Asks for the outcome of a large commit without sending its records again. Answer: as for `Commit`, or
-    /// `SendRecords`.
-    CommitAgain(CommitId),
+    /// `SendRecords`. `copy` says how often the whole commit was sent before.
+    CommitAgain { commit_id: CommitId, copy: u32 },
     /// Answer: `Oids` or `Refused`.
     NewOids { session: u64, count: u32 },
     /// Asks for a commit reservation. `touched` is the same as in a commit; None if it is too large. Answer:
@@ -75,8 +75,10 @@ pub enum Answer {
     },
     /// Other commits follow the base: send the commit again with all that its client may have read.
     SendTouched,
-    /// The master does not have the commit: send it with its records.
-    SendRecords,
+    /// The master does not have the commit: send it with its records. `copy` is that of the question.
+    SendRecords {
+        copy: u32,
+    },
     Oids(Vec<Oid>),
     /// The session has its reservation. Before the client sends its data, it must be told of all changes up to this
     /// seq.

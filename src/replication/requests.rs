@@ -42,9 +42,9 @@ pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
     let ask = match ask {
         Ask::Sync => PbAsk::Sync(pb::Sync {}),
         Ask::Commit(commit) => PbAsk::Commit(put_commit(&commit)),
-        Ask::CommitAgain(id) => {
-            let commit_id = Bytes::copy_from_slice(&id.0);
-            PbAsk::Commit(pb::Commit { commit_id, again: true, ..pb::Commit::default() })
+        Ask::CommitAgain { commit_id, copy } => {
+            let commit_id = Bytes::copy_from_slice(&commit_id.0);
+            PbAsk::Commit(pb::Commit { commit_id, again: true, copy, ..pb::Commit::default() })
         }
         Ask::NewOids { session, count } => PbAsk::NewOids(pb::NewOids { session, count }),
         Ask::Reserve { session, touched } => {
@@ -77,6 +77,7 @@ fn put_commit(commit: &CommitAsk) -> pb::Commit {
         has_touched: commit.touched.is_some(),
         touched: put_touched(commit.touched.as_ref()),
         again: false,
+        copy: 0,
         claimed: commit.claimed.iter().map(|oid| oid.0).collect(),
     }
 }
@@ -103,7 +104,7 @@ pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
     let ask = match request.ask.ok_or(WireError::Missing("the content of a request"))? {
         PbAsk::Sync(_) => Ask::Sync,
         PbAsk::Commit(commit) if commit.again => {
-            Ask::CommitAgain(wire::commit_id(&commit.commit_id)?)
+            Ask::CommitAgain { commit_id: wire::commit_id(&commit.commit_id)?, copy: commit.copy }
         }
         PbAsk::Commit(commit) => Ask::Commit(Arc::new(get_commit(commit)?)),
         PbAsk::NewOids(wanted) => Ask::NewOids { session: wanted.session, count: wanted.count },
@@ -143,6 +144,7 @@ fn get_commit(commit: pb::Commit) -> Result<CommitAsk, WireError> {
 
 pub(crate) fn put_reply(reply: Reply) -> pb::ClientReply {
     let Reply { epoch, boot, id, answer } = reply;
+    let copy = if let Answer::SendRecords { copy } = answer { copy } else { 0 };
     let numbers = |oids: Vec<Oid>| oids.into_iter().map(|oid| oid.0).collect();
     let answer = match answer {
         Answer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
@@ -151,7 +153,7 @@ pub(crate) fn put_reply(reply: Reply) -> pb::ClientReply {
             PbAnswer::Conflict(pb::Conflict { why, dead: numbers(dead), changed_by: changed_by.0 })
         }
         Answer::SendTouched => PbAnswer::SendTouched(true),
-        Answer::SendRecords => PbAnswer::SendRecords(true),
+        Answer::SendRecords { .. } => PbAnswer::SendRecords(true),
         Answer::Oids(oids) => PbAnswer::Oids(pb::OidGrant { oids: numbers(oids) }),
         Answer::Reserved(seq) => PbAnswer::ReservedSeq(seq.0),
         Answer::Root(seq) => PbAnswer::RootSeq(seq.0),
@@ -159,7 +161,7 @@ pub(crate) fn put_reply(reply: Reply) -> pb::ClientReply {
         Answer::RegisterFirst => PbAnswer::RegisterFirst(true),
         Answer::Done => PbAnswer::Done(true),
     };
-    pb::ClientReply { epoch: epoch.0, boot: boot.0, id, answer: Some(answer) }
+    pb::ClientReply { epoch: epoch.0, boot: boot.0, id, answer: Some(answer), copy }
 }
 
 pub fn reply(reply: pb::ClientReply) -> Result<Reply, WireError> {
@@ -171,7 +173,7 @@ pub fn reply(reply: pb::ClientReply) -> Result<Reply, WireError> {
             Answer::Conflict { why, dead: oids(dead), changed_by: Seq(changed_by) }
         }
         PbAnswer::SendTouched(_) => Answer::SendTouched,
-        PbAnswer::SendRecords(_) => Answer::SendRecords,
+        PbAnswer::SendRecords(_) => Answer::SendRecords { copy: reply.copy },
         PbAnswer::Oids(grant) => Answer::Oids(oids(grant.oids)),
         PbAnswer::ReservedSeq(seq) => Answer::Reserved(Seq(seq)),
         PbAnswer::RootSeq(seq) => Answer::Root(Seq(seq)),
@@ -203,7 +205,7 @@ mod tests {
             Ask::Sync,
             Ask::Commit(Arc::new(CommitAsk { ahead: None, touched: None, ..commit.clone() })),
             Ask::Commit(Arc::new(commit)),
-            Ask::CommitAgain(CommitId([9; 16])),
+            Ask::CommitAgain { commit_id: CommitId([9; 16]), copy: 2 },
             Ask::NewOids { session: 1, count: 2 },
             Ask::Reserve { session: 1, touched },
             Ask::Reserve { session: 1, touched: None },
@@ -223,7 +225,7 @@ mod tests {
             Answer::Committed(Seq(2)),
             Answer::Conflict { why: "both".into(), dead: vec![Oid(3)], changed_by: Seq(4) },
             Answer::SendTouched,
-            Answer::SendRecords,
+            Answer::SendRecords { copy: 2 },
             Answer::Oids(vec![Oid(5), Oid(6)]),
             Answer::Reserved(Seq(7)),
             Answer::Root(Seq(0)),

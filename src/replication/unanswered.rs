@@ -15,6 +15,37 @@ struct Open {
     ask: Ask,
     /// The epoch in which the request was last sent, and when.
     sent: Option<(Epoch, Now)>,
+    /// How often it was sent in full.
+    copies: u32,
+    /// Since the last copy, the master was asked whether it has that.
+    is_questioned: bool,
+}
+
+impl Open {
+    /// The request in the form in which it is sent now.
+    ///
+    /// A commit of more than `again_bytes_max` is not repeated, but replaced by the question whether it has arrived. The master reads
+    /// that after the last copy. So if it does not have the commit by then, it will not get it. A new epoch is no exception: its master
+    /// is often the same node, and a copy for each epoch would queue on the line to it.
+    fn send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> Ask {
+        let is_repeated = self.sent.replace((epoch, now)).is_some();
+        match &self.ask {
+            Ask::Commit(commit) if is_repeated && commit.bytes() > again_bytes_max => {
+                self.is_questioned = true;
+                Ask::CommitAgain { commit_id: commit.commit_id, copy: self.copies }
+            }
+            ask => {
+                (self.copies, self.is_questioned) = (self.copies.saturating_add(1), false);
+                ask.clone()
+            }
+        }
+    }
+
+    /// Whether `SendRecords` is about the last copy. Many questions may have waited behind an earlier one, and each gets that answer.
+    /// A master of version 0.1.0 does not say which copy it means.
+    fn is_last(&self, copy: u32) -> bool {
+        self.is_questioned && [self.copies, 0].contains(&copy)
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -37,7 +68,7 @@ impl Unanswered {
             }
             self.pack = Some(id);
         }
-        self.open.insert(id, Open { ask, sent: None });
+        self.open.insert(id, Open { ask, sent: None, copies: 0, is_questioned: false });
         self.fresh = true;
     }
 
@@ -129,11 +160,7 @@ impl Unanswered {
             if !may || !is_wanted(*id, &open.ask, sessions) {
                 return !may;
             }
-            let again = open.sent.replace((epoch, now)).is_some_and(|(to, _)| to == epoch);
-            due.push((
-                *id,
-                if again { asked_again(&open.ask, again_bytes_max) } else { open.ask.clone() },
-            ));
+            due.push((*id, open.send(epoch, again_bytes_max, now)));
             true
         });
         due
@@ -164,9 +191,11 @@ impl Unanswered {
                     self.register_again();
                 }
             }
-            Answer::SendRecords => {
-                asked.sent = None;
-                self.fresh = true;
+            Answer::SendRecords { copy } => {
+                if asked.is_last(copy) {
+                    asked.sent = None;
+                    self.fresh = true;
+                }
             }
             Answer::SendTouched => {
                 if matches!(&asked.ask, Ask::Commit(commit) if commit.touched.is_none()) {
@@ -188,20 +217,10 @@ fn is_wanted(id: u64, ask: &Ask, sessions: &Sessions) -> bool {
         Ask::NewOids { session: BLOCK_SESSION, .. } => true,
         Ask::Sync
         | Ask::Commit(_)
-        | Ask::CommitAgain(_)
+        | Ask::CommitAgain { .. }
         | Ask::NewOids { .. }
         | Ask::Reserve { .. }
         | Ask::FirstRoot { .. } => sessions.outstanding(id),
         Ask::FreeSession { .. } | Ask::Told(_) | Ask::Release { .. } | Ask::Pack => true,
-    }
-}
-
-/// The request in the form in which it is repeated to the same master. A large commit is replaced by the question
-/// whether it has arrived. The master reads that question after the first copy. So if it does not have the commit by
-/// then, it will not get it.
-fn asked_again(ask: &Ask, bytes_max: u64) -> Ask {
-    match ask {
-        Ask::Commit(commit) if commit.bytes() > bytes_max => Ask::CommitAgain(commit.commit_id),
-        other => other.clone(),
     }
 }

@@ -454,7 +454,7 @@ impl Node {
                 ahead_seq: script.number(),
                 ahead_epoch: script.number(),
                 again: script.byte() & 1 != 0,
-                claimed: Vec::new(),
+                ..pb::Commit::default()
             }),
         };
         let id = script.number();

@@ -73,6 +73,11 @@ impl World {
         }
     }
 
+    /// The time within which a client of any node must commit, even if that node has to rebase first.
+    pub(super) fn commit_within_us(&self) -> u64 {
+        COMMIT_WITHIN_US.max(self.blocks() * BLOCK_WITHIN_US) + self.backlog_us()
+    }
+
     pub(super) fn check_liveness(&mut self) {
         for client in &mut self.clients {
             client.quiet = true;
@@ -87,7 +92,7 @@ impl World {
                 self.turn(self.clients.len() - 1, 1000);
             }
         }
-        let within = COMMIT_WITHIN_US.max(self.blocks() * BLOCK_WITHIN_US) + self.backlog_us();
+        let within = self.commit_within_us();
         let end = self.now + within;
         let committed = |world: &mut World| {
             world.clients[first..].iter().all(|client| {

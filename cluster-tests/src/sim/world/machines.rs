@@ -270,7 +270,8 @@ impl World {
         let ready = |world: &mut World| {
             world.clients[first..].iter().all(|client| client.commits_here > 0 && client.is_idle())
         };
-        let end = self.now + BESIDES_US + self.backlog_us();
+        // A pack may switch meanwhile (soak, seed 706226).
+        let end = self.now + self.commit_within_us();
         if !self.until(end, ready) {
             panic!(
                 "violated Liveness: two clients cannot commit in a healthy cluster;{}",

@@ -203,6 +203,51 @@ fn a_request_for_oids_ends_with_its_session() {
 /// Tests the messages between this node and its masters. `durus::session_tests` has the part of the sessions.
 #[test]
 fn a_commit_that_a_dead_master_has_stored_is_acknowledged_by_the_next_one() {
+    let (mut node, mut master) = with_unsent_commit();
+    asks(&mut node, 5, &mut master);
+    // The answer is lost. The next master has the whole file.
+    let stored = master.cx.file.shelf.tip().seq;
+    assert_eq!(stored, Seq(1));
+    master.cx.file.shelf.written_to(master.cx.file.shelf.tip().offset);
+    master.cx.file.shelf.index_to(stored);
+    master.cx.file.committed = stored;
+    master.cx.learn_acknowledged(stored);
+    make_open_master(&mut master, 5);
+    let generation = own_generation(&node);
+    elect_second(&mut node, 5, generation);
+    node.cx.voter.promised = Epoch(5);
+    assert_eq!(closed(&registers(&mut node, 10, &mut master)), []);
+    node.cx.file.applied_epoch = Epoch(5);
+    assert_eq!(closed(&asks(&mut node, 11, &mut master)), []);
+    assert!(node.clients.requests.is_empty(), "it was found by its id");
+}
+
+/// Found by the simulator (soak, seed 707972): a slow line carried one commit once for each epoch, and once for each question that
+/// had waited behind a copy.
+#[test]
+fn a_large_commit_is_sent_again_only_if_its_last_copy_is_missing() {
+    let (mut node, _) = with_unsent_commit();
+    let is_commit = |ask: &Ask| matches!(ask, Ask::Commit(_));
+    let (id, _) = node.clients.requests.iter().find(|(_, ask)| is_commit(ask)).unwrap();
+    // Whether the whole commit is sent, after the master has said that this copy is missing.
+    let mut sends = |epoch, ms, missing: Option<u32>| {
+        let Clients { requests, sessions, .. } = &mut node.clients;
+        if let Some(copy) = missing {
+            let answer = Answer::SendRecords { copy };
+            requests.on_answer(Epoch(epoch), id, answer, sessions, &mut Vec::new());
+        }
+        let due = requests.take_due(Epoch(epoch), true, 0, sessions, at(ms));
+        due.iter().any(|(_, ask)| is_commit(ask))
+    };
+    assert_eq!([4, 5, 6].map(|epoch| sends(epoch, 5, None)), [true, false, false]);
+    assert_eq!([1, 1, 0].map(|copy| sends(6, 6, Some(copy))), [true, false, false]);
+    assert!(!sends(6, 1000, None), "this asks about the second copy");
+    assert_eq!([1, 2, 2].map(|copy| sends(6, 1001, Some(copy))), [false, true, false]);
+    assert!(!sends(6, 2000, None) && sends(6, 2001, Some(0)), "a master of version 0.1.0");
+}
+
+/// A node whose client has sent all data of a commit, and the master of epoch 4.
+fn with_unsent_commit() -> (Core, Core) {
     let mut node = serving();
     let mut master = open_master(4, at(0));
     says(&mut master, at(1), 2, nothing_is_held(4));
@@ -225,22 +270,7 @@ fn a_commit_that_a_dead_master_has_stored_is_acknowledged_by_the_next_one() {
     let object = [&len.to_be_bytes()[..], &[0; 8], &record].concat();
     let data = [&(object.len() as u32).to_be_bytes()[..], &object].concat();
     client_says(&mut node, CLIENT, &data);
-    asks(&mut node, 5, &mut master);
-    // The answer is lost. The next master has the whole file.
-    let stored = master.cx.file.shelf.tip().seq;
-    assert_eq!(stored, Seq(1));
-    master.cx.file.shelf.written_to(master.cx.file.shelf.tip().offset);
-    master.cx.file.shelf.index_to(stored);
-    master.cx.file.committed = stored;
-    master.cx.learn_acknowledged(stored);
-    make_open_master(&mut master, 5);
-    let generation = own_generation(&node);
-    elect_second(&mut node, 5, generation);
-    node.cx.voter.promised = Epoch(5);
-    assert_eq!(closed(&registers(&mut node, 10, &mut master)), []);
-    node.cx.file.applied_epoch = Epoch(5);
-    assert_eq!(closed(&asks(&mut node, 11, &mut master)), []);
-    assert!(node.clients.requests.is_empty(), "it was found by its id");
+    (node, master)
 }
 
 /// Found in review: a quarantined node still accepted clients. Their first read waited for an answer that it no longer

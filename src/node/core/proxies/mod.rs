@@ -297,7 +297,7 @@ impl Follower {
         let Request { epoch, boot, incarnation, id, .. } = request;
         let is_own_commit = match &request.ask {
             Ask::Commit(commit) => commit.commit_id == CommitId::new(boot, id),
-            Ask::CommitAgain(commit_id) => *commit_id == CommitId::new(boot, id),
+            Ask::CommitAgain { commit_id, .. } => *commit_id == CommitId::new(boot, id),
             _ => true,
         };
         if (boot, incarnation) != (self.proxy, self.incarnation) || !is_own_commit {

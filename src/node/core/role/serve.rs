@@ -114,7 +114,7 @@ pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> Handl
 
 impl Role {
     /// A node asks what became of a commit, by its id only. The commit may have arrived or not.
-    fn on_commit_again(&mut self, asker: Asker, commit_id: CommitId, cx: &mut Context) {
+    fn on_commit_again(&mut self, asker: Asker, commit_id: CommitId, copy: u32, cx: &mut Context) {
         if self.answer_refused(&asker, cx) {
             return;
         }
@@ -130,7 +130,7 @@ impl Role {
             }
             None if self.is_held(&asker) => {}
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
-            None => send_answer(asker, Answer::SendRecords, cx),
+            None => send_answer(asker, Answer::SendRecords { copy }, cx),
         }
     }
 
@@ -423,7 +423,9 @@ impl Role {
                 }
                 return self.on_commit(asker, commit, cx);
             }
-            Ask::CommitAgain(commit_id) => self.on_commit_again(asker, commit_id, cx),
+            Ask::CommitAgain { commit_id, copy } => {
+                self.on_commit_again(asker, commit_id, copy, cx)
+            }
             Ask::NewOids { session, count } => {
                 self.grant_oids(
                     WantedOids { asker, session, count: count.min(BLOCK_OIDS_MAX) },
