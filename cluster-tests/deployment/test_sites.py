@@ -136,6 +136,8 @@ print(0)''')
     # Commits that waited for the second site in any way could not go on now.
     writers.wait_for_progress()
     wait_for('the page of n4 to show the outage', lambda: not follows(sites, 'n4'))
+    summary = sites.status('n1')['summary']
+    assert 'The learners n4, n5, n6 are not in step' in summary, summary
     behind = sites.file('n1').stat().st_size - sites.file('n4').stat().st_size
     assert behind > MIB << 20, behind
     sites.line(up=True)
@@ -232,6 +234,9 @@ def first_site_returns(sites, writers, master):
     for name in FIRST:
         wait_for(f'{name} to hear of the new cluster', lambda: '`packmaster ctl rescue`' in (sites.home / f'{name}.log').read_text())
     writers.wait_for_progress()
+    time.sleep(OUTAGE_S)
+    for name in FIRST:
+        assert 'was given up' not in (sites.home / f'{name}.log').read_text(), f'{name} has given up a cluster that works'
     assert sites.status(master)['epoch'] == epoch, 'the old cluster has disturbed the new one'
     sites.type(stop)
     orphans = sites.type(rejoin)

@@ -121,6 +121,24 @@ fn all_in_step_is_healthy() {
     assert_eq!(generation.since.as_deref(), Some("2023-11-14T22:13:20Z"));
 }
 
+/// (There was a bug: "all nodes are in step", while a whole second site was cut off.)
+#[test]
+fn the_first_line_names_learners_that_are_not_in_step() {
+    let mut view = cluster(5);
+    view.state.mastership.as_mut().unwrap().voters.truncate(3);
+    view.state.raft_voters = vec![1, 2, 3];
+    view.state.members[3..].iter_mut().for_each(|member| member.role = "learner".into());
+    let summary = status(&view).summary;
+    assert!(summary.contains("all nodes are in step") && !summary.contains("learner"), "{summary}");
+    silence(&mut view, 5);
+    let summary = status(&view).summary;
+    assert!(summary.starts_with("Healthy: n1 is master, all voters are in step."), "{summary}");
+    assert!(summary.contains("The learner n5 is not in step"), "{summary}");
+    edit(&mut view, 4).in_step = false;
+    let summary = status(&view).summary;
+    assert!(summary.contains("The learners n4, n5 are not in step"), "{summary}");
+}
+
 #[test]
 fn five_nodes_survive_two_failures() {
     assert_eq!(status(&cluster(5)).survives_failures, 2);

@@ -17,6 +17,9 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
         Verdict::Degraded => degraded(view, status),
         Verdict::Unavailable => unavailable(view, status),
     };
+    if status.verdict != Verdict::Unavailable {
+        line.push_str(&learners(status));
+    }
     let lost = status.durability_now.lost_transactions;
     if lost > 0 {
         line.push_str(&format!(
@@ -82,7 +85,21 @@ fn disbelieved(node: &NodeStatus) -> String {
 
 fn healthy(status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
-    format!("Healthy: {master} is master, all nodes are in step. {}", what_holds(status))
+    let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };
+    format!("Healthy: {master} is master, all {all} are in step. {}", what_holds(status))
+}
+
+/// Learners that do not follow the master. They do not change the verdict, since neither commits nor elections need them.
+fn learners(status: &Status) -> String {
+    let apart = status.nodes.iter().filter(|node| node.role == "learner" && !node.in_step);
+    match apart.map(|node| node.name.as_str()).collect::<Vec<_>>()[..] {
+        [] => String::new(),
+        [name] => format!(" The learner {name} is not in step: its copy may lack commits."),
+        ref names => format!(
+            " The learners {} are not in step: their copies may lack commits.",
+            names.join(", ")
+        ),
+    }
 }
 
 fn degraded(view: &ClusterView, status: &Status) -> String {

@@ -39,8 +39,17 @@ impl Context {
                 && matches!(message.kind, Some(MessageKind::Raft(_) | MessageKind::Rejoined(_)));
             return if may_lead { Ok(message) } else { Err(Ignored::NoMember) };
         };
-        // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored.
-        if member.disk_uuid.is_some_and(|known| known != from_disk)
+        let known_disk = member.disk_uuid;
+        if let Some(MessageKind::Beat(beat)) = &message.kind {
+            match known_disk.is_some() && self.is_of_successor(beat) {
+                true => self.peers.in_successor.insert(from),
+                false => self.peers.in_successor.remove(&from),
+            };
+        }
+        // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored. So they are if it
+        // has given them up for a successor. A node without a Raft log knows no disks, and listens to the successor.
+        let has_left = self.peers.in_successor.contains(&from);
+        if known_disk.is_some_and(|known| known != from_disk || has_left)
             && !mutants::broken(Mutant::WipedBelieved)
         {
             if let Some(MessageKind::Beat(beat)) = &message.kind {

@@ -1,6 +1,6 @@
 //! What this node knows of the other nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,8 @@ pub(super) struct Peers {
     pub(super) early_registers: BTreeMap<Holder, (NodeId, Register)>,
     /// Members that run on another disk than the cluster knows under their id. Nothing else that they say counts.
     pub(super) other_disks: BTreeMap<NodeId, OtherDisk>,
+    /// Members whose last heartbeat came from the cluster that a rescue has begun from this one. They may have kept their disks.
+    pub(super) in_successor: BTreeSet<NodeId>,
     /// Nodes that ask to join, as they describe themselves, and when they last did.
     pub(super) newcomers: BTreeMap<NodeId, (Member, Now)>,
     /// Members that have reported another address than the cluster knows, and are not let in there yet.
@@ -72,6 +74,7 @@ impl Peers {
             disbelieved: Memory::default(),
             early_registers: BTreeMap::new(),
             other_disks: BTreeMap::new(),
+            in_successor: BTreeSet::new(),
             newcomers: BTreeMap::new(),
             moved: BTreeMap::new(),
             twins: BTreeMap::new(),

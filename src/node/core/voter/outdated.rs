@@ -46,15 +46,14 @@ impl Context {
     /// administrator has made from its data because this one was lost. Then this node must not bring the old cluster back. If the
     /// old cluster still works, somebody was mistaken, and it goes on.
     pub fn on_successor(&mut self, from: NodeId, beat: &Beat) {
-        let ours = self.control.rescues();
-        let same = ours.iter().zip(&beat.rescues).filter(|(ours, theirs)| ours[..] == theirs[..]);
-        let follows = same.count() == ours.len() && beat.rescues.len() > ours.len();
         // Without a leader, it can let nobody in.
-        if !follows || beat.raft_leader == 0 {
+        if !self.is_of_successor(beat) || beat.raft_leader == 0 {
             return;
         }
+        // A learner never campaigns, so it remembers a leader that is long gone.
+        let is_there = |leader: NodeId| leader == self.setup.id || self.is_heard(leader);
         // Raft alone does not make it work: the nodes that have lost their data may still have their votes.
-        if self.raft.driver.leader().is_some() && self.can_elect_without(from) {
+        if self.raft.driver.leader().is_some_and(is_there) && self.can_elect_without(from) {
             let what = "it belongs to a cluster that `packmaster ctl rescue` has begun from this one's data. Clients must use only one of \
                 the two: stop the nodes of the other one";
             return self.on_peer_odd(from, OddityKind::Stranger, what);
@@ -74,6 +73,13 @@ impl Context {
         self.voter.quarantine(QuarantineCause::Forgotten, why);
         self.voter.succeeded = true;
         self.mark_amnesiac();
+    }
+
+    /// Whether the heartbeat comes from a cluster that has begun with a rescue from this node's one.
+    pub fn is_of_successor(&self, beat: &Beat) -> bool {
+        let ours = self.control.rescues();
+        beat.rescues.len() > ours.len()
+            && ours.iter().zip(&beat.rescues).all(|(ours, theirs)| ours[..] == theirs[..])
     }
 
     /// Whether enough other voters may still have their data to elect a master. Only their own word says that they do not.

@@ -7,7 +7,7 @@ use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{Beat, Member, MemberUp, RaftMessage};
 use crate::raft::HEARTBEAT;
 use crate::storage::mem::MemDisk;
-use crate::types::Now;
+use crate::types::{NodeId, Now};
 
 fn at(ms: u64) -> Now {
     Now { mono_us: 1 + ms * 1000, wall_us: 1 }
@@ -15,11 +15,15 @@ fn at(ms: u64) -> Now {
 
 /// Node 1 of three, which knows another disk of node 2 than that which now speaks.
 fn node() -> Core {
+    node_that_knows([9; 16])
+}
+
+fn node_that_knows(disk_of_second: [u8; 16]) -> Core {
     let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
     let member = Member {
         id: 2,
         name: "n2".into(),
-        disk_uuid: vec![9; 16].into(),
+        disk_uuid: disk_of_second.to_vec().into(),
         role: "voter".into(),
         may_be_master: true,
         ..Member::default()
@@ -68,4 +72,18 @@ fn a_cluster_that_works_is_not_given_up() {
     assert!(!hears_second(&mut core, &[[7; 16]]) && core.cx.voter.quarantined.is_none());
     let (node, _, told) = core.cx.peers.disbelieved.iter().next().expect("it is reported");
     assert!(node.0 == 2 && told.text.contains("ctl rescue"), "{}", told.text);
+}
+
+/// (There was a bug: its heartbeats counted. They name other disks than the old nodes have, so these quarantined themselves.)
+#[test]
+fn a_member_that_has_joined_the_successor_with_its_old_disk_is_ignored() {
+    let (mut core, second) = (node_that_knows([2; 16]), NodeId(2));
+    let beat = Beat { rescues: vec![vec![7; 16].into()], ..Beat::default() };
+    says(&mut core, at(0), 2, Kind::Beat(Box::new(beat)));
+    let heartbeat =
+        RaftMessage { msg_type: HEARTBEAT, from: 2, to: 1, term: 1, ..Default::default() };
+    says(&mut core, at(1), 2, Kind::Raft(heartbeat));
+    assert!(core.cx.peers.health.beat(second).is_none() && core.cx.raft.driver.leader().is_none());
+    says(&mut core, at(2), 2, Kind::Beat(Box::default()));
+    assert!(core.cx.peers.health.beat(second).is_some(), "a single forged heartbeat does not last");
 }
