@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::sync::Arc;
 
@@ -100,6 +100,8 @@ pub(super) enum NodeError {
 }
 
 pub fn run(args: Args) -> ExitCode {
+    // Once an upgrade has replaced the file, the kernel no longer tells its path.
+    let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
     let begun =
         Config::load(&args.config, &args.overrides).map_err(NodeError::from).and_then(|config| {
             Ok((activation::passed()?, telemetry::start(&config.log, &config.me().name)?, config))
@@ -121,7 +123,7 @@ pub fn run(args: Args) -> ExitCode {
     match run_node(config, process, passed, args.exit_with_stdin, &logging) {
         Ok(exit) if exit.again => {
             drop(logging);
-            start_again(has_passed)
+            start_again(&program, has_passed)
         }
         Ok(exit) if !exit.failed => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
@@ -137,12 +139,11 @@ pub fn run(args: Args) -> ExitCode {
     }
 }
 
-/// Replaces this process by a new one of the same program, with the same arguments and process id. Returns only if that is not
+/// Replaces this process by a new one of `program`, with the same arguments and process id. Returns only if that is not
 /// possible; then whoever supervises the node must start it again. systemd has to do it if it has passed sockets, since it passes
 /// them only to processes that it starts.
-fn start_again(has_passed: bool) -> ExitCode {
+fn start_again(program: &Path, has_passed: bool) -> ExitCode {
     if !has_passed {
-        let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
         let error = process::Command::new(program).args(std::env::args_os().skip(1)).exec();
         eprintln!("packmaster: cannot start again by itself: {error}. Start this node again");
     }
@@ -216,10 +217,9 @@ struct Lasting {
     runtime: Runtime,
     hung_up: Arc<Notify>,
     /// Given to the signals when the first core is ready. Until then, a signal ends the process.
-    stop: Option<Stop>,
+    stop: Option<Arc<Stop>>,
     early_signals: EarlySignals,
     asked_to_stop: StopSeen,
-    exit_with_stdin: bool,
     /// The directory and the verified file, which the next core need not read again.
     kept: Option<(Prepared, Shelf)>,
 }
@@ -237,15 +237,13 @@ fn run_node(
     let hung_up = Arc::new(Notify::new());
     mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
     let (stop, asked_to_stop) = Stop::pair();
-    let mut lasting = Lasting {
-        runtime,
-        hung_up,
-        stop: Some(stop),
-        early_signals,
-        asked_to_stop,
-        exit_with_stdin,
-        kept: None,
-    };
+    let stop = Arc::new(stop);
+    if exit_with_stdin {
+        let early_signals = early_signals.clone();
+        stop_with_stdin(stop.clone(), move || early_signals.are_fatal(), log.clone())?;
+    }
+    let mut lasting =
+        Lasting { runtime, hung_up, stop: Some(stop), early_signals, asked_to_stop, kept: None };
     // Passed sockets are closed with the core that has used them.
     let can_stay = passed.is_empty();
     loop {
@@ -273,8 +271,8 @@ fn run_core(
     lasting: &mut Lasting,
     logging: &Logging,
 ) -> Result<Exit, NodeError> {
-    let (log, exit_with_stdin) = (&logging.log, lasting.exit_with_stdin);
-    let Lasting { runtime, hung_up, stop, early_signals, asked_to_stop, kept, .. } = lasting;
+    let log = &logging.log;
+    let Lasting { runtime, hung_up, stop, early_signals, asked_to_stop, kept } = lasting;
     let version = env!("CARGO_PKG_VERSION");
     let name = config.me().name.clone();
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
@@ -301,7 +299,7 @@ fn run_core(
         Monitor::start(&config, logging, Box::new(more))?
     };
     let begin = || begin(&config, &process, (forming, new_disk), kept.take(), clock, log);
-    let begun = when_there_is_space(&config, exit_with_stdin, log, begin)?;
+    let begun = when_there_is_space(&config, log, begin)?;
     let Begun { prepared, boot, core, raft_log } = begun;
     let mut recorded_core = RecordedCore::new(core, &config, &process, log.clone());
 
@@ -346,12 +344,9 @@ fn run_core(
         to_core.put(Input::Stop);
     };
     watchers.spawn_on(pass_on, runtime.handle());
-    if let Some(stop) = stop.take().map(Arc::new) {
-        stop_on_signals(runtime, stop.clone(), log.clone())?;
+    if let Some(stop) = stop.take() {
+        stop_on_signals(runtime, stop, log.clone())?;
         early_signals.are_handled_now();
-        if exit_with_stdin {
-            stop_with_stdin(stop, log.clone())?;
-        }
     }
     let tables = threads::tables(prepared.disk.clone(), log.clone());
     let tables = tables.map_err(|source| ServeError::Start { what: "a thread", source })?;

@@ -11,7 +11,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
@@ -35,11 +34,9 @@ pub trait NeedsSpace: std::fmt::Display {
     fn space_needed(&self) -> Option<u64>;
 }
 
-/// Runs `begin` until it no longer fails because of a full disk. With `ends_with_stdin` the process ends when standard
-/// input ends.
+/// Runs `begin` until it no longer fails because of a full disk.
 pub fn when_there_is_space<T, E: NeedsSpace>(
     config: &Config,
-    ends_with_stdin: bool,
     log: &Logger,
     mut begin: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
@@ -74,7 +71,7 @@ pub fn when_there_is_space<T, E: NeedsSpace>(
             );
             warn!(log, "{}", word; "why" => &why);
             systemd::waiting(&word);
-            waiting = Some(Waiting::begin(config, ends_with_stdin, word, log));
+            waiting = Some(Waiting::begin(config, word, log));
         }
         std::thread::sleep(POLL_EVERY);
     }
@@ -83,25 +80,19 @@ pub fn when_there_is_space<T, E: NeedsSpace>(
 /// The pages of a waiting process. Dropping this closes them.
 struct Waiting {
     pages: Option<Runtime>,
-    goes_on: Arc<AtomicBool>,
 }
 
 impl Waiting {
-    fn begin(config: &Config, ends_with_stdin: bool, word: String, log: &Logger) -> Waiting {
-        let goes_on = Arc::new(AtomicBool::new(false));
-        if ends_with_stdin {
-            end_with_stdin(goes_on.clone());
-        }
+    fn begin(config: &Config, word: String, log: &Logger) -> Waiting {
         let pages = serve_word(config, word, log);
         let pages =
             pages.inspect_err(|why| info!(log, "no pages while waiting"; "why" => %why)).ok();
-        Waiting { pages, goes_on }
+        Waiting { pages }
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.goes_on.store(true, Ordering::Release);
         if let Some(pages) = self.pages.take() {
             // The listener is closed when this returns.
             pages.shutdown_timeout(POLL_EVERY);
@@ -128,19 +119,6 @@ fn serve_word(config: &Config, word: String, log: &Logger) -> io::Result<Runtime
     let pages = axum::Router::new().fallback(answer);
     runtime.spawn(listener.serve(pages, std::future::pending()));
     Ok(runtime)
-}
-
-/// Ends the process when standard input ends: the program that started it is gone, and nothing else would stop it. If
-/// this cannot be watched, only a signal ends it.
-fn end_with_stdin(goes_on: Arc<AtomicBool>) {
-    let watch = move || {
-        // An error counts as the end.
-        let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
-        if !goes_on.load(Ordering::Acquire) {
-            std::process::exit(1);
-        }
-    };
-    let _ = std::thread::Builder::new().name("stdin".into()).spawn(watch);
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ fn only_a_full_disk_makes_the_start_wait() {
             _ => Ok(()),
         }
     };
-    let failed = when_there_is_space(&config, false, &lines.logger(), begin);
+    let failed = when_there_is_space(&config, &lines.logger(), begin);
     assert!(matches!(failed, Err(Fails::Otherwise)));
     assert_eq!(tries.get(), 2);
     let text = lines.text();
@@ -69,7 +69,7 @@ fn the_start_waits_for_the_recorded_space() {
     // The call never returns, as expected, so it runs in another thread.
     let lines = Lines::default();
     let log = lines.logger();
-    std::thread::spawn(move || when_there_is_space(&config, false, &log, || Ok::<_, Fails>(())));
+    std::thread::spawn(move || when_there_is_space(&config, &log, || Ok::<_, Fails>(())));
     std::thread::sleep(Duration::from_millis(1500));
     let text = lines.text();
     assert!(
@@ -96,7 +96,7 @@ fn the_pages_show_what_the_node_waits_for() {
         let text = ask(path);
         assert!(text.starts_with("HTTP/1.1 503") && text.contains("no room: 17 bytes"), "{text}");
     }
-    let waiting = Waiting { pages: Some(pages), goes_on: Arc::default() };
+    let waiting = Waiting { pages: Some(pages) };
     drop(waiting);
     assert!(std::net::TcpListener::bind(port).is_ok(), "the node can't have its port");
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag::register_conditional_shutdown;
 
+#[derive(Clone)]
 pub(super) struct EarlySignals {
     are_fatal: Arc<AtomicBool>,
 }
@@ -24,6 +25,11 @@ impl EarlySignals {
             }
         }
         EarlySignals { are_fatal }
+    }
+
+    /// Whether the node is still starting, and has nothing to hand over.
+    pub(super) fn are_fatal(&self) -> bool {
+        self.are_fatal.load(Ordering::SeqCst)
     }
 
     /// Must be called after other handlers are installed, so that no signal is lost in between.

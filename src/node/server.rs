@@ -231,8 +231,12 @@ pub fn mind_signals(
 }
 
 /// The end of standard input gives `stop`, and ends the process if the node does not stop: the program that started this
-/// node is gone and can no longer do that.
-pub fn stop_with_stdin(stop: Arc<Stop>, log: Logger) -> Result<(), ServeError> {
+/// node is gone and can no longer do that. A process that `is_starting` ends at once.
+pub fn stop_with_stdin(
+    stop: Arc<Stop>,
+    is_starting: impl Fn() -> bool + Send + 'static,
+    log: Logger,
+) -> Result<(), ServeError> {
     let wait = move || {
         // An error counts as the end.
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
@@ -240,8 +244,10 @@ pub fn stop_with_stdin(stop: Arc<Stop>, log: Logger) -> Result<(), ServeError> {
             log,
             "standard input has ended: stopping together with the program that started this node"
         );
-        stop.give();
-        std::thread::sleep(ORPHAN_STOPS_WITHIN);
+        if !is_starting() {
+            stop.give();
+            std::thread::sleep(ORPHAN_STOPS_WITHIN);
+        }
         std::process::exit(1);
     };
     let spawned = std::thread::Builder::new().name("stdin".into()).spawn(wait);

@@ -97,7 +97,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     server::mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
     server::stop_on_signals(&runtime, drain.clone(), log.clone())?;
     if exit_with_stdin {
-        server::stop_with_stdin(drain.clone(), log.clone())?;
+        server::stop_with_stdin(drain.clone(), || false, log.clone())?;
     }
     if let Some(watch) = watch {
         runtime.spawn(watch.run(hung_up, to_core.clone(), log.clone()));

@@ -65,6 +65,17 @@ fn one_node_forms_the_cluster_and_the_others_join_in_any_order() {
     cluster.finish();
 }
 
+/// (There was a bug: it outlived the program that had started it.)
+#[test]
+fn a_node_that_waits_for_its_cluster_ends_with_its_standard_input() {
+    let mut cluster = Builder::default().join().prepare();
+    // The standard input of the harness's nodes has ended from the start.
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"exec "$0" "$@" --exit-with-stdin"#]).arg(packmaster());
+    cluster.launch_by(0, command);
+    assert_eq!(cluster.wait_ended(0, 5).code(), Some(1), "{}", cluster.nodes[0].log_text());
+}
+
 /// (There was a bug: both sides went on acknowledging commits.)
 #[test]
 fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {

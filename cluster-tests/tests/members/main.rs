@@ -6,7 +6,9 @@ mod witness;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::{Fixture, Place};

@@ -124,8 +124,13 @@ fn what_was_given_up_is_kept_if_its_disk_returns() {
     let early = cluster.ctl(&["promote", &cluster.nodes[slave].name, "--accept-loss"]);
     assert!(early.stderr.contains("nothing needs to be given up"), "{early:?}");
     cluster.kill(master);
-    cluster.launch(slave);
+    // The node has to start again by itself below. Before that, its program is replaced, as by the upgrade of a package.
+    let program = cluster.dir().join("packmaster");
+    let install = format!("install {} {}", packmaster().display(), program.display());
+    cluster.type_line(&install).done();
+    cluster.launch_by(slave, Command::new(&program));
     cluster.advice(slave, "--accept-loss");
+    cluster.type_line(&install).done();
     let typed = cluster.advice(2, "--accept-loss");
     assert!(cluster.type_line(&typed).done().stdout.contains("would be lost"));
     cluster.type_line(&typed.replace("--dry-run", "")).done();
