@@ -247,10 +247,13 @@ fn succeed(command: &mut Command) {
     assert!(status.success(), "{command:?}: {status}");
 }
 
+/// Whether a removed file is still open, or its last `close`, which frees its blocks, has not returned.
 fn has_removed_file(pid: i32) -> bool {
-    let open = fs::read_dir(format!("/proc/{pid}/fd")).expect("list the open files");
-    let mut names = open.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
-    names.any(|name| name.to_string_lossy().ends_with(".durus (deleted)"))
+    let list = |dir| fs::read_dir(format!("/proc/{pid}/{dir}")).expect("look at a node").flatten();
+    let mut files = list("fd").filter_map(|file| fs::read_link(file.path()).ok());
+    let mut threads = list("task").filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
+    files.any(|name| name.to_string_lossy().ends_with(".durus (deleted)"))
+        || threads.any(|name| name == "release\n")
 }
 
 fn free_bytes(cluster: &Cluster) -> u64 {
