@@ -5,6 +5,9 @@
 //! distance. Iteration is in ascending order, so that everything made from it is the same on all nodes.
 //!
 //! The pages of low oids are in an array, as far as that takes little memory for each object. The others are in a tree.
+//!
+//! The offsets of all full pages are in one allocation. The allocator gives a large one back to the system when the map is dropped,
+//! whereas it would keep many small ones: a gigabyte after a pack of 50 million objects.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +29,10 @@ pub struct OidMap {
     near: Vec<Page>,
     /// The pages after those.
     far: BTreeMap<u64, Page>,
+    /// The content of the full pages: offsets by the low byte of the oid; 0 for none.
+    arrays: Vec<[u64; PAGE]>,
+    /// Places in `arrays` that no page uses.
+    unused: Vec<usize>,
     len: u64,
 }
 
@@ -33,8 +40,8 @@ pub struct OidMap {
 enum Page {
     /// The low byte of each oid and its offset, ascending.
     Few(Vec<(u8, u64)>),
-    /// Offsets by the low byte of the oid; 0 for none.
-    Full(Box<[u64; PAGE]>),
+    /// Its place in `arrays`.
+    Full(usize),
 }
 
 impl Page {
@@ -62,7 +69,7 @@ impl OidMap {
                 let found = few.binary_search_by_key(&(oid.0 as u8), |(low, _)| *low).ok()?;
                 Some(few[found].1)
             }
-            Page::Full(slots) => Some(slots[oid.0 as u8 as usize]).filter(|offset| *offset != 0),
+            Page::Full(at) => Some(self.arrays[*at][oid.0 as u8 as usize]).filter(|it| *it != 0),
         }
     }
 
@@ -74,13 +81,16 @@ impl OidMap {
     pub fn insert(&mut self, oid: Oid, offset: u64) -> Option<u64> {
         assert!(offset != 0, "no record can be at offset 0: {oid:?}");
         let low = oid.0 as u8;
-        let page = self.page_for(oid.0 >> 8);
+        let page = page_for(&mut self.near, &mut self.far, self.len, oid.0 >> 8);
         if let Page::Few(few) = page
             && few.len() == FEW_MAX
         {
-            let mut slots = Box::new([0; PAGE]);
-            few.iter().for_each(|(low, offset)| slots[usize::from(*low)] = *offset);
-            *page = Page::Full(slots);
+            let at = self.unused.pop().unwrap_or_else(|| {
+                self.arrays.push([0; PAGE]);
+                self.arrays.len() - 1
+            });
+            few.iter().for_each(|(low, offset)| self.arrays[at][usize::from(*low)] = *offset);
+            *page = Page::Full(at);
         }
         let old = match page {
             Page::Few(few) => match few.binary_search_by_key(&low, |(low, _)| *low) {
@@ -90,23 +100,10 @@ impl OidMap {
                     0
                 }
             },
-            Page::Full(slots) => std::mem::replace(&mut slots[usize::from(low)], offset),
+            Page::Full(at) => std::mem::replace(&mut self.arrays[*at][usize::from(low)], offset),
         };
         self.len += u64::from(old == 0);
         Some(old).filter(|old| *old != 0)
-    }
-
-    /// The page with this number, which is added if necessary.
-    fn page_for(&mut self, number: u64) -> &mut Page {
-        let near = self.near.len() as u64;
-        if number >= near {
-            if number >= NEAR_PAGES + self.len / OBJECTS_PER_NEAR_PAGE {
-                return self.far.entry(number).or_insert(Page::EMPTY);
-            }
-            let moved = (near..=number).map(|number| self.far.remove(&number));
-            self.near.extend(moved.map(|page| page.unwrap_or(Page::EMPTY)));
-        }
-        &mut self.near[number as usize]
     }
 
     /// All pages with their numbers, ascending.
@@ -125,13 +122,15 @@ impl OidMap {
                 let found = few.binary_search_by_key(&low, |(low, _)| *low).ok()?;
                 few.remove(found).1
             }
-            Page::Full(slots) => std::mem::take(&mut slots[usize::from(low)]),
+            Page::Full(at) => std::mem::take(&mut self.arrays[*at][usize::from(low)]),
         };
-        if let Page::Full(slots) = page
-            && slots.iter().filter(|offset| **offset != 0).nth(FEW_MAX / 2).is_none()
+        if let Page::Full(at) = *page
+            && self.arrays[at].iter().filter(|offset| **offset != 0).nth(FEW_MAX / 2).is_none()
         {
-            let used = (0..=u8::MAX).zip(**slots).filter(|(_, offset)| *offset != 0);
-            *page = Page::Few(used.collect());
+            let slots = std::mem::replace(&mut self.arrays[at], [0; PAGE]);
+            *page =
+                Page::Few((0..=u8::MAX).zip(slots).filter(|(_, offset)| *offset != 0).collect());
+            self.unused.push(at);
         }
         if matches!(page, Page::Few(few) if few.is_empty()) {
             *page = Page::EMPTY;
@@ -146,7 +145,7 @@ impl OidMap {
         self.pages().flat_map(|(high, page)| {
             let (few, full) = match page {
                 Page::Few(few) => (few.as_slice(), [].as_slice()),
-                Page::Full(slots) => ([].as_slice(), slots.as_slice()),
+                Page::Full(at) => ([].as_slice(), self.arrays[*at].as_slice()),
             };
             let full = full.iter().enumerate().map(|(low, offset)| (low as u64, *offset));
             let few = few.iter().map(|(low, offset)| (u64::from(*low), *offset));
@@ -183,11 +182,30 @@ impl OidMap {
         self.pages().rev().find_map(|(high, page)| {
             let low = match page {
                 Page::Few(few) => few.last().map(|(low, _)| u64::from(*low)),
-                Page::Full(slots) => slots.iter().rposition(|at| *at != 0).map(|low| low as u64),
+                Page::Full(at) => {
+                    self.arrays[*at].iter().rposition(|offset| *offset != 0).map(|low| low as u64)
+                }
             };
             Some(Oid(high << 8 | low?))
         })
     }
+}
+
+/// The page with this number in a map of `len` objects. It is added if necessary.
+fn page_for<'a>(
+    near: &'a mut Vec<Page>,
+    far: &'a mut BTreeMap<u64, Page>,
+    len: u64,
+    number: u64,
+) -> &'a mut Page {
+    let first_far = near.len() as u64;
+    if number >= first_far {
+        if number >= NEAR_PAGES + len / OBJECTS_PER_NEAR_PAGE {
+            return far.entry(number).or_insert(Page::EMPTY);
+        }
+        near.extend((first_far..=number).map(|number| far.remove(&number).unwrap_or(Page::EMPTY)));
+    }
+    &mut near[number as usize]
 }
 
 #[cfg(test)]
@@ -210,6 +228,10 @@ mod tests {
         }
         assert!(map.iter().eq(kept.map(|oid| (Oid(oid), oid + 1))));
         assert!(map.far.len() == 1 && map.pages().all(|(_, it)| matches!(it, Page::Few(_))));
+        // Other oids get the same arrays, and find nothing of the removed ones in them.
+        let (arrays, others) = (map.arrays.len(), (4096..6144).step_by(2));
+        others.clone().for_each(|oid| assert_eq!(map.insert(Oid(oid), 5), None));
+        assert_eq!((map.arrays.len(), map.iter().count()), (arrays, others.count() + kept.len()));
     }
 
     #[test]
