@@ -23,6 +23,8 @@ pub const REMOVED: &str = "this node was removed from the cluster, or has an id 
 pub enum Ignored {
     NoMember,
     OtherDisk,
+    /// It belongs to the cluster that a rescue has begun from this one.
+    InSuccessor,
 }
 
 impl Context {
@@ -56,7 +58,7 @@ impl Context {
                 self.on_successor(from, beat);
             }
             self.peers.on_other_disk(from, from_disk, message, self.now);
-            return Err(Ignored::OtherDisk);
+            return Err(if has_left { Ignored::InSuccessor } else { Ignored::OtherDisk });
         }
         match message.kind {
             Some(MessageKind::Pulse(_)) => self.peers.health.on_pulse(from, self.now),

@@ -354,7 +354,7 @@ impl Core {
         match self.cx.admit(from, from_disk, message) {
             Ok(message) => self.route(from, message),
             Err(Ignored::OtherDisk) => self.beats.complain_about_disk(from, &self.cx),
-            Err(Ignored::NoMember) => {}
+            Err(Ignored::NoMember | Ignored::InSuccessor) => {}
         }
     }
 

@@ -44,14 +44,15 @@ impl Context {
 
     /// A member runs on another disk than this node knows. Either that disk is new, or the member belongs to the cluster that an
     /// administrator has made from its data because this one was lost. Then this node must not bring the old cluster back. If the
-    /// old cluster still works, somebody was mistaken, and it goes on.
+    /// old cluster still works, somebody was mistaken, and it goes on until it needs a new Raft leader.
     pub fn on_successor(&mut self, from: NodeId, beat: &Beat) {
         // Without a leader, it can let nobody in.
         if !self.is_of_successor(beat) || beat.raft_leader == 0 {
             return;
         }
-        // A learner never campaigns, so it remembers a leader that is long gone.
-        let is_there = |leader: NodeId| leader == self.setup.id || self.is_heard(leader);
+        // A learner never campaigns, so it remembers a leader that is long gone or has stepped down.
+        let leads = |id: NodeId| self.peers.health.beat(id).is_none_or(|it| it.raft_leader == id.0);
+        let is_there = |id: NodeId| id == self.setup.id || self.is_heard(id) && leads(id);
         // Raft alone does not make it work: the nodes that have lost their data may still have their votes.
         if self.raft.driver.leader().is_some_and(is_there) && self.can_elect_without(from) {
             let what = "it belongs to a cluster that `packmaster ctl rescue` has begun from this one's data. Clients must use only one of \

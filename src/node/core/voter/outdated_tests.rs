@@ -61,14 +61,27 @@ fn a_disk_that_is_marked_as_outdated_already_follows_a_successor_too() {
     assert!(hears_second(&mut core, &[[7; 16]]));
 }
 
-/// Somebody has rescued one node although the others still work.
-#[test]
-fn a_cluster_that_works_is_not_given_up() {
+/// Like [`node`], with node 3 as its Raft leader.
+fn follower() -> Core {
     let mut core = node();
     let heartbeat =
         RaftMessage { msg_type: HEARTBEAT, from: 3, to: 1, term: 1, ..Default::default() };
     let out = says(&mut core, at(0), 3, Kind::Raft(heartbeat));
     carry_out(&mut core, at(0), out);
+    core
+}
+
+#[test]
+fn a_leader_that_has_stepped_down_does_not_keep_its_cluster_alive() {
+    let mut core = follower();
+    core.cx.peers.health.on_beat(NodeId(3), Beat::default(), at(0));
+    assert!(hears_second(&mut core, &[[7; 16]]));
+}
+
+/// Somebody has rescued one node although the others still work.
+#[test]
+fn a_cluster_that_works_is_not_given_up() {
+    let mut core = follower();
     assert!(!hears_second(&mut core, &[[7; 16]]) && core.cx.voter.quarantined.is_none());
     let (node, _, told) = core.cx.peers.disbelieved.iter().next().expect("it is reported");
     assert!(node.0 == 2 && told.text.contains("ctl rescue"), "{}", told.text);
