@@ -34,5 +34,7 @@ for library in libraries():
     for text in texts(library):
         users[text].append(f'{library["name"]} {library["version"]} ({library["license"]})')
 print('packmaster is linked with the libraries below. Each text follows the list of those that it belongs to.')
+print(f'It also contains the standard library of {cargo("-V").strip().replace("cargo", "Rust")}, by The Rust Project Developers '
+      '(MIT OR Apache-2.0).')
 for text, names in users.items():
     print('', '=' * 80, *names, '-' * 80, text, sep='\n')
