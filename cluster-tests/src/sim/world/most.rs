@@ -122,7 +122,9 @@ impl World {
         let mut end = end(medium.lock().durable_file("current.durus")?.durable())?;
         let noted = synced::noted(&*medium.mount(), Generation(end.generation)).unwrap_or(0);
         let blocks = self.blocks_in_table(node).unwrap_or(0) as usize;
-        if blocks * BLOCK < end.base_end || noted < end.base_end as u64 {
+        // The table may be damaged itself.
+        let covered = blocks.checked_mul(BLOCK).unwrap_or(0);
+        if covered < end.base_end || noted < end.base_end as u64 {
             end.repairable = 0..0;
         }
         Some(end)
