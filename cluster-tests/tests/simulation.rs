@@ -72,8 +72,8 @@ const REMEMBERED: [(u64, &str); 16] = [
         "the simulator gave a node that had lost identity, promise and Raft log its old identity again",
     ),
     (501_298, "a request with a forged sender was taken for that of the administrator"),
-    (706226, "the checker left a node no time to rebase"),
-    (707972, "a large commit was queued on a slow line a dozen times"),
+    (706_226, "the checker left a node no time to rebase"),
+    (707_972, "a large commit was queued on a slow line a dozen times"),
 ];
 
 /// In the normal test. Before a change of the protocol is taken, `every_fault_and_rare_branch_occurs` runs more of them.

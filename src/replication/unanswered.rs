@@ -17,7 +17,7 @@ struct Open {
     sent: Option<(Epoch, Now)>,
     /// How often it was sent in full.
     copies: u32,
-    /// Since the last copy, the master was asked whether it has that.
+    /// The master was asked whether the last copy has arrived.
     is_questioned: bool,
 }
 

@@ -48,8 +48,8 @@ impl Context {
                 false => self.peers.in_successor.remove(&from),
             };
         }
-        // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored. So they are if it
-        // has given them up for a successor. A node without a Raft log knows no disks, and listens to the successor.
+        // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored. The same
+        // holds for one that has joined a successor. Without a Raft log, this node knows no disks, and listens to the successor.
         let has_left = self.peers.in_successor.contains(&from);
         if known_disk.is_some_and(|known| known != from_disk || has_left)
             && !mutants::broken(Mutant::WipedBelieved)

@@ -42,7 +42,7 @@ impl Context {
         self.start_again(&format!("{why}: it begins with an empty Raft log"));
     }
 
-    /// A member runs on another disk than this node knows. Either that disk is new, or the member belongs to the cluster that an
+    /// A member's heartbeat is ignored (`admit`). Either its disk is new, or the member belongs to the cluster that an
     /// administrator has made from its data because this one was lost. Then this node must not bring the old cluster back. If the
     /// old cluster still works, somebody was mistaken, and it goes on until it needs a new Raft leader.
     pub fn on_successor(&mut self, from: NodeId, beat: &Beat) {
