@@ -207,6 +207,9 @@ pub struct Loser {
     pub why: String,
 }
 
+/// The `state` of a member that waits for `ctl member replace`.
+pub const NEW_DISK: &str = "has a new disk, which waits to be let in";
+
 /// One member: what it last reported about itself, and how it looks to the answering node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {

@@ -4,8 +4,8 @@ use super::advice::{self, Advice};
 use super::lag::{lag, position, tip};
 use super::model::{
     Addresses, Disbelieved, DiskStatus, FilesStatus, Formats, GenerationStatus, LastRebase,
-    NodeStatus, PackNode, PackStatus, Phase, PromoteStatus, RebaseMethodStatus, RebaseNow,
-    RebaseStatus, RotStatus, ScrubStatus, Status, Unrepaired, Verified,
+    NEW_DISK, NodeStatus, PackNode, PackStatus, Phase, PromoteStatus, RebaseMethodStatus,
+    RebaseNow, RebaseStatus, RotStatus, ScrubStatus, Status, Unrepaired, Verified,
 };
 use super::safety::{self, fit};
 use super::view::{ClusterView, LastBeat};
@@ -316,7 +316,7 @@ fn state(view: &ClusterView, id: NodeId) -> String {
         return format!("stopped: {stopped}");
     }
     if view.other_disks.contains_key(&id) {
-        return "has a new disk, which waits to be let in".to_owned();
+        return NEW_DISK.to_owned();
     }
     if view.refused.contains(&id) && id != view.own {
         return "down: its port refuses connections".to_owned();

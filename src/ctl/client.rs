@@ -187,6 +187,12 @@ impl Client {
         Ok(best)
     }
 
+    /// The status as each node sees it that answers soon.
+    pub fn statuses(&self) -> Vec<Status> {
+        let told = self.ask_all(&Verb::Status(admin::Status {}));
+        told.into_iter().filter_map(|status| understood(status).ok()).collect()
+    }
+
     /// The answers of all nodes that answer soon.
     fn ask_all(&self, verb: &Verb) -> Vec<serde_json::Value> {
         let (answers, answered) = mpsc::channel();

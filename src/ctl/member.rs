@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use super::client::Client;
 use super::{Answer, Failure, POLL, done, peer_address, unknown};
-use crate::admin::model::{NodeStatus, Status};
+use crate::admin::model::{NEW_DISK, NodeStatus, Status};
 use crate::admin::render;
 use crate::config::DurusAddress;
-use crate::proto::admin;
 use crate::proto::admin::admin_request::Verb as Request;
+use crate::proto::admin::{self, AdminReply};
 use crate::proto::control::MemberChange;
 
 /// Shortest time between two lines of progress.
@@ -43,6 +43,7 @@ Examples: packmaster ctl member remove n2 --dry-run
     /// Let the new disk of a member take the place of its old one, which is gone for good
     #[command(after_help = "\
 Start the node with an empty data directory first. It then waits for this command, and fetches all data from the others.
+If the new disk cannot be let in yet, for example during an election, the command keeps trying until --timeout.
 The old disk cannot come back by itself: if it does, the same command lets it in again.
 Examples: packmaster ctl member replace n2 --dry-run
           packmaster ctl member replace n2 --peer 10.0.0.9:3972 --wait")]
@@ -179,15 +180,15 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
             let (peer, role) =
                 (peer.clone().unwrap_or_default(), role.map_or("", Role::name).into());
             let add = admin::AddMember { node, peer, dry_run, role, reason };
-            change(client, common, Request::AddMember(add), "is a member and in step", has_settled)
+            let reply = client.change(Request::AddMember(add))?;
+            follow(client, common, reply, "is a member and in step", has_settled)
         }
         Verb::Set(args) => set(client, args),
         Verb::Remove(Remove { common, force }) => {
             let (node, dry_run, reason) = common.fields();
             let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
-            change(client, common, Request::RemoveMember(remove), "is no member any more", |row| {
-                row.is_none()
-            })
+            let reply = client.change(Request::RemoveMember(remove))?;
+            follow(client, common, reply, "is no member any more", |row| row.is_none())
         }
         Verb::Replace(args) => replace(client, args),
     }
@@ -208,15 +209,33 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
             return Ok(done(moved));
         }
         eprintln!("{} has the address {peer}; waiting for its new disk", common.node);
-        let tried = Request::ReplaceDisk(admin::ReplaceDisk { dry_run: true, ..replace.clone() });
-        let began = Instant::now();
-        while client.change(tried.clone()).is_err() && began.elapsed() < client.timeout() {
-            std::thread::sleep(POLL);
-        }
     }
-    change(client, common, Request::ReplaceDisk(replace), "is in step on its new disk", |row| {
-        row.is_some_and(has_its_role)
-    })
+    let reply = let_in(client, replace, peer.is_some() || common.wait)?;
+    follow(client, common, reply, "is in step on its new disk", |row| row.is_some_and(has_its_role))
+}
+
+/// Asks for a new disk to be let in. While one waits, or `is_expected`, the request is repeated until the timeout, since most
+/// refusals pass by themselves: no voter is in step during an election, and the nodes do not all see a disk at the same moment.
+fn let_in(
+    client: &Client,
+    replace: admin::ReplaceDisk,
+    is_expected: bool,
+) -> Result<AdminReply, Failure> {
+    let waits = |row: &NodeStatus| row.state == NEW_DISK || (is_expected && !row.in_step);
+    let is_waiting =
+        || client.statuses().iter().any(|it| it.node(&replace.node).is_some_and(waits));
+    let (began, mut shown) = (Instant::now(), false);
+    loop {
+        let why = match client.change(Request::ReplaceDisk(replace.clone())) {
+            Err(Failure::Refused(why)) if began.elapsed() < client.timeout() && is_waiting() => why,
+            answer => return answer,
+        };
+        if !shown && began.elapsed() >= SHOW_EVERY {
+            eprintln!("not yet, trying again for up to {} s: {why}", client.timeout().as_secs());
+            shown = true;
+        }
+        std::thread::sleep(POLL);
+    }
 }
 
 /// Whether the node has taken all steps to its role, and is in step.
@@ -240,7 +259,8 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     let set = admin::SetMember { node, dry_run, force: *force, reason, change: Some(new) };
     let node = asked.name.as_ref().unwrap_or(&common.node).clone();
     let common = &Common { node, ..common.clone() };
-    change(client, common, Request::SetMember(set), "is changed, and in step", |row| {
+    let reply = client.change(Request::SetMember(set))?;
+    follow(client, common, reply, "is changed, and in step", |row| {
         row.is_some_and(|row| {
             let has_role =
                 asked.role.is_none_or(|role| (role == Role::Learner) == (row.role == "learner"));
@@ -250,15 +270,15 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     })
 }
 
-/// Requests a change. With `--wait`, follows the node's row in the status until `is_complete`, and answers with `complete`.
-fn change(
+/// Takes the reply to a change. With `--wait`, follows the node's row in the status until `is_complete`, and answers with `complete`.
+fn follow(
     client: &Client,
     Common { node, wait, .. }: &Common,
-    request: Request,
+    reply: AdminReply,
     complete: &str,
     is_complete: impl Fn(Option<&NodeStatus>) -> bool,
 ) -> Result<Answer, Failure> {
-    let answer = client.change(request).map(done)?;
+    let answer = done(reply);
     if !wait {
         return Ok(answer);
     }

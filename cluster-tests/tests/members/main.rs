@@ -5,8 +5,9 @@ mod ways_back;
 mod witness;
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Client, Loaded, record};
@@ -97,6 +98,35 @@ fn a_new_disk_takes_the_place_of_a_lost_one() {
     assert_eq!(root(&cluster, slave), root(&cluster, master));
     let list = cluster.ctl(&["member", "list"]).done().json();
     assert_eq!(list.as_array().map(Vec::len), Some(3), "{list}");
+    cluster.finish();
+}
+
+/// A suspended voter stands for an election, during which no voter is in step either.
+#[test]
+fn the_command_for_a_new_disk_waits_until_the_others_are_in_step() {
+    let mut cluster = Builder::default().nodes(5).start();
+    let master = cluster.master();
+    let (lost, late) = ((master + 1) % 5, (master + 2) % 5);
+    cluster.kill(lost);
+    put_aside(&cluster, lost, "old");
+    cluster.launch(lost);
+    let name = cluster.nodes[lost].name.clone();
+    cluster.advice(master, &format!("ctl member replace {name}"));
+    cluster.stop(late);
+    let is_behind = format!("{} is not in step", cluster.nodes[late].name);
+    cluster.wait_for("a refusal", BACK_WITHIN_S, |cluster| {
+        let tried = cluster.ctl(&["member", "replace", &name, "--dry-run", "--timeout", "1s"]);
+        (tried.code == Some(1) && tried.stderr.contains(&is_behind)).then_some(())
+    });
+
+    let mut line = cluster.shell(&format!("packmaster ctl member replace {name} --timeout 90s"));
+    let mut typed = line.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = BufReader::new(typed.stderr.take().unwrap()).lines();
+    let first = said.next().unwrap().unwrap();
+    assert!(first.starts_with("not yet"), "{first}");
+    cluster.cont(late);
+    assert!(typed.wait().unwrap().success(), "{:?}", said.collect::<Vec<_>>());
+    wait_back(&cluster);
     cluster.finish();
 }
 
