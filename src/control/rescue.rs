@@ -19,6 +19,11 @@ use crate::proto::control::{Command, Rescue};
 use crate::replication::wire::{Position, put_position};
 use crate::types::{BootId, Epoch, NodeId, Oid};
 
+/// Whether a cluster with the rescues `theirs` has begun from the one with the rescues `ours`.
+pub fn succeeds(theirs: &[impl AsRef<[u8]>], ours: &[impl AsRef<[u8]>]) -> bool {
+    theirs.len() > ours.len() && theirs.iter().zip(ours).all(|(a, b)| a.as_ref() == b.as_ref())
+}
+
 impl State {
     /// The state after all these entries of a Raft log. It is not known which of the last ones are committed. They count here, since
     /// that can only make epochs and oids greater. `founders` are the first members. None if the log does not say who the

@@ -10,6 +10,7 @@
 //! Without a leader among the others, this node stays silent and keeps everything. What it has may then be needed to restore the
 //! cluster.
 
+use crate::control::succeeds;
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::local_file::tasks::Purpose;
@@ -78,9 +79,7 @@ impl Context {
 
     /// Whether the heartbeat comes from a cluster that has begun with a rescue from this node's one.
     pub fn is_of_successor(&self, beat: &Beat) -> bool {
-        let ours = self.control.rescues();
-        beat.rescues.len() > ours.len()
-            && ours.iter().zip(&beat.rescues).all(|(ours, theirs)| ours[..] == theirs[..])
+        succeeds(&beat.rescues, self.control.rescues())
     }
 
     /// Whether enough other voters may still have their data to elect a master. Only their own word says that they do not.
@@ -96,10 +95,9 @@ impl Context {
 
     /// Whether a cluster has begun from this node's one, and could let this node in.
     pub fn has_successor(&self) -> bool {
-        let ours = self.control.rescues().len();
         let members = self.control.members().filter(|member| self.is_heard(member.id));
         let mut beats = members.filter_map(|member| self.peers.health.beat(member.id));
-        beats.any(|beat| beat.rescues.len() > ours && beat.raft_leader != 0)
+        beats.any(|beat| self.is_of_successor(beat) && beat.raft_leader != 0)
     }
 
     /// The history of this file was given up by a rescue, and the file may be the only one that has its last transactions. The disk
