@@ -453,8 +453,7 @@ impl Node {
                 has_touched: script.byte() & 1 != 0,
                 ahead_seq: script.number(),
                 ahead_epoch: script.number(),
-                again: script.byte() & 1 != 0,
-                ..pb::Commit::default()
+                ..question(script.byte())
             }),
         };
         let id = script.number();
@@ -497,6 +496,11 @@ fn records(script: &mut Script<'_>) -> Vec<(Oid, Bytes)> {
         }
     }
     records
+}
+
+/// The fields that make a commit a question about an earlier one.
+fn question(byte: u8) -> pb::Commit {
+    pb::Commit { again: byte & 1 != 0, copy: u32::from(byte >> 1), ..pb::Commit::default() }
 }
 
 #[cfg(test)]
