@@ -240,6 +240,8 @@ mutants! {
     GoneStillReported: "a new process is asked again for its report", "packmaster: no master after two stops";
     CarriedSentAgain: "a commit that an earlier master left in the history is found there, and not sent again",
         "packmaster: 48 MiB sent 13 times";
+    SentInEachEpoch: "a new master is asked about a large commit before it is sent again", "packmaster: soak, seed 707972";
+    SentForEachAnswer: "a large commit is sent again only if its last copy is missing", "packmaster: soak, seed 707972";
     // Failed syncs.
     FailedSyncIgnored: "after a failed sync the node stops and reads its file again", "PostgreSQL 2018";
     BelievedFromCache: "after a failed sync, data is written again before it counts as durable", "PostgreSQL 2018";

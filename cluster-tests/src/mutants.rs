@@ -166,7 +166,7 @@ impl Hunt {
                 favour: vec![(weight::SLOW_DISK, 40), (weight::CUT, 20), (weight::PROMOTE, 20)],
                 ..usual
             },
-            M::CarriedSentAgain => Options {
+            M::CarriedSentAgain | M::SentInEachEpoch => Options {
                 clients: 8,
                 every_us: Some(150_000),
                 favour: vec![(weight::CUT, 40), (weight::CRASH, 20), (weight::PROMOTE, 40)],
@@ -195,8 +195,6 @@ impl Hunt {
             M::AmnesiacTakesPart
             | M::LostAcknowledged
             | M::WipedBelieved
-            | M::SuspectTakes
-            | M::SuspectConfirms
             | M::AccusedTakesPart
             | M::AmnesiaForgotten => Options {
                 every_us: Some(150_000),
@@ -233,6 +231,7 @@ impl Hunt {
             M::OldRoundConfirms
             | M::ConfirmOfNewerEpoch
             | M::ReadJoinsRound
+            | M::SentForEachAnswer
             | M::ToldWhenInFlight => Options {
                 clients: 8,
                 every_us: Some(150_000),
@@ -363,6 +362,7 @@ impl Hunt {
             M::AppendWhileCutting => Some(&APPEND_AT_CUT),
             M::HeldGoOnEarly | M::HeldStillAsks => Some(&SHOWN_ALONE),
             M::CutRecordKept => Some(&script::LOADED_ALONE),
+            M::SuspectTakes | M::SuspectConfirms => Some(&script::OUTDATED),
             M::LocalToldElsewhere => Some(&LOST_ELSEWHERE),
             _ => None,
         };

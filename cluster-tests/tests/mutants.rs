@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use cluster_tests::mutants::{Hunt, Limit, hunt_all, hunt_one, is_elusive, table};
 use cluster_tests::sim::world::script::{
-    APPEND_AT_CUT, CUT_ID, LATE_ACK, LATE_CUT, LATE_SEAL, LOST_ELSEWHERE, SHOWN_ALONE, STOPPED,
+    APPEND_AT_CUT, CUT_ID, LATE_ACK, LATE_CUT, LATE_SEAL, LOST_ELSEWHERE, OUTDATED, SHOWN_ALONE,
+    STOPPED,
 };
 use packmaster::mutants::Mutant;
 
@@ -88,6 +89,8 @@ fn each_script_shows_its_mutant() {
         (Mutant::LateMismatchTaken, &LATE_CUT, "CommittedNeverTruncated"),
         (Mutant::AppendWhileCutting, &APPEND_AT_CUT, "AckedIsDurable"),
         (Mutant::GoneStillReported, &STOPPED, "Liveness"),
+        (Mutant::SuspectTakes, &OUTDATED, "AmnesiacSilent"),
+        (Mutant::SuspectConfirms, &OUTDATED, "AmnesiacSilent"),
         (Mutant::HeldStillAsks, &SHOWN_ALONE, "FreshRead"),
         (Mutant::HeldGoOnEarly, &SHOWN_ALONE, "FreshRead"),
     ];

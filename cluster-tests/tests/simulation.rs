@@ -657,6 +657,11 @@ fn an_acknowledgement_of_an_earlier_epoch_does_not_count() {
 }
 
 #[test]
+fn a_quarantined_node_does_not_answer_its_master() {
+    holds_and_is_reached(&script::OUTDATED);
+}
+
+#[test]
 fn a_master_that_stops_at_its_report_is_asked_again() {
     // A master that knows of no possible successor ends before it is asked.
     holds_and_is_reached_by(&script::STOPPED, 15);

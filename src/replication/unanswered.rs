@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::ASK_AGAIN_MS;
 use crate::durus::{Answer, Ask, BLOCK_SESSION, SessionAction, Sessions};
+use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, Now};
 
 #[derive(Serialize, Deserialize)]
@@ -28,7 +29,9 @@ impl Open {
     /// that after the last copy. So if it does not have the commit by then, it will not get it. A new epoch is no exception: its master
     /// is often the same node, and a copy for each epoch would queue on the line to it.
     fn send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> Ask {
-        let is_repeated = self.sent.replace((epoch, now)).is_some();
+        let before = self.sent.replace((epoch, now));
+        let is_repeated =
+            before.is_some_and(|(to, _)| to == epoch || !mutants::broken(Mutant::SentInEachEpoch));
         match &self.ask {
             Ask::Commit(commit) if is_repeated && commit.bytes() > again_bytes_max => {
                 self.is_questioned = true;
@@ -44,7 +47,8 @@ impl Open {
     /// Whether `SendRecords` is about the last copy. Many questions may have waited behind an earlier one, and each gets that answer.
     /// A master of version 0.1.0 does not say which copy it means.
     fn is_last(&self, copy: u32) -> bool {
-        self.is_questioned && [self.copies, 0].contains(&copy)
+        (self.is_questioned && [self.copies, 0].contains(&copy))
+            || mutants::broken(Mutant::SentForEachAnswer)
     }
 }
 

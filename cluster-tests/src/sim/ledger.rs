@@ -26,6 +26,7 @@
 //! | RefusedStays | every answer to a commit | `fresh` |
 //! | FreshRead | every answer to a sync | `fresh` |
 //! | SentOnce | every commit that is sent to another master | `fresh` |
+//! | SentWhenMissing | every large commit that is sent | `resent` |
 //! | ProvedFirst | every message | `started` |
 //! | WipedUnheard | every heartbeat | `started` |
 //! | WholePosition | every report | `messages::on_report` |
@@ -44,6 +45,7 @@ mod fresh;
 mod in_step;
 mod messages;
 mod raft;
+mod resent;
 mod started;
 mod voters;
 
@@ -62,6 +64,8 @@ pub struct Says {
     pub leads: bool,
     /// Whether elections count its reports: it has lost nothing, or has recovered everything.
     pub counts: bool,
+    /// It knows that its file lacks something, and fetches that.
+    pub recovers: bool,
     pub boot: u64,
 }
 
@@ -115,6 +119,7 @@ pub struct Ledger {
     members_change: bool,
     started: Vec<started::Started>,
     fresh: fresh::Fresh,
+    resent: resent::Resent,
     /// The base hashes of the files in which nodes have reported positions for elections, by epoch and node.
     reported: BTreeMap<(u64, u64), BTreeSet<Vec<u8>>>,
     /// The processes that have reported for elections, by epoch and node.

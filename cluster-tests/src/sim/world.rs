@@ -483,6 +483,11 @@ impl World {
         self.hosts.get(node).is_none_or(|host| host.out.is_none())
     }
 
+    /// Larger commits are not repeated without asking whether they have arrived.
+    fn sent_again_bytes_max(&self) -> u64 {
+        if self.short_pieces { 0 } else { 2 << 10 }
+    }
+
     fn process(&mut self, node: usize) -> &mut Process {
         self.hosts[node].process.as_mut().expect("the node has a process")
     }

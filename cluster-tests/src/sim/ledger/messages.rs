@@ -98,13 +98,22 @@ impl Ledger {
         self.reported.entry(reporter).or_default().insert(position.base_hash.to_vec());
     }
 
-    /// Checks that no message, true or forged, makes a node believe that its sound disk was reset.
+    /// Checks that no message, true or forged, makes a node believe that its sound disk was reset. Nor may a node mistake
+    /// the damage that it is repairing for that.
     fn is_not_accused(&self, from: usize, beat: &Beat) {
         let view = &self.disks[from];
         let Some(it) = &beat.quarantined else { return };
         assert!(
             it.cause() != QuarantineCause::Forgotten || view.hurt || view.fate != Fate::Sound,
             "violated SoundNotAccused: the disk of node {} is sound, but the node says: {}",
+            from + 1,
+            it.why
+        );
+        assert!(
+            it.cause() != QuarantineCause::Forgotten
+                || !view.says.recovers
+                || view.fate != Fate::Damaged,
+            "violated SoundNotAccused: node {} is repairing its file and its disk was not reset, but the node says: {}",
             from + 1,
             it.why
         );
@@ -133,6 +142,9 @@ impl Ledger {
             is_master: beat.open,
             leads: beat.raft_leader == from as u64 + 1,
             counts: beat.quarantined.is_none(),
+            recovers: beat.quarantined.as_ref().is_some_and(|it| {
+                matches!(it.cause(), QuarantineCause::Recovering | QuarantineCause::AwaitsEpoch)
+            }),
             boot: beat.boot,
         };
         if beat.quarantined.is_none() {

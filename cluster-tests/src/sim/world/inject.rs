@@ -7,7 +7,7 @@ use packmaster::proto::admin::{
 };
 
 use super::{Event, Host, Late, World};
-use crate::sim::disk::{Gone, Part, Room};
+use crate::sim::disk::{Gone, Image, Part, Room};
 use crate::sim::faults::Fault;
 use crate::sim::ledger::Fate;
 
@@ -366,19 +366,24 @@ impl World {
             self.dies(node, true, WATCHED_US / 2);
         }
         match (fault, image) {
-            (Fault::Rollback { .. }, Some(image)) => {
-                self.ledger.disk_damaged(node, Fate::RolledBack);
-                self.hosts[node].medium.lock().restore(&image);
-                self.ledger.votes_lost(node);
-            }
+            (Fault::Rollback { .. }, Some(image)) => self.roll_back(node, &image),
             _ => {
                 self.wipe(node);
                 self.replace_disk(node);
+                self.hosts[node].damaged = true;
+                self.look(node);
             }
         }
+        true
+    }
+
+    /// Resets the disk of a stopped node to an older image.
+    pub(super) fn roll_back(&mut self, node: usize, image: &Image) {
+        self.ledger.disk_damaged(node, Fate::RolledBack);
+        self.hosts[node].medium.lock().restore(image);
+        self.ledger.votes_lost(node);
         self.hosts[node].damaged = true;
         self.look(node);
-        true
     }
 
     /// Gives a stopped node an empty disk.

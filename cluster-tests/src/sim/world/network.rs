@@ -34,6 +34,7 @@ impl World {
             let promises = beat.views.iter().map(|view| (view.node, view.promised));
             self.hosts[from].remembers = promises.collect();
         }
+        self.ledger.is_sent_when_missing(from, &message, self.sent_again_bytes_max());
         if !self.all_ever {
             self.ledger.is_sent_once(from, &message);
         }

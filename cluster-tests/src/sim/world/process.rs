@@ -99,7 +99,7 @@ impl World {
             block_bytes: self.block_bytes,
             fetch_bytes: if self.short_pieces { 400 } else { 1 << 20 },
             // In proportion to the rates of the lines.
-            sent_again_bytes_max: if self.short_pieces { 0 } else { 2 << 10 },
+            sent_again_bytes_max: self.sent_again_bytes_max(),
             follow_bytes: self.block_bytes,
             record_cache_bytes: self.record_cache_bytes,
             invalidations_at_once: INVALIDATIONS_AT_ONCE / SCALE as usize,

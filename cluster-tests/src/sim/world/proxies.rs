@@ -156,7 +156,7 @@ impl World {
             },
             cache_bytes_max: [0, 4 << 10, 1 << 20, 1 << 20][self.rng.index(4)],
             block_oids: self.rng.between(10, 100) as u32,
-            sent_again_bytes_max: if self.short_pieces { 0 } else { 2 << 10 },
+            sent_again_bytes_max: self.sent_again_bytes_max(),
             drain_ms: self.rng.below(300),
             log: self.trace.logger(),
         }

@@ -9,6 +9,7 @@
 mod five;
 mod forks;
 mod held;
+mod outdated;
 mod stopped;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,6 +29,7 @@ use tempfile::NamedTempFile;
 pub use five::LATE_ACK;
 pub use forks::{APPEND_AT_CUT, Act, CUT_ID, LATE_CUT, LOADED_ALONE, SHOWN_ALONE};
 pub use held::{Held, LATE_SEAL, LOST_ELSEWHERE};
+pub use outdated::OUTDATED;
 pub use stopped::STOPPED;
 
 use super::{Event, World};
@@ -265,10 +267,7 @@ impl World {
             Step::Rest => self.rest(),
             Step::CutOff(who) => {
                 let node = self.goes_away(who);
-                for other in 0..self.hosts.len() {
-                    self.cut((node, other), FOR_NOW_US);
-                    self.cut((other, node), FOR_NOW_US);
-                }
+                (0..self.hosts.len()).for_each(|other| self.cut_between(node, other));
             }
             Step::Down(who) => {
                 let node = self.goes_away(who);
@@ -377,6 +376,12 @@ impl World {
             Who::Master => master,
             Who::Slave => usize::from(master == 0),
         }
+    }
+
+    /// Cuts both directions, until the script ends that.
+    fn cut_between(&mut self, node: usize, other: usize) {
+        self.cut((node, other), FOR_NOW_US);
+        self.cut((other, node), FOR_NOW_US);
     }
 
     fn goes_away(&mut self, who: Who) -> usize {

@@ -64,6 +64,8 @@ pub enum Act {
     OneNever,
     /// See `stopped`.
     StopMaster,
+    /// See `outdated`.
+    ResetRaftLog,
 }
 
 /// With all rules kept, the node that has cut off the commit stores it a second time.
@@ -263,6 +265,7 @@ impl World {
             Act::Pass(ms) => self.wait_for(ms * 1000, |_| false),
             Act::Five | Act::OneNever => {}
             Act::StopMaster => self.stop_the_only_master(),
+            Act::ResetRaftLog => self.reset_raft_log(),
             Act::LateAck => self.ack_comes_late(),
         }
     }

@@ -5,7 +5,7 @@
 //! process again.
 
 use super::forks::Act;
-use super::{FOR_NOW_US, Held, Script, Step};
+use super::{Held, Script, Step};
 use crate::sim::world::{Event, World};
 
 /// This node may never be master.
@@ -66,8 +66,7 @@ impl World {
         let other = 1 - master;
         self.script().away = Some(other);
         for node in (0..self.hosts.len()).filter(|node| *node != other) {
-            self.cut((node, other), FOR_NOW_US);
-            self.cut((other, node), FOR_NOW_US);
+            self.cut_between(node, other);
         }
         let (life, fences) = (self.hosts[master].life, self.fences.len());
         self.stop(master, DOWN_US);
