@@ -190,6 +190,7 @@ fn elections_do_not_waste_oids() {
         // The idle client knows the objects that this pack removes, so their oids cannot be used again yet.
         if round == 12 {
             cluster.ctl(&["pack", "--wait"]).done();
+            cluster.wait_healthy();
         }
         let target = (cluster.master() + 1) % 3;
         cluster.ctl(&["promote", &cluster.nodes[target].name]).done();

@@ -180,14 +180,14 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
             let (peer, role) =
                 (peer.clone().unwrap_or_default(), role.map_or("", Role::name).into());
             let add = admin::AddMember { node, peer, dry_run, role, reason };
-            let reply = client.change(Request::AddMember(add))?;
+            let reply = request(client, Request::AddMember(add), |_| false)?;
             follow(client, common, reply, "is a member and in step", has_settled)
         }
         Verb::Set(args) => set(client, args),
         Verb::Remove(Remove { common, force }) => {
             let (node, dry_run, reason) = common.fields();
             let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
-            let reply = client.change(Request::RemoveMember(remove))?;
+            let reply = request(client, Request::RemoveMember(remove), |_| false)?;
             follow(client, common, reply, "is no member any more", |row| row.is_none())
         }
         Verb::Replace(args) => replace(client, args),
@@ -201,7 +201,7 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
         let (node, dry_run, reason) = common.fields();
         let change = Some(MemberChange { peer: Some(peer.clone()), ..MemberChange::default() });
         let set = admin::SetMember { node, dry_run, force: false, reason, change };
-        let mut moved = client.change(Request::SetMember(set))?;
+        let mut moved = request(client, Request::SetMember(set), |_| false)?;
         if dry_run {
             moved
                 .message
@@ -210,27 +210,38 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
         }
         eprintln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
-    let reply = let_in(client, replace, peer.is_some() || common.wait)?;
+    // The nodes do not all see a new disk at the same moment, and its node may still be starting.
+    let is_expected = peer.is_some() || common.wait;
+    let reply = request(client, Request::ReplaceDisk(replace), |row| {
+        row.name == common.node && (row.state == NEW_DISK || (is_expected && !row.answering))
+    })?;
     follow(client, common, reply, "is in step on its new disk", |row| row.is_some_and(has_its_role))
 }
 
-/// Asks for a new disk to be let in. While one waits, or `is_expected`, the request is repeated until the timeout, since most
-/// refusals pass by themselves: no voter is in step during an election, and the nodes do not all see a disk at the same moment.
-fn let_in(
+/// Requests a change of the members, and repeats it if it is refused while the cluster is changing, or `is_awaited` holds for a member.
+///
+/// Such refusals often pass by themselves: no voter is in step during an election, and the automatic steps of an earlier change
+/// count as changes too. A refusal is final after the timeout, or if no node saw a reason to wait before and after the request.
+fn request(
     client: &Client,
-    replace: admin::ReplaceDisk,
-    is_expected: bool,
+    change: Request,
+    is_awaited: impl Fn(&NodeStatus) -> bool,
 ) -> Result<AdminReply, Failure> {
-    let waits = |row: &NodeStatus| row.state == NEW_DISK || (is_expected && !row.in_step);
-    let is_waiting =
-        || client.statuses().iter().any(|it| it.node(&replace.node).is_some_and(waits));
-    let (began, mut shown) = (Instant::now(), false);
+    let is_changing = |row: &NodeStatus| {
+        is_awaited(row) || (row.answering && row.role != "learner" && !has_its_role(row))
+    };
+    let (began, mut was_calm, mut shown) = (Instant::now(), false, false);
     loop {
-        let why = match client.change(Request::ReplaceDisk(replace.clone())) {
-            Err(Failure::Refused(why)) if began.elapsed() < client.timeout() && is_waiting() => why,
+        let why = match client.change(change.clone()) {
+            Err(Failure::Refused(why)) if began.elapsed() < client.timeout() => why,
             answer => return answer,
         };
-        if !shown && began.elapsed() >= SHOW_EVERY {
+        let is_calm = !client.statuses().iter().flat_map(|it| &it.nodes).any(is_changing);
+        if is_calm && was_calm {
+            return Err(Failure::Refused(why));
+        }
+        was_calm = is_calm;
+        if !is_calm && !shown && began.elapsed() >= SHOW_EVERY {
             eprintln!("not yet, trying again for up to {} s: {why}", client.timeout().as_secs());
             shown = true;
         }
@@ -259,7 +270,7 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     let set = admin::SetMember { node, dry_run, force: *force, reason, change: Some(new) };
     let node = asked.name.as_ref().unwrap_or(&common.node).clone();
     let common = &Common { node, ..common.clone() };
-    let reply = client.change(Request::SetMember(set))?;
+    let reply = request(client, Request::SetMember(set), |_| false)?;
     follow(client, common, reply, "is changed, and in step", |row| {
         row.is_some_and(|row| {
             let has_role =

@@ -167,7 +167,7 @@ fn a_replica_follows_a_stock_server_through_kills_and_a_pack() {
 
 #[test]
 fn a_replica_follows_a_cluster_through_a_pack_and_a_promote() {
-    let cluster = Builder::default().start();
+    let cluster = Builder::default().prefer(0).start();
     let dir = TempDir::new().expect("create a directory");
     let (copy, log) = (dir.path().join("copy.durus"), dir.path().join("log"));
     let port = cluster.nodes[0].durus.port();
@@ -177,6 +177,8 @@ fn a_replica_follows_a_cluster_through_a_pack_and_a_promote() {
     let _follower = Follower::start(&args, &log);
     let writers = busy(cluster.nodes[2].durus, &scratch);
     cluster.ctl(&["pack", "--wait"]).done();
+    // A majority suffices for the pack, and only a node in the new generation can be promoted.
+    cluster.wait_healthy();
     cluster.ctl(&["promote", "n2"]).done();
     std::thread::sleep(Duration::from_millis(300));
     writers.finish();
