@@ -77,7 +77,13 @@ struct Table {
 /// Locks the directory for this process until it is dropped.
 #[must_use = "the directory is free again when this is dropped"]
 pub struct DirLock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for DirLock {
+    fn drop(&mut self) {
+        unlock(&self.file);
+    }
 }
 
 impl PosixDisk {
@@ -130,7 +136,7 @@ impl PosixDisk {
         let file = self.new_file().open(&path).map_err(failed("lock", LOCK))?;
         let name = path.display().to_string();
         flock(&file, &name, "another packmaster node runs in this directory")?;
-        Ok(DirLock { _file: file })
+        Ok(DirLock { file })
     }
 
     fn path(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
@@ -431,6 +437,7 @@ impl Drop for OpenFile {
         self.shared.reached(Moment::Closing, Path::new(""));
         let opened = self.opened.get_mut().unwrap_or_else(PoisonError::into_inner);
         if let Some(file) = opened.file.take() {
+            unlock(&file);
             self.shared.close(file);
         }
         let mut table = self.shared.table.lock().unwrap_or_else(PoisonError::into_inner);
@@ -570,6 +577,12 @@ fn flock(file: &File, name: &str, held: &'static str) -> Result<(), DiskError> {
             TryLockError::Error(error) => error,
         })
     })
+}
+
+/// Closing a file is not enough: a child that another thread is starting shares the lock until it runs its program.
+fn unlock(file: &File) {
+    // If this fails, the lock still ends when the file is closed.
+    let _ = file.unlock();
 }
 
 fn failed(verb: &'static str, name: &str) -> impl FnOnce(io::Error) -> DiskError {

@@ -82,6 +82,17 @@ fn only_one_process_can_lock_a_directory() {
     assert!(disk.list().unwrap().is_empty());
 }
 
+/// A child that another thread starts has copies of all descriptors until it runs its program.
+#[test]
+fn a_copy_of_a_descriptor_does_not_keep_its_lock() {
+    let (_dir, disk) = disk();
+    let (lock, file) = (disk.lock().unwrap(), disk.create("x").unwrap());
+    let open = disk.shared.table().open.values().find_map(Weak::upgrade).unwrap();
+    let _copies = [lock.file.try_clone().unwrap(), open.file().try_clone().unwrap()];
+    drop((lock, file, open));
+    assert_eq!((disk.open("x").is_ok(), disk.lock().is_ok()), (true, true));
+}
+
 #[test]
 fn names_in_directories_and_links() {
     let (_dir, disk) = disk();
