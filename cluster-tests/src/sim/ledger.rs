@@ -103,6 +103,8 @@ struct DiskView {
     spoilt: bool,
     /// It has received a forged message in another node's name.
     deceived: bool,
+    /// The cluster has continued without this disk, and knows another one under its id.
+    given_up: bool,
     /// The tips of histories that were cut off, or left for another generation's file.
     left: Vec<Hash>,
     /// Epoch and seq at the end of the file when it was damaged. Reset when the node counts again.

@@ -336,6 +336,8 @@ impl World {
             self.mend();
         }
         self.check_liveness();
+        // The next checks count elections, so no fault may still be at work.
+        self.drop_outdated_beats();
         self.last_large();
         self.last_pack();
         self.check_told();

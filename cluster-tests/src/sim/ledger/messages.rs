@@ -112,6 +112,7 @@ impl Ledger {
         assert!(
             it.cause() != QuarantineCause::Forgotten
                 || !view.says.recovers
+                || view.given_up
                 || view.fate != Fate::Damaged,
             "violated SoundNotAccused: node {} is repairing its file and its disk was not reset, but the node says: {}",
             from + 1,

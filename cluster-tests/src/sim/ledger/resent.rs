@@ -18,8 +18,8 @@ pub(super) struct Sent {
     /// The mark of the questions that were sent since then. Their answers repeat it.
     question: Option<u32>,
     is_missing: bool,
-    /// Each answer that the master did not know the session permits one more. It may be about any earlier message.
-    unread: u32,
+    /// Answers that the master needs the session, or what it has read. Each permits one more copy, whichever message it is about.
+    permits: u32,
 }
 
 impl Ledger {
@@ -28,8 +28,11 @@ impl Ledger {
         let Some(Message::ClientReply(reply)) = &message.kind else { return };
         let Some(sent) = self.resent.get_mut(&(reply.boot, reply.id)) else { return };
         match reply.answer {
-            Some(Answer::SendRecords(_)) => sent.is_missing |= sent.question == Some(reply.copy),
-            Some(Answer::RegisterFirst(_)) => sent.unread += 1,
+            // An answer without a mark, as to a forged question, may be about any copy.
+            Some(Answer::SendRecords(_)) => {
+                sent.is_missing |= sent.question.is_some_and(|it| [it, 0].contains(&reply.copy));
+            }
+            Some(Answer::RegisterFirst(_) | Answer::SendTouched(_)) => sent.permits += 1,
             _ => {}
         }
     }
@@ -55,16 +58,16 @@ impl Ledger {
         if commit.records.iter().map(|it| it.record.len() as u64).sum::<u64>() <= small_bytes_max {
             return;
         }
-        let unread = self
+        let permits = self
             .resent
             .get(&key)
-            .map_or(0, |it| it.unread.saturating_sub(u32::from(!it.is_missing)));
-        let sent = Sent { epoch: request.epoch, question: None, is_missing: false, unread };
+            .map_or(0, |it| it.permits.saturating_sub(u32::from(!it.is_missing)));
+        let sent = Sent { epoch: request.epoch, question: None, is_missing: false, permits };
         let Some(before) = self.resent.insert(key, sent) else { return };
         // A master asks itself without a message.
         let was_master = self.masters.range(before.epoch..).any(|(_, it)| it.1 == request.boot);
         assert!(
-            before.is_missing || before.unread > 0 || was_master,
+            before.is_missing || before.permits > 0 || was_master,
             "violated SentWhenMissing: node {} sends a large commit again in epoch {}, but no master has missed the one that it \
              sent in epoch {}",
             from + 1,

@@ -16,6 +16,7 @@ impl World {
             let Ok(command) = control::Command::decode(&entry.data[..]) else { continue };
             let what = match command.kind {
                 Some(Command::Fence(fence)) => {
+                    self.trace.line(format_args!("FENCE {:?}: {}", fence.reason(), fence.why));
                     self.fences.push((self.now, fence.reason() == Reason::Promote));
                     match fence.reason() {
                         Reason::Promote if fence.scheduled != 0 => "election: scheduled promote",

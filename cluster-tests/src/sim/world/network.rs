@@ -212,6 +212,17 @@ impl World {
         }
     }
 
+    /// Drops the heartbeats of ended processes that are still on their way. A late copy of one looks like a restart, and
+    /// causes an election (soak, seed 900679).
+    pub(super) fn drop_outdated_beats(&mut self) {
+        let ledger = &self.ledger;
+        self.queue.retain(|_, event| {
+            let Event::Deliver(flight) = event else { return true };
+            let Some(Kind::Beat(beat)) = &flight.message.kind else { return true };
+            beat.boot == ledger.says(flight.from).boot
+        });
+    }
+
     pub(super) fn deliver(&mut self, flight: Flight) {
         let Flight { from, to, to_life, era, fragile, message } = flight;
         if self.hosts[to].life != to_life || self.hosts[to].process.is_none() {
