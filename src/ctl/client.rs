@@ -187,7 +187,7 @@ impl Client {
         Ok(best)
     }
 
-    /// The status as each node sees it that answers soon.
+    /// The statuses of all nodes that answer soon.
     pub fn statuses(&self) -> Vec<Status> {
         let told = self.ask_all(&Verb::Status(admin::Status {}));
         told.into_iter().filter_map(|status| understood(status).ok()).collect()

@@ -218,7 +218,7 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
     follow(client, common, reply, "is in step on its new disk", |row| row.is_some_and(has_its_role))
 }
 
-/// Requests a change of the members, and repeats it if it is refused while the cluster is changing, or `is_awaited` holds for a member.
+/// Requests a change of the members. Repeats a refused request while the cluster is changing, or while `is_awaited` holds for a member.
 ///
 /// Such refusals often pass by themselves: no voter is in step during an election, and the automatic steps of an earlier change
 /// count as changes too. A refusal is final after the timeout, or if no node saw a reason to wait before and after the request.

@@ -3,7 +3,7 @@
 use super::{Advice, At};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
-use crate::control::succeeds;
+use crate::control::is_successor;
 use crate::policy::quorums::{self, Voters};
 use crate::proto::control::{Beat, Member, QuarantineCause};
 use crate::types::NodeId;
@@ -11,7 +11,7 @@ use crate::types::NodeId;
 /// Whether `ctl rescue` has begun a new cluster from the one that the answering node knows.
 pub fn has_successor(view: &ClusterView) -> bool {
     let mut beats = view.state.members.iter().filter_map(|it| view.fresh_beat(NodeId(it.id)));
-    beats.any(|beat| succeeds(&beat.rescues, &view.state.rescues) && beat.raft_leader != 0)
+    beats.any(|beat| is_successor(&beat.rescues, &view.state.rescues) && beat.raft_leader != 0)
 }
 
 /// Whether no node that answers shows a sign of an earlier cluster.

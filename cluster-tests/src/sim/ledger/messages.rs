@@ -98,8 +98,8 @@ impl Ledger {
         self.reported.entry(reporter).or_default().insert(position.base_hash.to_vec());
     }
 
-    /// Checks that no message, true or forged, makes a node believe that its sound disk was reset. Nor may a node mistake
-    /// the damage that it is repairing for that.
+    /// Checks that no message, true or forged, makes a node believe that its sound disk was reset. Nor may damage that
+    /// the node is repairing make it believe that.
     fn is_not_accused(&self, from: usize, beat: &Beat) {
         let view = &self.disks[from];
         let Some(it) = &beat.quarantined else { return };

@@ -15,10 +15,10 @@ pub(super) type Resent = BTreeMap<(u64, u64), Sent>;
 /// What has happened since a commit was last sent in full.
 pub(super) struct Sent {
     epoch: u64,
-    /// The mark of the questions that were sent since then. Their answers repeat it.
+    /// `Commit.copy` of the questions that were sent since then. Their answers repeat that number.
     question: Option<u32>,
     is_missing: bool,
-    /// Answers that the master needs the session, or what it has read. Each permits one more copy, whichever message it is about.
+    /// Unused answers `RegisterFirst` and `SendTouched`. Each permits one more copy, whichever message it answers.
     permits: u32,
 }
 
@@ -28,7 +28,7 @@ impl Ledger {
         let Some(Message::ClientReply(reply)) = &message.kind else { return };
         let Some(sent) = self.resent.get_mut(&(reply.boot, reply.id)) else { return };
         match reply.answer {
-            // An answer without a mark, as to a forged question, may be about any copy.
+            // The number 0 stands for any copy. The answer to a forged question can have it.
             Some(Answer::SendRecords(_)) => {
                 sent.is_missing |= sent.question.is_some_and(|it| [it, 0].contains(&reply.copy));
             }

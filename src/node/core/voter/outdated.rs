@@ -10,7 +10,7 @@
 //! Without a leader among the others, this node stays silent and keeps everything. What it has may then be needed to restore the
 //! cluster.
 
-use crate::control::succeeds;
+use crate::control::is_successor;
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::local_file::tasks::Purpose;
@@ -79,7 +79,7 @@ impl Context {
 
     /// Whether the heartbeat comes from a cluster that has begun with a rescue from this node's one.
     pub fn is_of_successor(&self, beat: &Beat) -> bool {
-        succeeds(&beat.rescues, self.control.rescues())
+        is_successor(&beat.rescues, self.control.rescues())
     }
 
     /// Whether enough other voters may still have their data to elect a master. Only their own word says that they do not.
