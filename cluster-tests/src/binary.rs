@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::stock;
 
 /// The version and the commit of the last release before this one. To be changed after each release.
-pub const PREVIOUS: (&str, &str) = ("0.1.0", "9a91653bcf1aa009fd45e472dc1c028c89c35404");
+pub const PREVIOUS: (&str, &str) = ("0.2.0", "eb7b4ef0cc3b2af6c7a22448081ea2ee4034f270");
 
 /// The path of the binary: `PACKMASTER_BIN`, or the result of a cargo build that runs once in each test process.
 ///

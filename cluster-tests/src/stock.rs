@@ -174,7 +174,7 @@ fn home() -> &'static Path {
 }
 
 /// The directory `name` below the target directory. `build` fills it if it does not exist yet.
-pub(crate) fn made(name: &str, build: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+pub fn made(name: &str, build: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
     let place = target_dir().join("cluster-tests").join(name);
     let _lock = lock(&format!("{name}.lock"))?;
     if place.exists() {
@@ -205,7 +205,8 @@ fn build(dir: &Path) -> Result<()> {
     run(Command::new(&python).args(["-c", "import durus.client_storage"]))
 }
 
-fn pip(python: &Path) -> Command {
+/// pip in the environment of this interpreter.
+pub fn pip(python: &Path) -> Command {
     let mut command = Command::new(python);
     command.args(["-m", "pip", "--quiet", "--no-input", "--disable-pip-version-check"]);
     command
@@ -233,7 +234,8 @@ fn only_entry(dir: &Path) -> Result<PathBuf> {
     }
 }
 
-pub(crate) fn run(command: &mut Command) -> Result<()> {
+/// Runs a command to its end. The error has its output.
+pub fn run(command: &mut Command) -> Result<()> {
     // A virtual environment from which the tests were started must not affect this one.
     let command =
         command.env_remove("VIRTUAL_ENV").env_remove("PYTHONPATH").env_remove("PYTHONHOME");

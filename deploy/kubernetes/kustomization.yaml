@@ -4,7 +4,7 @@ resources: [packmaster.yaml]
 images:
   - name: packmaster
     newName: registry.example.com/packmaster
-    newTag: 0.2.0
+    newTag: 0.3.0
 
 # The files that `packmaster cert` makes in this directory.
 secretGenerator:

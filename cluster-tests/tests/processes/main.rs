@@ -25,6 +25,7 @@ mod recorder;
 mod replicate;
 mod rescue;
 mod restored;
+mod s3;
 mod shelf_commands;
 mod shelf_interop;
 mod telemetry;
