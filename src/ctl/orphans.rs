@@ -91,7 +91,7 @@ fn all(client: &Client) -> Result<(Vec<Orphan>, Vec<String>), Failure> {
     for row in &client.status()?.nodes {
         let address = &row.addresses.peer;
         let own = client.only(address);
-        match own.look(Ask::ListFiles(ListFiles { orphans: true })) {
+        match own.look(Ask::ListFiles(ListFiles { orphans: true, ..ListFiles::default() })) {
             Ok(reply) => {
                 for OfferedFile { name, len, .. } in reply.files {
                     let (node, address) = (row.name.clone(), address.clone());

@@ -1,6 +1,7 @@
 //! The trait `storage::Disk` on a real directory.
 
 pub mod posix;
+pub mod private;
 pub(crate) mod release;
 mod write_behind;
 

@@ -21,6 +21,7 @@
 mod copying;
 mod explain;
 mod note;
+mod provenance;
 mod rebase;
 mod round;
 
@@ -37,7 +38,8 @@ use crate::storage::DiskError;
 use crate::types::Chain;
 
 pub use note::note_name;
-pub use rebase::base_of;
+pub use provenance::{KnownBase, Origin, Provenance};
+pub use rebase::{base_of, file_at};
 pub use round::{Options, Replica, Report, Way, part_name};
 
 /// For a plain file that was compared before: the number of bytes at the end that are compared by their hash.
@@ -61,6 +63,12 @@ pub trait Source: Send {
     /// The files of the source, the newest first. The older ones are those from before its packs. They can be read
     /// until the next call.
     fn files(&mut self) -> Result<Vec<Offered>, SourceError>;
+
+    /// What the source has said about its database with the last list of files. None if it is no node, or one of
+    /// version 0.2.0.
+    fn provenance(&self) -> Option<Provenance> {
+        None
+    }
 
     /// Fills `buf` from `offset`. The caller will probably continue to read up to `upto`.
     fn read(

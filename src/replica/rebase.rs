@@ -139,7 +139,7 @@ pub(super) fn cut_of(source: &Shared, offer: &Offered) -> Result<Option<Moment>,
 }
 
 /// The newest file that contains this state.
-pub(super) fn file_at<'a>(
+pub fn file_at<'a>(
     source: &Shared,
     offers: &'a [Offered],
     moment: Moment,

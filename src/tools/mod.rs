@@ -1,6 +1,7 @@
 //! All commands except `node` and `ctl`.
 
 pub mod bench;
+pub(crate) mod destination;
 pub mod drill;
 mod hash_behind;
 pub mod manual;

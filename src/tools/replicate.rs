@@ -29,6 +29,7 @@ mod archive;
 mod changes;
 mod lag;
 mod local;
+pub(crate) mod nodes;
 pub(crate) mod remote;
 pub mod serve;
 
@@ -156,9 +157,7 @@ fn again(args: &Args) -> String {
 fn prepare(args: &Args) -> anyhow::Result<Replica> {
     let dest = args.dest.display();
     let (dir, name) = place(&args.dest)?;
-    if !dir.is_dir() {
-        anyhow::bail!("{} is not a directory: create it first", dir.display());
-    }
+    crate::tools::destination::check_local(&args.dest)?;
     if args.dest.is_dir() {
         anyhow::bail!(
             "{dest} is a directory: give the name of a file in it, such as {dest}/site.durus"
@@ -209,7 +208,8 @@ fn reach(args: &Args) -> Result<Shared, SourceError> {
         (None, Some(address)) => {
             let credentials = args.tls.credentials();
             let refused = |error: SecurityError| SourceError::Refused(error.to_string());
-            Arc::new(Mutex::new(Remote::node(address, &credentials.map_err(refused)?)?))
+            let addresses = address.split(',').map(str::to_owned).collect();
+            Arc::new(Mutex::new(nodes::Nodes::new(addresses, credentials.map_err(refused)?, false)))
         }
         (None, None) => Arc::new(Mutex::new(LocalFiles::new(Path::new(&args.source)))),
         (Some(host), _) => {

@@ -18,7 +18,7 @@ use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{
     AdminReply, AdminRequest, HashFile, ListFiles, Outcome, ReadFile, WaitFiles,
 };
-use crate::replica::{Offered, Source, SourceError};
+use crate::replica::{Offered, Provenance, Source, SourceError};
 use crate::security::{Credentials, Stream};
 use crate::types::Chain;
 
@@ -106,6 +106,8 @@ pub struct Remote {
     at: (u32, u64),
     /// Received bytes that were not returned yet.
     have: Bytes,
+    allow_stale: bool,
+    provenance: Option<Provenance>,
 }
 
 impl Remote {
@@ -151,7 +153,14 @@ impl Remote {
             under_way: VecDeque::new(),
             at: (0, 0),
             have: Bytes::new(),
+            allow_stale: false,
+            provenance: None,
         }
+    }
+
+    /// Whether a node offers all that it holds from now on, without asking a majority.
+    pub fn allow_stale(&mut self, allow: bool) {
+        self.allow_stale = allow;
     }
 
     fn lost(&self, why: &str) -> SourceError {
@@ -235,7 +244,10 @@ fn no_greeting(line: &mut Line, host: &str, packmaster: &str, why: &str) -> Sour
 
 impl Source for Remote {
     fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
-        let files = self.ask(Verb::ListFiles(ListFiles::default()))?.files.into_iter();
+        let list = ListFiles { allow_stale: self.allow_stale, ..ListFiles::default() };
+        let reply = self.ask(Verb::ListFiles(list))?;
+        self.provenance = reply.provenance.map(Provenance::from);
+        let files = reply.files.into_iter();
         let offered = |file: crate::proto::admin::OfferedFile| Offered {
             id: file.id,
             name: file.name,
@@ -243,6 +255,10 @@ impl Source for Remote {
             len: file.len,
         };
         Ok(files.map(offered).collect())
+    }
+
+    fn provenance(&self) -> Option<Provenance> {
+        self.provenance.clone()
     }
 
     fn read(

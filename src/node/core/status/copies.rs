@@ -88,7 +88,7 @@ impl Copies {
     ) -> Option<()> {
         let id = message.id;
         let reply = match &message.verb {
-            Some(Verb::ListFiles(ListFiles { orphans: true })) => match orphans(cx) {
+            Some(Verb::ListFiles(ListFiles { orphans: true, .. })) => match orphans(cx) {
                 Ok(files) => AdminReply { files, ..done_reply(id, String::new(), Vec::new()) },
                 Err(error) => refusal(id, error.to_string()),
             },

@@ -1,0 +1,62 @@
+//! Creates files and directories for copies of the data, with modes that do not depend on the umask.
+//!
+//! Only their owner can use them. In a directory with the setgid bit, its group can read them too: that is how an
+//! operator shares copies. What exists already keeps its mode.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+
+use rustix::io::Errno;
+
+const SETGID: u32 = 0o2000;
+
+/// The directory that contains `path`.
+pub fn parent(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn is_shared(dir: &Path) -> bool {
+    fs::metadata(dir).is_ok_and(|meta| meta.mode() & SETGID != 0)
+}
+
+/// Creates a file for reading and writing. Fails if the name exists.
+pub fn create_file(path: &Path) -> io::Result<File> {
+    let mode = if is_shared(parent(path)) { 0o640 } else { 0o600 };
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(path)?;
+    // The umask can only have taken rights away. Some shares have no modes, and refuse this.
+    let _ = file.set_permissions(Permissions::from_mode(mode));
+    Ok(file)
+}
+
+/// Creates a directory in one that exists. It is no error if it is there already.
+pub fn create_dir(path: &Path) -> io::Result<()> {
+    let mode = if is_shared(parent(path)) { SETGID | 0o750 } else { 0o700 };
+    match DirBuilder::new().mode(mode).create(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
+        Err(error) => Err(error),
+        Ok(()) => {
+            // A process that is not in the group would clear the inherited setgid bit by setting the mode.
+            if fs::metadata(path)?.mode() & 0o777 != mode & 0o777 {
+                let _ = fs::set_permissions(path, Permissions::from_mode(mode));
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Whether the file system lacks this call, as SMB and FUSE shares lack locks or the sync of a directory.
+pub fn is_unsupported(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    error.kind() == io::ErrorKind::Unsupported
+        || matches!(errno, Some(Errno::INVAL | Errno::NOTSUP | Errno::NOSYS | Errno::NOLCK))
+}
+
+/// Makes the names in a directory durable, where the file system can.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    match File::open(dir)?.sync_all() {
+        Err(error) if is_unsupported(&error) => Ok(()),
+        synced => synced,
+    }
+}
