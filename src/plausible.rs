@@ -30,6 +30,7 @@
 //! | `FenceReport.position.generation`, first election | equal to that in the heartbeats of the same process |
 //! | `FenceReport.position` | always: if no node has that position, the elected master cannot open, and the next election asks again |
 //! | `ClientReply` seqs | at most [`SEQ_AHEAD_MAX`] after what this node and the master's heartbeat have; the request is repeated |
+//! | `ProbeReply.file_len` for a tool's list of files | always: that request waits for so many bytes, and is refused after its time limit |
 //! | `ClientReply.copy` | that of the last question, or 0; the question is repeated |
 //! | `ClientReply.oids` | at most [`OID_AHEAD_MAX`] above the applied limit |
 //! | `Register.told_generation`, `Told.generation` | at most the master's own |

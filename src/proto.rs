@@ -14,6 +14,9 @@ pub mod control {
 
 pub mod admin {
     include!(concat!(env!("OUT_DIR"), "/packmaster.admin.rs"));
+
+    /// The bit in `OfferedFile.id` of a node's files that were listed with `allow_stale`.
+    pub const STALE_FILE: u32 = 1 << 31;
 }
 
 pub mod proxy {

@@ -10,7 +10,7 @@
 use super::apply::{About, Decided, refuse_if};
 use super::member_set::because;
 use super::rescue::disk_of;
-use super::state::{Role, State};
+use super::state::{LOSS_ACCEPTED, Role, State};
 use crate::proto::control as pb;
 use crate::replication::quorum::majority;
 use crate::types::NodeId;
@@ -53,8 +53,7 @@ impl State {
         self.settled_voters = vec![node];
         self.forget_proxies();
         self.members_changed = self.applied;
-        let about =
-            About { what: "loss accepted", why: &why, node: Some(node), ..About::default() };
+        let about = About { what: LOSS_ACCEPTED, why: &why, node: Some(node), ..About::default() };
         self.record(at, About { asked_by: &accepted.asked_by, ..about });
         Ok(())
     }

@@ -13,7 +13,7 @@ use prost::Message;
 
 use super::apply::{About, clip};
 use super::codec::{FieldError, get_member};
-use super::state::{GenerationRecord, Mastership, Member, Role, State};
+use super::state::{GenerationRecord, Mastership, Member, RESCUE, Role, State};
 use crate::proto::control as pb;
 use crate::proto::control::{Command, Rescue};
 use crate::replication::wire::{Position, put_position};
@@ -102,8 +102,7 @@ impl State {
         self.note_promises();
         self.rescues.push(id);
         (self.applied, self.members_changed) = (index, index);
-        let about =
-            About { what: "rescue", why: &rescue.why, node: Some(node), ..About::default() };
+        let about = About { what: RESCUE, why: &rescue.why, node: Some(node), ..About::default() };
         self.record(wall_us, About { asked_by: &rescue.asked_by, ..about });
         Ok(self)
     }

@@ -13,6 +13,10 @@ pub const HISTORY_MAX: usize = 256;
 /// Number of remembered generations. The last one is current.
 pub const GENERATIONS_MAX: usize = 64;
 
+/// `HistoryEntry::what` of the decisions that give up commits.
+pub(super) const RESCUE: &str = "rescue";
+pub(super) const LOSS_ACCEPTED: &str = "loss accepted";
+
 /// What a member does. Only voters can become master.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Role {
@@ -608,6 +612,12 @@ impl State {
     /// Oldest first, at most `HISTORY_MAX`.
     pub fn history(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
         self.history.iter()
+    }
+
+    /// The first epoch after the newest rescue or accepted loss that the history still has.
+    pub(crate) fn rollback_epoch(&self) -> Option<Epoch> {
+        let gives_up = |entry: &&HistoryEntry| [RESCUE, LOSS_ACCEPTED].contains(&&*entry.what);
+        self.history.iter().rfind(gives_up).map(|entry| entry.epoch)
     }
 
     /// Tells this cluster from others; None before its first election.

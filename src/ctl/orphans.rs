@@ -16,7 +16,7 @@ use super::{Answer, Failure};
 use crate::admin::rfc3339;
 use crate::admin::shell::quoted;
 use crate::proto::admin::admin_request::Verb as Ask;
-use crate::proto::admin::{ListFiles, OfferedFile, ReadFile};
+use crate::proto::admin::{ListFiles, OfferedFile, ReadFile, STALE_FILE};
 use crate::replica::{Offered, Options, ReplicaError, Source, SourceError};
 use crate::shelf::{Kind, parse, split_transactions};
 use crate::tools::replicate::remote::{READ_BYTES, Remote};
@@ -319,8 +319,12 @@ struct Cutoff {
 impl Cutoff {
     fn new(client: &Client, address: &str, cut: &Cut, tail: &[u8]) -> Result<Cutoff, SourceError> {
         let mut node = Remote::node(address, client.credentials())?;
+        // The chain of the data that was cut off proves the bytes before it, so no majority is needed.
+        node.allow_stale(true);
         let files = node.files()?;
-        let fits = |file: &Offered| u64::from(file.id) == cut.generation && file.len >= cut.after.1;
+        let fits = |file: &Offered| {
+            u64::from(file.id & !STALE_FILE) == cut.generation && file.len >= cut.after.1
+        };
         let file = files.into_iter().find(fits).ok_or_else(|| {
             SourceError::Refused(format!(
                 "does not have generation {} up to the cut",

@@ -46,6 +46,8 @@ pub(super) enum Event {
     HoldCommits(NodeId),
     /// The pack for which commits were held has ended.
     EndHold,
+    /// The master of this epoch takes no request before this node has registered.
+    NotRegistered(Epoch),
 }
 
 #[derive(Serialize, Deserialize)]

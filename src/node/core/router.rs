@@ -186,7 +186,7 @@ impl Core {
     /// Lets every machine continue that can: first the state, then data, then clients, and at the end the messages to
     /// other nodes.
     fn poll(&mut self) {
-        const POLLS: [fn(&mut Core); 21] = [
+        const POLLS: [fn(&mut Core); 22] = [
             |core| core.cx.poll_durable(),
             Core::poll_raft,
             |core| core.cx.poll_amnesia_check(),
@@ -202,6 +202,10 @@ impl Core {
             |core| core.scrub.poll_scrub(core.generations.is_moving(), &mut core.cx),
             |core| core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx),
             |core| core.clients.poll_requests(&mut core.cx),
+            |core| {
+                let files = |extent, cx: &Context| core.generations.given(extent, cx);
+                core.copies.poll_lists(&files, &mut core.cx);
+            },
             |core| core.proxies.poll_expiry(&mut core.cx),
             |core| core.cx.poll_losses(),
             |core| {
@@ -281,6 +285,7 @@ impl Core {
                 Event::Reported(from, report) => self.leading.on_report(from, *report),
                 Event::PromoteAsked(asked, epoch) => self.leading.ask_promote(asked, epoch, cx),
                 Event::HoldCommits(heir) => self.role.hold_commits(heir, cx),
+                Event::NotRegistered(epoch) => self.clients.on_not_registered(epoch),
                 Event::EndHold => self.role.end_hold(),
             }
         }
@@ -295,8 +300,8 @@ impl Core {
         if let Some(Verb::Top(top)) = message.verb {
             return self.clients.ask_top(request, message.id, top.for_ms, &mut self.cx);
         }
-        let given = self.generations.given(&self.cx);
-        if self.copies.on_copying(request, &message, given, &mut self.cx).is_none() {
+        let files = |extent, cx: &Context| self.generations.given(extent, cx);
+        if self.copies.on_copying(request, &message, &files, &mut self.cx).is_none() {
             let own = full_beat(self);
             self.admin.on_admin(request, message, &own, &mut self.cx);
         }
@@ -379,6 +384,10 @@ impl Core {
             Kind::AppendReply(reply) => self.role.on_append_reply(from, reply, cx),
             Kind::CommonPoint(common) => self.role.on_common_point(from, common, cx),
             Kind::Probe(probe) => self.generations.on_probe(from, probe, cx),
+            Kind::ProbeReply(reply) if copies::is_own_id(reply.id) => {
+                self.copies.on_probe_reply(from, &reply);
+                Ok(())
+            }
             Kind::ProbeReply(reply) => self.generations.on_probe_reply(from, reply, cx),
             Kind::Fetch(fetch) => self.generations.on_fetch(from, fetch, cx),
             Kind::FetchReply(reply) => self.generations.on_fetch_reply(from, reply, cx),
@@ -407,9 +416,12 @@ impl Core {
     }
 
     fn on_reply(&mut self, from: NodeId, reply: requests::Reply) {
-        match reply.boot == self.cx.setup.boot {
-            true => self.clients.on_client_reply(from, reply, &mut self.cx),
-            false => self.proxies.on_reply(from, reply, &mut self.cx),
+        if reply.boot != self.cx.setup.boot {
+            self.proxies.on_reply(from, reply, &mut self.cx);
+        } else if copies::is_own_id(reply.id) {
+            self.copies.on_reply(from, &reply, &mut self.cx);
+        } else {
+            self.clients.on_client_reply(from, reply, &mut self.cx);
         }
     }
 

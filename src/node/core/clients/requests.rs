@@ -202,6 +202,13 @@ impl Clients {
         Ok(())
     }
 
+    /// The master of this epoch does not know this node's sessions.
+    pub fn on_not_registered(&mut self, epoch: Epoch) {
+        if self.requests.is_registered(epoch) {
+            self.requests.register_again();
+        }
+    }
+
     /// Sends the requests that this master has not received yet, or has not answered for too long.
     pub fn send_open(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
         // If an earlier master has left a commit in the history, it is found there and need not be sent again.

@@ -15,7 +15,7 @@ use crate::node::core::context::Context;
 use crate::node::core::context::Handled;
 use crate::node::core::generations::Generations;
 use crate::node::core::jobs::GenerationJob;
-use crate::node::core::local_file::served::{FETCH_BYTES_MAX, Given, Listed};
+use crate::node::core::local_file::served::{Extent, FETCH_BYTES_MAX, Given, Listed};
 use crate::pack::blocks::{List, Read};
 use crate::pack::{Blocks, Job, JobError, JobOutcome};
 use crate::proto::control::peer_message::Kind;
@@ -213,16 +213,20 @@ impl Generations {
 
 impl Generations {
     /// The files that tools may copy, newest generation first.
-    pub fn given(&self, cx: &Context) -> Result<Vec<Given>, Refusal> {
-        if cx.is_witness() {
-            return Err("this node is a witness, and has no data: ask another node".into());
-        }
-        if cx.voter.quarantined.is_some() || cx.voter.recovering.is_some() || !cx.is_current_file()
-        {
-            return Err("this node's file is not in order: ask another node".into());
-        }
-        let committed = cx.file.committed.min(cx.file.durable.seq);
-        let len = cx.file.shelf.end_of(committed).unwrap_or(cx.file.shelf.base_end());
+    pub fn given(&self, extent: Extent, cx: &Context) -> Result<Vec<Given>, Refusal> {
+        cx.may_give(extent)?;
+        let len = match extent {
+            Extent::Held => cx.file.durable.offset,
+            Extent::Committed => {
+                // A copy goes on while this node is on its way to a newer generation.
+                let record = cx.control.generation_record(cx.file.shelf.generation());
+                if record.is_none_or(|record| record.base_hash != cx.file.shelf.base_hash()) {
+                    let name = &cx.setup.me.name;
+                    return Err(format!("{name} lacks the cluster's file: ask another node").into());
+                }
+                cx.committed_end().1
+            }
+        };
         let (generation, name) = (cx.file.shelf.generation(), cx.file.shelf.name().to_owned());
         let mut given = vec![Given { generation, name, len }];
         let older = self.old_files.there().filter(|(its, ..)| *its < generation);

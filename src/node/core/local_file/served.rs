@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::control::Refusal;
 use crate::node::core::context::Context;
 use crate::pack::Blocks;
+use crate::proto::admin::STALE_FILE;
 use crate::shelf::{Shelf, blocks_of};
-use crate::types::{Chain, Generation};
+use crate::types::{Chain, Generation, Seq};
 
 /// A file that tools may copy.
 pub struct Given {
@@ -15,6 +17,22 @@ pub struct Given {
     pub name: String,
     /// Bytes that tools can see.
     pub len: u64,
+}
+
+impl Given {
+    /// The number by which tools name it.
+    pub fn id(&self) -> u32 {
+        self.generation.0 as u32 & !STALE_FILE
+    }
+}
+
+/// How much of the current file tools can see.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Extent {
+    /// What this node knows to be committed.
+    Committed,
+    /// All transactions on its disk. An election may cut off the last ones.
+    Held,
 }
 
 /// Greatest number of bytes of a file in one answer, whatever is asked for.
@@ -32,6 +50,30 @@ pub enum Listed {
 }
 
 impl Context {
+    /// Whether tools may copy this node's files.
+    pub fn may_give(&self, extent: Extent) -> Result<(), Refusal> {
+        let shelf = &self.file.shelf;
+        let recovers = self.voter.recovering.is_some();
+        // A new disk, and one that has lost its file, begin with a blank file that is not the database.
+        let is_placeholder = || (recovers || shelf.tip().seq == Seq(0)) && shelf.is_blank();
+        let why = match extent {
+            _ if self.is_witness() => "is a witness, and has no data".to_owned(),
+            Extent::Held if is_placeholder() => "has no data yet".to_owned(),
+            Extent::Committed if self.voter.quarantined.is_some() => {
+                format!("is quarantined ({})", self.voter.why_quarantined())
+            }
+            Extent::Committed if recovers => "has lost data, and is fetching it again".to_owned(),
+            Extent::Held | Extent::Committed => return Ok(()),
+        };
+        Err(format!("{} {why}: ask another node", self.setup.me.name).into())
+    }
+
+    /// The last transaction that is committed and on this node's disk, and the offset of its end.
+    pub fn committed_end(&self) -> (Seq, u64) {
+        let (seq, shelf) = (self.file.committed.min(self.file.durable.seq), &self.file.shelf);
+        (seq, shelf.end_of(seq).unwrap_or(shelf.base_end()))
+    }
+
     /// The file with this base, if it is here and this node may serve it.
     pub fn file_of(&self, generation: u64, base_hash: &[u8]) -> Option<&Shelf> {
         // A node that has lost data itself is no source for others.

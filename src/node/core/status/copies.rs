@@ -1,8 +1,9 @@
 //! Serves this node's files to tools that copy them, such as `packmaster replicate`.
 //!
-//! Of the current generation, tools only see what is committed, so that a copy never has transactions that are cut off
-//! later. They also get the files in `orphans/`, which keep what was cut off. Jobs read the files, at the rate of all
-//! jobs.
+//! A list of files is given only when the current file has every commit that was acknowledged before the request
+//! (`confirm`). Of that file, tools see only what is committed, so that a copy never has transactions that are cut off
+//! later. A tool that allows a stale copy gets all that this node holds, at once. Tools also get the files in
+//! `orphans/`, which keep what was cut off. Jobs read the files, at the rate of all jobs.
 
 use std::collections::BTreeMap;
 
@@ -10,39 +11,57 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
+use crate::delays::CONFIRM_COPY_MS;
 use crate::node::core::FETCH_BYTES_MAX;
 use crate::node::core::context::Context;
 use crate::node::core::jobs::JobPurpose;
-use crate::node::core::local_file::served::Given;
+use crate::node::core::local_file::served::{Extent, Given};
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::proto::admin::admin_request::Verb;
-use crate::proto::admin::{AdminReply, AdminRequest, ListFiles, OfferedFile, Outcome, ReadFile};
+use crate::proto::admin::{
+    AdminReply, AdminRequest, ListFiles, OfferedFile, Outcome, ReadFile, STALE_FILE,
+};
+use crate::proto::replication as pb;
+use crate::replication::requests::Reply;
 use crate::storage::DiskError;
+use crate::types::{NodeId, Now};
 
-/// Number of reads for all tools that run at once.
+mod confirm;
+mod list;
+
+use confirm::Confirmation;
+pub use confirm::is_own_id;
+
+/// Number of reads for all tools that run at once, and of the lists that wait for their confirmation.
 const READS_MAX: usize = 64;
+const LISTS_MAX: usize = 64;
 /// Prefix of the names of files that were kept aside, and how many of them are listed.
 const ORPHANS: &str = "orphans/";
 const ORPHANS_MAX: usize = 1000;
 
-/// By job: the shell's number of the request, and the tool's.
-#[derive(Default, Serialize, Deserialize)]
-pub struct Copies(BTreeMap<u64, (u64, u64)>);
+/// Returns the files that tools may copy, newest generation first, or why there are none.
+pub type Files<'a> = &'a dyn Fn(Extent, &Context) -> Result<Vec<Given>, Refusal>;
 
-fn offered(file: &Given, cx: &Context) -> OfferedFile {
-    let Given { generation, len, .. } = file;
-    let base = match *generation == cx.file.shelf.generation() {
-        true => Some(cx.file.shelf.base_hash()),
-        false => cx.control.generation_record(*generation).map(|record| record.base_hash),
-    };
-    let base = base.map_or_else(|| file.name.clone(), |base| base.to_string());
-    OfferedFile {
-        id: generation.0 as u32,
-        name: format!("generation {generation} of {}", cx.setup.cluster),
-        identity: format!("{}/{generation}/{base}", cx.setup.cluster),
-        len: *len,
-    }
+/// The requests of tools that are not answered yet.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Copies {
+    /// By job: the shell's number of the request, and the tool's.
+    reads: BTreeMap<u64, (u64, u64)>,
+    lists: Vec<OpenList>,
+    /// Number of confirmations that this process has begun.
+    begun: u64,
+}
+
+/// A request for the list of files that waits for its confirmation.
+#[derive(Serialize, Deserialize)]
+struct OpenList {
+    /// The shell's number of the request, and the tool's.
+    request: u64,
+    id: u64,
+    since: Now,
+    /// None while there is no master to ask.
+    confirmation: Option<Confirmation>,
 }
 
 /// The files that were kept aside.
@@ -59,31 +78,13 @@ fn orphans(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
 }
 
 impl Copies {
-    pub fn on_copy_job(
-        &mut self,
-        job: u64,
-        result: Result<JobOutcome, JobError>,
-        cx: &mut Context,
-    ) {
-        let Some((request, id)) = self.0.remove(&job) else { return };
-        let reply = match result {
-            Ok(JobOutcome::Read(data)) => {
-                AdminReply { data, ..done_reply(id, String::new(), Vec::new()) }
-            }
-            Ok(_) => elsewhere(id, "the read had another result".to_owned()),
-            Err(error) => elsewhere(id, error.to_string()),
-        };
-        cx.answer_request(request, reply);
-    }
-}
-
-impl Copies {
-    /// Returns None if the request is not about copying. A read is answered when its job has ended.
+    /// Returns None if the request is not about copying. A list is answered when it is confirmed, and a read when its
+    /// job has ended.
     pub fn on_copying(
         &mut self,
         request: u64,
         message: &AdminRequest,
-        given: Result<Vec<Given>, Refusal>,
+        files: Files<'_>,
         cx: &mut Context,
     ) -> Option<()> {
         let id = message.id;
@@ -92,17 +93,20 @@ impl Copies {
                 Ok(files) => AdminReply { files, ..done_reply(id, String::new(), Vec::new()) },
                 Err(error) => refusal(id, error.to_string()),
             },
-            Some(Verb::ListFiles(_)) => match given {
-                Ok(given) => {
-                    let files = given.iter().map(|file| offered(file, cx)).collect();
-                    AdminReply { files, ..done_reply(id, String::new(), Vec::new()) }
+            Some(Verb::ListFiles(ListFiles { allow_stale: true, .. })) => {
+                listed(id, Extent::Held, files, cx)
+            }
+            Some(Verb::ListFiles(_)) => match self.may_wait(cx) {
+                Ok(()) => {
+                    self.lists.push(OpenList { request, id, since: cx.now, confirmation: None });
+                    return Some(());
                 }
                 Err(why) => elsewhere(id, why.0),
             },
-            Some(Verb::ReadFile(read)) => match self.read_for_copy(read, given, cx) {
+            Some(Verb::ReadFile(read)) => match self.read_for_copy(read, files, cx) {
                 Ok(work) => {
                     let job = cx.start_job(JobPurpose::Copy, Job::Read(work));
-                    self.0.insert(job, (request, id));
+                    self.reads.insert(job, (request, id));
                     return Some(());
                 }
                 Err(why) => elsewhere(id, why.0),
@@ -118,19 +122,62 @@ impl Copies {
         Some(())
     }
 
+    // ---- lists ----
+
+    fn may_wait(&self, cx: &Context) -> Result<(), Refusal> {
+        if self.lists.len() >= LISTS_MAX {
+            return Err(too_many(cx));
+        }
+        cx.may_give(Extent::Committed)
+    }
+
+    /// Asks the master, and answers the requests for lists that are confirmed or have waited too long.
+    pub fn poll_lists(&mut self, files: Files<'_>, cx: &mut Context) {
+        let Copies { lists, begun, .. } = self;
+        lists.retain_mut(|list| {
+            let reply = if list.poll(begun, cx) {
+                listed(list.id, Extent::Committed, files, cx)
+            } else if cx.now.since_ms(list.since) >= CONFIRM_COPY_MS {
+                elsewhere(list.id, list.why_open(cx))
+            } else {
+                return true;
+            };
+            cx.answer_request(list.request, reply);
+            false
+        });
+    }
+
+    /// A node has said where its file ends.
+    pub fn on_probe_reply(&mut self, from: NodeId, reply: &pb::ProbeReply) {
+        self.confirmations().for_each(|confirmation| confirmation.on_probe_reply(from, reply));
+    }
+
+    /// A master has answered a sync.
+    pub fn on_reply(&mut self, from: NodeId, reply: &Reply, cx: &mut Context) {
+        self.confirmations().for_each(|confirmation| confirmation.on_reply(from, reply, cx));
+    }
+
+    fn confirmations(&mut self) -> impl Iterator<Item = &mut Confirmation> {
+        self.lists.iter_mut().filter_map(|list| list.confirmation.as_mut())
+    }
+
+    // ---- reads ----
+
     fn read_for_copy(
         &self,
         read: &ReadFile,
-        given: Result<Vec<Given>, Refusal>,
+        files: Files<'_>,
         cx: &Context,
     ) -> Result<Read, Refusal> {
-        if self.0.len() >= READS_MAX {
-            return Err("too many copies are being made of this node's files: ask again".into());
+        if self.reads.len() >= READS_MAX {
+            return Err(too_many(cx));
         }
         let (name, len) = match read.orphan.as_str() {
             "" => {
-                let mut given = given?.into_iter();
-                let file = given.find(|file| file.generation.0 as u32 == read.file);
+                let is_stale = read.file & STALE_FILE != 0;
+                let extent = if is_stale { Extent::Held } else { Extent::Committed };
+                let mut given = files(extent, cx)?.into_iter();
+                let file = given.find(|file| file.id() == read.file & !STALE_FILE);
                 let file = file.ok_or("that generation is gone: list the files again")?;
                 (file.name, file.len)
             }
@@ -148,6 +195,58 @@ impl Copies {
             len => Ok(Read { name, offset: read.offset, len }),
         }
     }
+
+    pub fn on_copy_job(
+        &mut self,
+        job: u64,
+        result: Result<JobOutcome, JobError>,
+        cx: &mut Context,
+    ) {
+        let Some((request, id)) = self.reads.remove(&job) else { return };
+        let reply = match result {
+            Ok(JobOutcome::Read(data)) => {
+                AdminReply { data, ..done_reply(id, String::new(), Vec::new()) }
+            }
+            Ok(_) => elsewhere(id, "the read had another result".to_owned()),
+            Err(error) => elsewhere(id, error.to_string()),
+        };
+        cx.answer_request(request, reply);
+    }
+}
+
+impl OpenList {
+    /// Whether the list can be given now. `begun` counts the confirmations.
+    fn poll(&mut self, begun: &mut u64, cx: &mut Context) -> bool {
+        let Some((epoch, master)) = confirm::master_to_ask(cx) else {
+            self.confirmation = None;
+            return false;
+        };
+        self.confirmation.take_if(|confirmation| !confirmation.is_of(epoch));
+        let confirmation = self.confirmation.get_or_insert_with(|| {
+            *begun += 1;
+            Confirmation::new(*begun, (epoch, master), cx)
+        });
+        confirmation.poll(cx)
+    }
+
+    fn why_open(&self, cx: &Context) -> String {
+        let why = match &self.confirmation {
+            Some(confirmation) if !cx.is_unproved() => confirmation.why_open(cx),
+            _ => confirm::why_no_master(cx).to_owned(),
+        };
+        format!("{} {why}, so its data may be stale", cx.setup.me.name)
+    }
+}
+
+fn listed(id: u64, extent: Extent, files: Files<'_>, cx: &Context) -> AdminReply {
+    match files(extent, cx) {
+        Ok(given) => list::reply(id, &given, extent, cx),
+        Err(why) => elsewhere(id, why.0),
+    }
+}
+
+fn too_many(cx: &Context) -> Refusal {
+    format!("too many copies are being made of the files of {}: ask again", cx.setup.me.name).into()
 }
 
 /// Refuses a request that another node could answer, or this one later.
