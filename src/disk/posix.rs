@@ -16,6 +16,8 @@
 //! **Reads from memory.** `read_cached` is preadv2 with RWF_NOWAIT, which ext4, XFS and Btrfs support. On other file
 //! systems (tmpfs, some network file systems), it is an ordinary read.
 //!
+//! **Copies.** Tools write backups and replicas wherever people tell them to, also to shares (`for_copies`).
+//!
 //! **Large files** that have lost their last name are closed by another thread (`release`). So their space is free only
 //! some time after `remove` has returned.
 //!
@@ -33,8 +35,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use rustix::fs::{Advice, fadvise};
 use rustix::io::{Errno, ReadWriteFlags};
 
-use super::release;
 use super::write_behind::WriteBehind;
+use super::{private, release};
 use crate::storage::{Disk, DiskError, DiskFile};
 
 /// The file whose lock shows that a process uses this directory.
@@ -48,9 +50,18 @@ pub struct PosixDisk {
     read_only: bool,
     /// Created files are written on threads of their own.
     writes_behind: bool,
-    /// Only this user can use the created files, whatever the umask permits.
-    private: bool,
+    rules: Rules,
     shared: Arc<Shared>,
+}
+
+/// How files and directories are created.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rules {
+    Umask,
+    /// See `PosixDisk::private`.
+    Private,
+    /// See `PosixDisk::for_copies`.
+    Copies,
 }
 
 /// State that the disk and its open files share.
@@ -99,23 +110,34 @@ impl PosixDisk {
             hook: std::sync::OnceLock::new(),
         };
         let shared = Arc::new(shared);
-        PosixDisk { root, read_only: false, writes_behind: false, private: false, shared }
+        PosixDisk { root, read_only: false, writes_behind: false, rules: Rules::Umask, shared }
     }
 
     /// Only this user can use files and directories that are created from now on, whatever the umask permits.
     pub fn private(self) -> PosixDisk {
-        PosixDisk { private: true, ..self }
+        PosixDisk { rules: Rules::Private, ..self }
+    }
+
+    /// For copies of the data outside of a node's directory. Created files get the modes of `disk::private`, and a file
+    /// that is renamed over another one gets that one's mode and owner. The root is never created. It is no error if
+    /// the file system has no locks, or cannot sync a directory.
+    pub fn for_copies(self) -> PosixDisk {
+        PosixDisk { rules: Rules::Copies, ..self }
     }
 
     fn new_file(&self) -> OpenOptions {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false);
-        options.mode(if self.private { 0o600 } else { 0o666 });
+        options.mode(if self.rules == Rules::Umask { 0o666 } else { 0o600 });
         options
     }
 
     fn make_dirs(&self, path: &Path) -> io::Result<()> {
-        let mode = if self.private { 0o700 } else { 0o777 };
+        if self.rules == Rules::Copies {
+            let below: Vec<&Path> = path.ancestors().take_while(|dir| *dir != self.root).collect();
+            return below.into_iter().rev().try_for_each(private::create_dir);
+        }
+        let mode = if self.rules == Rules::Umask { 0o777 } else { 0o700 };
         DirBuilder::new().recursive(true).mode(mode).create(path)
     }
 
@@ -170,9 +192,13 @@ impl PosixDisk {
         if self.root.is_dir() {
             return Ok(());
         }
+        if self.rules == Rules::Copies {
+            let why = format!("{} is not a directory: mount or create it", self.root.display());
+            return Err(io::Error::other(why));
+        }
         self.make_dirs(&self.root)?;
         match self.root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            Some(parent) => sync_one_dir(parent).map_err(|(_, error)| error),
+            Some(parent) => self.sync_one_dir(parent).map_err(|(_, error)| error),
             None => Ok(()),
         }
     }
@@ -199,7 +225,7 @@ impl PosixDisk {
                 Some(None) => table = self.shared.wait_closed(table),
                 None => {
                     if !self.read_only {
-                        flock(&file, name, "another process has it open for writing")?;
+                        self.lock_file(&file, name)?;
                     }
                     let inner = Arc::new(OpenFile::new(file, key, self.shared.clone()));
                     table.open.insert(key, Arc::downgrade(&inner));
@@ -210,8 +236,32 @@ impl PosixDisk {
         drop(table);
         if empty {
             inner.file().set_len(0).map_err(failed("create", name))?;
+            if self.rules == Rules::Copies {
+                // Also if an interrupted run has left the file: what is written now is a new copy.
+                private::restrict(&inner.file(), private::parent(&self.root.join(name)));
+            }
         }
         Ok(Arc::new(PosixFile { name: name.to_string(), inner }))
+    }
+
+    fn lock_file(&self, file: &File, name: &str) -> Result<(), DiskError> {
+        match flock(file, name, "another process has it open for writing") {
+            Err(DiskError::Io { source, .. })
+                if self.rules == Rules::Copies && private::is_unsupported(&source) =>
+            {
+                Ok(())
+            }
+            locked => locked,
+        }
+    }
+
+    /// Returns the error, and whether changes may be lost. They are not if the directory could not be opened.
+    fn sync_one_dir(&self, dir: &Path) -> Result<(), (bool, io::Error)> {
+        let dir = File::open(dir).map_err(|error| (false, error))?;
+        match dir.sync_all() {
+            Err(error) if self.rules == Rules::Copies && private::is_unsupported(&error) => Ok(()),
+            synced => synced.map_err(|error| (true, error)),
+        }
     }
 
     fn list_below(&self, dir: &Path, names: &mut Vec<String>) -> io::Result<()> {
@@ -263,6 +313,9 @@ impl Disk for PosixDisk {
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let source = self.path_to_change("rename", from)?;
         let target = self.path_to_change("rename", to)?;
+        if self.rules == Rules::Copies {
+            private::inherit(&source, &target);
+        }
         let renamed = fs::rename(&source, &target);
         self.changed(&source);
         self.changed(&target);
@@ -299,7 +352,7 @@ impl Disk for PosixDisk {
         let changed = std::mem::take(&mut self.shared.table().changed);
         for dir in changed.iter().chain([&self.root]) {
             self.shared.reached(Moment::Syncing, dir);
-            if let Err((is_lost, error)) = sync_one_dir(dir) {
+            if let Err((is_lost, error)) = self.sync_one_dir(dir) {
                 // The directory was removed, with all the changes in it.
                 if error.kind() == io::ErrorKind::NotFound && *dir != self.root {
                     continue;
@@ -562,12 +615,6 @@ impl DiskFile for PosixFile {
             failed("sync", &self.name)(error)
         })
     }
-}
-
-/// Returns the error, and whether changes may be lost. They are not if the directory could not be opened.
-fn sync_one_dir(dir: &Path) -> Result<(), (bool, io::Error)> {
-    let dir = File::open(dir).map_err(|error| (false, error))?;
-    dir.sync_all().map_err(|error| (true, error))
 }
 
 fn flock(file: &File, name: &str, held: &'static str) -> Result<(), DiskError> {

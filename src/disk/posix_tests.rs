@@ -328,3 +328,49 @@ fn a_removed_directory_does_not_stop_later_syncs() {
     disk.create("b").unwrap();
     disk.sync_dir().unwrap();
 }
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().mode() & 0o777
+}
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+}
+
+#[test]
+fn copies_are_private_unless_their_directory_is_shared() {
+    for (dir_mode, file_mode, below_mode) in [(0o755, 0o600, 0o700), (0o2775, 0o640, 0o750)] {
+        let (dir, disk) = disk();
+        set_mode(dir.path(), dir_mode);
+        let (disk, left) = (disk.for_copies(), dir.path().join("left.part"));
+        fs::write(&left, "of an interrupted run").unwrap();
+        set_mode(&left, 0o644);
+        for name in ["new", "left.part", "below/new"] {
+            disk.create(name).unwrap();
+            assert_eq!(mode(&dir.path().join(name)), file_mode, "{name}");
+        }
+        assert_eq!(mode(&dir.path().join("below")), below_mode);
+        assert_eq!(mode(dir.path()), dir_mode & 0o777);
+    }
+}
+
+#[test]
+fn a_copy_that_replaces_another_gets_its_mode() {
+    let (dir, disk) = disk();
+    let (disk, replica) = (disk.for_copies(), dir.path().join("replica"));
+    disk.create("replica").unwrap();
+    set_mode(&replica, 0o664);
+    disk.open("replica").unwrap();
+    disk.create("part").unwrap().write_at(0, b"packed").unwrap();
+    disk.rename("part", "replica").unwrap();
+    assert_eq!((mode(&replica), fs::read(&replica).unwrap()), (0o664, b"packed".to_vec()));
+}
+
+#[test]
+fn the_directory_of_a_copy_is_never_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = PosixDisk::new(dir.path().join("mnt/nas")).for_copies();
+    let error = disk.create("copy").err().unwrap().to_string();
+    assert!(error.contains("mnt/nas is not a directory"), "{error}");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}

@@ -5,7 +5,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::Path;
 
 use rustix::io::Errno;
@@ -23,11 +23,27 @@ fn is_shared(dir: &Path) -> bool {
 
 /// Creates a file for reading and writing. Fails if the name exists.
 pub fn create_file(path: &Path) -> io::Result<File> {
-    let mode = if is_shared(parent(path)) { 0o640 } else { 0o600 };
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(path)?;
-    // The umask can only have taken rights away. Some shares have no modes, and refuse this.
-    let _ = file.set_permissions(Permissions::from_mode(mode));
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
+    restrict(&file, parent(path));
     Ok(file)
+}
+
+/// Gives a file the mode of a new one in this directory.
+pub(super) fn restrict(file: &File, dir: &Path) {
+    let mode = if is_shared(dir) { 0o640 } else { 0o600 };
+    // Some shares have no modes, and refuse this.
+    let _ = file.set_permissions(Permissions::from_mode(mode));
+}
+
+/// Gives `new` the mode, group and owner of the file that it is about to replace, as far as this user may.
+pub(super) fn inherit(new: &Path, replaced: &Path) {
+    let Ok(old) = fs::metadata(replaced) else { return };
+    let _ =
+        chown(new, Some(old.uid()), Some(old.gid())).or_else(|_| chown(new, None, Some(old.gid())));
+    // The rights of one group must not pass to another.
+    let has_group = fs::metadata(new).is_ok_and(|new| new.gid() == old.gid());
+    let mode = old.mode() & if has_group { 0o777 } else { 0o707 };
+    let _ = fs::set_permissions(new, Permissions::from_mode(mode));
 }
 
 /// Creates a directory in one that exists. It is no error if it is there already.
@@ -50,7 +66,10 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 pub fn is_unsupported(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     error.kind() == io::ErrorKind::Unsupported
-        || matches!(errno, Some(Errno::INVAL | Errno::NOTSUP | Errno::NOSYS | Errno::NOLCK))
+        || matches!(
+            errno,
+            Some(Errno::INVAL | Errno::NOTSUP | Errno::NOSYS | Errno::NOLCK | Errno::BADF)
+        )
 }
 
 /// Makes the names in a directory durable, where the file system can.
