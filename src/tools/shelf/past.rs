@@ -1,9 +1,10 @@
 //! A file as it is, or as it was at an earlier moment.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
 use time::{Date, OffsetDateTime, PrimitiveDateTime, Time};
@@ -12,8 +13,8 @@ use super::progress_bar;
 use crate::admin::rfc3339;
 use crate::disk::posix::PosixDisk;
 use crate::pack::layout::Objects;
-use crate::shelf::{Moment, Scan};
-use crate::storage::Disk;
+use crate::shelf::{Moment, Reached, Scan};
+use crate::storage::{Disk, DiskFile};
 use crate::tools::{HashBehind, place};
 use crate::types::Seq;
 
@@ -23,7 +24,7 @@ pub struct At {
     #[arg(long, value_name = "N", conflicts_with = "at_time")]
     at_seq: Option<u64>,
     /// State at this time: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00" (UTC), or a time ago such as 2h
-    #[arg(long, value_name = "T", value_parser = time_us)]
+    #[arg(long, value_name = "T", value_parser = past_time_us)]
     at_time: Option<u64>,
 }
 
@@ -38,13 +39,53 @@ impl At {
         seq.or(self.at_time.map(Moment::Time))
     }
 
-    /// Returns an error with the reason if a moment was given. Called when the file has nothing from that moment.
-    pub fn check(&self, file: &Path) -> Result<()> {
-        match self.moment() {
-            Some(_) => bail!("{}", no_such_moment(file)?),
-            None => Ok(()),
+    /// Refuses unless a scan of `file` up to this moment has `reached` exactly the state of that moment.
+    pub fn check(&self, file: &Path, reached: &Reached) -> Result<()> {
+        let Some(moment) = self.moment() else { return Ok(()) };
+        if reached.sealed.is_none() {
+            bail!("{}", no_such_moment(file)?);
         }
+        check_reached(moment, reached).map_err(|why| anyhow!("{} {why}", file.display()))
     }
+}
+
+/// Why the state at which a scan up to `moment` has ended is not that of the moment. The text follows a file's name.
+pub(crate) fn check_reached(moment: Moment, reached: &Reached) -> Result<()> {
+    let Some((_, tip)) = reached.sealed else { bail!("begins after that moment") };
+    let seq = tip.seq;
+    match moment {
+        Moment::Seq(wanted) if wanted > seq => {
+            bail!("ends with seq {seq}, and has no seq {wanted}")
+        }
+        // The seal of a first generation has no time, so every time seems to be after it.
+        Moment::Time(_) if reached.time_us == 0 => {
+            bail!(
+                "has no transaction of that time or before: --at-seq {seq} names the state with which it begins"
+            )
+        }
+        _ if reached.foreign.is_some() => bail!(
+            "continues after seq {seq} with transactions of stock Durus, which have neither seqs nor times: name an \
+             earlier moment, or none"
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Nobody knows the state of a time that has not come yet.
+fn past_time_us(text: &str) -> Result<u64> {
+    let (time, now) = (time_us(text)?, now_us());
+    if time > now {
+        let now = rfc3339(now).unwrap_or_default();
+        bail!(
+            "that time is in the future: it is now {now}, and a time without a zone counts as UTC"
+        );
+    }
+    Ok(time)
+}
+
+/// The present time, in microseconds since 1970-01-01 UTC.
+pub(crate) fn now_us() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
 }
 
 /// Microseconds since 1970-01-01 UTC.
@@ -59,7 +100,7 @@ pub fn time_us(text: &str) -> Result<u64> {
         .or_else(|_| PrimitiveDateTime::parse(text, &seconds).map(utc))
         .or_else(|_| Date::parse(text, &day).map(|day| day.with_time(Time::MIDNIGHT).assume_utc()))
         .ok()
-        .or_else(|| Some(now - humantime::parse_duration(text).ok()?));
+        .or_else(|| now.checked_sub(humantime::parse_duration(text).ok()?.try_into().ok()?));
     let time_us = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1000).ok());
     time_us.ok_or_else(|| {
         anyhow::anyhow!("expected a time: 2026-12-19T14:00:00Z, \"2026-12-19 14:00\" (UTC), or a time ago such as 2h")
@@ -69,17 +110,20 @@ pub fn time_us(text: &str) -> Result<u64> {
 /// Reads a file with its objects as of that moment.
 pub fn open(file: &Path, at: &At) -> Result<Objects> {
     let (dir, name) = place(file)?;
+    let objects = objects(PosixDisk::read_only(dir).open(name)?, at.moment())?;
+    at.check(file, objects.reached())?;
+    Ok(objects)
+}
+
+/// Reads the objects of an open file, up to a moment or to its end.
+pub(crate) fn objects(file: Arc<dyn DiskFile>, moment: Option<Moment>) -> Result<Objects> {
     let bar = progress_bar()?;
-    let opened = PosixDisk::read_only(dir).open(name)?;
-    let scan = Scan::new(opened, None)?.expecting_chain()?.hashed_by(HashBehind::start());
-    let objects = Objects::found_by(scan.at_moment(at.moment()), &mut |done, whole| {
+    let scan = Scan::new(file, None)?.expecting_chain()?.hashed_by(HashBehind::start());
+    let objects = Objects::found_by(scan.at_moment(moment), &mut |done, whole| {
         bar.set_length(whole);
         bar.set_position(done);
     })?;
     bar.finish_and_clear();
-    if objects.reached().sealed.is_none() {
-        at.check(file)?;
-    }
     Ok(objects)
 }
 
@@ -136,6 +180,13 @@ mod tests {
         let hour_ago = time_us("1h").unwrap();
         assert!(time_us("59m").unwrap() > hour_ago);
         assert!(time_us("yesterday").is_err());
+        assert!(time_us("100000years").is_err());
+    }
+
+    #[test]
+    fn a_moment_in_the_future_is_refused() {
+        assert!(past_time_us("0s").is_ok());
+        assert!(past_time_us("2999-01-01").unwrap_err().to_string().contains("in the future"));
     }
 
     #[test]

@@ -84,9 +84,7 @@ fn versions(args: &Args) -> Result<Vec<Version>> {
         }
         _ => {}
     })?;
-    if scan.sealed().is_none() {
-        args.at.check(&args.file)?;
-    }
+    args.at.check(&args.file, &scan.reached().unwrap_or_default())?;
     let mut versions = Vec::new();
     for (offset, meta) in places {
         let mut len = [0; 8];
