@@ -315,7 +315,7 @@ impl Greetings<'_> {
                 let credentials = self.client.credentials.clone();
                 self.under_way.push(node);
                 thread::spawn(move || {
-                    let greeted = greet(&address, deadline, &credentials);
+                    let greeted = greet(&address, deadline, &credentials).map(|(stream, _)| stream);
                     // Fails if the caller no longer waits.
                     let _ = ends.send((address, greeted));
                 });
@@ -355,17 +355,17 @@ fn not_understood(error: serde_json::Error) -> Failure {
     Failure::Refused(format!("cannot read the answer ({error}): use the ctl of the node's version"))
 }
 
-/// Connects to HOST:PORT, or to the Unix socket at a path, and exchanges hellos.
+/// Connects to HOST:PORT, or to the Unix socket at a path, and exchanges hellos. Returns the node's hello, too.
 pub(crate) fn greet(
     node: &str,
     deadline: Instant,
     credentials: &Credentials,
-) -> Result<Stream, NoGreeting> {
+) -> Result<(Stream, Hello), NoGreeting> {
     if node.starts_with('/') {
         let stream = connect_here(node, left(deadline).min(GREETING_MAX));
         let mut stream = stream.map_err(|error| NoGreeting::Unreachable(error.to_string()))?;
         return match hello(&mut stream) {
-            Ok(accepted) if accepted.refused.is_empty() => Ok(stream),
+            Ok(accepted) if accepted.refused.is_empty() => Ok((stream, accepted)),
             Ok(refused) => Err(NoGreeting::TurnedAway(shell::printable(&refused.refused))),
             Err(error) => Err(NoGreeting::Unreachable(error.to_string())),
         };
@@ -386,7 +386,7 @@ pub(crate) fn greet(
             }
         };
         match introduce(stream, node, credentials) {
-            Ok((stream, accepted)) if accepted.refused.is_empty() => return Ok(stream),
+            Ok((stream, accepted)) if accepted.refused.is_empty() => return Ok((stream, accepted)),
             Ok((_, turned_away)) => {
                 return Err(NoGreeting::TurnedAway(shell::printable(&turned_away.refused)));
             }
@@ -473,7 +473,7 @@ pub(crate) fn receive_next<M: Message + Default>(
     }
     let mut body = vec![0; len];
     stream.read_exact(&mut body)?;
-    let message = M::decode(body.as_slice());
+    let message = M::decode(bytes::Bytes::from(body));
     message.map(Some).map_err(|_| ConnectionError::Undecodable)
 }
 

@@ -34,7 +34,9 @@ impl FakeNode {
 fn serve(mut stream: TcpStream, answer: &mut impl FnMut(AdminRequest) -> Option<AdminReply>) {
     let Ok(hello) = receive::<Hello>(&mut stream) else { return };
     assert_eq!((hello.protocol_version, hello.node, hello.cluster.as_str()), (1, 0, ""));
-    let ours = Hello { protocol_version: 1, node: 1, cluster: "c".into(), ..Default::default() };
+    let boot = stream.local_addr().unwrap().port().into();
+    let ours =
+        Hello { protocol_version: 1, node: 1, boot, cluster: "c".into(), ..Default::default() };
     if send(&mut stream, &ours).is_err() {
         return;
     }

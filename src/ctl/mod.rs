@@ -296,7 +296,7 @@ fn unknown(why: &str) -> Failure {
 }
 
 #[cfg(test)]
-mod fake_node;
+pub(crate) mod fake_node;
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,7 @@ pub mod bench;
 pub(crate) mod destination;
 pub mod drill;
 mod hash_behind;
+pub(crate) mod last;
 pub mod manual;
 pub mod playground;
 pub mod replay;
@@ -17,6 +18,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
+use crate::admin::shell::quoted;
 pub(crate) use hash_behind::HashBehind;
 
 /// Splits the path of a file into its directory and its name.
@@ -37,6 +39,15 @@ pub(crate) fn error_text(error: &anyhow::Error) -> String {
         }
     }
     text
+}
+
+/// The command line of this process with one more flag, for advice that loses none of the others.
+pub(crate) fn command_with(flag: &str) -> String {
+    let words = std::env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy()));
+    let mut words: Vec<String> = words.collect();
+    let end_of_flags = words.iter().position(|word| word == "--").unwrap_or(words.len());
+    words.insert(end_of_flags, flag.to_owned());
+    format!("packmaster {}", words.join(" "))
 }
 
 /// The present time for file names, such as 20261219T140000Z. Sorting these sorts them by time.

@@ -12,12 +12,14 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 
+use crate::admin::model::Status;
 use crate::admin::shell::quoted;
 use crate::ctl::client::{self, NoGreeting};
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{
     AdminReply, AdminRequest, HashFile, ListFiles, Outcome, ReadFile, WaitFiles,
 };
+use crate::proto::control::Hello;
 use crate::replica::{Offered, Provenance, Source, SourceError};
 use crate::security::{Credentials, Stream};
 use crate::types::Chain;
@@ -30,8 +32,10 @@ const AHEAD_BYTES: u64 = 8 << 20;
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// A node that does not greet within this time counts as unreachable.
 const GREETING_MAX: Duration = Duration::from_secs(10);
-/// A node that has not answered after this time will not answer.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// A node that sends nothing for this long after a read counts as lost. Its disk may be busy.
+const READ_SILENCE_MAX: Duration = Duration::from_secs(15);
+/// The same for other requests. A node that cannot reach a majority says so within about 2 s.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How long a process may take to end after its input was closed.
 const GOING_MAX: Duration = Duration::from_secs(2);
 
@@ -99,6 +103,8 @@ pub struct Remote {
     line: Line,
     /// Name of the source in messages.
     name: String,
+    /// How a node has introduced itself.
+    hello: Hello,
     count: u64,
     /// Open reads: number of the request, offset and length.
     under_way: VecDeque<(u64, u64, u32)>,
@@ -115,26 +121,25 @@ impl Remote {
     pub fn node(address: &str, credentials: &Credentials) -> Result<Remote, SourceError> {
         let lost = |why: String| SourceError::Lost(format!("{address}: {why}"));
         let greeted = client::greet(address, Instant::now() + GREETING_MAX, credentials);
-        let stream = greeted.map_err(|why| match why {
+        let (stream, hello) = greeted.map_err(|why| match why {
             NoGreeting::Unreachable(why) => lost(why),
             NoGreeting::TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
         })?;
-        stream.set_read_timeout(ANSWER_MAX).map_err(|error| lost(error.to_string()))?;
-        Ok(Remote::on(Line::Node(stream), address))
+        Ok(Remote { hello, ..Remote::on(Line::Node(stream), address) })
     }
 
     /// Opens a file on another host. `ssh` is the system's command with its options, and `packmaster` the command to
     /// run on that host.
     pub fn ssh(ssh: &str, host: &str, packmaster: &str, file: &str) -> Result<Remote, SourceError> {
-        let mut words = ssh.split_whitespace();
-        let program = words.next().unwrap_or("ssh");
-        let mut command = Command::new(program);
+        let mut words = command_words(ssh)?.into_iter();
+        let program = words.next().unwrap_or_else(|| "ssh".to_owned());
+        let mut command = Command::new(&program);
         command.args(words);
         if program.rsplit('/').next() == Some("ssh") {
             // A dead connection is noticed after 15 s.
             command.args(["-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3"]);
         }
-        command.args(["--", host]).arg(format!("{packmaster} source {}", quoted(file)));
+        command.args(["--", host]).arg(format!("{packmaster} source {}", remote_path(file)));
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let child = child
             .map_err(|error| SourceError::Refused(format!("cannot run {program}: {error}")))?;
@@ -149,6 +154,7 @@ impl Remote {
         Remote {
             line,
             name: name.to_owned(),
+            hello: Hello::default(),
             count: 0,
             under_way: VecDeque::new(),
             at: (0, 0),
@@ -163,7 +169,19 @@ impl Remote {
         self.allow_stale = allow;
     }
 
-    fn lost(&self, why: &str) -> SourceError {
+    /// How the node has introduced itself.
+    pub(super) fn hello(&self) -> &Hello {
+        &self.hello
+    }
+
+    /// The cluster as the node sees it.
+    pub(super) fn status(&mut self) -> Result<Status, SourceError> {
+        let reply = self.ask(Verb::Status(Default::default()))?;
+        serde_json::from_slice(&reply.json)
+            .map_err(|error| self.lost(&format!("cannot read its status ({error})")))
+    }
+
+    pub(super) fn lost(&self, why: &str) -> SourceError {
         SourceError::Lost(format!("{}: {why}", self.name))
     }
 
@@ -174,7 +192,10 @@ impl Remote {
         Ok(self.count)
     }
 
-    fn receive(&mut self, id: u64) -> Result<AdminReply, SourceError> {
+    fn receive(&mut self, id: u64, silence_max: Duration) -> Result<AdminReply, SourceError> {
+        if let Line::Node(stream) = &self.line {
+            stream.set_read_timeout(silence_max).map_err(|error| self.lost(&error.to_string()))?;
+        }
         let reply: AdminReply =
             client::receive(&mut self.line).map_err(|why| self.lost(&why.to_string()))?;
         if reply.id != id {
@@ -183,21 +204,21 @@ impl Remote {
         match reply.outcome() {
             Outcome::Done => Ok(reply),
             Outcome::Refused => Err(SourceError::Refused(reply.message)),
-            Outcome::Unknown | Outcome::Elsewhere => Err(SourceError::Lost(reply.message)),
+            Outcome::Unknown | Outcome::Elsewhere => Err(self.lost(&reply.message)),
         }
     }
 
     fn ask(&mut self, verb: Verb) -> Result<AdminReply, SourceError> {
         self.forget()?;
         let id = self.send(verb)?;
-        self.receive(id)
+        self.receive(id, SILENCE_MAX)
     }
 
     /// Reads and drops the answers to all open reads.
     fn forget(&mut self) -> Result<(), SourceError> {
         self.have = Bytes::new();
         while let Some((id, ..)) = self.under_way.pop_front() {
-            self.receive(id)?;
+            self.receive(id, READ_SILENCE_MAX)?;
         }
         Ok(())
     }
@@ -216,6 +237,33 @@ impl Remote {
                 self.send(Verb::ReadFile(ReadFile { file, offset, len, ..ReadFile::default() }))?;
             self.under_way.push_back((id, offset, len));
         }
+    }
+}
+
+/// Splits the value of `--ssh` as a shell does. No shell sees it, so a leading `~/` is expanded here.
+fn command_words(command: &str) -> Result<Vec<String>, SourceError> {
+    let words = shlex::split(command).ok_or_else(|| {
+        SourceError::Refused(format!("--ssh has a quote that is not closed: {command}"))
+    })?;
+    let expand = |word: String| match (word.strip_prefix("~/"), std::env::home_dir()) {
+        (Some(below), Some(home)) => home.join(below).to_string_lossy().into_owned(),
+        _ => word,
+    };
+    Ok(words.into_iter().map(expand).collect())
+}
+
+/// A path as one word for the remote shell, which expands a leading `~/` or `~user/` and nothing else.
+fn remote_path(path: &str) -> String {
+    let is_home = |first: &str| {
+        let user = first.strip_prefix('~');
+        user.is_some_and(|user| {
+            user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+        })
+    };
+    match path.split_once('/') {
+        Some((home, below)) if is_home(home) => format!("{home}/{}", quoted(below)),
+        _ if path.starts_with('-') => quoted(&format!("./{path}")),
+        _ => quoted(path),
     }
 }
 
@@ -281,7 +329,7 @@ impl Source for Remote {
                 }
                 self.ask_ahead(upto)?;
                 let (id, ..) = self.under_way.pop_front().expect("there is something to read");
-                self.have = self.receive(id)?.data;
+                self.have = self.receive(id, READ_SILENCE_MAX)?.data;
                 if self.have.is_empty() {
                     return Err(self.lost("has less data than it reported"));
                 }
@@ -322,5 +370,31 @@ impl Source for Remote {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_remote_shell_expands_only_a_home_directory() {
+        for (path, word) in [
+            ("~/site.durus", "~/site.durus"),
+            ("~durus/my site", "~durus/'my site'"),
+            ("/srv/~/a b", "'/srv/~/a b'"),
+            ("~a b/site", "'~a b/site'"),
+            ("-site", "./-site"),
+        ] {
+            assert_eq!(remote_path(path), word);
+        }
+    }
+
+    #[test]
+    fn the_ssh_command_is_split_as_by_a_shell() {
+        let words = command_words("ssh -o 'ConnectTimeout 5' -F ~/config").unwrap();
+        let config = std::env::home_dir().unwrap().join("config");
+        assert_eq!(words, ["ssh", "-o", "ConnectTimeout 5", "-F", config.to_str().unwrap()]);
+        assert!(command_words("ssh -o 'Port").unwrap_err().to_string().contains("not closed"));
     }
 }
