@@ -10,6 +10,7 @@ use crate::config::DurusAddress;
 use crate::proto::admin::admin_request::Verb as Request;
 use crate::proto::admin::{self, AdminReply};
 use crate::proto::control::MemberChange;
+use crate::raft::BUSY;
 
 /// Shortest time between two lines of progress.
 const SHOW_EVERY: Duration = Duration::from_secs(1);
@@ -236,7 +237,10 @@ fn request(
             Err(Failure::Refused(why)) if began.elapsed() < client.timeout() => why,
             answer => return answer,
         };
-        let is_calm = !client.statuses().iter().flat_map(|it| &it.nodes).any(is_changing);
+        // The status does not show a decision on its way, such as the outcome of a hook. A refusal has only its text.
+        let is_busy = why.contains(BUSY);
+        let is_calm =
+            !is_busy && !client.statuses().iter().flat_map(|it| &it.nodes).any(is_changing);
         if is_calm && was_calm {
             return Err(Failure::Refused(why));
         }
@@ -338,4 +342,33 @@ fn list(client: &Client) -> Result<Answer, Failure> {
         })
     });
     Ok(Answer { text: render::members(&status).to_string(), json: json.collect(), code: 0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+    use crate::ctl::fake_node::FakeNode;
+    use crate::proto::admin::Outcome;
+
+    /// Asks a node that refuses the first five changes for this reason.
+    fn remove_after_refusals(why: String) -> Result<AdminReply, Failure> {
+        let changes = AtomicUsize::new(0);
+        let node = FakeNode::start(move |request| {
+            let is_change = matches!(request.verb, Some(Request::RemoveMember(_)));
+            let is_refused = is_change && changes.fetch_add(1, Ordering::Relaxed) < 5;
+            let outcome = if is_refused { Outcome::Refused } else { Outcome::Done };
+            Some(AdminReply { outcome: outcome.into(), ..FakeNode::done(request.id, &why) })
+        });
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(60));
+        request(&client, Request::RemoveMember(admin::RemoveMember::default()), |_| false)
+    }
+
+    #[test]
+    fn a_change_is_repeated_while_another_decision_is_under_way() {
+        assert!(remove_after_refusals(format!("{BUSY}; try again")).is_ok());
+        let other = remove_after_refusals("n9 is no member".to_owned());
+        assert!(matches!(other, Err(Failure::Refused(_))), "other refusals are final");
+    }
 }

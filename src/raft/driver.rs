@@ -53,12 +53,15 @@ pub const HEARTBEAT: u32 = MessageType::MsgHeartbeat as u32;
 /// Ticks between a leader's heartbeats.
 const HEARTBEAT_TICKS: usize = 1;
 
+/// Begins the refusal of a change of the members that may pass a moment later. `ctl` recognises it, also from 0.2.0.
+pub const BUSY: &str = "another decision is under way";
+
 /// Why Raft did not take a command or a message, or could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
     #[error("propose: this node is not the Raft leader; that is {}", name(.leader))]
     NotLeader { leader: Option<NodeId> },
-    #[error("another decision is under way")]
+    #[error("{BUSY}")]
     Busy,
     #[error("propose: a command of {0} bytes is too large")]
     TooLarge(usize),

@@ -36,7 +36,7 @@ mod mem;
 #[cfg(test)]
 pub(crate) mod test_disk;
 
-pub use driver::Driver;
 pub use driver::asks_for_vote;
+pub use driver::{BUSY, Driver};
 pub(crate) use driver::{DriverError, HEARTBEAT, Polled};
 pub use log::{RaftLog, RaftLogError, Recovered};
