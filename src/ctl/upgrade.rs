@@ -1,9 +1,11 @@
 //! `ctl upgrade check`: whether the version of this very program may replace that of the nodes, one node at a time.
 
+use std::time::Instant;
+
 use serde::Serialize;
 
 use super::client::Client;
-use super::{Answer, Failure};
+use super::{Answer, Failure, POLL};
 use crate::admin::model::{Formats, NodeStatus, Status, Verdict};
 use crate::admin::shell::printable;
 use crate::control::COMMAND_LEVEL;
@@ -18,6 +20,7 @@ pub enum Verb {
     /// Show the nodes' versions, and whether the version of this program may replace them now
     #[command(after_help = "\
 Run it with the program that you want to install, before each node. It changes nothing.
+It waits up to --timeout for a node that has just started.
 Exit status: 0 go on, or nothing is left to do; 1 not now, or not with this version.
 Example: ./packmaster-new ctl upgrade check")]
     Check,
@@ -46,10 +49,24 @@ struct Node {
 }
 
 pub(super) fn run(client: &Client, Verb::Check: &Verb) -> Result<Answer, Failure> {
-    let (status, _) = super::status::ask(client)?;
+    let status = settled_status(client)?;
     let check = check(&status, PROGRAM_VERSION);
     let json = serde_json::to_value(&check).expect("texts are always representable");
     Ok(Answer { text: render(&check, &status), json, code: u8::from(!check.may_proceed) })
+}
+
+/// The check usually follows a restart, and goes to that very node, which has not heard the others yet or still catches up.
+fn settled_status(client: &Client) -> Result<Status, Failure> {
+    let began = Instant::now();
+    loop {
+        let (status, _) = super::status::ask(client)?;
+        let is_settling = status.verdict == Verdict::Unavailable
+            || status.nodes.iter().any(|node| node.answering && !node.in_step);
+        if !is_settling || began.elapsed() >= client.timeout() {
+            return Ok(status);
+        }
+        std::thread::sleep(POLL);
+    }
 }
 
 fn check(status: &Status, program: &str) -> Check {
@@ -165,9 +182,14 @@ fn render(check: &Check, status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
     use super::*;
     use crate::admin::status::status;
     use crate::admin::view::ClusterView;
+    use crate::ctl::fake_node::FakeNode;
+    use crate::proto::admin::AdminReply;
     use crate::proto::control::Member;
 
     /// A healthy cluster with the master n1, the slave n2 and the learner n3.
@@ -179,7 +201,7 @@ mod tests {
         let roles = ["master", "slave", "learner"];
         for ((node, version), role) in status.nodes.iter_mut().zip(versions).zip(roles) {
             (node.version, node.role) = (version.into(), role.into());
-            (node.answering, node.raft_voter) = (true, role != "learner");
+            (node.answering, node.in_step, node.raft_voter) = (true, true, role != "learner");
         }
         status
     }
@@ -194,6 +216,24 @@ mod tests {
         assert!(none.may_proceed && none.order.is_empty(), "{none:?}");
         let crashed = Status { verdict: Verdict::Degraded, ..running(["0.2.0"; 3]) };
         assert!(!check(&crashed, "0.2.0").may_proceed, "the last node has not come back");
+    }
+
+    #[test]
+    fn the_check_waits_for_a_node_that_has_just_started() {
+        let asked = AtomicUsize::new(0);
+        let node = FakeNode::start(move |request| {
+            let mut status = running([PROGRAM_VERSION; 3]);
+            match asked.fetch_add(1, Ordering::Relaxed) {
+                0 => status.verdict = Verdict::Unavailable,
+                1 => (status.verdict, status.nodes[1].in_step) = (Verdict::Degraded, false),
+                _ => {}
+            }
+            let json = serde_json::to_vec(&status).unwrap().into();
+            Some(AdminReply { json, ..FakeNode::done(request.id, "") })
+        });
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(60));
+        let answer = run(&client, &Verb::Check).unwrap();
+        assert_eq!(answer.code, 0, "{}", answer.text);
     }
 
     #[test]
