@@ -309,6 +309,9 @@ impl Advice {
                     at.start()
                 )
             }
+            Advice::Start { at } if at.is_restarted_by_playground() => {
+                format!("{} is not running, and the playground will start it again", at.name)
+            }
             Advice::Start { at } => {
                 format!("{at} does not answer: its port refuses connections, so it is not running")
             }
@@ -340,7 +343,7 @@ impl Advice {
                 at.name, at.peer
             ),
             Advice::AddMember { peer, .. } => {
-                format!("a node at {peer} asks to join under this name; --role learner or witness if it is not to be a voter")
+                format!("a node at {peer} asks to join under this name; without --role, it gets the role in its configuration, or voter")
             }
             Advice::VerifyFile { at, why } => format!("{at}: {why}"),
             Advice::KeepRunning { at, why } => format!(
@@ -380,7 +383,7 @@ impl Advice {
             ),
             Advice::RepairFromBackup { at } => format!(
                 "{at} must be stopped for this, and no other node: `{}`. BACKUP is a backup or replica made since the last pack \
-                 (without one, see \"Damaged files\" in OPERATING.md). Then start the node, and the others repair themselves: `{}`",
+                 (without one, see \"Damaged files\" in guides/trouble.md). Then start the node, and the others repair themselves: `{}`",
                 at.stop(),
                 at.start()
             ),

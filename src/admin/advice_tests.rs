@@ -12,7 +12,7 @@ fn process(unit: &str) -> Process {
         config: "/etc/pack master/it's.toml".to_owned(),
         overrides: vec!["node=n3".to_owned()],
         data_dir: "/srv/data".to_owned(),
-        formats: None,
+        ..Process::default()
     }
 }
 
@@ -29,6 +29,16 @@ fn units_are_started_by_systemd_and_processes_directly() {
     assert_eq!(verify.command(), "packmaster shelf verify /srv/data/current.durus");
     let never = Advice::AskIt { at: at(None) };
     assert_eq!(never.command(), "packmaster ctl status --node host3:3972");
+}
+
+#[test]
+fn a_node_that_its_playground_restarts_is_not_to_be_started_by_hand() {
+    let at = at(Some(Process { playground_restarts: true, ..process("") }));
+    assert_eq!(
+        Advice::Start { at: at.clone() }.to_string(),
+        "packmaster ctl status --watch  # n3 is not running, and the playground will start it again"
+    );
+    assert_eq!(Advice::Restart { at }.command(), "kill -9 4711; packmaster ctl status --watch");
 }
 
 /// Anyone who can send as a node chooses these texts.

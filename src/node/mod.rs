@@ -65,6 +65,7 @@ mod whereabouts;
 pub use command::{Args, run};
 
 pub use packmaster_pure::node::core;
+pub(crate) use whereabouts::PLAYGROUND_RESTARTS;
 
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,9 @@ use std::path::Path;
 
 use crate::proto::control::Process;
 
+/// The variable that a playground sets for a node that it starts again after its end.
+pub(crate) const PLAYGROUND_RESTARTS: &str = "PACKMASTER_PLAYGROUND_RESTARTS";
+
 /// `config` and `overrides` are those of the command line. A path that cannot be made absolute is used as it is.
 pub(super) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> Process {
     let absolute = |path: &Path| {
@@ -19,6 +22,7 @@ pub(super) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> P
         overrides: overrides.to_vec(),
         data_dir: absolute(data_dir),
         formats: Some(super::versions::formats()),
+        playground_restarts: std::env::var_os(PLAYGROUND_RESTARTS).is_some(),
     }
 }
 

@@ -131,6 +131,7 @@ fn play(args: &Args) -> anyhow::Result<()> {
     let _published = published.context("cannot leave the certificate where ctl finds it")?;
     let relays = args.chaos.then(|| Relays::start(&plan.nodes).map(Arc::new)).transpose()?;
     plan.is_relayed = args.chaos;
+    plan.nodes.iter_mut().for_each(|node| node.is_restarted = restarts);
     plan.write_configurations()?;
     let mut nodes = Vec::new();
     let mut play = Play::new(args, &plan, &stop, relays);
@@ -278,7 +279,8 @@ impl<'a> Play<'a> {
         }
         let is_awaited = self.chaos.is_some() && self.stop.asked();
         let after = if is_awaited { Some(Duration::ZERO) } else { self.args.restart_after.0 };
-        if after.is_some_and(|after| node.dead_for() >= Some(after)) && !node.removed {
+        let is_due = after.is_some_and(|after| node.dead_for() >= Some(after));
+        if is_due && !node.removed && !node.runs_elsewhere() {
             let is_news = !node.was_killed;
             node.start_again()?;
             if is_news {

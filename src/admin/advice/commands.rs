@@ -52,9 +52,14 @@ impl At {
         unit.filter(|unit| !unit.is_empty()).map(quoted)
     }
 
+    pub(super) fn is_restarted_by_playground(&self) -> bool {
+        self.process.as_ref().is_some_and(|process| process.playground_restarts)
+    }
+
     pub(super) fn start(&self) -> String {
         match (self.unit(), &self.process) {
             (Some(unit), _) => format!("systemctl start {unit}"),
+            _ if self.is_restarted_by_playground() => "packmaster ctl status --watch".to_owned(),
             (None, Some(process)) => node_command(process),
             (None, None) => "packmaster node --help".to_owned(),
         }

@@ -83,6 +83,7 @@ impl Site {
             config: path.join("packmaster.toml"),
             log: path.join("node.log"),
             program: Some(self.home.join("bin/packmaster")),
+            is_restarted: false,
         };
         let host = Host { dir, plan, process: None };
         match self.hosts.get_mut(id - 1) {

@@ -1,6 +1,6 @@
 //! The node processes of a playground: planned, started, watched and stopped.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, SeekFrom};
 use std::net::TcpListener;
 use std::os::unix::fs::DirBuilderExt;
@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::relay;
 use crate::config::{RawConfig, RawMember, RawTls};
+use crate::node::PLAYGROUND_RESTARTS;
 use crate::node::core::REMOVED;
 use crate::security::{Authority, DAY, Files, Role, SecurityError, certificate_of};
 
@@ -49,6 +50,8 @@ pub struct NodePlan {
     pub log: PathBuf,
     /// None: this program.
     pub program: Option<PathBuf>,
+    /// The playground starts it again when it ends, and the status says so.
+    pub is_restarted: bool,
 }
 
 /// The greatest number of nodes.
@@ -164,6 +167,7 @@ impl NodePlan {
             log: home.join(&name).join("node.log"),
             name,
             program: None,
+            is_restarted: false,
         }
     }
 
@@ -207,6 +211,12 @@ impl Node {
         self.child = spawn(&self.plan)?;
         (self.died, self.was_killed) = (None, false);
         Ok(())
+    }
+
+    /// Whether another process holds its directory, such as a node that somebody has started by hand.
+    pub fn runs_elsewhere(&self) -> bool {
+        let lock = File::open(self.plan.data.join("lock"));
+        lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
     pub fn pid(&self) -> u32 {
@@ -262,6 +272,9 @@ fn spawn(plan: &NodePlan) -> anyhow::Result<Child> {
     let log = open().with_context(|| format!("cannot open {}", plan.log.display()))?;
     let mut command = Command::new(program);
     command.arg("node").arg("--config").arg(&plan.config).arg("--exit-with-stdin");
+    if plan.is_restarted {
+        command.env(PLAYGROUND_RESTARTS, "1");
+    }
     command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0);
     command.spawn().with_context(|| format!("cannot start {}", plan.name))
 }
@@ -405,6 +418,19 @@ mod tests {
         assert_eq!(how, "exit status 3");
         assert!(node.dead_for().is_some());
         assert_eq!(node.newly_dead().unwrap(), None);
+    }
+
+    #[test]
+    fn a_node_that_was_started_by_hand_is_noticed() {
+        let home = tempfile::tempdir().unwrap();
+        let mut node = process("exit 0");
+        node.child.wait().unwrap();
+        node.plan.data = home.path().to_owned();
+        assert!(!node.runs_elsewhere(), "the directory is empty");
+        let lock = crate::disk::posix::PosixDisk::new(home.path()).lock().unwrap();
+        assert!(node.runs_elsewhere());
+        drop(lock);
+        assert!(!node.runs_elsewhere());
     }
 
     #[test]
