@@ -30,7 +30,7 @@ type Result<T> = std::result::Result<T, ConfigError>;
 impl RawConfig {
     pub fn check(self) -> Result<Config> {
         check_name("cluster", &self.cluster)?;
-        let members = check_members(&super::join::members(&self)?)?;
+        let members = check_members(&super::join::members(&self)?, self.join.is_some())?;
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let me = members.iter().find(|member| member.name == self.node).ok_or_else(|| {
             let known = names.join(", ");
@@ -76,7 +76,7 @@ impl RawConfig {
     }
 }
 
-fn check_members(raw: &[RawMember]) -> Result<Vec<Member>> {
+fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
     if raw.is_empty() || raw.len() > MEMBERS_MAX {
         let why = format!(
             "there are {}; a cluster has 1 to {MEMBERS_MAX} members, best 3 or 5",
@@ -130,7 +130,9 @@ fn check_members(raw: &[RawMember]) -> Result<Vec<Member>> {
             return Err(invalid(key("id"), why));
         }
     }
-    if !members.values().any(|member| member.may_be_master && member.role == control::Role::Voter) {
+    let can_be_master =
+        |member: &Member| member.may_be_master && member.role == control::Role::Voter;
+    if !joins && !members.values().any(can_be_master) {
         return Err(invalid(
             "member",
             "none has may_be_master = true and is a voter: the cluster would never have a master",
@@ -185,7 +187,7 @@ pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
     };
     match mode.as_deref() {
         None if !has_files => Ok(Tls::Absent),
-        // Earlier builds called it "required".
+        // "required" is an older name of "tls", which configurations may still have.
         None | Some("tls" | "required") => Ok(Tls::Required(files()?)),
         Some("both") => Ok(Tls::Both(files()?)),
         Some("unprotected") => Ok(Tls::Unprotected),

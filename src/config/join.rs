@@ -4,10 +4,17 @@ use std::net::IpAddr;
 
 use super::check::{check_address, invalid};
 use super::{ConfigError, RawConfig, RawMember, host_and_port};
+use crate::control::Role;
 
 /// The list of members; with `join`, this node alone, at the addresses that it listens on.
 pub(super) fn members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
     let Some(join) = &raw.join else {
+        if raw.role.is_some() {
+            return Err(invalid(
+                "role",
+                "is used only with `join`: put it into this node's [[member]]",
+            ));
+        }
         return match raw.advertise {
             None => Ok(raw.member.clone()),
             Some(_) => Err(invalid(
@@ -23,6 +30,9 @@ pub(super) fn members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
         ));
     }
     join.iter().try_for_each(|address| check_address("join", address))?;
+    if let Some(role) = raw.role.as_ref().filter(|role| Role::from_name(role).is_none()) {
+        return Err(invalid("role", format!("{role:?} is not one of voter, learner and witness")));
+    }
     let own = |key: &str, listens: Option<&String>| {
         let listens = listens.ok_or_else(|| {
             invalid(key, "is missing: with `join`, name the addresses in [listen]")
@@ -41,7 +51,7 @@ pub(super) fn members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
         http: own("listen.http", listen.http.as_ref())?,
         priority: 0,
         may_be_master: None,
-        role: None,
+        role: raw.role.clone(),
     }])
 }
 
@@ -82,5 +92,17 @@ mod tests {
             let error = parse(text, set).unwrap_err().to_string();
             assert!(error.starts_with(says), "{error}");
         }
+    }
+
+    #[test]
+    fn a_node_that_joins_may_name_its_role() {
+        let parse = |text, role| {
+            Config::parse(text, "test", &["advertise=db4".to_owned(), format!("role={role}")])
+        };
+        assert_eq!(parse(JOINS, "learner").unwrap().me().role, super::Role::Learner);
+        let error = parse(JOINS, "slave").unwrap_err().to_string();
+        assert!(error.starts_with("role: \"slave\" is not one of"), "{error}");
+        let error = parse(EXAMPLE, "learner").unwrap_err().to_string();
+        assert!(error.starts_with("role: is used only with `join`"), "{error}");
     }
 }

@@ -3,7 +3,7 @@
 use toml::{Table, Value};
 
 /// Tables and keys whose values are never secret. Commands and URLs may contain passwords, and so may whatever is added later.
-const PUBLIC: [&str; 19] = [
+const PUBLIC: [&str; 20] = [
     "advertise",
     "cluster",
     "ctl",
@@ -21,6 +21,7 @@ const PUBLIC: [&str; 19] = [
     "listener",
     "member",
     "node",
+    "role",
     "timing",
     "tls",
 ];

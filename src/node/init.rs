@@ -57,6 +57,10 @@ fn init(config: &Config) -> Result<()> {
         "this configuration has a list of members, which forms the cluster when all of them run: start them with `packmaster node`"
     );
     ensure!(
+        config.me().role == crate::control::Role::Voter,
+        "the first node of a cluster must be a voter: remove `role` from its configuration"
+    );
+    ensure!(
         !identity::is_born(&PosixDisk::read_only(&config.data))?,
         "{} belongs to a cluster already: start the node with `packmaster node`",
         config.data.display()

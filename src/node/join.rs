@@ -21,7 +21,7 @@ use super::prepare::{PrepareError, has_votes};
 use super::{book, rescue, systemd};
 use crate::admin::shell::{printable, quoted};
 use crate::config::{Config, Member};
-use crate::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
+use crate::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN, Role};
 use crate::disk::posix::PosixDisk;
 use crate::proto::control::{self, Hello, Lane};
 use crate::security::{Guard, HandshakeError, SecurityError};
@@ -84,7 +84,8 @@ pub async fn complete(
         );
     }
     let named = members.iter().find(|it| own_id.map_or(it.name == me.name, |id| it.id == id));
-    (me.id, me.role) = named.map_or((me.id, me.role), |it| (it.id, it.role));
+    // The configured role only counts for `ctl member add`. A node that no list names begins a cluster, as its voter.
+    (me.id, me.role) = named.map_or((me.id, Role::Voter), |it| (it.id, it.role));
     me.id = own_id.unwrap_or(me.id);
     config.node = me.id;
     members.retain(|member| member.id != me.id);

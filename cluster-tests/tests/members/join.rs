@@ -65,7 +65,22 @@ fn one_node_forms_the_cluster_and_the_others_join_in_any_order() {
     cluster.finish();
 }
 
-/// (There was a bug: it outlived the program that had started it.)
+#[test]
+fn the_suggested_command_adds_a_node_with_the_role_in_its_configuration() {
+    let mut cluster = Builder::default().nodes(2).join().prepare();
+    let config = cluster.dir().join("n2.toml");
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(&config, format!("role = 'learner'\n{text}")).unwrap();
+    assert!(init(&cluster, 1).stderr.contains("must be a voter"));
+    init(&cluster, 0).done();
+    [0, 1].into_iter().for_each(|i| cluster.launch(i));
+    let typed = cluster.advice(0, "member add n2");
+    cluster.type_line(&format!("{typed} --wait")).done();
+    assert_eq!(cluster.wait_healthy().nodes[1].role, "learner");
+    cluster.finish();
+}
+
+/// (Regression: it outlived the program that had started it.)
 #[test]
 fn a_node_that_waits_for_its_cluster_ends_with_its_standard_input() {
     let mut cluster = Builder::default().join().prepare();
@@ -76,7 +91,7 @@ fn a_node_that_waits_for_its_cluster_ends_with_its_standard_input() {
     assert_eq!(cluster.wait_ended(0, 5).code(), Some(1), "{}", cluster.nodes[0].log_text());
 }
 
-/// (There was a bug: both sides went on acknowledging commits.)
+/// (Regression: both sides went on acknowledging commits.)
 #[test]
 fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {
     let mut cluster = Builder::default().nodes(1).spares(2).start();
