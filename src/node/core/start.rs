@@ -358,8 +358,13 @@ fn write_again(
     } else {
         let from = synced::noted(disk, generation)?.min(end);
         if !shelf.is_blank() {
-            slog::info!(log, "the last stop was not clean: what is not noted as synced is written again";
-                "from_offset" => from, "bytes" => end - from);
+            // An imported or rescued file has no note, although nothing has crashed.
+            if from == 0 {
+                slog::info!(log, "the data file is not known to be synced, so all of it is written again"; "bytes" => end);
+            } else {
+                slog::info!(log, "the last stop was not clean: what is not noted as synced is written again";
+                    "from_offset" => from, "bytes" => end - from);
+            }
         }
         again::write_again(&*file, from, end)?;
     }
