@@ -47,7 +47,7 @@ mutants! {
     PositionBeforePromise: "a voter reports its position only after its promise is durable", "neon #294";
     PromiseForgotten: "a promise binds the next process as well", "tikv #8381";
     PromiseWithoutBarrier: "a node that has lost its promise takes part only when Raft shows which epoch it can have been for",
-        "found by reading";
+        "design";
     PromiseNotRechecked: "after a sync, the promise is checked again before the acknowledgement", "neon PR 2109";
     AckBeforePromise: "nothing is acknowledged before the promise is durable", "ZOOKEEPER-4643";
     AppendBelowPromise: "appends of epochs below the promise are neither taken nor acknowledged",

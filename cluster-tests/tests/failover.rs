@@ -177,7 +177,7 @@ fn a_damaged_file_is_recovered_from_the_other_nodes() {
     cluster.finish();
 }
 
-/// Oids that earlier masters had reserved and not given out must be given out later. (There was a bug: a database with
+/// Oids that earlier masters had reserved and not given out must be given out later. (Regression: a database with
 /// 48 objects had reached oid 835,584.)
 #[test]
 fn elections_do_not_waste_oids() {

@@ -89,7 +89,7 @@ fn a_small_client_is_not_blocked_by_fifteen_large_ones() {
 }
 
 /// While one client stores a large transaction, another one commits small ones. With stock Durus the small client gets
-/// one conflict. (There was a bug: it got 147 conflicts in a row, until the large commit was done.)
+/// one conflict. (Regression: it got 147 conflicts in a row, until the large commit was done.)
 #[test]
 fn a_large_commit_causes_at_most_three_conflicts_in_a_row() {
     const MEGABYTES: &str = "24";

@@ -142,7 +142,7 @@ fn lose_raft_log(cluster: &Cluster, of: usize) {
 }
 
 /// Two of three nodes acknowledge a setting. Then one of them loses its Raft log, and only that one and the third node
-/// are running. They must not elect a leader without the setting. (There was a bug: they did.)
+/// are running. They must not elect a leader without the setting. (Regression: they did.)
 #[test]
 fn losing_one_raft_log_loses_no_acknowledged_setting() {
     let mut cluster = Cluster::start();

@@ -111,7 +111,7 @@ fn a_large_commit_on_a_slow_line_is_sent_once() {
     cluster.finish();
 }
 
-/// Small reads must not wait for a large commit of another client. (There was a bug: they waited until it was done,
+/// Small reads must not wait for a large commit of another client. (Regression: they waited until it was done,
 /// which takes seconds on a slow line.)
 #[test]
 fn reads_do_not_wait_for_a_large_commit_on_a_slow_line() {

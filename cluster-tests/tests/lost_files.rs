@@ -319,7 +319,7 @@ fn launch_all(fixture: &mut Fixture) {
 }
 
 /// The power fails, and a bit flips in the files of two of three nodes. The third file is undamaged, so the cluster
-/// must recover. (There was a bug: no master was ever elected.)
+/// must recover. (Regression: no master was ever elected.)
 #[test]
 fn two_of_three_damaged_files_are_repaired_from_the_third() {
     let mut fixture = begin("two of three", 34);

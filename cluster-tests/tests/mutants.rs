@@ -1,5 +1,5 @@
 //! Breaks every rule on purpose, and checks that the simulator notices. `cargo test --workspace --test mutants --
-//! --ignored --nocapture` prints the table. The normal test gives each rule only two seeds, in which nearly half must be
+//! --ignored --nocapture` prints the table. The normal test gives each rule only two seeds, in which over a third must be
 //! noticed. The environment variable `MUTANTS` has the names of the mutants to run, separated by commas.
 
 #![cfg(debug_assertions)]

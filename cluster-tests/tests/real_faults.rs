@@ -424,7 +424,7 @@ fn full_disk() {
     fixture.finish();
 }
 
-/// A slow disk slows its node down, a stuck one costs the node its roles. (There was a bug, seed 6: a Raft leader with
+/// A slow disk slows its node down, a stuck one costs the node its roles. (Regression: a Raft leader with
 /// a stuck disk still sent heartbeats, so no other node replaced it. It applied no decision, not even that another node
 /// was to be master, and nothing was committed while the disk was stuck.)
 #[test]

@@ -462,6 +462,7 @@ fn disks_are_lost_and_reset_while_members_change() {
     );
 }
 
+/// The only voter must not pack alone while the others join: nobody would notice a wrong base.
 #[test]
 fn a_cluster_is_rescued_under_faults() {
     let options = Options {
@@ -546,7 +547,7 @@ fn damage_in_files_of_running_nodes_is_never_served() {
     all_happen(&options, ROT_SEEDS, &wanted);
 }
 
-/// A transfer of a large transaction takes longer than an election may. (There was a bug: every epoch sent it again
+/// A transfer of a large transaction takes longer than an election may. (Regression: every epoch sent it again
 /// from the beginning, and its holder was replaced before the end, so there was never a master.)
 #[test]
 fn a_master_opens_after_a_large_transfer_on_a_slow_line() {
@@ -555,7 +556,7 @@ fn a_master_opens_after_a_large_transfer_on_a_slow_line() {
     happens_in(&options, "opened by what a line with a speed carries");
 }
 
-/// (There was a bug: after a pack of 10 million objects, the first sync of each client got a list of all that were
+/// (Regression: after a pack of 10 million objects, the first sync of each client got a list of all that were
 /// removed, and commits of other clients took 849 ms.)
 #[test]
 fn telling_clients_of_removed_objects_delays_no_other_client() {

@@ -79,7 +79,7 @@ fn silent_connections_keep_nobody_out() {
     cluster.finish();
 }
 
-/// A node's directory is copied and started a second time, as after copying a virtual machine. (There was a bug: the
+/// A node's directory is copied and started a second time, as after copying a virtual machine. (Regression: the
 /// copy displaced the real node every 20 ms, and the cluster committed at a tenth of its rate.)
 #[test]
 fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {

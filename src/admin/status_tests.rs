@@ -121,7 +121,7 @@ fn all_in_step_is_healthy() {
     assert_eq!(generation.since.as_deref(), Some("2023-11-14T22:13:20Z"));
 }
 
-/// (There was a bug: "all nodes are in step", while a whole second site was cut off.)
+/// (Regression: "all nodes are in step", while a whole second site was cut off.)
 #[test]
 fn the_first_line_names_learners_that_are_not_in_step() {
     let mut view = cluster(5);
@@ -628,7 +628,7 @@ fn rebases_are_shown_by_method() {
 }
 
 /// A master that was suspended continues, and its first heartbeat is from its old epoch.
-/// (There was a bug: the status said "healthy" until a node with an older disk was quarantined.)
+/// (Regression: the status said "healthy" until a node with an older disk was quarantined.)
 #[test]
 fn a_node_that_checks_its_disk_does_not_count() {
     let mut view = cluster(3);
@@ -748,7 +748,7 @@ mod events;
 #[path = "signs_tests.rs"]
 mod signs;
 
-/// Found by a newcomer: for some seconds after the first start, the status told them to restore every data directory.
+/// In the first seconds of a new cluster, the status must not advise to restore every data directory.
 #[test]
 fn new_nodes_are_not_said_to_have_lost_their_votes() {
     let says_lost = |promised_by_n3| {

@@ -327,7 +327,7 @@ fn who_may_be_elected() {
     assert_eq!(trace.state.mastership().unwrap().generation.since_wall_us, 1004);
 }
 
-/// Found by the model for changes of voters, before the feature existed: several elections whose masters never open,
+/// Regression: several elections whose masters never open,
 /// each with other voters, lead to a majority that lacks committed data.
 #[test]
 fn elections_read_the_old_voters_until_the_new_ones_have_opened() {
@@ -623,7 +623,7 @@ fn invalid_snapshots_are_refused() {
     assert!(State::decode(b"").is_err());
 }
 
-/// Found by the soak test (seed 8140261): the next election did not count node 1, and the others were restarted. So no
+/// Regression: the next election did not count node 1, and the others were restarted. So no
 /// node knew what node 1 had promised when it returned with an older disk.
 #[test]
 fn a_promise_that_was_counted_is_remembered_over_elections_without_that_node() {
@@ -648,7 +648,7 @@ fn a_promise_that_was_counted_is_remembered_over_elections_without_that_node() {
     }
 }
 
-/// A reported bug: the seal of a cancelled pack arrived 2.3 s late and was taken for that of the next pack in the same
+/// Regression: the seal of a cancelled pack arrived 2.3 s late and was taken for that of the next pack in the same
 /// epoch. Objects that clients had linked in between were dropped.
 #[test]
 fn commands_for_a_cancelled_pack_do_not_affect_the_next_one() {
@@ -827,7 +827,7 @@ fn impossibly_large_numbers_are_refused() {
     trace.no(oids(1, u64::MAX), "does not raise");
 }
 
-/// Found with a data directory of an earlier version: its seals and bases named no pack. They were refused when its log
+/// Regression, with a data directory of 0.1.0: its seals and bases named no pack. They were refused when its log
 /// was read again, and so was everything that depended on them.
 #[test]
 fn a_log_of_a_program_without_identities_comes_to_the_same_state() {

@@ -529,7 +529,7 @@ mod tests {
         assert!(failure.to_string().contains("PACKMASTER_NODES"), "{failure}");
     }
 
-    /// A bug that the tests with real faults found: a Raft leader whose disk hung sent heartbeats but applied nothing.
+    /// Regression: a Raft leader whose disk hung sent heartbeats but applied nothing.
     /// It did not know that it had been replaced, and `ctl status`, which asked it first, reported that commits wait.
     #[test]
     fn other_nodes_are_asked_if_one_calls_the_cluster_unavailable() {
@@ -560,7 +560,7 @@ mod tests {
         assert_eq!(failure.code(), 4);
     }
 
-    /// A reported bug: a node that had lost its Raft log answered with an empty history.
+    /// Regression: a node that had lost its Raft log answered with an empty history.
     #[test]
     fn nodes_that_cannot_know_are_skipped() {
         let lost = FakeNode::start(|request| {

@@ -184,7 +184,7 @@ impl Kept {
     }
 }
 
-/// Found by reading the code: the directory was recorded before the file was created. If another thread synced it in
+/// Regression: the directory was recorded before the file was created. If another thread synced it in
 /// between, the record was gone when the file existed. So a file was cut back before the name of the orphan was
 /// durable.
 #[test]
@@ -245,7 +245,7 @@ fn sync_dir_waits_for_the_sync_of_another_thread() {
     });
 }
 
-/// Found by reading the code: the last handle was dropped, so `open` could not share it. The file was not closed yet,
+/// Regression: the last handle was dropped, so `open` could not share it. The file was not closed yet,
 /// so its lock was still held, and `open` reported another process.
 #[test]
 fn a_file_that_is_being_closed_can_be_opened_again() {
@@ -316,7 +316,7 @@ fn a_cached_read_does_not_wait_for_the_disk() {
     assert!(matches!(read, Err(DiskError::NotCached { .. })), "{read:?}");
 }
 
-/// Changes in a removed directory are gone with it. All later syncs used to fail.
+/// Changes in a removed directory are gone with it. Later syncs must not fail for them.
 #[test]
 fn a_removed_directory_does_not_stop_later_syncs() {
     let (dir, disk) = disk();

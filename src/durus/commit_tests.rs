@@ -225,7 +225,7 @@ fn removed_objects_cannot_be_used_again() {
     assert!(matches!(judge_on(&mut checker(), &ask(103, &[35]), &ground), CommitCheck::Refused(_)));
 }
 
-/// Found by the simulator (seed 7001896): until its restart, the master knew what the last pack had dropped, but
+/// Regression: until its restart, the master knew what the last pack had dropped, but
 /// nothing of the packs before.
 #[test]
 fn an_old_reference_to_a_missing_object_is_accepted() {

@@ -88,7 +88,7 @@ fn holes_are_given_out_first_in_the_order_of_stock_durus() {
     assert_eq!(take(&mut pool, key(N1, 1), 3, 2, &rooted), [7, 22]);
 }
 
-/// Found in external tests: after 48 objects and fifty elections, the highest oid was 835,584.
+/// Regression: after 48 objects and fifty elections, the highest oid was 835,584.
 #[test]
 fn unused_blocks_of_earlier_masters_are_given_out_when_all_nodes_have_registered() {
     // The base ends at 18, all oids below 24 were reserved earlier, and a session holds 21.
@@ -107,7 +107,7 @@ fn unused_blocks_of_earlier_masters_are_given_out_when_all_nodes_have_registered
     assert_eq!(take(&mut pool, key(N1, 1), 3, 2, &exists), [21, 26]);
 }
 
-/// Found in external tests: after a pack, while a client was connected that had been idle since before the pack.
+/// Regression: after a pack, while a client was connected that had been idle since before the pack.
 #[test]
 fn blocks_since_the_last_pack_do_not_wait_for_clients_that_were_not_told_of_it() {
     let objects_end = Oid(10);

@@ -30,7 +30,7 @@ fn reads(node: &mut Node) -> Option<bool> {
     }
 }
 
-/// One read of a socket may contain 14,000 loads. All of them used to be done in one step.
+/// One read of a socket may contain 14,000 loads. They must not all be done in one step.
 #[test]
 fn commands_sent_ahead_alternate_with_those_of_other_clients() {
     let mut node = Node::with_two();
@@ -144,8 +144,8 @@ fn a_client_that_waits_for_its_share_is_not_closed_and_not_read() {
     assert_eq!((node.sent(A), node.sessions.reads_on()), (vec![], false));
 }
 
-/// One bulk load may be longer than the limit for one session. It used to end the session, however fast the client took
-/// its answers, because only the client's next command counted as a sign that it had.
+/// One bulk load may be longer than the limit for one session. It must not end the session if the client takes
+/// its answers, although no next command shows that it has.
 #[test]
 fn a_client_that_takes_its_answers_may_load_more_than_session_bytes_max() {
     let limits = Limits { session_bytes_max: 2000, record_bytes_max: 600, ..Limits::default() };
@@ -244,7 +244,7 @@ fn a_client_that_must_first_take_its_answer_still_counts_as_a_stock_client() {
     assert_eq!(node.closed_for(), CloseReason::Stalled(10_000));
 }
 
-/// Each idle session used to keep every changed oid: 125 KB after a million objects.
+/// An idle session must not keep every changed oid: that is 125 KB after a million objects.
 #[test]
 fn changes_while_a_client_is_idle_use_little_memory() {
     let mut node = Node::with_two();

@@ -193,7 +193,7 @@ fn only_refused_and_prompt_clients_get_reservations() {
     assert_eq!((node.sent(B), node.asked()), (told(&[]), vec![]));
 }
 
-/// The loop of a stock client: after a conflict it aborts, which syncs, and tries again. Found in external tests: up to
+/// The loop of a stock client: after a conflict it aborts, which syncs, and tries again. Regression: up to
 /// 147 conflicts in a row while a large commit was in progress.
 #[test]
 fn after_a_conflict_the_next_sync_waits_for_the_conflicting_transaction() {

@@ -416,7 +416,7 @@ fn after_a_jump_all_loads_are_invalid_until_the_next_sync() {
     assert_eq!(node.sent(A), [old(2), b"I".to_vec(), told(&[2]), old(1)].concat());
 }
 
-/// Found by the simulator (seed 70001958): the client may be using such an oid for a new object, and would have to drop
+/// Regression: the client may be using such an oid for a new object, and would have to drop
 /// it.
 #[test]
 fn after_a_jump_a_client_is_not_told_of_its_own_unused_oids() {
@@ -612,7 +612,7 @@ fn revoked_sessions_are_closed() {
     assert_eq!(node.asked()[0], closes);
 }
 
-/// Found by reading the code: the master of a first root commit died before it answered. The next master found a root,
+/// Regression: the master of a first root commit died before it answered. The next master found a root,
 /// created by that very commit, and took the session for one that holds the oid of an object of another client. The
 /// client was disconnected.
 #[test]

@@ -24,7 +24,7 @@ fn report(epoch: u64, boot: u64, may_be_master: bool) -> Report {
     }
 }
 
-/// Found by the simulator (seed 300): two intact nodes were shutting down when they reported, and the third was
+/// Regression: two intact nodes were shutting down when they reported, and the third was
 /// damaged. The alarm said that a person must act, and after their restart the two were never asked again.
 #[test]
 fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
@@ -61,7 +61,7 @@ fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
     assert_eq!(elected, Some((2, 20)));
 }
 
-/// Found with real processes on an overloaded machine: the report of the target came after 320 ms, and `ctl promote n1` elected n2.
+/// Regression: on an overloaded machine, the report of the target came after 320 ms, and `ctl promote n1` elected n2.
 #[test]
 fn a_promote_waits_longer_for_its_target_than_for_other_voters() {
     let elected_after = |target: u64, waited_ms: u64, reports_late: bool| {

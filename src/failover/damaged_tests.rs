@@ -73,7 +73,7 @@ fn blocked(reports: &[(u64, Report)]) -> String {
     }
 }
 
-/// A reported bug: after one flipped bit in two of three files and a restart of all nodes, no master was ever elected.
+/// Regression: after one flipped bit in two of three files and a restart of all nodes, no master was ever elected.
 #[test]
 fn a_bound_that_a_whole_file_holds_counts() {
     let elect = elected(&[(1, clean(9)), (2, damaged(Some(9)))]);

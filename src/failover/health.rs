@@ -308,7 +308,7 @@ mod tests {
         assert_eq!(health.count(NodeId(1), NodeId(3), &IDS, 500, at(1200)).refused, 1);
     }
 
-    /// (There was a bug: for some milliseconds a restarted node was in step because its last process had been.)
+    /// (Regression: for some milliseconds a restarted node was in step because its last process had been.)
     #[test]
     fn a_new_process_begins_without_the_report_of_the_old_one() {
         let mut health = Health::new([NodeId(2), NodeId(3)], at(0));

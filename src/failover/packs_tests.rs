@@ -265,7 +265,7 @@ fn a_pack_that_cannot_succeed_is_cancelled() {
     assert_eq!(cancel.why, why);
 }
 
-/// Found in review: one node was dead, another had no disk space, and the third had built. No node could build, and the
+/// Regression: one node was dead, another had no disk space, and the third had built. No node could build, and the
 /// pack stayed forever, while commits that referred to its dead objects were refused.
 #[test]
 fn a_pack_that_no_remaining_node_can_build_is_cancelled() {
@@ -395,7 +395,7 @@ fn is_told_to_hold(fixture: &mut Fixture) -> bool {
     decisions.iter().any(hold)
 }
 
-/// Found in review: the last slave was left behind after the waiting time although it made progress, and had to build
+/// Regression: the last slave was left behind after the waiting time although it made progress, and had to build
 /// again afterwards.
 #[test]
 fn a_node_that_makes_progress_is_waited_for() {

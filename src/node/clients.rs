@@ -525,7 +525,7 @@ async fn push(
 mod tests {
     use super::*;
 
-    /// There was a bug: when a socket took only some of several parts, bytes of the later parts were left out.
+    /// Regression: when a socket took only some of several parts, bytes of the later parts were left out.
     #[test]
     fn a_short_write_loses_no_byte() {
         let parts = ["head", "a longer record", "", "end"].map(Bytes::from).to_vec();

@@ -60,7 +60,7 @@ async fn an_idle_link_sends_pulses_without_the_core() {
     assert_eq!(message.kind, Some(Kind::Pulse(Pulse {})));
 }
 
-/// Found in review: the control lane fails, and messages that wait on other lanes are dropped, although their
+/// Regression: the control lane fails, and messages that wait on other lanes are dropped, although their
 /// connections may still work. The rest of a partly sent message was dropped as well, and the next message followed in
 /// the middle of it.
 #[tokio::test]

@@ -413,7 +413,7 @@ mod tests {
         }
     }
 
-    /// Found by a newcomer: a cluster of three went on as one of one, and both parts acknowledged commits.
+    /// Regression: a cluster of three went on as one of one, and both parts acknowledged commits.
     #[test]
     fn the_first_members_stay_whatever_the_configuration_says_later() {
         let dir = tempfile::tempdir().unwrap();

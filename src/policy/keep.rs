@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(kept(&[], &unheard), [needed(), needed(), needed(), needed()]);
     }
 
-    /// A reported bug: the newest file was too large and was removed, but the one before it stayed. That was useless,
+    /// Regression: the newest file was too large and was removed, but the one before it stayed. That was useless,
     /// since a member that needs it also needs all later ones.
     #[test]
     fn files_older_than_one_that_does_not_fit_are_removed_too() {

@@ -188,12 +188,12 @@ mod tests {
 
     #[test]
     fn invalid_records_are_refused() {
-        // Found by fuzzing: the next election's term was counted up from the greatest possible one.
+        // Regression: the next election's term was counted up from the greatest possible one.
         let hard_state = RaftHardState { term: u64::MAX, ..Default::default() };
         let last = RaftRecord { hard_state: Some(hard_state), ..Default::default() };
         assert_eq!(of(&[last]).unwrap_err(), ImageError::Bounds(u64::MAX));
         assert_eq!(of(&[entries(&[(1, u64::MAX)])]).unwrap_err(), ImageError::Bounds(u64::MAX));
-        // Found by fuzzing: entries before the snapshot were counted from it, and the subtraction wrapped around.
+        // Regression: entries before the snapshot were counted from it, and the subtraction wrapped around.
         let under = RaftRecord { entries: vec![entry(3, 1)], ..snapshot(5, 1) };
         assert_eq!(of(&[under]).unwrap_err(), ImageError::Gap { found: 3, first: 6, last: 5 });
         assert_eq!(of(&[snapshot(u64::MAX, 1)]).unwrap_err(), ImageError::Bounds(u64::MAX));

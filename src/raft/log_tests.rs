@@ -312,7 +312,7 @@ fn copies_that_lose_their_names_are_rewritten() {
     assert_eq!((recovered.entries.len(), recovered.repaired), (2, None));
 }
 
-/// Found by CI: the directory was emptied while the log was being rewritten. The node stopped and reported that it
+/// Regression: the directory was emptied while the log was being rewritten. The node stopped and reported that it
 /// could not write the log.
 #[test]
 fn files_that_are_removed_during_a_rewrite_are_created_again() {

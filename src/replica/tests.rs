@@ -418,7 +418,7 @@ fn a_first_copy_can_end_at_a_moment() {
     assert!(refused.contains("the oldest available state is seq 3"), "{refused}");
 }
 
-/// Found by a benchmark: a cluster that had begun with the file of a busy stock server could not be backed up as of an
+/// Regression: a cluster that had begun with the file of a busy stock server could not be backed up as of an
 /// earlier moment.
 #[test]
 fn a_moment_is_found_in_an_adopted_file_with_plain_transactions() {

@@ -122,7 +122,7 @@ impl Authority {
             Some(certificate) => vec![certificate.clone()],
             None => {
                 let issued = self.directory.join(ISSUED);
-                // Authorities of earlier builds have no such file.
+                // An older authority may have no such file.
                 let mut all = if issued.exists() { certificates(&issued)? } else { Vec::new() };
                 let Identity { role, name, .. } = &owner.identity;
                 all.extend(certificates(

@@ -439,7 +439,7 @@ mod tests {
         }
     }
 
-    /// Found by the simulator (seeds 2003070, 2004326): a disk returned the data of another place, and a client was
+    /// Regression: a disk returned the data of another place, and a client was
     /// told that an existing object did not exist. A used oid could have been taken for a hole as well.
     #[test]
     fn changed_slots_are_detected() {

@@ -163,7 +163,7 @@ fn transactions_of_stock_durus_are_adopted_as_a_new_generation() {
     }
 }
 
-/// Found by the fuzzer: the number of the next generation overflowed, and adoption panicked.
+/// Regression: the number of the next generation overflowed, and adoption panicked.
 #[test]
 fn a_file_of_the_greatest_generation_cannot_be_adopted() {
     let mut bytes = plain_file(&[(0, b"root", &[])], &[]);

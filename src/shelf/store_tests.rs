@@ -172,7 +172,7 @@ fn visible_and_invisible_transactions_can_be_cut_off() {
     assert_eq!(shelf.next_free(), Oid(7));
 }
 
-/// Cutting off a single transaction used to read all transactions after the base, in one step of the core.
+/// Cutting off a single transaction must not read all transactions after the base, in one step of the core.
 #[test]
 fn cutting_off_few_transactions_does_not_read_the_file() {
     let disk = MemDisk::new();
@@ -298,7 +298,7 @@ fn the_verified_part_of_a_damaged_file_can_be_opened() {
     assert!(matches!(Shelf::open_proved(&disk, "f"), Err(ShelfError::Corrupt { .. })));
 }
 
-/// Found by the simulator (seed 482): a disk returned the data of another place, and a client got it as an object.
+/// Regression: a disk returned the data of another place, and a client got it as an object.
 #[test]
 fn an_inconsistent_record_is_not_loaded() {
     let disk = MemDisk::new();

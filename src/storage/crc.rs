@@ -27,7 +27,7 @@ pub fn append(sum: u32, bytes: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    /// Tables that earlier builds have saved must stay valid.
+    /// Tables on existing disks must stay valid.
     #[test]
     fn both_crates_agree_for_all_lengths_and_alignments() {
         assert_eq!(of(b"123456789"), 0xe306_9283);

@@ -184,7 +184,7 @@ mod tests {
         }
     }
 
-    /// Found by the model (`RecoveredWhole`): a slave acknowledged a transaction, lost the end of its file, and
+    /// Regression: a slave acknowledged a transaction, lost the end of its file, and
     /// restored what was committed by then. The master was still waiting for its own disk. Then the old acknowledgement
     /// committed the transaction that the slave did not have any more, and the next election could miss it.
     #[test]

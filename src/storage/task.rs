@@ -448,7 +448,7 @@ mod tests {
         assert_eq!(&bytes, b"123x567");
     }
 
-    /// Found by the simulator (soak, seed 8021518): the orphan held other bytes than were cut off.
+    /// Regression: the orphan held other bytes than were cut off.
     #[test]
     fn a_file_is_cut_only_after_the_copy_is_verified() {
         let disk = MemDisk::new();

@@ -50,7 +50,7 @@ fn open(disk: &Arc<dyn Disk>) -> anyhow::Result<Arc<dyn DiskFile>> {
 
 // ---- a new directory ----
 
-/// Once a node has told its disk's uuid to others, the directory keeps it for ever. (There was a bug: if a process was
+/// Once a node has told its disk's uuid to others, the directory keeps it for ever. (Regression: if a process was
 /// killed before the directory was synced, the next process told others a uuid whose file had no durable name. After a
 /// power failure the disk would have had another uuid.)
 fn make_identity() -> Operation {
@@ -252,8 +252,8 @@ fn start_anew() -> Operation {
     anew("start: damaged base kept aside", "g00000001.durus")
 }
 
-/// The empty file that replaced a damaged base is damaged as well. (Found by the soak test, seed 6006203: a crash here
-/// left a link to a file that did not exist.)
+/// The empty file that replaced a damaged base is damaged as well. A crash here must not leave a link to a file that
+/// does not exist.
 fn start_anew_again() -> Operation {
     anew("start: damaged blank kept aside", "g00000001-blank.durus")
 }

@@ -169,7 +169,7 @@ fn rewritten() -> Operation {
 }
 
 /// A start must bring both copies to the disk before it relies on them, even if the sync of one copy had failed
-/// earlier. Afterwards either copy alone suffices after a power failure. (There was a bug: a record that a start had
+/// earlier. Afterwards either copy alone suffices after a power failure. (Regression: a record that a start had
 /// read from the page cache, and whose sync had failed, was missing in one copy.)
 fn lost_later() -> Operation {
     const BEFORE: usize = 2;

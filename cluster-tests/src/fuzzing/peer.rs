@@ -505,7 +505,7 @@ fn question(byte: u8) -> pb::Commit {
 
 #[cfg(test)]
 mod tests {
-    //! Bugs that were found by the fuzzer or while it was written. No correct peer sends such messages.
+    //! No correct peer sends such messages, and none of them may end a node.
 
     use super::*;
 

@@ -270,7 +270,7 @@ fn three_nodes_become_five_and_three_others_stay() {
     fixture.finish();
 }
 
-/// The configuration of the first node lists only itself. (There was a bug: after the loss of its disk, it began a second cluster, and
+/// The configuration of the first node lists only itself. (Regression: after the loss of its disk, it began a second cluster, and
 /// acknowledged commits in it.)
 #[test]
 fn one_node_grows_loses_its_disk_and_stays_alone_again() {

@@ -204,6 +204,7 @@ fn is_rescued(name: &str, harm: impl FnOnce(&Cluster, [usize; 2])) {
     fixture.finish();
 }
 
+/// `ctl rescue show` must not count running nodes with empty disks as whole.
 #[test]
 fn a_majority_is_lost() {
     is_rescued("lost majority", |cluster, slaves| {
@@ -211,6 +212,7 @@ fn a_majority_is_lost() {
     });
 }
 
+/// Nodes that have lost their data, but still have a Raft leader, must join the rescued cluster.
 #[test]
 fn most_data_files_are_lost() {
     is_rescued("two recovering", |cluster, slaves| {

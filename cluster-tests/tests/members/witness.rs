@@ -82,7 +82,7 @@ fn a_dropped_voter_is_not_elected_unless_the_loss_is_accepted() {
     cluster.finish();
 }
 
-/// (There was a bug: the slave was elected alone, and the master cut the commit off when it came back.)
+/// (Regression: the slave was elected alone, and the master cut the commit off when it came back.)
 #[test]
 fn the_witness_remembers_what_a_rolled_back_disk_has_forgotten() {
     let mut cluster = Builder::default().witness().start();
@@ -112,6 +112,7 @@ fn the_witness_remembers_what_a_rolled_back_disk_has_forgotten() {
     cluster.finish();
 }
 
+/// The returning node starts itself again, which must also work after an upgrade has replaced its program.
 #[test]
 fn what_was_given_up_is_kept_if_its_disk_returns() {
     let mut cluster = Builder::default().witness().start();
@@ -148,7 +149,7 @@ fn what_was_given_up_is_kept_if_its_disk_returns() {
     cluster.finish();
 }
 
-/// (Both were bugs: the learner's commits were given up, and a suspended master went on beside the new one.)
+/// (Regressions: the learner's commits were given up, and a suspended master went on beside the new one.)
 #[test]
 fn no_loss_is_accepted_while_a_learner_has_more_or_the_master_may_run() {
     let mut cluster = Builder::default().witness().spares(1).start();

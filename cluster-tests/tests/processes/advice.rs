@@ -73,7 +73,7 @@ fn advice_starts_a_node_that_does_not_answer() {
     cluster.finish();
 }
 
-/// (Both were bugs: the cluster seemed to survive its master, and a node that was cut off advised to kill the majority.)
+/// (Regressions: the cluster seemed to survive its master, and a node that was cut off advised to kill the majority.)
 #[test]
 fn a_broken_network_is_named_and_no_node_is_to_be_killed() {
     let cluster = Builder::default().lines().prefer(0).start();

@@ -40,7 +40,7 @@ fn wait_for_generation_2(cluster: &Cluster) {
 }
 
 /// A client links an object again after the pack that would have removed it was cancelled. Then the seal of that pack
-/// arrives during the next one. (There was a bug: the next pack used that seal, and the acknowledged object was lost on
+/// arrives during the next one. (Regression: the next pack used that seal, and the acknowledged object was lost on
 /// all nodes.)
 #[test]
 fn the_late_seal_of_a_cancelled_pack_is_refused() {

@@ -78,7 +78,7 @@ fn all_listen_addresses_serve_the_same_database() {
 }
 
 /// Clients such as `nc -N` end their side of the connection after their last command. They must still get all answers.
-/// (There was a bug: they got no answer, or only a part of a bulk load.)
+/// (Regression: they got no answer, or only a part of a bulk load.)
 #[test]
 fn a_client_that_has_ended_its_side_gets_all_answers() {
     let cluster = Cluster::start();

@@ -21,7 +21,7 @@ use serde_json::Value;
 const BASES: std::ops::Range<u16> = 8000..8900;
 
 /// A base that no other test uses, and the lock file that reserves it while the test runs.
-fn reserve_base() -> (u16, File) {
+pub(crate) fn reserve_base() -> (u16, File) {
     let start = BASES.start + (std::process::id() % u32::from(BASES.end - BASES.start)) as u16;
     for base in (start..BASES.end).chain(BASES.start..start).step_by(3) {
         let path = std::env::temp_dir().join(format!("packmaster-test-playground-{base}.lock"));
@@ -201,7 +201,7 @@ fn ctl_finds_the_certificate_of_a_playground_with_tls() {
     assert!(playground.child.wait().expect("wait for the playground").success());
 }
 
-/// (There was a bug: the second playground was refused, but only after it had given other ports to the first one's
+/// (Regression: the second playground was refused, but only after it had given other ports to the first one's
 /// nodes.)
 #[test]
 fn a_second_playground_in_one_directory_changes_nothing() {

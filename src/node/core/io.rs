@@ -439,6 +439,7 @@ mod tests {
         pb::Commit { records: vec![record], ..Default::default() }
     }
 
+    /// On one connection, small requests and confirmations of reads would wait behind large commits.
     #[test]
     fn reads_and_acknowledgements_never_wait_behind_a_transaction() {
         let max = SMALL_COMMIT_BYTES_MAX;

@@ -299,7 +299,7 @@ mod tests {
     use crate::storage::mem::MemDisk;
     use crate::types::Now;
 
-    /// (There was a bug: the copy took the member's place as soon as that was restarted.)
+    /// (Regression: the copy took the member's place as soon as that was restarted.)
     #[test]
     fn a_copy_that_ran_beside_its_member_has_not_moved() {
         let (now, node) = (Now { mono_us: 1, wall_us: 1 }, NodeId(2));

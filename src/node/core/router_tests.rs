@@ -11,7 +11,7 @@ use crate::storage::mem::MemDisk;
 use crate::storage::task;
 use crate::types::ConnId;
 
-/// Each pass of a poll answers one of them. (There was a bug: what a step had left over waited for the next input.)
+/// Each pass of a poll answers one of them. (Regression: what a step had left over waited for the next input.)
 #[test]
 fn requests_that_a_client_sends_together_are_answered_without_a_pause() {
     const REQUESTS: usize = 3 * PASSES_MAX;

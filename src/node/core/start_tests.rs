@@ -40,7 +40,7 @@ fn with_a_hole() -> (Arc<MemDisk>, Vec<u64>) {
     (disk, ends)
 }
 
-/// Found by the soak test (seeds 4000008 and 4001564): a power failure left a hole in data that was not synced yet. The
+/// Regression: a power failure left a hole in data that was not synced yet. The
 /// node was alone, and waited for ever for peers to fetch the data from.
 #[test]
 fn a_node_alone_cuts_off_damaged_data_that_was_never_synced() {
@@ -91,7 +91,7 @@ fn lose(disk: &MemDisk, names: &[&str]) {
     names.iter().for_each(|name| disk.remove(name).unwrap());
 }
 
-/// Found by an external test: both copies were removed, and the node voted and acknowledged as if it had never done so
+/// Regression: both copies were removed, and the node voted and acknowledged as if it had never done so
 /// before.
 #[test]
 fn a_missing_raft_log_is_a_loss_if_anything_shows_that_there_was_one() {
@@ -346,7 +346,7 @@ fn a_node_whose_file_has_the_bound_again_has_lost_nothing() {
     assert!(!disk.exists(RECOVERING).unwrap());
 }
 
-/// Found by an external test (`dmg.py slave:trunc:current`): the rest of the file looked complete, or as if it ended
+/// Regression: the rest of the file looked complete, or as if it ended
 /// inside its last transaction. So the node took part without what it had acknowledged.
 #[test]
 fn a_file_that_lacks_synced_data_is_damaged_even_if_the_rest_is_sound() {

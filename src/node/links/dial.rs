@@ -280,7 +280,7 @@ impl Dialler {
             Ok(socket) => return Ok(socket),
             Err(error) => error,
         };
-        // Earlier builds close the connection without an answer.
+        // A version without TLS closes the connection without an answer.
         let has_none = matches!(error, HandshakeError::Missing | HandshakeError::Io(_));
         if has_none && !self.guard.is_strict() {
             self.is_plain.store(true, Ordering::Relaxed);

@@ -94,7 +94,7 @@ fn tells(node: &mut Core, ms: u64, master: &mut Core, due: Vec<Action>) -> Vec<A
     asked_for(node)
 }
 
-/// Found by the simulator (soak, seed 8099700): a master that had been suspended answered after another one was
+/// Regression: a master that had been suspended answered after another one was
 /// elected. A node accepted oids from it, although it had already registered with the new master the oids that its
 /// sessions hold. The new master gave out the same oids.
 #[test]
@@ -149,7 +149,7 @@ fn a_bulk_load_continues_at_once_and_its_deadline_is_not_in_the_past() {
     assert_eq!(answered(&out), 300, "a byte for each object that is not there");
 }
 
-/// Found in review: every `P` became a request of its own, and all of them waited for a master. One read can contain
+/// Regression: every `P` became a request of its own, and all of them waited for a master. One read can contain
 /// 131,072 of them.
 #[test]
 fn only_one_request_for_a_pack_is_open_at_a_time() {
@@ -177,7 +177,7 @@ fn only_one_request_for_a_pack_is_open_at_a_time() {
     assert!(matches!(asked(&core)[..], [next] if next > first));
 }
 
-/// Found in review: a master that has heard of the end of a session does not answer its request for oids, so the
+/// Regression: a master that has heard of the end of a session does not answer its request for oids, so the
 /// request was repeated again and again. The next master gave oids to the session that had ended, the root's oid among
 /// them. In an empty database no client could ever store the root after that.
 #[test]
@@ -222,7 +222,7 @@ fn a_commit_that_a_dead_master_has_stored_is_acknowledged_by_the_next_one() {
     assert!(node.clients.requests.is_empty(), "it was found by its id");
 }
 
-/// Found by the simulator (soak, seed 707972): a slow line carried one commit once for each epoch, and once for each question that
+/// Regression: a slow line carried one commit once for each epoch, and once for each question that
 /// had waited behind a copy.
 #[test]
 fn a_large_commit_is_sent_again_only_if_its_last_copy_is_missing() {
@@ -273,7 +273,7 @@ fn with_unsent_commit() -> (Core, Core) {
     (node, master)
 }
 
-/// Found in review: a quarantined node still accepted clients. Their first read waited for an answer that it no longer
+/// Regression: a quarantined node still accepted clients. Their first read waited for an answer that it no longer
 /// takes from any master.
 #[test]
 fn a_quarantined_node_rejects_new_clients() {

@@ -174,7 +174,7 @@ mod tests {
         assert!(matches!(left[2], Input::ClientFinished { conn: ConnId(2) }) && left.len() == 3);
     }
 
-    /// Found by the simulator (seed 2716): a node began to hold its clients in the middle of a large commit, and
+    /// Regression: a node began to hold its clients in the middle of a large commit, and
     /// disconnected its client.
     #[test]
     fn the_data_of_a_commit_that_has_begun_may_exceed_the_limit() {

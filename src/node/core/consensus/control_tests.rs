@@ -93,7 +93,7 @@ fn a_node_that_forgets_a_dead_leader_plans_its_own_campaign() {
     assert_eq!(due_ms, Some(crate::delays::CAMPAIGN_STEP_MS));
 }
 
-/// Found in review: the campaign stayed due, so the run loop never slept again.
+/// Regression: the campaign stayed due, so the run loop never slept again.
 #[test]
 fn a_node_that_may_not_campaign_is_not_woken_for_it() {
     let mut core = follower();

@@ -67,7 +67,7 @@ fn open(core: &mut Core, disk: &MemDisk, out: Vec<Action>) -> Option<String> {
     Some(name)
 }
 
-/// Found in review: if there were two files of an old generation, the first one was opened. That may be a leftover of a
+/// Regression: if there were two files of an old generation, the first one was opened. That may be a leftover of a
 /// pack that was cancelled, and then no node could fetch the right one from here.
 #[test]
 fn of_two_old_files_the_one_that_is_asked_for_is_opened() {

@@ -73,7 +73,7 @@ fn in_the_second_generation(disk: &Arc<MemDisk>) -> Core {
     core
 }
 
-/// Found in review: a node gave its base the final name and died. While it was down, the pack was cancelled, and the
+/// Regression: a node gave its base the final name and died. While it was down, the pack was cancelled, and the
 /// next pack agreed on another base. When the node had reached the new generation, the old file had the number of that
 /// generation, and was never removed.
 #[test]

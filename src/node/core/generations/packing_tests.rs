@@ -55,7 +55,7 @@ fn followed(core: &Core) -> u64 {
     next.tip().offset - next.base_end()
 }
 
-/// Found in review: before a promise was made, everything that the next file lacked was re-chained, perhaps gigabytes.
+/// Regression: before a promise was made, everything that the next file lacked was re-chained, perhaps gigabytes.
 /// The core did nothing else in that time, so clients waited.
 #[test]
 fn a_promise_re_chains_only_a_bounded_part_if_the_node_was_not_ready() {
@@ -66,7 +66,7 @@ fn a_promise_re_chains_only_a_bounded_part_if_the_node_was_not_ready() {
     assert!(core.cx.next_complete().is_none());
 }
 
-/// (There was a bug: the node forgot how far it had come, and built the base again.)
+/// (Regression: the node forgot how far it had come, and built the base again.)
 #[test]
 fn a_late_rename_of_another_base_changes_nothing() {
     let mut core = re_chaining();
@@ -206,7 +206,7 @@ fn ready_in_a_pack(core: &mut Core, base_hash: Chain, nodes: [u64; 2]) -> Genera
     record
 }
 
-/// Found by stock Durus's test check_oid_reuse on a busy machine: two slaves had synced a transaction before the master
+/// Regression: two slaves had synced a transaction before the master
 /// itself, and a client that had just created its root asked for a pack. The pack was made of the state before, which
 /// had no root, and was cancelled.
 #[test]

@@ -247,7 +247,7 @@ fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_remove
     assert_eq!(answer(7), b'I', "that one was removed");
 }
 
-/// Found by the simulator (soak, seeds 8092025 and 8129565): on a slow disk, the file of a pack was renamed while its
+/// Regression: on a slow disk, the file of a pack was renamed while its
 /// removal was queued, and after that another file of the same name. The node opened the first file, and acknowledged
 /// what it appended there. Then the removal deleted it.
 #[test]

@@ -58,7 +58,7 @@ fn has_started(core: &Core) -> bool {
     matches!(&core.role, Role::Master(master) if master.has_started())
 }
 
-/// Found by the soak test (seeds 8023474, 8152174, 8045641 and 8120362): an elected node asked the node with the
+/// Regression: an elected node asked the node with the
 /// greatest position for its last transaction, which no other node had. Then that node's disk was lost. Every later
 /// election chose the same master, whose own position was the greatest by then. But it continued to ask for the floor
 /// of the first election, for ever.
@@ -164,7 +164,7 @@ fn probes_of(core: &mut Core, mut out: Vec<Action>) -> usize {
     probes(&out)
 }
 
-/// Found by the soak test (seed 8135715): the node with the floor was damaged, and said that it does not have the file.
+/// Regression: the node with the floor was damaged, and said that it does not have the file.
 /// It was asked again at once, and each answer that the network had duplicated caused another question.
 #[test]
 fn a_node_that_lacks_the_floor_is_asked_again_once_after_a_pause() {
@@ -208,7 +208,7 @@ fn asked(core: &mut Core, ms: u64, mut out: Vec<Action>) -> Vec<u64> {
     out.iter().filter_map(probe).collect()
 }
 
-/// Found in review: a restarted node has its older files closed. It said so at the first question, and the next node
+/// Regression: a restarted node has its older files closed. It said so at the first question, and the next node
 /// was asked instead. If all nodes had been restarted, a whole base was fetched instead of a few transactions.
 #[test]
 fn a_peer_that_is_opening_the_file_is_asked_again() {

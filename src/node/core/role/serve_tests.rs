@@ -106,7 +106,7 @@ fn answered(actions: &[Action]) -> Vec<(u64, u64)> {
         .collect()
 }
 
-/// Found by the soak test (seed 8107301): a request for oids waited for the next block while its node was restarted.
+/// Regression: a request for oids waited for the next block while its node was restarted.
 /// Then a session of the ended process got the oids, with the root's oid among them, and no client could ever store the
 /// root.
 #[test]
@@ -124,7 +124,7 @@ fn requests_for_oids_of_an_ended_process_are_dropped() {
     assert_eq!((owner.holder, owner.session), (Holder::Node(NodeId(2)), 3));
 }
 
-/// Found in review, after the bug above: the answer named the process that had registered last. Its numbers begin
+/// Regression: the answer named the process that had registered last. Its numbers begin
 /// again, so it could take this for the answer to its own read or commit.
 #[test]
 fn an_answer_goes_to_the_process_that_asked() {
@@ -286,7 +286,7 @@ fn an_unused_reservation_expires() {
     assert_eq!((said, tip), (vec![(5, Answer::ReservedSeq(tip.0))], base.next()));
 }
 
-/// Found in review: a commit was delayed while its node was restarted, and its oids were given to another session.
+/// Regression: a commit was delayed while its node was restarted, and its oids were given to another session.
 #[test]
 fn delayed_commits_of_an_ended_process_are_dropped() {
     let mut core = two_sessions();
@@ -353,7 +353,7 @@ impl Alone {
     }
 }
 
-/// Found in review: if the master was also the Raft leader, a client's request for a pack went into the log without a
+/// Regression: if the master was also the Raft leader, a client's request for a pack went into the log without a
 /// check. So a pack began while elections were paused, or without enough disk space.
 #[test]
 fn a_clients_pack_must_pass_the_same_checks_as_an_administrators() {
@@ -372,7 +372,7 @@ fn a_clients_pack_must_pass_the_same_checks_as_an_administrators() {
     assert!(alone.core.cx.control.pack().is_some());
 }
 
-/// Found in review: each `P` became a command in the Raft log until the first of them was applied, and a single read
+/// Regression: each `P` became a command in the Raft log until the first of them was applied, and a single read
 /// can contain 131,072 of them.
 #[test]
 fn many_requests_for_a_pack_become_one_raft_command() {
@@ -404,7 +404,7 @@ fn a_clients_pack_is_proposed_again_if_the_proposal_was_lost() {
     }
 }
 
-/// Found in review: a node had sent a commit twice. The first copy was in conflict with the dead objects of a pack, and
+/// Regression: a node had sent a commit twice. The first copy was in conflict with the dead objects of a pack, and
 /// its client was told so. Then the pack was cancelled, and the second copy was stored.
 #[test]
 fn a_repeated_commit_gets_the_same_refusal() {
@@ -491,7 +491,7 @@ fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
     );
 }
 
-/// Found by the simulator (seed 64): another session's reservation began while the commit was being built. The commit
+/// Regression: another session's reservation began while the commit was being built. The commit
 /// was delayed because of that, built again, and never stored.
 #[test]
 fn no_reservation_begins_while_a_large_commit_is_built() {

@@ -246,7 +246,7 @@ impl Context {
         let known = heard_all && caught_up;
         let silence_ms = self.setup.timing.silence_ms;
         let waited = self.now.since_ms(proof.since) >= silence_ms;
-        // Learners cannot elect a leader. (There was a bug: with a learner, two of three voters waited for each other.)
+        // Learners cannot elect a leader. If they counted, two of three voters could wait for each other.
         let voters = self.control.raft_voters();
         let most = majority(voters.len());
         let others: Vec<NodeId> =

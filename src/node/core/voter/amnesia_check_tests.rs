@@ -90,7 +90,7 @@ fn after_a_start_a_node_waits_for_a_majority_but_not_for_dead_members() {
     assert!(promises(&says(&mut core, at(10 * silence_ms + 3), 2, fence(5)), 5));
 }
 
-/// Found by the simulator (seed 58, with many lost messages): a disk had been reset, and its node was behind in the
+/// Regression: a disk had been reset, and its node was behind in the
 /// Raft log. It voted after half a second, just before the others elected a leader, from whom it would have learned
 /// what it had forgotten.
 #[test]
@@ -136,7 +136,7 @@ fn a_node_whose_disk_lacks_what_others_remember_is_quarantined() {
     assert!(node(&disk).cx.voter.quarantined.is_some());
 }
 
-/// Found by the simulator (seed 1346): before the claim was accepted, the node fetched what it lacked of the last
+/// Regression: before the claim was accepted, the node fetched what it lacked of the last
 /// generation. Then the peer's next heartbeat withdrew the claim.
 #[test]
 fn transactions_fetched_after_the_start_do_not_refute_a_claim() {
@@ -190,7 +190,7 @@ fn an_accused_node_neither_confirms_nor_promises_until_the_claim_is_settled() {
     assert!(core.cx.voter.quarantined.is_none());
 }
 
-/// Found by the simulator (options for mutants, seed 218): the same process was master of two epochs in a row. A late
+/// Regression: the same process was master of two epochs in a row. A late
 /// request of the first epoch was answered for the second one, before the round with that number had begun there.
 #[test]
 fn a_confirm_request_of_another_epoch_is_not_answered() {
@@ -249,7 +249,7 @@ fn a_forged_heartbeat_between_true_ones_does_not_quarantine_a_node() {
     assert!(core.cx.voter.quarantined.is_none(), "{:?}", core.cx.voter.quarantined);
 }
 
-/// Found by the simulator (forged numbers): a heartbeat in the name of n2 contained a promise of an epoch that will
+/// Regression: a heartbeat in the name of n2 contained a promise of an epoch that will
 /// never be reached. Every node that received it accused n2 from then on.
 #[test]
 fn implausible_promises_of_a_peer_are_not_remembered() {
@@ -276,7 +276,7 @@ fn implausible_promises_of_a_peer_are_not_remembered() {
     assert!(promises(&says(&mut core, at(701), 2, fence(200_000_000)), 200_000_000));
 }
 
-/// Found by the simulator (seed 204): two transactions were being written to a slow disk when the master said that its
+/// Regression: two transactions were being written to a slow disk when the master said that its
 /// own file has only the first one. The node cut off the second one, and considered the first one durable at once.
 #[test]
 fn transactions_before_a_cut_are_durable_only_when_the_disk_confirms() {
