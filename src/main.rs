@@ -9,7 +9,8 @@ use packmaster::{config, ctl, node, proxy, security, tools};
 #[derive(Debug, Parser)]
 #[command(
     version,
-    after_help = "Example: packmaster playground, then packmaster ctl status in another terminal"
+    after_help = "Example: packmaster playground, then packmaster ctl status in another terminal\n\
+        The directory guides/ is in /usr/share/doc/packmaster, and in deploy/ of the source."
 )]
 struct Cli {
     #[command(subcommand)]

@@ -1,4 +1,4 @@
-"""Two sites for test_sites.py: hosts, the line between them, and an operator who types what deploy/SITES.md says.
+"""Two sites for test_sites.py: hosts, the line between them, and an operator who types what deploy/guides/sites.md says.
 
 A host has a network namespace, and its own /etc/packmaster, /var/lib and /run. So the paths and addresses of the
 runbook are used as they are. No systemd runs there: `systemctl start` and `stop` start and end the node's process.
@@ -31,7 +31,7 @@ def durus(names):
 
 def blocks(heading):
     """The indented blocks of this section of the runbook."""
-    section = (DEPLOY / 'SITES.md').read_text().split(f'\n## {heading}\n')[1].split('\n## ')[0]
+    section = (DEPLOY / 'guides/sites.md').read_text().split(f'\n## {heading}\n')[1].split('\n## ')[0]
     found = re.findall(r'\n\n((?:    .*\n+)+)', f'\n{section}\n')
     return [re.sub(r'(?m)^    ', '', block).strip() for block in found]
 

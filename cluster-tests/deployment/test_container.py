@@ -1,4 +1,4 @@
-"""deploy/container: the image, and compose.yaml with the commands of deploy/CONTAINERS.md.
+"""deploy/container: the image, and compose.yaml with the commands of deploy/guides/install.md.
 
 Needs a running Docker Engine, docker-compose and readelf.
 """

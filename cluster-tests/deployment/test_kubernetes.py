@@ -12,7 +12,7 @@ import yaml
 import image
 from common import BINARY, DEPLOY, Scene, http, run, step, wait_for
 
-# The oldest and the newest one that deploy/CONTAINERS.md names.
+# The oldest and the newest one that cluster-tests/TESTING.md names.
 VERSIONS = ['1.25', '1.37']
 DOMAIN = 'shop.svc.cluster.local'
 OBJECTS = list(yaml.safe_load_all((DEPLOY / 'kubernetes/packmaster.yaml').read_text()))

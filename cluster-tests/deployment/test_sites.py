@@ -1,4 +1,4 @@
-"""A second site behind a round trip of 100 ms and 1 % loss, from its set-up to the rescue and back, as deploy/SITES.md says.
+"""A second site behind a round trip of 100 ms and 1 % loss, from its set-up to the rescue and back, as deploy/guides/sites.md says.
 
 Needs ip (iproute2), nsenter (util-linux) and /dev/net/tun. Prints the figures of that document. To measure with more
 data, or with another congestion control of TCP:

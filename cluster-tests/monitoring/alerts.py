@@ -23,7 +23,7 @@ from playground import NAMES, ROOT, Playground, get, wait_for
 
 DEPLOY = ROOT / 'deploy/monitoring'
 RULES = (DEPLOY / 'alerts.yml').read_text()
-RUNBOOK = (ROOT / 'deploy/RUNBOOK.md').read_text()
+RUNBOOK = (ROOT / 'deploy/guides/trouble.md').read_text()
 
 
 def run(*words, **options):
@@ -60,8 +60,8 @@ class Prometheus:
         wait_for(missing, have_fired)
         self.fired.update(names)
         for name in names:
-            section = RUNBOOK.split(f'## Packmaster{name}\n')[1].split('\n## ')[0]
-            for line in re.findall('^    packmaster (.*)', section, re.M):
+            section = RUNBOOK.split(f'### Packmaster{name}\n')[1].split('\n#')[0]
+            for line in re.findall('`packmaster (.*?)`', section):
                 self.play.type(line)
 
     def expect_none(self):

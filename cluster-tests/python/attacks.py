@@ -1,4 +1,4 @@
-"""The attacks in the table of deploy/THREATS.md, in its order. Prints a list of [attack, port, result].
+"""The attacks in the table of cluster-tests/TESTING.md, in its order. Prints a list of [attack, port, result].
 
 n1 is master, n2 is a slave, and n3 is down. The attacker knows everything that an administrator can see, but has only the
 certificate that an attack names.

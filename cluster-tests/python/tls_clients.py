@@ -1,4 +1,4 @@
-"""The Python helper, Python's ssl and `openssl s_client` at the ports of a node with TLS, as deploy/CLIENTS.md describes them."""
+"""The Python helper, Python's ssl and `openssl s_client` at the ports of a node with TLS, as deploy/guides/security.md describes them."""
 
 import json
 import os

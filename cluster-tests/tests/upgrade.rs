@@ -1,4 +1,4 @@
-//! This version beside the release before it, and beside versions that it does not know. The steps are those of `deploy/UPGRADE.md`.
+//! This version beside the release before it, and beside versions that it does not know. The steps are those of `deploy/guides/operate.md`.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-# Three nodes on one machine; see ../CONTAINERS.md. They need the image, and certificates in ./certs.
+# Three nodes on one machine; see guides/install.md. They need the image, and certificates in ./certs.
 
 x-node: &node
   image: ${PACKMASTER_IMAGE:-packmaster}

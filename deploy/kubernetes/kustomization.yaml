@@ -1,4 +1,4 @@
-# For `kubectl apply -k`; see ../CONTAINERS.md.
+# For `kubectl apply -k`; see guides/install.md.
 resources: [packmaster.yaml]
 
 images:

@@ -1,4 +1,4 @@
-# Three nodes in one namespace; see ../CONTAINERS.md. They need the image, and the secret packmaster-tls.
+# Three nodes in one namespace; see guides/install.md. They need the image, and the secret packmaster-tls.
 apiVersion: v1
 kind: ConfigMap
 metadata:

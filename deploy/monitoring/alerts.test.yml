@@ -16,7 +16,7 @@ tests:
           - exp_labels: {severity: critical, job: packmaster}
             exp_annotations:
               summary: "packmaster takes no commits."
-              runbook_url: deploy/RUNBOOK.md#packmasterunavailable
+              runbook_url: deploy/guides/trouble.md#packmasterunavailable
       - {alertname: PackmasterUnavailable, eval_time: 91m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -31,7 +31,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster}
             exp_annotations:
               summary: "packmaster takes commits, but something is wrong."
-              runbook_url: deploy/RUNBOOK.md#packmasterdegraded
+              runbook_url: deploy/guides/trouble.md#packmasterdegraded
       - {alertname: PackmasterDegraded, eval_time: 95m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -46,7 +46,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster, instance: db1}
             exp_annotations:
               summary: "db1 does not answer Prometheus."
-              runbook_url: deploy/RUNBOOK.md#packmasternodedown
+              runbook_url: deploy/guides/trouble.md#packmasternodedown
       - {alertname: PackmasterNodeDown, eval_time: 91m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -63,7 +63,7 @@ tests:
           - exp_labels: {severity: info, job: packmaster, reason: master_dead}
             exp_annotations:
               summary: "The master of packmaster has failed: master_dead."
-              runbook_url: deploy/RUNBOOK.md#packmasterfailover
+              runbook_url: deploy/guides/trouble.md#packmasterfailover
       - {alertname: PackmasterFailover, eval_time: 90m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -78,7 +78,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster, instance: db1}
             exp_annotations:
               summary: "The disk of db1 is nearly full, hangs or is broken."
-              runbook_url: deploy/RUNBOOK.md#packmasternodefailing
+              runbook_url: deploy/guides/trouble.md#packmasternodefailing
       - {alertname: PackmasterNodeFailing, eval_time: 91m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -93,7 +93,7 @@ tests:
           - exp_labels: {severity: critical, job: packmaster, node: n3}
             exp_annotations:
               summary: "n3 of packmaster has stopped because its disk is full."
-              runbook_url: deploy/RUNBOOK.md#packmasterdiskfull
+              runbook_url: deploy/guides/trouble.md#packmasterdiskfull
       - {alertname: PackmasterDiskFull, eval_time: 90m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -110,7 +110,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster, instance: db1}
             exp_annotations:
               summary: "db1 has too little free space for a pack."
-              runbook_url: deploy/RUNBOOK.md#packmasternospaceforpack
+              runbook_url: deploy/guides/trouble.md#packmasternospaceforpack
       - {alertname: PackmasterNoSpaceForPack, eval_time: 105m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -127,7 +127,7 @@ tests:
           - exp_labels: {severity: info, job: packmaster}
             exp_annotations:
               summary: "A pack of packmaster has failed or was cancelled."
-              runbook_url: deploy/RUNBOOK.md#packmasterpackcancelled
+              runbook_url: deploy/guides/trouble.md#packmasterpackcancelled
       - {alertname: PackmasterPackCancelled, eval_time: 90m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -142,7 +142,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster}
             exp_annotations:
               summary: "A pack of packmaster has run for hours."
-              runbook_url: deploy/RUNBOOK.md#packmasterpackslow
+              runbook_url: deploy/guides/trouble.md#packmasterpackslow
       - {alertname: PackmasterPackSlow, eval_time: 450m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -157,7 +157,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster}
             exp_annotations:
               summary: "Automatic failover of packmaster is still off."
-              runbook_url: deploy/RUNBOOK.md#packmasterpaused
+              runbook_url: deploy/guides/trouble.md#packmasterpaused
       - {alertname: PackmasterPaused, eval_time: 150m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -172,7 +172,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster, instance: db1}
             exp_annotations:
               summary: "db1 neither votes nor acknowledges."
-              runbook_url: deploy/RUNBOOK.md#packmasterquarantined
+              runbook_url: deploy/guides/trouble.md#packmasterquarantined
       - {alertname: PackmasterQuarantined, eval_time: 95m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -187,7 +187,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster, instance: db1}
             exp_annotations:
               summary: "db1 has found damaged blocks in its file."
-              runbook_url: deploy/RUNBOOK.md#packmasterdamagedblocks
+              runbook_url: deploy/guides/trouble.md#packmasterdamagedblocks
       - {alertname: PackmasterDamagedBlocks, eval_time: 90m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -202,7 +202,7 @@ tests:
           - exp_labels: {severity: critical, job: packmaster, instance: db1}
             exp_annotations:
               summary: "The data file of db1 was removed. Do not stop this node."
-              runbook_url: deploy/RUNBOOK.md#packmasterdatafileremoved
+              runbook_url: deploy/guides/trouble.md#packmasterdatafileremoved
       - {alertname: PackmasterDataFileRemoved, eval_time: 90m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -217,7 +217,7 @@ tests:
           - exp_labels: {severity: critical, job: packmaster}
             exp_annotations:
               summary: "packmaster has lost acknowledged transactions."
-              runbook_url: deploy/RUNBOOK.md#packmastertransactionslost
+              runbook_url: deploy/guides/trouble.md#packmastertransactionslost
       - {alertname: PackmasterTransactionsLost, eval_time: 90m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -234,7 +234,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster, instance: db1}
             exp_annotations:
               summary: "More than a tenth of the syncs on db1 take over 100 ms."
-              runbook_url: deploy/RUNBOOK.md#packmasterslowdisk
+              runbook_url: deploy/guides/trouble.md#packmasterslowdisk
       - {alertname: PackmasterSlowDisk, eval_time: 100m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -251,7 +251,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster, instance: db1}
             exp_annotations:
               summary: "More than a tenth of the commits through db1 take over 250 ms."
-              runbook_url: deploy/RUNBOOK.md#packmasterslowcommits
+              runbook_url: deploy/guides/trouble.md#packmasterslowcommits
       - {alertname: PackmasterSlowCommits, eval_time: 100m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -268,7 +268,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster}
             exp_annotations:
               summary: "Clients of packmaster have more conflicts than commits."
-              runbook_url: deploy/RUNBOOK.md#packmasterconflicts
+              runbook_url: deploy/guides/trouble.md#packmasterconflicts
       - {alertname: PackmasterConflicts, eval_time: 100m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -283,7 +283,7 @@ tests:
           - exp_labels: {severity: warning, job: packmaster, instance: db1, limit: clients_max}
             exp_annotations:
               summary: "db1 has closed connections because of limits.clients_max."
-              runbook_url: deploy/RUNBOOK.md#packmasterlimitexceeded
+              runbook_url: deploy/guides/trouble.md#packmasterlimitexceeded
       - {alertname: PackmasterLimitExceeded, eval_time: 90m}
   - interval: 1m
     external_labels: {runbooks: deploy}
@@ -298,5 +298,5 @@ tests:
           - exp_labels: {severity: warning, job: packmaster, instance: db1}
             exp_annotations:
               summary: "The certificate of db1 expires within 30 days."
-              runbook_url: deploy/RUNBOOK.md#packmastercertificateexpires
+              runbook_url: deploy/guides/trouble.md#packmastercertificateexpires
       - {alertname: PackmasterCertificateExpires, eval_time: 90m}

@@ -11,86 +11,86 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} takes no commits."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterunavailable"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterunavailable"
       - alert: PackmasterDegraded
         expr: min by (job) (packmaster_verdict) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} takes commits, but something is wrong."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterdegraded"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterdegraded"
       - alert: PackmasterNodeDown
         expr: up{job=~"packmaster.*"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer Prometheus."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasternodedown"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasternodedown"
       - alert: PackmasterFailover
         expr: max by (job, reason) (increase(packmaster_elections_total{reason=~"master_.*|not_opened"}[10m])) > 0
         labels: {severity: info}
         annotations:
           summary: "The master of {{ $labels.job }} has failed: {{ $labels.reason }}."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterfailover"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterfailover"
       - alert: PackmasterNodeFailing
         expr: packmaster_failing == 1
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full, hangs or is broken."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasternodefailing"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasternodefailing"
       - alert: PackmasterDiskFull
         expr: max by (job, node) (packmaster_peer_disk_full) == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }} of {{ $labels.job }} has stopped because its disk is full."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterdiskfull"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterdiskfull"
       - alert: PackmasterNoSpaceForPack
         expr: packmaster_disk_free_bytes < packmaster_pack_needs_bytes
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has too little free space for a pack."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasternospaceforpack"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasternospaceforpack"
       - alert: PackmasterPackCancelled
         expr: max by (job) (increase(packmaster_packs_total{outcome="cancelled"}[30m])) > 0
         labels: {severity: info}
         annotations:
           summary: "A pack of {{ $labels.job }} has failed or was cancelled."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterpackcancelled"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterpackcancelled"
       - alert: PackmasterPackSlow
         expr: min by (job) (packmaster_packing) == 1
         for: 6h
         labels: {severity: warning}
         annotations:
           summary: "A pack of {{ $labels.job }} has run for hours."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterpackslow"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterpackslow"
       - alert: PackmasterPaused
         expr: min by (job) (packmaster_paused) == 1
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "Automatic failover of {{ $labels.job }} is still off."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterpaused"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterpaused"
       - alert: PackmasterQuarantined
         expr: packmaster_quarantined == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} neither votes nor acknowledges."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterquarantined"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterquarantined"
       - alert: PackmasterDamagedBlocks
         expr: packmaster_rot_blocks_unrepaired > 0 or increase(packmaster_rot_blocks_found_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found damaged blocks in its file."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterdamagedblocks"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterdamagedblocks"
       - alert: PackmasterDataFileRemoved
         expr: packmaster_data_file_nameless == 1
         labels: {severity: critical}
         annotations:
           summary: "The data file of {{ $labels.instance }} was removed. Do not stop this node."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterdatafileremoved"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterdatafileremoved"
       - alert: PackmasterTransactionsLost
         # Not increase(): a node counts from 0 to the old number again while it starts.
         expr: |
@@ -99,7 +99,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has lost acknowledged transactions."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmastertransactionslost"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmastertransactionslost"
       - alert: PackmasterSlowDisk
         expr: |
           sum by (job, instance) (rate(packmaster_fsync_duration_seconds_bucket{file="data",le="0.1"}[5m]))
@@ -108,7 +108,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than a tenth of the syncs on {{ $labels.instance }} take over 100 ms."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterslowdisk"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterslowdisk"
       - alert: PackmasterSlowCommits
         expr: |
           sum by (job, instance) (rate(packmaster_commit_duration_seconds_bucket{le="0.25"}[5m]))
@@ -117,7 +117,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than a tenth of the commits through {{ $labels.instance }} take over 250 ms."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterslowcommits"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterslowcommits"
       - alert: PackmasterConflicts
         expr: |
           sum by (job) (rate(packmaster_conflicts_total[5m]))
@@ -126,16 +126,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients of {{ $labels.job }} have more conflicts than commits."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterconflicts"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterconflicts"
       - alert: PackmasterLimitExceeded
         expr: increase(packmaster_limit_hits_total[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has closed connections because of limits.{{ $labels.limit }}."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmasterlimitexceeded"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterlimitexceeded"
       - alert: PackmasterCertificateExpires
         expr: packmaster_certificate_expires_seconds - time() < 30 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 30 days."
-          runbook_url: "{{ $externalLabels.runbooks }}/RUNBOOK.md#packmastercertificateexpires"
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmastercertificateexpires"

@@ -3,7 +3,7 @@ global:
   scrape_interval: 15s
   evaluation_interval: 15s
   external_labels:
-    # Where your people can read the directory deploy/. Alerts link to RUNBOOK.md in it.
+    # Where your people can read the directory deploy/. Alerts link to guides/trouble.md in it.
     runbooks: https://git.example.org/packmaster/deploy
 rule_files: [alerts.yml]
 scrape_configs:

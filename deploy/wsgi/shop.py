@@ -1,4 +1,4 @@
-"""A WSGI application on stock Durus that takes each order exactly once, whatever fails; see ../APPLICATIONS.md.
+"""A WSGI application on stock Durus that takes each order exactly once, whatever fails; see guides/applications.md.
 
     PUT /orders/KEY   stores the body as an order, and answers with its number. The caller chooses KEY, and may repeat it.
     GET /orders       answers with all keys and their numbers.

@@ -91,7 +91,7 @@ impl Config {
         match &self.tls {
             Tls::Absent if is_open => found.push(Finding::Wrong(format!(
                 "listen.peer: other hosts can connect to {address}, and whoever does could read and destroy the database. \
-                 Add [tls] to the configuration, with certificates that `packmaster cert` makes (deploy/SECURITY.md). \
+                 Add [tls] to the configuration, with certificates that `packmaster cert` makes (guides/install.md). \
                  If this network is protected in another way: --set tls.mode=unprotected"
             ))),
             Tls::Unprotected if is_open => found.push(Finding::Odd(format!(

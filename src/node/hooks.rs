@@ -1,4 +1,4 @@
-//! Runs the configured hooks (`deploy/HOOKS.md`).
+//! Runs the configured hooks (`deploy/guides/monitor.md`).
 //!
 //! A thread of its own asks the core for the status, as `ctl` does, and `admin::events` says what has happened. So the core never
 //! waits for a hook, and without hooks nothing runs. Each hook takes its events in order, and delays no other hook. When the node

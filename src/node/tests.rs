@@ -341,7 +341,7 @@ fn a_client_is_served_and_closed_after_its_last_answer() {
     node.wait_for(&Event::Closed(ConnId(2)));
 }
 
-/// Some clients, such as `nc -N`, close their sending side early. A reported bug: they got nothing, or a truncated bulk
+/// Some clients, such as `nc -N`, close their sending side early. They must get all answers, not a truncated bulk
 /// load with a clean end.
 #[test]
 fn a_client_that_has_ended_its_side_gets_all_its_answers() {

@@ -1,4 +1,4 @@
-//! `packmaster proxy`: the process around a proxy's `core`. `deploy/PROXY.md` describes it for operators.
+//! `packmaster proxy`: the process around a proxy's `core`. `deploy/guides/applications.md` describes it for operators.
 //!
 //! Listeners, clients' connections and the run loop are those of `node`. `server` connects the parts, `dial` keeps a link to each node,
 //! `monitor` answers questions about the proxy, and `status` asks them. `handover` replaces the running program.

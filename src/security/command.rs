@@ -14,7 +14,7 @@ use crate::admin::shell::quoted;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example, for a cluster \"shop\": packmaster cert init shop; packmaster cert node n1; packmaster cert admin ann --role operator
-Certificates of any other authority work as well: deploy/SECURITY.md says what they must contain.")]
+Certificates of any other authority work as well: guides/security.md says what they must contain.")]
 pub struct Args {
     /// Directory of the authority. Keep it on a safe machine: whoever reads it can enter the cluster
     #[arg(long, global = true, default_value = "certs", value_name = "DIR")]
@@ -149,7 +149,10 @@ fn told(Made { identity, directory }: &Made, days: u32, is_first: bool) -> Strin
     let (shown, name) = (quoted(&directory.to_string_lossy()), &identity.name);
     let next = match identity.role {
         Role::Node if is_first => {
-            format!("Copy it to the host of {name}: scp -r {shown} HOST:/etc/packmaster/tls")
+            format!(
+                "Copy it to the host of {name}, and give it to the node's user:\n  scp -r {shown}/. root@HOST:/etc/packmaster/tls\n  \
+                 ssh root@HOST chown -R packmaster: /etc/packmaster/tls"
+            )
         }
         Role::Node => format!(
             "Copy the files to the host of {name}, which uses them within seconds: scp {shown}/* HOST:/etc/packmaster/tls/"
@@ -158,7 +161,7 @@ fn told(Made { identity, directory }: &Made, days: u32, is_first: bool) -> Strin
             format!("Copy it to the host of the proxy, and start that with --tls {shown}")
         }
         Role::Client => {
-            "Copy it to the host of the application. deploy/CLIENTS.md shows how Python uses it."
+            "Copy it to the host of the application. guides/security.md shows how Python uses it."
                 .to_owned()
         }
         _ => format!("To use it: export PACKMASTER_TLS={shown}"),

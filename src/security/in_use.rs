@@ -19,7 +19,7 @@ use super::identity::{Identity, expires};
 use super::{Files, Keys, SecurityError, words};
 
 /// How often an open connection is checked. This plus the time in which changed files are noticed must be less than the
-/// minute that deploy/SECURITY.md promises.
+/// minute that deploy/guides/security.md promises.
 pub(super) const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// For the handshakes of a node. Reading new files never changes whose certificate it is.

@@ -25,7 +25,7 @@ const HEADERS: [(&str, &str); 6] = [
 ];
 
 const FORBIDDEN: &str = "This page is for administrators. Add your address to http.administrators in the node's \
-    configuration, or show an administrator's certificate (deploy/CLIENTS.md).\n";
+    configuration, or show an administrator's certificate (guides/security.md).\n";
 
 /// What the connection says about a reader. No header of a request changes it.
 #[derive(Clone, Copy)]

@@ -1,4 +1,4 @@
-//! The page /metrics. `deploy/METRICS.md` lists every name, and a test compares it with this code.
+//! The page /metrics. `deploy/guides/reference.md` lists every name, and a test compares it with this code.
 //!
 //! [`Measures`] count events as they happen. Everything else is known anyway, and goes into an [`Exposition`] at each scrape.
 

@@ -41,9 +41,10 @@ fn the_table_has_every_metric_with_its_type_labels_and_meaning() {
         format!("| `{name}` | {kind} | {labels} | {help} |\n")
     };
     let rows: BTreeSet<String> = all_metrics().split("# HELP ").skip(1).map(row).collect();
-    let (rows, document) = (String::from_iter(rows), deployed("METRICS.md"));
-    let (_, table) = document.split_once("| --- | --- | --- | --- |\n").unwrap();
-    assert!(table == rows, "deploy/METRICS.md must end with these rows:\n{rows}");
+    let (rows, document) = (String::from_iter(rows), deployed("guides/reference.md"));
+    let (_, table) =
+        document.split_once("| labels | meaning |\n| --- | --- | --- | --- |\n").unwrap();
+    assert!(table == rows, "deploy/guides/reference.md must end with these rows:\n{rows}");
 }
 
 #[test]
@@ -56,10 +57,10 @@ fn alerts_dashboard_and_guides_name_only_metrics_that_exist() {
             .collect()
     };
     let known = names(all_metrics());
-    for file in
-        ["monitoring/alerts.yml", "monitoring/dashboard.json", "MONITORING.md", "PACKING.md"]
-    {
-        let used = names(deployed(file));
+    for file in ["monitoring/alerts.yml", "monitoring/dashboard.json", "guides/monitor.md"] {
+        let mut used = names(deployed(file));
+        // A test with a real proxy compares these.
+        used.retain(|name| !name.starts_with("packmaster_proxy_"));
         assert!(!used.is_empty() && used.is_subset(&known), "{file}: {:?}", &used - &known);
     }
 }
@@ -67,12 +68,12 @@ fn alerts_dashboard_and_guides_name_only_metrics_that_exist() {
 #[test]
 fn every_alert_has_a_runbook_and_a_test() {
     let [rules, tests, runbook] =
-        ["monitoring/alerts.yml", "monitoring/alerts.test.yml", "RUNBOOK.md"].map(deployed);
+        ["monitoring/alerts.yml", "monitoring/alerts.test.yml", "guides/trouble.md"].map(deployed);
     let alerts: Vec<&str> = rules.split("- alert: ").skip(1).collect();
-    assert_eq!(alerts.len(), runbook.matches("\n## ").count());
+    assert_eq!(alerts.len(), runbook.matches("\n### Packmaster").count());
     for alert in alerts {
         let name = alert.lines().next().unwrap();
-        assert!(alert.contains(&format!("RUNBOOK.md#{}", name.to_lowercase())), "{alert}");
-        assert!(runbook.contains(&format!("\n## {name}\n")) && tests.contains(name), "{name}");
+        assert!(alert.contains(&format!("guides/trouble.md#{}", name.to_lowercase())), "{alert}");
+        assert!(runbook.contains(&format!("\n### {name}\n")) && tests.contains(name), "{name}");
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn read(certificate: &[u8]) -> Option<Identity> {
     read.ok()
 }
 
-/// Cluster, role and name, by the rules in deploy/SECURITY.md.
+/// Cluster, role and name, by the rules in deploy/guides/security.md.
 fn named(names: &str) -> Option<[String; 3]> {
     let uris: Vec<_> = names.split('\n').filter(|it| it.starts_with("spiffe://")).collect();
     let [uri] = uris[..] else { return None };

@@ -167,7 +167,7 @@ fn thousands_of_clients_share_one_link_one_load_and_one_block_of_oids() {
         .filter_map(|it| it.split(' ').next())
     {
         assert!(
-            include_str!("../../../deploy/PROXY.md").contains(name),
+            include_str!("../../../deploy/guides/monitor.md").contains(name),
             "{name} is not documented"
         );
     }

@@ -195,9 +195,9 @@ fn roles(cluster: &mut Cluster, certs: &Certificates) {
     cluster.certificate = admin;
 }
 
-/// The commands of deploy/SECURITY.md for other authorities, and another administrator.
+/// The commands of deploy/guides/security.md for other authorities, and another administrator.
 fn with_openssl(dir: &Path) {
-    let guide = include_str!("../../../deploy/SECURITY.md");
+    let guide = include_str!("../../../deploy/guides/security.md");
     let script = guide.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next());
     let script = script.expect("the guide has a script").replace("shop", "test");
     let script = script + "certify bob spiffe://test/viewer/bob clientAuth\n";
@@ -393,7 +393,7 @@ fn replace_files(cluster: &Cluster, i: usize, copy: &str) {
     cluster.wait_for("the node to use the new files", 10, |_| (used() > before).then_some(()));
 }
 
-/// The steps of deploy/SECURITY.md.
+/// The steps of deploy/guides/security.md.
 #[test]
 fn the_authority_changes_node_by_node_while_clients_commit() {
     let mut cluster = Builder::default().tls().start();
