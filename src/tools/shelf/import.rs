@@ -11,10 +11,9 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use indicatif::HumanBytes;
 use roaring::RoaringTreemap;
-use rusqlite::{Connection, OpenFlags};
 
 use super::export::{finish, part};
 use crate::config::host_and_port;
@@ -23,8 +22,11 @@ use crate::pack::{Build, Built};
 use crate::shelf::{MapShape, PREFIX, check_record, refs};
 use crate::storage::{Disk, DiskFile};
 use crate::tools::bench::client::{Answer, Client};
+use crate::tools::destination::check_new_file;
 use crate::tools::place;
 use crate::types::Oid;
+
+mod sqlite;
 
 /// The first bytes of the older file format, and the offset of its first record.
 const DFS20: &[u8; 6] = b"DFS20\0";
@@ -44,10 +46,10 @@ pub struct Args {
 }
 
 pub fn import(args: &Args) -> Result<()> {
+    check_new_file(&args.dest)?;
     let (dir, name) = place(&args.dest)?;
     let dest = args.dest.display();
-    ensure!(!args.dest.exists(), "{dest} already exists: choose another name, or move it away");
-    let disk = PosixDisk::new(dir).writing_behind();
+    let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let built =
         write(&args.source, &disk, name).with_context(|| format!("import {}", args.source))?;
     println!("{dest}: a plain Durus file, {}", HumanBytes(built.base_len));
@@ -74,8 +76,9 @@ fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
     };
     let path = Path::new(source);
     let is_server = source.starts_with('@') || is_socket(path);
-    let mut loose = Loose::create(disk, name)?;
+    let create = || Loose::create(disk, name);
     if is_server || (!path.exists() && host_and_port(source).is_some()) {
+        let mut loose = create()?;
         from_server(&mut Client::connect(source)?, &mut loose)?;
         return loose.finish();
     }
@@ -83,14 +86,17 @@ fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
     let mut head = [0; 6];
     let _ = file.read(&mut head)?;
     match &head {
-        DFS20 => from_dfs20(file, &mut loose)?,
-        SQLITE => from_sqlite(path, &mut loose)?,
+        DFS20 => {
+            let mut loose = create()?;
+            from_dfs20(file, &mut loose)?;
+            loose.finish()
+        }
+        SQLITE => sqlite::read(path, create)?.finish(),
         _ if head.starts_with(&PREFIX[..6]) => {
             bail!("it already has the present Durus format: there is nothing to import")
         }
         _ => bail!("it is not a Durus storage of any kind"),
     }
-    loose.finish()
 }
 
 /// Loads every object that the root reaches, all from one moment: that of the last sync after which no load was
@@ -165,31 +171,6 @@ fn from_dfs20(mut file: BufReader<File>, to: &mut Loose) -> Result<()> {
     }
     if !transaction.is_empty() || at < end {
         eprintln!("the source ends with an incomplete transaction, which is left out");
-    }
-    Ok(())
-}
-
-/// Reads the `SqliteStorage` of Durus 4: a table of oid, data and references. One query sees one moment, even during
-/// writes.
-fn from_sqlite(file: &Path, to: &mut Loose) -> Result<()> {
-    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let database = Connection::open_with_flags(file, flags)?;
-    let mut objects = database
-        .prepare("SELECT id, data, refs FROM objects")
-        .context("it is an SQLite database, but not a Durus storage")?;
-    let mut rows = objects.query([])?;
-    let mut record = Vec::new();
-    while let Some(row) = rows.next()? {
-        // Python 2 stored text where Python 3 stores bytes.
-        let bytes = |column| row.get_ref(column)?.as_bytes_or_null().map_err(rusqlite::Error::from);
-        let (oid, data, refs) = (row.get::<_, i64>(0)? as u64, bytes(1)?, bytes(2)?);
-        let (data, refs) = (data.unwrap_or_default(), refs.unwrap_or_default());
-        record.clear();
-        record.extend_from_slice(&oid.to_be_bytes());
-        record.extend_from_slice(&u32::try_from(data.len())?.to_be_bytes());
-        record.extend_from_slice(data);
-        record.extend_from_slice(refs);
-        to.put(oid, &record)?;
     }
     Ok(())
 }

@@ -1,0 +1,139 @@
+//! Reads the `SqliteStorage` of Durus 4, a table of oid, data and references, without hindering its server.
+//!
+//! Durus uses SQLite's rollback journal. There a reader's lock keeps every commit out, and a stock server ends when a
+//! commit has waited for 5 s. So the file is read without any lock, and the result counts only if nothing has written to
+//! the file meanwhile. In WAL mode readers hinder nobody, and one query sees one moment.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use rusqlite::{Connection, OpenFlags};
+
+use super::Loose;
+
+/// How often the file is read before it counts as too busy, and the pause in between.
+const ATTEMPTS_MAX: u32 = 50;
+const PAUSE: Duration = Duration::from_millis(20);
+/// A reading checks after this many objects whether it is still of use.
+const CHECK_EVERY: u64 = 4096;
+/// The beginning of SQLite's header, up to the end of the counter that every commit raises.
+const HEADER_LEN: usize = 28;
+/// The place of the header's write version, and its value in WAL mode.
+const WRITE_VERSION_AT: usize = 18;
+const WAL: u8 = 2;
+
+/// What differs after any write to the file. A transaction that is rolled back changes only the time.
+#[derive(PartialEq, Eq)]
+struct Version {
+    header: [u8; HEADER_LEN],
+    inode: u64,
+    modified: (i64, i64),
+}
+
+/// Puts all objects of one moment into a file that `create` makes anew for each attempt.
+pub(super) fn read(path: &Path, create: impl Fn() -> Result<Loose>) -> Result<Loose> {
+    // The journal lies beside the file itself, and not beside a link to it.
+    let path = &path.canonicalize()?;
+    let mut has_changed = false;
+    let first = version(path)?;
+    if first.header[WRITE_VERSION_AT] == WAL {
+        let mut loose = create()?;
+        read_objects(&open(path, "mode=ro")?, &mut loose, || Ok(true))?;
+        return Ok(loose);
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        let mut loose = create()?;
+        let before = version(path)?;
+        has_changed |= before != first;
+        if !is_being_written(path)? {
+            // A commit raises the counter before it removes its journal, so one of the two shows it.
+            let is_same = || Ok(!is_being_written(path)? && version(path)? == before);
+            let read = open(path, "immutable=1")
+                .and_then(|database| read_objects(&database, &mut loose, is_same));
+            // Pages of two moments may cause any error.
+            if is_same()? && read? {
+                return Ok(loose);
+            }
+        }
+        sleep(PAUSE);
+    }
+    if !has_changed {
+        bail!(
+            "{} shows an unfinished transaction: if no server runs, start stock Durus on the file once, which rolls \
+             it back",
+            journal(path).display()
+        );
+    }
+    bail!(
+        "it was changed during each of {ATTEMPTS_MAX} readings, and a lock on it could end its server. Stop the server, \
+         or import from it while it runs, with its address as the source: packmaster shelf import HOST:PORT FILE"
+    )
+}
+
+fn version(path: &Path) -> Result<Version> {
+    let (mut file, mut header) = (File::open(path)?, [0; HEADER_LEN]);
+    file.read_exact(&mut header).context("it is not an SQLite database")?;
+    let meta = fs::metadata(path)?;
+    Ok(Version { header, inode: meta.ino(), modified: (meta.mtime(), meta.mtime_nsec()) })
+}
+
+fn journal(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push("-journal");
+    name.into()
+}
+
+/// Whether the file may contain a part of a transaction. Until then, SQLite leaves the journal's first byte zero.
+fn is_being_written(path: &Path) -> Result<bool> {
+    let (journal, mut first) = (journal(path), [0]);
+    match File::open(&journal).and_then(|mut file| file.read(&mut first)) {
+        Ok(_) => Ok(first != [0]),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("read {}", journal.display())),
+    }
+}
+
+fn open(path: &Path, parameter: &str) -> Result<Connection> {
+    let escaped = path.as_os_str().as_bytes().iter().map(|byte| format!("%{byte:02x}"));
+    let uri = format!("file:{}?{parameter}", escaped.collect::<String>());
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
+        | OpenFlags::SQLITE_OPEN_NO_MUTEX
+        | OpenFlags::SQLITE_OPEN_URI;
+    Ok(Connection::open_with_flags(uri, flags)?)
+}
+
+/// Returns false if it has given up because `goes_on` said so.
+fn read_objects(
+    database: &Connection,
+    to: &mut Loose,
+    goes_on: impl Fn() -> Result<bool>,
+) -> Result<bool> {
+    let mut objects = database
+        .prepare("SELECT id, data, refs FROM objects")
+        .context("it is an SQLite database, but not a Durus storage")?;
+    let mut rows = objects.query([])?;
+    let (mut record, mut count) = (Vec::new(), 0);
+    while let Some(row) = rows.next()? {
+        // Python 2 stored text where Python 3 stores bytes.
+        let bytes = |column| row.get_ref(column)?.as_bytes_or_null().map_err(rusqlite::Error::from);
+        let (oid, data, refs) = (row.get::<_, i64>(0)? as u64, bytes(1)?, bytes(2)?);
+        let (data, refs) = (data.unwrap_or_default(), refs.unwrap_or_default());
+        record.clear();
+        record.extend_from_slice(&oid.to_be_bytes());
+        record.extend_from_slice(&u32::try_from(data.len())?.to_be_bytes());
+        record.extend_from_slice(data);
+        record.extend_from_slice(refs);
+        to.put(oid, &record)?;
+        count += 1;
+        if count % CHECK_EVERY == 0 && !goes_on()? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
