@@ -2,15 +2,16 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use super::client::Client;
 use super::{Answer, Failure, refused};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::shell::quoted;
+use crate::disk::private;
 use crate::proto::admin::Record;
 use crate::proto::admin::admin_request::Verb;
+use crate::tools::destination::check_file;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -72,10 +73,10 @@ pub(super) fn fetch(node: &Client) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// A new file that only this user can read.
+/// A new file with the mode of a copy of the data.
 pub(super) fn create(path: &Path) -> Result<File, Failure> {
-    let created = File::options().write(true).create_new(true).mode(0o600).open(path);
-    created.map_err(|error| {
+    check_file(path).map_err(refused)?;
+    private::create_file(path).map_err(|error| {
         refused(format!("cannot create {}: {error}. Name another file with --to", path.display()))
     })
 }

@@ -72,7 +72,8 @@ impl Site {
         self.hosts_made += 1;
         let dir = format!("db{}", self.hosts_made);
         let path = self.home.join(&dir);
-        fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        crate::disk::private::create_dir(&path)
+            .with_context(|| format!("cannot create {}", path.display()))?;
         let plan = NodePlan {
             id: id as u64,
             name: format!("n{id}"),

@@ -1,5 +1,7 @@
 //! The directory of a playground or a drill.
 
+use std::fs::{DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -16,11 +18,18 @@ impl Home {
     /// `data`, or else a temporary directory with the name of the `command`.
     pub fn of(command: &str, data: Option<&Path>) -> anyhow::Result<Home> {
         let Some(path) = data else {
-            let made = tempfile::Builder::new().prefix(&format!("packmaster-{command}-")).tempdir();
+            let made = tempfile::Builder::new()
+                .prefix(&format!("packmaster-{command}-"))
+                .permissions(Permissions::from_mode(0o700))
+                .tempdir();
             return Ok(Home::Temporary(made.context("cannot create a temporary directory")?));
         };
         let name = path.display();
-        std::fs::create_dir_all(path).with_context(|| format!("cannot create {name}"))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)
+            .with_context(|| format!("cannot create {name}"))?;
         let path = path.canonicalize().with_context(|| format!("cannot open {name}"))?;
         // Taken before anything is written, since another playground may run here.
         let lock = PosixDisk::new(&path).lock()?;
@@ -68,7 +77,9 @@ mod tests {
         assert!(wanted.is_dir());
         let home = Home::of("test", None).unwrap();
         let path = home.path().to_owned();
-        assert!(path.is_dir());
+        for dir in [&path, &wanted] {
+            assert_eq!(dir.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+        }
         drop(home);
         assert!(!path.exists());
     }

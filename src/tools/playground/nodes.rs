@@ -125,7 +125,10 @@ impl Plan {
 
     pub fn write_configurations(&self) -> anyhow::Result<()> {
         for node in &self.nodes {
-            fs::create_dir_all(&node.data)
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&node.data)
                 .with_context(|| format!("cannot create {}", node.data.display()))?;
             fs::write(&node.config, self.configuration(node).to_toml())
                 .with_context(|| format!("cannot write {}", node.config.display()))?;

@@ -12,7 +12,7 @@ use crate::types::Seq;
 
 pub fn adopt(file: &Path, cut_torn: bool) -> Result<()> {
     let (dir, name) = place(file)?;
-    let disk = PosixDisk::new(dir);
+    let disk = PosixDisk::new(dir).for_copies();
     // Kept open to the end, since it holds the lock of the file.
     let _open = disk.open(name)?;
     let adopted = match shelf::adopt(&disk, name) {

@@ -14,6 +14,7 @@ use crate::disk::posix::PosixDisk;
 use crate::pack::{Build, Built, Job, JobOutcome, Step};
 use crate::storage::view::{Beginning, WithFile};
 use crate::storage::{Disk, DiskFile};
+use crate::tools::destination::check_new_file;
 use crate::tools::place;
 
 /// Name of the source while it is read. No file can have this name.
@@ -29,15 +30,13 @@ pub struct Args {
 }
 
 pub fn export(args: &Args) -> Result<()> {
+    check_new_file(&args.dest)?;
     let (dir, name) = place(&args.dest)?;
     let dest = args.dest.display();
-    if args.dest.exists() {
-        bail!("{dest} already exists: choose another name, or move it away");
-    }
     let objects = past::open(&args.file, &args.at)?;
     let (from, from_name) = place(&args.file)?;
     let file = PosixDisk::read_only(from).open(from_name)?;
-    let disk = PosixDisk::new(dir).writing_behind();
+    let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let built = write(&Beginning::of(file, objects.reached().end), &disk, name)
         .with_context(|| format!("export {}", args.file.display()))?;
     println!(

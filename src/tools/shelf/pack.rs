@@ -22,7 +22,7 @@ use crate::tools::place;
 
 pub(super) fn pack(file: &Path) -> Result<()> {
     let (dir, name) = place(file)?;
-    let disk = PosixDisk::new(dir).writing_behind();
+    let disk = PosixDisk::new(dir).for_copies().writing_behind();
     if disk.read_link(CURRENT)?.is_some() {
         bail!(
             "{} is in the data directory of a node, where all nodes must pack together; next: packmaster ctl pack",

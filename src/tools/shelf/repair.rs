@@ -24,6 +24,7 @@ pub fn repair(args: &Args) -> Result<()> {
     let shown = args.file.display();
     let disk = PosixDisk::new(dir);
     let is_of_node = disk.read_link(CURRENT)?.is_some();
+    let disk = if is_of_node { disk.private() } else { disk.for_copies() };
     if is_of_node && args.from.is_none() {
         bail!(
             "{shown} is in the data directory of a node, which repairs it from the other nodes: start the node. If all nodes \

@@ -178,11 +178,13 @@ fn check_restore(file: &Path, out: &mut dyn Write) -> Result<u8> {
     let objects = past::open(file, &At::default())?;
     let mut dangling = Vec::new();
     let reached = objects.walk(&mut |from, to| dangling.push((from, to)))?;
-    if !reached.contains(Oid::ROOT.0) {
+    let all = objects.oids().count();
+    // A master has served this database, and no client has stored anything yet.
+    let is_empty = all == 0 && objects.reached().sealed.is_some_and(|(_, tip)| tip.seq > Seq(0));
+    if !reached.contains(Oid::ROOT.0) && !is_empty {
         writeln!(out, "the file has no root object: nothing was ever stored in it")?;
         return Ok(DAMAGED);
     }
-    let all = objects.oids().count();
     writeln!(
         out,
         "restore check: {}; {} objects, {} of them in use",
