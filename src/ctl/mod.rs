@@ -38,6 +38,7 @@ use std::time::Duration;
 use crate::config::host_and_port;
 use crate::proto::admin::{AdminReply, Outcome};
 use crate::security::TlsOption;
+use crate::tools::destination::check_new_file;
 use client::Client;
 pub use pause::member_as_argument;
 
@@ -225,9 +226,9 @@ pub fn run(args: Args) -> ExitCode {
         Verb::WhatIf(args) => what_if::run(&client, &args),
         Verb::Record(args) => record::run(&client, &args),
         Verb::Support(args) => support::run(&client, &args),
-        Verb::Backup(args) => backup::run(&client, &args),
+        Verb::Backup(args) => backup::run(&client, &args, output),
         Verb::At(args) => backup::at(&client, &args),
-        Verb::Orphans(verb) => orphans::run(&client, &verb),
+        Verb::Orphans(verb) => check_export(&verb).and_then(|()| orphans::run(&client, &verb)),
         Verb::Member(verb) => member::run(&client, &verb),
         Verb::Rescue(verb) => rescue::run(&client, &verb),
         Verb::Upgrade(verb) => upgrade::run(&client, &verb),
@@ -254,6 +255,14 @@ pub fn run(args: Args) -> ExitCode {
             }
             ExitCode::from(failure.code())
         }
+    }
+}
+
+/// An export tries one node after the other, and a bad destination must not look like the fault of each.
+fn check_export(verb: &orphans::Verb) -> Result<(), Failure> {
+    match verb {
+        orphans::Verb::Export { dest, .. } => check_new_file(dest).map_err(refused),
+        _ => Ok(()),
     }
 }
 

@@ -5,6 +5,8 @@
 
 mod advice;
 mod archive;
+mod backup;
+mod backup_rotation;
 mod bench_tool;
 mod client_limits;
 mod deploy;
@@ -30,5 +32,6 @@ mod restored;
 mod s3;
 mod shelf_commands;
 mod shelf_interop;
+mod sqlite_import;
 mod telemetry;
 mod terminal;

@@ -82,6 +82,8 @@ impl Nodes {
         if let Some(node) = &mut self.current {
             match node.list(&self.credentials, false) {
                 Ok(listing) => return Ok(self.accept(listing)),
+                // It may still be the one that holds most.
+                Err(_) if self.allow_stale => self.current = None,
                 Err(_) => self.pass_over(),
             }
         }
@@ -180,7 +182,7 @@ impl Nodes {
         self.origin.is_none() || listing.provenance.origin == self.origin
     }
 
-    /// The node that holds most, with all its files.
+    /// The node that holds most, with all its files. One whose file could not be read comes last.
     fn fullest(&self, addresses: &[String]) -> Result<(Node, Listing), NoNode> {
         let mut no_node = NoNode { was_reached: true, ..NoNode::default() };
         let mut found = Vec::new();
@@ -189,7 +191,8 @@ impl Nodes {
                 let listing = node.list(&self.credentials, true)?;
                 let newest = &listing.files[0];
                 let last = Last::offered(&mut node.remote, newest, newest.len)?;
-                Ok((last.map(|last| (last.epoch, last.seq)), node, listing))
+                let is_readable = !self.failed.contains(address);
+                Ok(((is_readable, last.map(|last| (last.epoch, last.seq))), node, listing))
             });
             match listed {
                 // A node that has lost its Raft log knows no origin, and may have the only data that is left.
