@@ -84,9 +84,41 @@ pub fn tail(path: &Path) -> u64 {
     after(path, after(path, offset_map(path)))
 }
 
+/// Removes an incomplete transaction from the end of a data file, as the next start of its node would.
+///
+/// SIGKILL can end a write at the end of a page. Damage in such a piece is cut off with it, and is never repaired. And a
+/// damaged file that ends in one does not show how far it went. A test that depends on either calls this first.
+pub fn cut_torn_end(path: &Path) {
+    let file = open(path);
+    let len = file.metadata().expect("read a file's length").len();
+    let mut end = tail(path);
+    while end + 8 <= len && after(path, end) <= len {
+        end = after(path, end);
+    }
+    file.set_len(end).expect("cut a file");
+}
+
 /// The end of the part whose length field is at `at`.
 fn after(path: &Path, at: u64) -> u64 {
     let mut len = [0; 8];
     open(path).read_exact_at(&mut len, at).expect("read a length");
     at + 8 + u64::from_be_bytes(len)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_incomplete_transaction_is_cut_wherever_it_was_torn() {
+        let part = |len: u8| [&u64::from(len).to_be_bytes()[..], &vec![len; len.into()]].concat();
+        // The base, the offset map, the seal and one transaction.
+        let whole = [b"SHELF-1\n".to_vec(), part(5), part(3), part(9), part(20)].concat();
+        let (next, file) = (part(30), tempfile::NamedTempFile::new().unwrap());
+        for torn in 0..next.len() {
+            std::fs::write(&file, [&whole[..], &next[..torn]].concat()).unwrap();
+            cut_torn_end(file.path());
+            assert_eq!(std::fs::read(&file).unwrap(), whole, "torn after {torn} bytes");
+        }
+    }
 }

@@ -158,6 +158,7 @@ fn a_damaged_file_is_recovered_from_the_other_nodes() {
     let victim = (master + 1) % 3;
     cluster.kill(victim);
     let file = cluster.nodes[victim].file();
+    cluster_tests::damage::cut_torn_end(&file);
     let mut bytes = std::fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 4;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cluster_tests::cluster::{Builder, Cluster};
-use cluster_tests::damage::{BLOCK, Damage, flip, offset_map};
+use cluster_tests::damage::{BLOCK, Damage, cut_torn_end, flip, offset_map};
 use cluster_tests::fixture::{Fixture, Place, print};
 
 /// A node that has lost its file does not count before the next epoch, and such an epoch begins at most once a minute.
@@ -229,6 +229,7 @@ fn heals(mut fixture: Fixture, one: &[Do], two: &[[Do; 2]]) -> (usize, usize) {
             fixture.harm(i);
             fixture.cluster.kill(i);
             let data = fixture.cluster.nodes[i].data.clone();
+            cut_torn_end(&fixture.cluster.nodes[i].file());
             what.iter().for_each(|it| it.perform(&data));
             let logged = fixture.cluster.nodes[i].log_text().len();
             match awaits_election {
@@ -334,6 +335,7 @@ fn two_of_three_damaged_files_are_repaired_from_the_third() {
         }
         kill_rest(&mut fixture, damaged);
         for (i, flip) in damaged.into_iter().zip(flips) {
+            cut_torn_end(&fixture.cluster.nodes[i].file());
             flip.perform(&fixture.cluster.nodes[i].data);
         }
         launch_all(&mut fixture);
@@ -380,6 +382,7 @@ fn no_master_is_elected_while_no_undamaged_file_has_all_commits() {
         .map(|&i| {
             let data = &fixture.cluster.nodes[i].data;
             let kept = data.with_extension("kept");
+            cut_torn_end(&fixture.cluster.nodes[i].file());
             fs::copy(data.join("current.durus"), &kept).unwrap();
             FlipBase.perform(data);
             kept

@@ -189,6 +189,7 @@ fn all_restart(name: &str, harm: impl FnOnce(&Cluster, [usize; 2])) -> (Fixture,
 fn most_files_are_damaged_and_nothing_is_missing() {
     let (fixture, _) = all_restart("most damaged", |cluster, slaves| {
         for file in slaves.map(|i| cluster.nodes[i].file()) {
+            damage::cut_torn_end(&file);
             damage::flip(&file, damage::tail(&file) + 60);
         }
     });
