@@ -268,14 +268,19 @@ impl Driver {
     fn step_believing(&mut self, message: &RaftMessage, claimed: bool) -> Result<(), DriverError> {
         let from = message.from;
         let refused = |why| DriverError::Refused { from, why };
-        // This node may be behind, and a newer member may be the leader.
-        let is_member = self.members.voters.contains(&from)
-            || self.members.learners.contains(&from)
-            || from > self.last_member.0;
-        if message.to != self.id || from == self.id || !is_member {
+        if message.to != self.id {
             let why =
                 format!("it is addressed to node {}, but this is node {}", message.to, self.id);
             return Err(refused(why));
+        }
+        // This node may be behind, and a newer member may be the leader. A node that waits for its first state knows
+        // only the members in its configuration, which may lack the leader whatever its id is.
+        let is_member = self.members.voters.contains(&from)
+            || self.members.learners.contains(&from)
+            || from > self.last_member.0
+            || (claimed && self.node.raft.raft_log.last_index() == 0);
+        if from == self.id || !is_member {
+            return Err(refused("it is not one of the other members".to_owned()));
         }
         self.check_numbers(message, claimed)?;
         let message = convert::message_to_raft(message);

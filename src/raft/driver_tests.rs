@@ -510,6 +510,21 @@ fn invalid_messages_and_senders_are_refused() {
     assert!(cluster.driver(1).step(&answer).is_err());
 }
 
+/// The leader has joined after the configuration of the new node was written, and has a lower id than that node.
+#[test]
+fn a_new_node_takes_its_first_state_from_a_leader_that_it_does_not_know() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(2);
+    cluster.change(2, &[1, 2, 3], &[4]);
+    cluster.settle();
+    let data = cluster.node(2).applied.encode();
+    let state = cluster.driver(2).snapshot_for(NodeId(4), data);
+    let mut new = start(NodeId(4), &[1, 3, 4].map(NodeId), TestDisk::default());
+    new.driver.step_claimed(&state).unwrap();
+    new.driver.poll();
+    assert!(new.driver.installing());
+}
+
 /// As the core does it: a node counts by the members of what it has applied.
 #[test]
 fn a_node_learns_then_votes_and_the_leader_leaves() {
