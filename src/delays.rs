@@ -97,6 +97,8 @@ pub const FOUND_AFTER_MS: u64 = 400;
 pub const NEWCOMER_MS: u64 = 10_000;
 /// An administrator's request waits this long for a Raft leader: longer than an election takes, shorter than ctl waits.
 pub const LEADER_WAIT_MS: u64 = 2000;
+/// An administrator's request that the Raft leader has not answered is sent to it again.
+pub const FORWARD_AGAIN_MS: u64 = 300;
 /// A tool's request for the list of files waits this long for a majority's confirmation, and for this node to catch up: longer
 /// than an election takes. Then the tool asks another node.
 pub const CONFIRM_COPY_MS: u64 = 2000;

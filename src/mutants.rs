@@ -158,6 +158,9 @@ mutants! {
     LateSettingTaken: "a change applies only to the value that the request was based on",
         "packmaster: PackSeal of a cancelled pack";
     GivenTwice: "a request goes to the next leader only when the log can no longer contain it", "SERVER-55305";
+    ForwardedOnce: "a request for the Raft leader is repeated until it is answered",
+        "packmaster 0.2.0: no answer through a node that had just started";
+    AnsweredOnce: "a leader repeats its answer to a repeated request", "packmaster: design";
     // Packs and generations.
     MarkNotRechecked: "a mark is extended by transactions that were appended in the meantime", "packmaster: design";
     DeadNotRefused: "from F on, commits may neither store nor refer to objects that the pack will remove",

@@ -1,6 +1,6 @@
 //! Requests of administrators. Any node answers them. What only the Raft leader can decide is passed on to it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
@@ -11,7 +11,7 @@ use crate::admin::{
     config, data_reply, done_reply, generations, history_reply, refusal, status_reply,
 };
 use crate::control::{self, Applied, Member, Refusal, settings};
-use crate::delays::{LEADER_WAIT_MS, NEWCOMER_MS, REQUEST_FORGOTTEN_MS};
+use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, NEWCOMER_MS, REQUEST_FORGOTTEN_MS, Retry};
 use crate::failover::controller::{PromoteAsked, may_promote, preflight};
 use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
@@ -32,17 +32,16 @@ use crate::proto::control::{
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now};
 
+mod heard;
 mod maintenance;
 mod members;
 
+use heard::Heard;
 use maintenance::{ask_drain, ask_pause, ask_schedule};
 use members::what_was_set;
 
 /// Greatest number of requests that wait for the leader or for the log. Further ones are refused.
 const OPEN_MAX: usize = 1000;
-
-/// Greatest number of requests that a leader remembers. Beyond it, old ones are forgotten.
-const HEARD_MAX: usize = 10_000;
 
 /// Requests that only the Raft leader can carry out, and that are not answered yet.
 ///
@@ -50,7 +49,8 @@ const HEARD_MAX: usize = 10_000;
 /// was decided in an older epoch is refused. The log contains the `Asked` of the request. So the node that took the
 /// request learns the result, whichever leader has proposed it. If a request was given to the leader of one term, and
 /// is not applied when the first entry of a later term is, then it never will be. Only then it is given to the next
-/// leader, so that it is carried out only once.
+/// leader, so that it is carried out only once. Within a term it is repeated under the same number, since the request
+/// or its answer is lost if a connection is not up. The leader recognises it (`heard`).
 ///
 /// A request also contains what it acts on (`Seen`), as this node knew it when it took the request. If the request is
 /// delayed, or another leader must be found, it must not be applied to something newer: to another pack, to a setting
@@ -61,27 +61,12 @@ pub struct Admin {
     /// The last number in use. A request gets a new number each time it is given to a leader.
     count: u64,
     open: BTreeMap<u64, Open>,
-    /// On the leader: its term, and the requests that it has received in that term. Repeated messages are ignored.
-    heard: (u64, BTreeSet<(u64, u64, u64)>),
+    heard: Heard,
 }
 
 impl Admin {
     pub fn has_open(&self) -> bool {
         !self.open.is_empty()
-    }
-
-    /// Notes a request. Returns false if it was received before.
-    fn hears(&mut self, term: u64, asked: &Asked) -> bool {
-        if self.heard.0 != term {
-            self.heard = (term, BTreeSet::new());
-        }
-        let heard = &mut self.heard.1;
-        let news = heard.insert((asked.node, asked.boot, asked.number))
-            || mutants::broken(Mutant::HeardTwice);
-        while heard.len() > HEARD_MAX {
-            heard.pop_first();
-        }
-        news
     }
 }
 
@@ -95,6 +80,27 @@ struct Open {
     /// The term of the leader that has the request. None if no leader has it, or if its leader can no longer carry it
     /// out.
     given: Option<u64>,
+    forwarded: Retry,
+}
+
+impl Open {
+    /// Sends the request to the leader of the present term, if that is due.
+    fn forward(&mut self, number: u64, leader: NodeId, cx: &mut Context) {
+        if !self.forwarded.take(FORWARD_AGAIN_MS, cx.now) {
+            return;
+        }
+        let forward = AdminForward {
+            asked: Some(own_asked(number, cx)),
+            request: self.message.encode_to_vec().into(),
+            term: cx.raft.driver.term(),
+            seen: Some(self.seen.clone()),
+        };
+        cx.send(leader, Kind::AdminForward(forward));
+    }
+}
+
+fn own_asked(number: u64, cx: &Context) -> Asked {
+    Asked { node: cx.setup.id.0, boot: cx.setup.boot.0, number }
 }
 
 fn is_status(request: &AdminRequest) -> bool {
@@ -449,7 +455,8 @@ impl Admin {
         }
         self.count += 1;
         let seen = seen(&message, cx);
-        let open = Open { request, message, seen, since: cx.now, given: None };
+        let forwarded = Retry::default();
+        let open = Open { request, message, seen, since: cx.now, given: None, forwarded };
         self.open.insert(self.count, open);
     }
 
@@ -457,7 +464,7 @@ impl Admin {
     pub fn poll_admin(&mut self, own: &Beat, cx: &mut Context) {
         let numbers: Vec<u64> = self.open.keys().copied().collect();
         for number in numbers {
-            let open = &self.open[&number];
+            let open = self.open.get_mut(&number).expect("it is open");
             let waited_ms = cx.now.since_ms(open.since);
             let newest = match mutants::broken(Mutant::GivenTwice) {
                 true => cx.raft.driver.term(),
@@ -469,6 +476,12 @@ impl Admin {
                     self.open.remove(&number);
                 }
                 Some(leader) if free => self.give(number, leader, own, cx),
+                Some(_) if mutants::broken(Mutant::ForwardedOnce) => {}
+                Some(leader)
+                    if leader != cx.setup.id && open.given == Some(cx.raft.driver.term()) =>
+                {
+                    open.forward(number, leader, cx)
+                }
                 None if free && waited_ms >= LEADER_WAIT_MS => {
                     let why = "the nodes have no Raft leader: fewer than a majority can talk to each other. \
                         Start the missing nodes; `packmaster ctl status` says which";
@@ -482,19 +495,16 @@ impl Admin {
     fn give(&mut self, number: u64, leader: NodeId, own: &Beat, cx: &mut Context) {
         let open = self.open.remove(&number).expect("it is open");
         self.count += 1;
-        let (number, term) = (self.count, cx.raft.driver.term());
-        let asked = Asked { node: cx.setup.id.0, boot: cx.setup.boot.0, number };
-        let (message, seen) = (open.message.clone(), open.seen.clone());
-        self.open.insert(number, Open { given: Some(term), ..open });
-        if leader == cx.setup.id {
-            if let Some(done) = answer_as_leader(asked, message, &seen, own, cx) {
-                self.tell(number, done, cx);
-            }
-            return;
+        let (number, given) = (self.count, Some(cx.raft.driver.term()));
+        let open = Open { given, forwarded: Retry::default(), ..open };
+        let open = self.open.entry(number).or_insert(open);
+        if leader != cx.setup.id {
+            return open.forward(number, leader, cx);
         }
-        let request = message.encode_to_vec().into();
-        let forward = AdminForward { asked: Some(asked), request, term, seen: Some(seen) };
-        cx.send(leader, Kind::AdminForward(forward));
+        let (asked, message) = (own_asked(number, cx), open.message.clone());
+        if let Some(done) = answer_as_leader(asked, message, &open.seen, own, cx) {
+            self.tell(number, done, cx);
+        }
     }
 
     /// A peer passes on an administrator's request to this node as the Raft leader.
@@ -511,13 +521,17 @@ impl Admin {
         let request = AdminRequest::decode(request)?;
         // Otherwise there is a later term, or will be soon, and the asking node gives the request to the leader of that
         // term.
-        if cx.raft.driver.is_leader() && cx.raft.driver.term() == term && self.hears(term, &asked) {
+        if !cx.raft.driver.is_leader() || cx.raft.driver.term() != term {
+            return Ok(());
+        }
+        let answer = self.heard.once(term, &asked, || {
             let id = request.id;
-            if let Some(done) = answer_as_leader(asked, request, &seen, own, cx) {
-                let reply = Bytes::from(reply(id, done).encode_to_vec());
-                let reply = AdminForwardReply { asked: Some(asked), reply, term };
-                cx.send(from, Kind::AdminForwardReply(reply));
-            }
+            let done = answer_as_leader(asked, request, &seen, own, cx)?;
+            Some(reply(id, done).encode_to_vec().into())
+        });
+        if let Some(reply) = answer {
+            let reply = AdminForwardReply { asked: Some(asked), reply, term };
+            cx.send(from, Kind::AdminForwardReply(reply));
         }
         Ok(())
     }
