@@ -181,6 +181,13 @@ mutants! {
     FlipNotDurable: "a flip is durable before anything is appended after it", "etcd #14685, #18810";
     FlipInTwoSteps: "a flip is a single rename", "durus file_storage.py";
     NeedlessCopy: "a node builds a generation from its own file whenever possible", "redis #5484, litefs #138";
+    // Copies.
+    CopyUnconfirmed: "files are listed for a copy only after a majority has confirmed the master's position",
+        "packmaster 0.2.0: empty and old backups";
+    CopyNotAwaited: "files are listed for a copy only when this node has the confirmed position", "packmaster: design";
+    CopyLacksAlone: "a copy waits for what the master has acknowledged alone", "packmaster: design";
+    CopyUncommitted: "a confirmed copy gets committed transactions only", "packmaster: design";
+    StaleOnlyCommitted: "a stale copy gets all that the node holds", "packmaster 0.2.0: empty backups";
     // Reading.
     BadBaseServed: "in a base that fails its hash, only blocks that match their checksums are read", "ZFS, TigerBeetle";
     ReplacedRecordKept: "a record leaves a node's cache when a later one of its object becomes visible", "design";

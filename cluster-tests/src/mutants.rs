@@ -337,6 +337,26 @@ impl Hunt {
                 favour: vec![(weight::DISK_ERROR, 80)],
                 ..usual
             },
+            // Slaves that confirm a master at once, and store its commits late.
+            M::CopyLacksAlone => Options {
+                clients: 8,
+                every_us: Some(150_000),
+                favour: vec![(weight::SETTING, 40), (weight::SLOW_DISK, 80)],
+                durability: Some("local"),
+                ..usual
+            },
+            M::CopyNotAwaited | M::CopyUncommitted => Options {
+                every_us: Some(200_000),
+                favour: vec![(weight::SLOW_DISK, 40), (weight::LAGGY, 20)],
+                ..usual
+            },
+            // Lost messages, and no new Raft leader who would be asked again.
+            M::AnsweredOnce => Options {
+                clients: 1,
+                every_us: Some(100_000),
+                favour: vec![(weight::LOSSY, 400), (weight::PACK, 400)],
+                ..usual
+            },
             M::LevelNotAwaited => Options::with_older_version(),
             M::SilenceNeverWidens => Options::with_stalls(),
             // Machines with a speed. The situations for these rules occur at the end of a run.

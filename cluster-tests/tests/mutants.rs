@@ -7,11 +7,12 @@
 use std::time::Duration;
 
 use cluster_tests::mutants::{Hunt, Limit, hunt_all, hunt_one, is_elusive, table};
+use cluster_tests::sim::run;
 use cluster_tests::sim::world::script::{
     APPEND_AT_CUT, CUT_ID, LATE_ACK, LATE_CUT, LATE_SEAL, LOST_ELSEWHERE, OUTDATED, SHOWN_ALONE,
     STOPPED,
 };
-use packmaster::mutants::Mutant;
+use packmaster::mutants::{self, Mutant};
 
 /// In the normal test: the number of seeds for each rule, and how many broken rules must be noticed.
 const FEW_SEEDS: u64 = 2;
@@ -100,4 +101,49 @@ fn each_script_shows_its_mutant() {
         let kill = verdict.kill.unwrap_or_else(|| panic!("{} is not noticed", mutant.name()));
         assert!(kill.property.starts_with(property), "{}: {}", mutant.name(), kill.violation);
     }
+}
+
+/// The seed keeps all properties, and violates this one when the rule is broken. If a change of the schedule ends that,
+/// `every_broken_rule_is_noticed` finds another seed: it is one less than the number of seeds in its table.
+fn seed_shows(mutant: Mutant, seed: u64, property: &str) {
+    let options = Hunt::new(mutant).options;
+    assert_eq!(run(seed, &options).violation, None, "with all rules kept");
+    let (report, _) = mutants::with(mutant, || run(seed, &options));
+    let violation = report.violation.unwrap_or_else(|| panic!("{} is not noticed", mutant.name()));
+    assert!(violation.contains(&format!("violated {property}:")), "{violation}");
+}
+
+#[test]
+fn a_copy_that_no_majority_has_confirmed_is_noticed() {
+    seed_shows(Mutant::CopyUnconfirmed, 0, "CopyIsCurrent");
+}
+
+#[test]
+fn a_copy_from_a_node_that_is_behind_is_noticed() {
+    seed_shows(Mutant::CopyNotAwaited, 0, "CopyIsCurrent");
+}
+
+#[test]
+fn a_copy_without_what_the_master_acknowledged_alone_is_noticed() {
+    seed_shows(Mutant::CopyLacksAlone, 3, "CopyIsCurrent");
+}
+
+#[test]
+fn a_copy_with_uncommitted_transactions_is_noticed() {
+    seed_shows(Mutant::CopyUncommitted, 0, "CopyIsCommitted");
+}
+
+#[test]
+fn a_stale_copy_that_lacks_what_its_node_holds_is_noticed() {
+    seed_shows(Mutant::StaleOnlyCommitted, 0, "StaleHasAll");
+}
+
+#[test]
+fn a_lost_request_to_the_leader_is_noticed() {
+    seed_shows(Mutant::ForwardedOnce, 1, "RequestsAnswered");
+}
+
+#[test]
+fn a_lost_answer_of_the_leader_is_noticed() {
+    seed_shows(Mutant::AnsweredOnce, 2, "RequestsAnswered");
 }

@@ -86,7 +86,12 @@ const WITNESS_SEEDS: u64 = 40;
 const LOSS_SEEDS: u64 = 25;
 
 /// Rare branches of the nodes, each of which must be reached in some seed.
-const SOMETIMES: [&str; 109] = [
+const SOMETIMES: [&str; 114] = [
+    "copy during the faults",
+    "copy after the faults",
+    "copy refused",
+    "stale list after a start",
+    "request just after a start",
     "input that shares its poll with the next one",
     "torn tail cut",
     "orphan made",
@@ -571,10 +576,11 @@ fn telling_clients_of_removed_objects_delays_no_other_client() {
 fn durability_local_loses_what_only_a_dead_master_had() {
     let options = Options {
         clients: 10,
-        every_us: Some(120_000),
+        // Faults are far enough apart for a master to be open when it is cut off. Then about every third seed has such a loss.
+        every_us: Some(700_000),
         favour: vec![
-            (weight::SETTING, 30),
-            (weight::CUT, 60),
+            (weight::SETTING, 400),
+            (weight::CUT, 600),
             (weight::STALL, 30),
             (weight::LAGGY, 60),
         ],

@@ -615,7 +615,7 @@ impl State {
     }
 
     /// The first epoch after the newest rescue or accepted loss that the history still has.
-    pub(crate) fn rollback_epoch(&self) -> Option<Epoch> {
+    pub fn rollback_epoch(&self) -> Option<Epoch> {
         let gives_up = |entry: &&HistoryEntry| [RESCUE, LOSS_ACCEPTED].contains(&&*entry.what);
         self.history.iter().rfind(gives_up).map(|entry| entry.epoch)
     }

@@ -122,6 +122,7 @@ fn a_killed_start_continues_wherever_it_was() {
         let (state, term, index) = last_state(&disk, "").unwrap().expect("a Raft log");
         assert_eq!((term, index), (30 + AHEAD, 70 + AHEAD), "after {kills} changes");
         assert_eq!(state.rescues(), [[1; 16], ID]);
+        assert_eq!(state.rollback_epoch(), Some(Epoch(1000)));
         assert_eq!((state.epoch(), state.oid_limit()), (Epoch(1000), Oid(900)));
         assert_eq!((state.voters(), state.raft_voters()), (vec![config.node], vec![config.node]));
         assert_eq!((state.members().count(), state.last_node()), (3, NodeId(103)));

@@ -37,6 +37,8 @@
 //! | ReadIsCommittedPrefix, SessionMonotone, GenerationEquivalent, ReferencesClosed | the end | `history` |
 //! | RotNeverLeaves | every load | `client` |
 //! | OidUnique | the end | `oids` |
+//! | CopyIsCommitted, CopyIsCurrent, CopiesAreGiven, StaleHasAll | every copy; the end | `world::copies` |
+//! | RequestsAnswered | the end | `world::requests` |
 //!
 //! A node's committed position may be ahead of its own durable one, since other nodes can form the majority.
 
@@ -463,6 +465,21 @@ impl Ledger {
             tag_text(tag),
             self.tags.get(tag).map(|seqs| seqs.iter().map(|(seq, _)| *seq).collect::<Vec<_>>())
         );
+    }
+
+    /// Whether a majority of the disks has this transaction.
+    pub fn is_on_majority(&self, tx: &Tx) -> bool {
+        let has = |node| self.has(node, tx.seq, &tx.data_hash);
+        self.voters_since(tx.seq, tx.data_hash).any(|voters| voters::most(voters, has))
+    }
+
+    /// The length of the whole transactions in the durable current file. None if it has no object.
+    pub fn data_len(&self, node: usize) -> Option<u64> {
+        let view = &self.disks[node];
+        let file = view.files.get(&view.current?)?;
+        let in_base = self.bases.get(&file.seal?).is_some_and(|base| !base.is_empty());
+        let in_tail = || file.txs.iter().any(|(_, _, chain)| !self.txs[chain].objects.is_empty());
+        (in_base || in_tail()).then_some(file.parsed_to as u64)
     }
 
     /// With durability `all`, checks that every voter's disk has an acknowledged transaction. (What is below a file's

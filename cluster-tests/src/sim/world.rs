@@ -3,10 +3,11 @@
 //! A node is the production core in a shell that is made of events. The shell steps the node's inputs in batches, as
 //! the real run loop does. Disk tasks go through the production `perform`, and Raft records through the production
 //! `RaftLog`, each after some time. This file has the queue, `events` what can be in it, and `host` the state of a machine. The other submodules
-//! handle the events: `process`, `disks`, `network`, `clients`, `inject` (faults), `siege` (narrow lines), `machines` (speeds) and `liveness` (the
+//! handle the events: `process`, `disks`, `network`, `clients`, `copies` (backups), `inject` (faults), `siege` (narrow lines), `machines` (speeds) and `liveness` (the
 //! end of a run).
 
 mod clients;
+mod copies;
 mod decisions;
 mod disks;
 mod events;
@@ -21,6 +22,7 @@ mod network;
 mod process;
 mod proxies;
 mod report;
+mod requests;
 mod rescue;
 mod rounds;
 pub mod script;
@@ -77,6 +79,9 @@ pub struct World {
     proxies: proxies::Proxies,
     conns_made: u64,
     askers: Askers,
+    /// The requests of administrators that are not answered yet, by number.
+    open_requests: BTreeMap<u64, requests::Open>,
+    copies: copies::Copies,
     maintainer: maintenance::Maintainer,
     ledger: Ledger,
     book: Book,
@@ -215,6 +220,8 @@ impl World {
             proxies: Default::default(),
             conns_made: 0,
             askers: Askers::default(),
+            open_requests: BTreeMap::new(),
+            copies: copies::Copies::default(),
             maintainer: Default::default(),
             ledger: Ledger::new(nodes, options.data_nodes(), options.spares > 0 || options.rescue),
             status_asked: None,
@@ -294,6 +301,7 @@ impl World {
             self.turn(client, after);
         }
         self.begin_proxies();
+        self.begin_copies();
         if self.options.spares > 0 {
             self.at(1_500_000, Event::Members);
         }
@@ -336,12 +344,15 @@ impl World {
             self.mend();
         }
         self.check_liveness();
+        self.check_answered();
         // The next checks count elections, so no fault may still be at work.
         self.drop_outdated_beats();
         self.last_large();
         self.last_pack();
         self.check_told();
         self.last_stalls();
+        self.last_restart();
+        self.last_copies();
         (0..self.hosts.len()).for_each(|node| self.check_replay(node));
         let node = (0..self.hosts.len()).find(|node| self.takes_part(*node));
         let (_, tip) = self
@@ -349,6 +360,7 @@ impl World {
             .current(node.expect("a majority takes part"))
             .expect("the node has a current file");
         let judged = history::judge(&self.ledger, &self.book, tip);
+        self.judge_copies(tip);
         oids::judge(&self.ledger, &self.book, tip);
         let packs = judged.generations as u64 - 1;
         World::add(&mut self.sometimes, "generation switch", packs);
@@ -447,6 +459,7 @@ impl World {
                 }
             }
             Event::Proxy(event) => self.on_proxy_event(event),
+            Event::CopierTurn { copier } => self.copier_turn(copier),
             Event::Fault => self.next_fault(),
             Event::Resume { node } => self.resume(node),
             Event::Uncut { way } => self.uncut(way),

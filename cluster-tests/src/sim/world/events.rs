@@ -117,6 +117,9 @@ pub(super) enum Event {
         turn: u64,
     },
     Proxy(super::proxies::ProxyEvent),
+    CopierTurn {
+        copier: usize,
+    },
     Fault,
     Resume {
         node: usize,

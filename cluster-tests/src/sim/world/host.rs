@@ -118,6 +118,8 @@ impl Clocks {
 
 #[derive(Default)]
 pub(super) struct Link {
+    /// No connection is made before this time.
+    pub(super) dials_at: u64,
     pub(super) up: bool,
     pub(super) to_life: u64,
     pub(super) era: u64,

@@ -448,6 +448,7 @@ impl World {
     pub(super) fn ask(&mut self, by: usize, verb: Verb) -> u64 {
         let (request, asked_by) = self.askers.ask(&verb);
         let message = AdminRequest { id: request, asked_by, verb: Some(verb) };
+        self.note_request(request, by);
         self.put(by, Input::Admin { request, message });
         request
     }

@@ -283,6 +283,10 @@ impl World {
         {
             return;
         }
+        let dials_at = self.link(from, to).dials_at;
+        if self.now < dials_at {
+            return self.at(dials_at - self.now, Event::Dial { from, life, to });
+        }
         let peer = NodeId(to as u64 + 1);
         let open = !self.link(from, to).cut && !self.link(to, from).cut;
         let now = self.now;

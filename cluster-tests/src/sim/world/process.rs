@@ -212,6 +212,7 @@ impl World {
             unread: BTreeMap::new(),
         });
         self.look(node);
+        self.list_stale(node);
         for peer in 0..self.hosts.len() {
             if peer != node {
                 let after = self.rng.delay(300, 20_000);

@@ -32,6 +32,7 @@ impl World {
 
     fn give_up_what_lacks(&mut self, node: usize, has_all: usize) {
         let (_, old) = self.ledger.current(has_all).expect("it has a file");
+        self.judge_copies(old);
         let kept = self.ledger.give_up_what_lacks(node, old);
         let (remaining, _) =
             self.ledger.history(self.ledger.current(node).expect("it has a file").1);

@@ -11,7 +11,7 @@ use packmaster::replication::quorum::Durability;
 use super::machines::Round;
 use super::proxies::Way;
 use super::words::describe;
-use super::{Event, World};
+use super::{Event, World, copies};
 
 /// Of 1,000 inputs, this many are the last ones of their round although more wait.
 const ROUND_ENDS_PERMILLE: u64 = 200;
@@ -171,7 +171,11 @@ impl World {
                 let after = self.rng.delay(50, 20_000);
                 self.at(after, Event::Prefetch { node, life, conn, read });
             }
+            Action::AdminReply { reply, .. } if copies::is_copy(reply.id) => {
+                self.on_copy_reply(node, &reply)
+            }
             Action::AdminReply { reply, .. } => {
+                self.open_requests.remove(&reply.id);
                 self.trace.line(format_args!(
                     "n{} replies: {:?} {}",
                     node + 1,

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
+use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::context::Handled;
 use crate::node::core::generations::Generations;
@@ -216,7 +217,9 @@ impl Generations {
     pub fn given(&self, extent: Extent, cx: &Context) -> Result<Vec<Given>, Refusal> {
         cx.may_give(extent)?;
         let len = match extent {
+            Extent::Held if mutants::broken(Mutant::StaleOnlyCommitted) => cx.committed_end().1,
             Extent::Held => cx.file.durable.offset,
+            Extent::Committed if mutants::broken(Mutant::CopyUncommitted) => cx.file.durable.offset,
             Extent::Committed => {
                 // A copy goes on while this node is on its way to a newer generation.
                 let record = cx.control.generation_record(cx.file.shelf.generation());

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::delays::CONFIRM_COPY_MS;
+use crate::mutants::{self, Mutant};
 use crate::node::core::FETCH_BYTES_MAX;
 use crate::node::core::context::Context;
 use crate::node::core::jobs::JobPurpose;
@@ -217,6 +218,9 @@ impl Copies {
 impl OpenList {
     /// Whether the list can be given now. `begun` counts the confirmations.
     fn poll(&mut self, begun: &mut u64, cx: &mut Context) -> bool {
+        if mutants::broken(Mutant::CopyUnconfirmed) {
+            return true;
+        }
         let Some((epoch, master)) = confirm::master_to_ask(cx) else {
             self.confirmation = None;
             return false;
@@ -253,3 +257,7 @@ fn too_many(cx: &Context) -> Refusal {
 fn elsewhere(id: u64, why: String) -> AdminReply {
     AdminReply { outcome: Outcome::Elsewhere.into(), ..refusal(id, why) }
 }
+
+#[cfg(test)]
+#[path = "copies_tests.rs"]
+mod tests;

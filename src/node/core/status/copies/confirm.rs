@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, Retry};
 use crate::durus::{Answer, Ask};
+use crate::mutants::{self, Mutant};
 use crate::node::core::context::Context;
 use crate::node::core::events::Event;
 use crate::proto::control::peer_message::Kind;
@@ -64,9 +65,10 @@ impl Confirmation {
     pub fn poll(&mut self, cx: &mut Context) -> bool {
         let (id, epoch) = (self.id, self.epoch);
         match self.stage {
+            Stage::CatchingUp { .. } if mutants::broken(Mutant::CopyNotAwaited) => return true,
             Stage::CatchingUp { len, seq } => {
                 let (committed, end) = cx.committed_end();
-                return committed >= seq && end >= len;
+                return committed >= seq && (end >= len || mutants::broken(Mutant::CopyLacksAlone));
             }
             _ if !self.asked.take(ASK_AGAIN_MS, cx.now) => {}
             Stage::Probing => {
