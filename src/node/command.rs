@@ -25,6 +25,7 @@ use super::first_process::EarlySignals;
 use super::hello::Me;
 use super::identity::{self, IdentityError, mark_born, new_boot};
 use super::join;
+use super::last_signals::LastSignals;
 use super::limits::{self, Limits};
 use super::prepare::{PrepareError, Prepared, prepare, prepare_locked};
 use super::recording::{self, RecordedCore, end_on_panic};
@@ -219,6 +220,7 @@ struct Lasting {
     /// Given to the signals when the first core is ready. Until then, a signal ends the process.
     stop: Option<Arc<Stop>>,
     early_signals: EarlySignals,
+    last_signals: LastSignals,
     asked_to_stop: StopSeen,
     /// The directory and the verified file, which the next core need not read again.
     kept: Option<(Prepared, Shelf)>,
@@ -242,8 +244,15 @@ fn run_node(
         let early_signals = early_signals.clone();
         stop_with_stdin(stop.clone(), move || early_signals.are_fatal(), log.clone())?;
     }
-    let mut lasting =
-        Lasting { runtime, hung_up, stop: Some(stop), early_signals, asked_to_stop, kept: None };
+    let mut lasting = Lasting {
+        runtime,
+        hung_up,
+        stop: Some(stop),
+        early_signals,
+        last_signals: LastSignals::default(),
+        asked_to_stop,
+        kept: None,
+    };
     // Passed sockets are closed with the core that has used them.
     let can_stay = passed.is_empty();
     loop {
@@ -257,6 +266,10 @@ fn run_node(
         if !can_stay || lasting.kept.is_none() {
             // A task that hangs must not keep the process alive.
             lasting.runtime.shutdown_background();
+            if exit.again && lasting.last_signals.close() {
+                info!(log, "asked to stop, so this node does not start again");
+                return Ok(Exit { again: false, failed: false, ..exit });
+            }
             return Ok(exit);
         }
         info!(log, "starting again with the verified file");
@@ -272,7 +285,8 @@ fn run_core(
     logging: &Logging,
 ) -> Result<Exit, NodeError> {
     let log = &logging.log;
-    let Lasting { runtime, hung_up, stop, early_signals, asked_to_stop, kept } = lasting;
+    let Lasting { runtime, hung_up, stop, early_signals, last_signals, asked_to_stop, kept } =
+        lasting;
     let version = env!("CARGO_PKG_VERSION");
     let name = config.me().name.clone();
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
@@ -346,6 +360,7 @@ fn run_core(
     watchers.spawn_on(pass_on, runtime.handle());
     if let Some(stop) = stop.take() {
         stop_on_signals(runtime, stop, log.clone())?;
+        last_signals.watch();
         early_signals.are_handled_now();
     }
     let tables = threads::tables(prepared.disk.clone(), log.clone());

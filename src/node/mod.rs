@@ -39,6 +39,7 @@ pub(crate) mod http_port;
 pub mod identity;
 pub mod init;
 mod join;
+mod last_signals;
 pub mod limits;
 mod line;
 pub mod links;

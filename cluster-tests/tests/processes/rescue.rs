@@ -4,6 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::stock;
@@ -140,5 +141,26 @@ fn a_directory_without_its_raft_log_and_a_data_file_alone_are_enough() {
     assert_eq!(add(cluster.nodes[0].durus, 3), "1 2 3");
     let_in(&mut cluster, 1, 0);
     cluster.wait_healthy();
+    cluster.finish();
+}
+
+/// An old node replaces its process when it hears of the new cluster. A SIGTERM in between must not be lost.
+#[test]
+fn a_node_that_is_starting_again_can_be_stopped() {
+    let mut cluster = Cluster::start();
+    add(cluster.nodes[0].durus, 1);
+    cluster.wait_level();
+    (0..3).for_each(|i| cluster.kill(i));
+    let told = show(&cluster, &[&cluster.nodes[0].data]);
+    cluster.type_line(told["next"].as_str().expect("a command")).done();
+    cluster.launch(0);
+    cluster.wait_for("a master", SOON_S, |cluster| cluster.try_status().ok()?.master);
+    cluster.launch(1);
+    let deadline = Instant::now() + Duration::from_secs(SOON_S);
+    // Without a pause, since the moment is short.
+    while !cluster.nodes[1].log_text().contains("node stops") {
+        assert!(Instant::now() < deadline, "the old node does not start again");
+    }
+    cluster.terminate(1);
     cluster.finish();
 }
