@@ -248,8 +248,20 @@ impl Client {
 
     /// Stores (oid, record) pairs, at least one, and ignores the invalidations that are reported in between.
     pub fn commit(&mut self, records: &[(u64, Vec<u8>)]) -> io::Result<Committed> {
+        self.commit_unless_changed(records, &[])
+    }
+
+    /// The same, but gives up as a stock client does if another one has changed one of the objects `read`.
+    pub fn commit_unless_changed(
+        &mut self,
+        records: &[(u64, Vec<u8>)],
+        read: &[u64],
+    ) -> io::Result<Committed> {
         self.ask(&[b"C"])?;
-        self.invalid()?;
+        if self.invalid()?.iter().any(|oid| read.contains(oid)) {
+            self.ask(&[&[0; 4]])?;
+            return Ok(Committed::Conflict);
+        }
         self.ask(&[&commit_data(records)?])?;
         match self.receive::<1>()? {
             [b'O'] => Ok(Committed::Yes),

@@ -155,7 +155,7 @@ fn append(client: &mut Client, head: u64, number: u64) -> io::Result<Committed> 
     }
     page.numbers.push(number);
     records.push(page.record(head));
-    client.commit(&records)
+    client.commit_unless_changed(&records, &[head])
 }
 
 /// A page that is gone, or is no page any more, has no numbers.
