@@ -10,9 +10,12 @@
 //! only on request, and the old one is kept under another name.
 //!
 //! * `note`: a small file beside the replica, which says how far it is durable and which hash the next run compares
-//! * `copying`: copies a file from the source in one pass, while a scan verifies it
+//! * `have`: opens the replica
+//! * `pull`, `copying`: copy a file from the source in one pass, while a scan verifies it
 //! * `round`: one comparison, and the resulting changes
 //! * `rebase`: follows a source through its packs
+//! * `lineage`, `provenance`: follows a cluster through packs whose files are gone, by what its nodes say
+//! * `watch`: notices changes of the replica that it has not made itself
 //! * `explain`: finds the first difference of two files
 //!
 //! Nothing here knows where the source is, reads a clock or waits. A round depends only on the files of the source and
@@ -20,10 +23,14 @@
 
 mod copying;
 mod explain;
+mod have;
+mod lineage;
 mod note;
 mod provenance;
+mod pull;
 mod rebase;
 mod round;
+mod watch;
 
 #[cfg(test)]
 mod tests;
@@ -37,9 +44,10 @@ use crate::shelf::ShelfError;
 use crate::storage::DiskError;
 use crate::types::Chain;
 
+pub use have::Held;
 pub use note::note_name;
 pub use provenance::{KnownBase, Origin, Provenance};
-pub use rebase::{base_of, file_at};
+pub use rebase::{base_of, file_at, seal_of};
 pub use round::{Options, Replica, Report, Way, part_name};
 
 /// For a plain file that was compared before: the number of bytes at the end that are compared by their hash.

@@ -1,14 +1,13 @@
 //! A small file beside the replica, the note, which speeds up the next run.
 //!
-//! With it, the next run need not read the whole replica. Before it is used, the hash of the last bytes that it covers
-//! is compared. Without it, everything works, but takes as long as reading the file.
-
-use std::sync::Arc;
+//! With it, the next run need not read the whole replica, unless the file system says that the replica has changed.
+//! Before it is used, the hash of the last bytes that it covers is compared. It also says which database the replica is
+//! of. Without it, a run takes as long as reading the file, and follows only packs that hashes prove.
 
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use super::TAIL_BYTES;
+use super::{Offered, Shared, SourceError, TAIL_BYTES, locked};
 use crate::shelf::{Reached, SealInfo};
 use crate::storage::{Disk, DiskError, DiskFile, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
@@ -36,6 +35,12 @@ pub(super) struct Note {
     time_us: u64,
     foreign: Option<u64>,
     chained: Option<Chained>,
+    /// The cluster's origin: 32 hexadecimal digits. Version 0.2.0 neither writes nor reads this and the next fields.
+    pub origin: Option<String>,
+    /// What the file system said about the replica when it was last known to be sound.
+    pub stamp: Option<String>,
+    /// As in `Held`.
+    pub archived: Option<String>,
 }
 
 /// The last seal, and the newest chained transaction.
@@ -76,6 +81,9 @@ impl Note {
             time_us: reached.map_or(0, |reached| reached.time_us),
             foreign: reached.and_then(|reached| reached.foreign),
             chained,
+            origin: None,
+            stamp: None,
+            archived: None,
         })
     }
 
@@ -85,12 +93,8 @@ impl Note {
         whole::write(disk, &note_name(replica), &text)
     }
 
-    /// The note of the replica `replica`, if it matches the present file. Any other note is ignored.
-    pub fn read(
-        disk: &dyn Disk,
-        replica: &str,
-        file: &Arc<dyn DiskFile>,
-    ) -> Result<Option<Note>, DiskError> {
+    /// The note of the replica `replica`; None if it is missing or cannot be understood.
+    pub fn read(disk: &dyn Disk, replica: &str) -> Result<Option<Note>, DiskError> {
         let name = note_name(replica);
         if !disk.exists(&name)? {
             return Ok(None);
@@ -98,13 +102,23 @@ impl Note {
         let note = disk.open(&name)?;
         let mut text = vec![0; note.len()?.min(1 << 16) as usize];
         note.read_at(0, &mut text)?;
-        let note = serde_json::from_slice(&text).ok();
-        let Some(note) = note.filter(|note: &Note| note.version == VERSION) else {
-            return Ok(None);
-        };
-        let fits =
-            note.synced <= file.len()? && tail_hash(&**file, note.synced)?.to_string() == note.tail;
-        Ok(Some(note).filter(|_| fits))
+        Ok(serde_json::from_slice(&text).ok().filter(|note: &Note| note.version == VERSION))
+    }
+
+    /// Whether the note is about this file.
+    pub fn fits(&self, file: &dyn DiskFile) -> Result<bool, DiskError> {
+        Ok(self.synced <= file.len()? && tail_hash(file, self.synced)?.to_string() == self.tail)
+    }
+
+    /// Whether a file of the source has the bytes with which the replica ended when the note was written.
+    pub fn fits_offer(&self, source: &Shared, offer: &Offered) -> Result<bool, SourceError> {
+        if offer.len < self.synced || self.source != offer.identity {
+            return Ok(false);
+        }
+        let from = self.synced.saturating_sub(TAIL_BYTES);
+        let mut bytes = vec![0; (self.synced - from) as usize];
+        locked(source).read(offer.id, from, &mut bytes, self.synced)?;
+        Ok(Chain(Sha1::digest(&bytes).into()).to_string() == self.tail)
     }
 
     /// The state of the scan; None if the copy ends inside the base, or if the note contradicts itself.

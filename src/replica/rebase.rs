@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 use sha1::{Digest, Sha1};
 
-use super::round::{Have, Wanted};
+use super::have::Have;
+use super::pull::Wanted;
 use super::{Offered, Replica, ReplicaError, Shared, SourceError, locked};
 use crate::admin::rfc3339;
 use crate::pack::layout::Objects;
@@ -113,6 +114,21 @@ pub fn base_of(file: &Arc<dyn DiskFile>) -> Result<(Option<Generation>, Chain), 
         Some((info, _, chain)) => (Some(info.generation), chain),
         None => (None, hash_before(file, head.map.end())?),
     })
+}
+
+/// The seal directly after the base of a file, with its chain; None if stock Durus has written there, or nobody.
+pub fn seal_of(
+    file: &Arc<dyn DiskFile>,
+) -> Result<Option<(SealInfo, TxMeta, Chain)>, ReplicaError> {
+    Ok(Head::of(file.name(), file.len()?, &mut |at, bytes| Ok(file.read_at(at, bytes)?))?.seal)
+}
+
+/// The same for a file of the source.
+pub(super) fn offered_seal(
+    source: &Shared,
+    offer: &Offered,
+) -> Result<Option<(SealInfo, TxMeta, Chain)>, ReplicaError> {
+    Ok(Head::read(source, offer)?.seal)
 }
 
 /// Whether the seal of a file names one of these transactions.

@@ -66,13 +66,13 @@ pub use scan::{End, Found, PREFIX, Progress, Reached, Scan, trailing_zeros};
 pub use scan::{Hashing, Torn};
 pub use store::{Opened, Shelf};
 pub(crate) use transaction::RecordError;
-pub use transaction::check_chain;
 pub(crate) use transaction::u64_at;
 pub(crate) use transaction::verify_made;
 pub use transaction::{
     Building, BuiltTx, ChainSoFar, Kind, PREAMBLE, ParsedTx, RecordAt, SealInfo, TxMeta,
     announced_len, build, check_record, parse, rechain, refs, split_transactions, verify,
 };
+pub use transaction::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN, check_chain, parse_chain_record};
 pub(crate) use verify::Verified;
 pub use verify::Verify;
 

@@ -1,11 +1,8 @@
 //! Says how a chained file ends, from its last bytes alone. Nothing is verified.
 
 use crate::replica::{Offered, Source, SourceError};
-use crate::shelf::parse;
+use crate::shelf::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN, parse_chain_record};
 use crate::types::{Chain, Epoch, Seq};
-
-/// Length in bytes of a chain record: that of a seal, and that of other transactions (`shelf/FORMAT.md`).
-const RECORD_LENS: [usize; 2] = [167, 131];
 
 /// The last transaction of a file. Of two states of one database, the later one is greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -26,15 +23,12 @@ impl Last {
         len: u64,
         read: impl FnOnce(u64, &mut [u8]) -> Result<(), E>,
     ) -> Result<Option<Last>, E> {
-        let mut end = [0; RECORD_LENS[0]];
+        let mut end = [0; SEAL_RECORD_LEN];
         let Some(offset) = len.checked_sub(end.len() as u64) else { return Ok(None) };
         read(offset, &mut end)?;
-        Ok(RECORD_LENS.into_iter().find_map(|record_len| {
-            // The record is parsed as a transaction that contains nothing else.
-            let record = &end[end.len() - record_len..];
-            let tx = parse(&[&(record_len as u64).to_be_bytes(), record].concat()).ok()?;
-            let (epoch, seq, time_us) = (tx.meta.epoch, tx.meta.seq, tx.meta.time_us);
-            Some(Last { epoch, seq, time_us, len, chain: tx.chain })
+        Ok([SEAL_RECORD_LEN, CHAIN_RECORD_LEN].into_iter().find_map(|record_len| {
+            let (meta, chain) = parse_chain_record(&end[end.len() - record_len..]).ok()?;
+            Some(Last { epoch: meta.epoch, seq: meta.seq, time_us: meta.time_us, len, chain })
         }))
     }
 

@@ -1,0 +1,248 @@
+//! Opens an existing replica, and keeps its note.
+
+use std::sync::Arc;
+
+use super::note::Note;
+use super::pull::STEP_BYTES;
+use super::watch::Pass;
+use super::{Offered, Origin, Replica, ReplicaError, Shared, locked};
+use crate::shelf::{Found, Progress, Reached, Scan, ShelfError};
+use crate::storage::again::write_again;
+use crate::storage::{DiskError, DiskFile};
+
+/// A file that is or was the replica, for the writer of an archive.
+#[derive(Clone)]
+pub struct Held {
+    /// It may be longer than `end`.
+    pub file: Arc<dyn DiskFile>,
+    /// The end of the last complete transaction.
+    pub end: u64,
+    /// The cluster that it was last compared with.
+    pub origin: Option<Origin>,
+    /// Counts the times that the replica was created or replaced. Files with the same number follow each other by packs.
+    pub copy: u64,
+    /// An object of an archive that was a part of this file, or of one from which this file follows by packs.
+    pub archived: Option<String>,
+}
+
+/// The state of a replica.
+pub(super) struct Have {
+    pub file: Arc<dyn DiskFile>,
+    /// Its end is 0 if the file cannot be read at all.
+    pub reached: Reached,
+    /// The identity of the source's file with which it was last compared.
+    pub of: Option<String>,
+    /// That file, if the last round has found the replica to be its beginning.
+    pub offer: Option<Offered>,
+    pub origin: Option<Origin>,
+    pub archived: Option<String>,
+    /// It is certainly durable up to this offset.
+    pub synced: u64,
+    /// Something else may have written to it, and it has not been compared with its source since.
+    pub is_changed: bool,
+    /// Why a part of it that was complete cannot be read any more.
+    pub damage: Option<String>,
+    /// The note that lay beside it, even if that does not fit. Dropped after the first round.
+    pub note: Option<Note>,
+    /// The note that was written last.
+    noted: Option<Note>,
+    /// The slow reading that is under way.
+    pub pass: Option<Pass>,
+}
+
+impl Replica {
+    /// Opens the replica if it exists and is not open. Each round does this too.
+    pub fn load(&mut self) -> Result<(), ReplicaError> {
+        self.watch.look();
+        self.have = match self.have.take() {
+            Some(have) if have.file.is_named(&self.name)? => Some(have),
+            Some(_) => {
+                self.copies += 1;
+                self.open()?
+            }
+            None => self.open()?,
+        };
+        Ok(())
+    }
+
+    /// The file after the last round, and the end of its last complete transaction.
+    pub fn file(&self) -> Option<(Arc<dyn DiskFile>, u64)> {
+        self.have.as_ref().map(|have| (have.file.clone(), have.reached.end))
+    }
+
+    /// The open replica, unless it may be damaged.
+    pub fn held(&self) -> Option<Held> {
+        // Only the source can tell whether a plain file has the right bytes.
+        let is_sound = |have: &&Have| {
+            have.damage.is_none() && (!have.is_changed || have.reached.chain().is_some())
+        };
+        self.have.as_ref().filter(is_sound).map(|have| have.held(self.copies))
+    }
+
+    /// Sets `Held::archived`, unless the replica has been replaced since `copy`.
+    pub fn note_archived(&mut self, copy: u64, object: String) {
+        if let Some(have) = self.have.as_mut().filter(|_| copy == self.copies) {
+            have.archived = Some(object);
+        }
+    }
+
+    /// Writes the note, unless it is up to date.
+    pub fn keep_note(&mut self) -> Result<(), DiskError> {
+        let is_known = |have: &&mut Have| have.synced == have.reached.end && have.damage.is_none();
+        let Some(have) = self.have.as_mut().filter(is_known) else { return Ok(()) };
+        let stamp = self.watch.trusted_stamp().filter(|_| !have.is_changed);
+        let is_current = have.noted.as_ref().is_some_and(|noted| {
+            (noted.synced, &noted.stamp, &noted.archived) == (have.synced, &stamp, &have.archived)
+                && noted.origin == have.origin.map(|origin| origin.to_string())
+        });
+        if !is_current {
+            let mut note = have.to_note()?;
+            note.stamp = stamp;
+            note.write(&*self.disk, &self.name)?;
+            have.noted = Some(note);
+        }
+        Ok(())
+    }
+
+    /// Opens the existing replica; None if there is none.
+    fn open(&mut self) -> Result<Option<Have>, ReplicaError> {
+        if !self.disk.exists(&self.name)? {
+            return Ok(None);
+        }
+        let file = self.disk.open(&self.name)?;
+        let len = file.len()?;
+        if len == 0 {
+            return Ok(None);
+        }
+        let note = Note::read(&*self.disk, &self.name)?;
+        let fitting = match &note {
+            Some(note) if note.fits(&*file)? => Some(note.clone()),
+            _ => None,
+        };
+        let stamp = fitting.as_ref().and_then(|note| note.stamp.as_deref());
+        let is_changed = self.watch.is_changed_since(stamp);
+        let noted = fitting.as_ref().and_then(Note::reached);
+        let mut scan = match noted.filter(|_| !is_changed && !self.options.verify_all) {
+            Some(reached) => Scan::going_on(file.clone(), len, &reached),
+            None => Scan::up_to(file.clone(), len),
+        };
+        let error = loop {
+            match scan.step(STEP_BYTES, &mut |_: Found<'_>| {}) {
+                Ok(Progress::More) => (self.progress)(scan.position().0, len),
+                Ok(_) => break None,
+                Err(error) => break Some(error),
+            }
+        };
+        let reached = match error {
+            // After a power failure, some bytes may be missing, or the disk has damaged them. The source has the right
+            // ones. The present ones are saved (`clear_rest`).
+            None | Some(ShelfError::Corrupt { .. }) => scan.reached().unwrap_or_default(),
+            Some(_) => Reached::default(),
+        };
+        let was_complete = note.as_ref().map_or(0, |note| note.synced.min(len));
+        let damage = (reached.end == 0 || reached.end < was_complete).then(|| match error {
+            Some(error) => error.to_string(),
+            None => format!("the transaction at offset {} is not complete any more", reached.end),
+        });
+        Ok(Some(Have {
+            file,
+            reached,
+            of: fitting.as_ref().map(|note| note.source.clone()),
+            offer: None,
+            origin: fitting.as_ref().and_then(origin_of),
+            archived: fitting.as_ref().and_then(|note| note.archived.clone()),
+            synced: noted.map_or(0, |noted| noted.end.min(reached.end)),
+            is_changed,
+            damage,
+            note,
+            noted: fitting,
+            pass: None,
+        }))
+    }
+}
+
+fn origin_of(note: &Note) -> Option<Origin> {
+    Origin::from_hex(note.origin.as_deref()?)
+}
+
+impl Have {
+    /// For a file that is durable up to the end of `reached`.
+    pub fn fresh(file: Arc<dyn DiskFile>, reached: Reached, offer: &Offered) -> Have {
+        Have {
+            file,
+            reached,
+            of: Some(offer.identity.clone()),
+            offer: None,
+            origin: None,
+            archived: None,
+            synced: reached.end,
+            is_changed: false,
+            damage: None,
+            note: None,
+            noted: None,
+            pass: None,
+        }
+    }
+
+    pub fn held(&self, copy: u64) -> Held {
+        let Have { file, reached, origin, archived, .. } = self;
+        Held {
+            file: file.clone(),
+            end: reached.end,
+            origin: *origin,
+            copy,
+            archived: archived.clone(),
+        }
+    }
+
+    pub fn to_note(&self) -> Result<Note, DiskError> {
+        let source = self.of.as_deref().unwrap_or_default();
+        let mut note = Note::of(&*self.file, source, self.reached.end, Some(&self.reached))?;
+        note.origin = self.origin.map(|origin| origin.to_string());
+        note.archived = self.archived.clone();
+        Ok(note)
+    }
+
+    /// Records that the replica is the beginning of this file.
+    pub fn compared_with(&mut self, source: &Shared, offer: &Offered) {
+        self.offer = Some(offer.clone());
+        self.origin = locked(source).provenance().and_then(|said| said.origin).or(self.origin);
+    }
+
+    /// For a replica that is not the beginning of any of these files: what is wrong with it, if its note shows that the
+    /// source is still the same.
+    pub fn damage_beside(
+        &self,
+        source: &Shared,
+        offers: &[Offered],
+    ) -> Result<Option<String>, ReplicaError> {
+        let Some(note) = &self.note else { return Ok(None) };
+        let is_plain = self.reached.chain().is_none();
+        let may_differ = is_plain && self.is_changed && self.reached.end == note.synced;
+        if self.damage.is_none() && !may_differ {
+            return Ok(None);
+        }
+        let origin = locked(source).provenance().and_then(|said| said.origin);
+        let mut is_same = self.damage.is_some() && origin.is_some() && origin == origin_of(note);
+        for offer in offers {
+            is_same = is_same || note.fits_offer(source, offer)?;
+        }
+        let differs = || "its bytes differ from those of its source".to_owned();
+        Ok(is_same.then(|| self.damage.clone().unwrap_or_else(differs)))
+    }
+
+    /// Bytes that an earlier run has written but not synced may be only in the page cache, even if they can be read
+    /// (see `storage::again`).
+    pub fn make_durable(&mut self) -> Result<(), DiskError> {
+        if self.synced < self.reached.end {
+            write_again(&*self.file, self.synced, self.reached.end)?;
+            self.synced = self.reached.end;
+        }
+        Ok(())
+    }
+
+    /// Seq and time of the newest chained transaction.
+    pub fn newest(&self) -> Option<(u64, u64)> {
+        self.reached.sealed.map(|(_, tip)| (tip.seq.0, self.reached.time_us))
+    }
+}

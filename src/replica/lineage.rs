@@ -1,0 +1,74 @@
+//! Decides by a node's word whether one of its files follows the replica, when the files in between are gone.
+//!
+//! No hash leads from the replica to such a file. But a cluster never changes a committed transaction, except in a
+//! rollback that it records. So a later generation of the cluster that the replica was copied from follows it, unless
+//! the generations that the cluster remembers contradict that.
+
+use super::have::Have;
+use super::rebase::offered_seal;
+use super::{Offered, Provenance, ReplicaError, Shared, locked};
+use crate::types::{Seq, Tip};
+
+/// Whether a file follows the replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kinship {
+    Proved,
+    /// The cluster has had the replica's generation, but the replica's note does not name its cluster: version 0.2.0
+    /// has written it, or it is lost.
+    Likely,
+    Unknown,
+}
+
+/// `tips` are those of the replica.
+pub(super) fn kinship(
+    source: &Shared,
+    have: &Have,
+    tips: &[Tip],
+    offer: &Offered,
+) -> Result<Kinship, ReplicaError> {
+    let said = locked(source).provenance();
+    let (Some(said), Some((ours, tip)), Some(first)) = (said, have.reached.sealed, tips.first())
+    else {
+        return Ok(Kinship::Unknown);
+    };
+    let Some((theirs, meta, _)) = offered_seal(source, offer)? else { return Ok(Kinship::Unknown) };
+    let is_later =
+        theirs.generation > ours.generation && theirs.cut >= tip.seq && meta.epoch >= tip.epoch;
+    let known = |number: u64| said.bases.iter().find(|base| base.generation.0 == number);
+    let has_base = |hash| tips.iter().any(|tip| tip.chain == hash);
+    let same_base = known(ours.generation.0).map(|base| has_base(base.base_hash));
+    let same_cut = known(ours.generation.0 + 1)
+        .filter(|next| next.cut <= tip.seq)
+        .map(|next| has_base(next.cut_chain));
+    if !is_later
+        || same_base == Some(false)
+        || same_cut == Some(false)
+        || is_rolled_back(have, &said)
+    {
+        return Ok(Kinship::Unknown);
+    }
+    // All databases that began empty have the same first base.
+    let is_named = have.of.as_ref().is_some_and(|of| of.starts_with(&format!("{}/", said.cluster)));
+    let is_own_base = same_base == Some(true) && (first.seq.0 > 0 || is_named);
+    Ok(match have.origin {
+        Some(origin) if said.origin == Some(origin) => Kinship::Proved,
+        None if is_own_base || same_cut == Some(true) => Kinship::Likely,
+        _ => Kinship::Unknown,
+    })
+}
+
+/// Whether the replica's cluster has given up commits on purpose since the replica's last transaction.
+pub(super) fn is_rolled_back(have: &Have, said: &Provenance) -> bool {
+    let is_own = have.origin.is_some() && have.origin == said.origin;
+    let epoch = have.reached.sealed.map(|(_, tip)| tip.epoch);
+    is_own
+        && said.confirmed
+        && said.rollback.zip(epoch).is_some_and(|(rollback, epoch)| rollback > epoch)
+}
+
+/// The cut of the generation after this file, if the source is a node that remembers it.
+pub(super) fn known_cut(source: &Shared, offer: &Offered) -> Result<Option<Seq>, ReplicaError> {
+    let Some(said) = locked(source).provenance() else { return Ok(None) };
+    let generation = offered_seal(source, offer)?.map_or(1, |(seal, ..)| seal.generation.0);
+    Ok(said.bases.iter().find(|base| base.generation.0 == generation + 1).map(|base| base.cut))
+}
