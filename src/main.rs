@@ -34,6 +34,9 @@ enum Command {
     Ctl(ctl::Args),
     /// Keep a copy of a Durus file up to date, without a cluster
     Replicate(tools::replicate::Args),
+    /// List or verify an archive that `replicate --archive` has written
+    #[command(subcommand, after_help = "Example: packmaster archive list s3://bucket/site")]
+    Archive(tools::archive::Verb),
     /// The remote side of `replicate -n HOST`
     #[command(hide = true)]
     Source(tools::replicate::serve::Args),
@@ -62,6 +65,7 @@ fn main() -> ExitCode {
         Command::Cluster(verb) => node::init::run(verb),
         Command::Ctl(args) => ctl::run(args),
         Command::Replicate(args) => tools::replicate::run(args),
+        Command::Archive(verb) => tools::archive::run(verb),
         Command::Source(args) => tools::replicate::serve::run(args),
         Command::Shelf(args) => tools::shelf::run(args),
         Command::Replay(args) => tools::replay::run(&args),

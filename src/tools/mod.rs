@@ -1,5 +1,6 @@
 //! All commands except `node` and `ctl`.
 
+pub mod archive;
 pub mod bench;
 pub(crate) mod destination;
 pub mod drill;
@@ -43,8 +44,20 @@ pub(crate) fn error_text(error: &anyhow::Error) -> String {
 
 /// The command line of this process with one more flag, for advice that loses none of the others.
 pub(crate) fn command_with(flag: &str) -> String {
-    let words = std::env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy()));
-    let mut words: Vec<String> = words.collect();
+    command_replacing(&[], flag)
+}
+
+/// The same without these long options and their values.
+pub(crate) fn command_replacing(options: &[&str], flag: &str) -> String {
+    let mut given = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+    let mut words = Vec::new();
+    while let Some(word) = given.next() {
+        if options.contains(&word.as_str()) {
+            given.next();
+        } else if !word.split_once('=').is_some_and(|(option, _)| options.contains(&option)) {
+            words.push(quoted(&word));
+        }
+    }
     let end_of_flags = words.iter().position(|word| word == "--").unwrap_or(words.len());
     words.insert(end_of_flags, flag.to_owned());
     format!("packmaster {}", words.join(" "))

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 /// The replica follows within a second. A busy machine may need longer.
 const FOLLOWS: Duration = Duration::from_secs(15);
 
-fn python(script: &str) -> String {
+pub fn python(script: &str) -> String {
     let output = Command::new(stock::python()).arg("-c").arg(script).output().expect("run Python");
     let talk = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "stock Durus failed:\n{talk}\nin\n{script}");
@@ -61,29 +61,32 @@ fn entries(file: &Path) -> usize {
     python(&script).parse().expect("parse a number")
 }
 
-fn replicate(args: &[&str]) -> Command {
+pub fn replicate(args: &[&str]) -> Command {
     let mut command = Command::new(packmaster());
     command.arg("replicate").args(args).stdin(Stdio::null());
     command
 }
 
-fn run(args: &[&str]) -> (i32, String) {
+pub fn run(args: &[&str]) -> (i32, String) {
     let Output { status, stdout, stderr } = replicate(args).output().expect("run packmaster");
     let text = [stdout, stderr].concat();
     (status.code().unwrap_or(-1), String::from_utf8(text).expect("text"))
 }
 
-fn text(path: &Path) -> &str {
+pub fn text(path: &Path) -> &str {
     path.to_str().expect("a path in UTF-8")
 }
 
 /// A running `replicate --follow`. Dropping it kills the process.
-struct Follower(Child);
+pub struct Follower(pub Child);
 
 impl Follower {
-    fn start(args: &[&str], log: &Path) -> Follower {
+    pub fn start(args: &[&str], log: &Path) -> Follower {
+        Follower::spawn(replicate(args), log)
+    }
+
+    pub fn spawn(mut command: Command, log: &Path) -> Follower {
         let log = fs::OpenOptions::new().create(true).append(true).open(log).expect("open the log");
-        let mut command = replicate(args);
         command.arg("--follow").stdout(log.try_clone().expect("share the log")).stderr(log);
         Follower(command.spawn().expect("start packmaster"))
     }
@@ -98,7 +101,7 @@ impl Drop for Follower {
 
 /// Waits until the replica equals its source. No client may write to the source any more.
 #[track_caller]
-fn wait_same(source: &Path, replica: &Path, log: &Path) {
+pub fn wait_same(source: &Path, replica: &Path, log: &Path) {
     let until = Instant::now() + FOLLOWS;
     let read = |path: &Path| fs::read(path).unwrap_or_default();
     while read(source) != read(replica) {
@@ -243,7 +246,7 @@ fn a_replica_of_another_database_is_refused_with_a_command() {
     for (source, dest, why) in [
         ("/nowhere/site.durus", text(&copy), "No such file"),
         (text(&copy), text(&copy), "is the source itself"),
-        (text(&a), text(dir.path()), "is a directory"),
+        (text(&a), text(dir.path()), "names a directory"),
         ("/etc/hostname", text(&path("new")), "not a Durus file"),
         ("node:127.0.0.1:1", text(&path("new")), "refused"),
     ] {

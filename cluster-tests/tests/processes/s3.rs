@@ -69,6 +69,15 @@ impl S3 {
             .env("AWS_SECRET_ACCESS_KEY", &self.secret);
     }
 
+    /// Removes all objects, as a lifecycle rule does.
+    pub fn empty(&self) {
+        self.check_signatures(false);
+        for key in elements(&self.request("s3", &format!("GET /{BUCKET}?list-type=2"), ""), "Key") {
+            self.request("s3", &format!("DELETE /{BUCKET}/{key}"), "");
+        }
+        self.check_signatures(true);
+    }
+
     fn make_user(&mut self) {
         let iam = |action: &str| {
             self.request("iam", "POST /", &format!("Version=2010-05-08&UserName=t&Action={action}"))

@@ -1,8 +1,8 @@
-//! Metrics for Prometheus: how far a replica is behind.
+//! Metrics for Prometheus: how far a replica and its archive are behind.
 
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::http::header;
@@ -25,6 +25,16 @@ struct State {
     newest: Option<(u64, u64)>,
     transactions: u64,
     packs: u64,
+    archive: Option<Archive>,
+}
+
+struct Archive {
+    every: Duration,
+    /// When it last had everything that the replica had, or when this process began.
+    in_step: Instant,
+    is_up: bool,
+    failures: u64,
+    bytes: u64,
 }
 
 impl Lag {
@@ -32,9 +42,10 @@ impl Lag {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn in_step(&self, report: &Report) {
+    /// `asked` is when the round has asked the source what it has.
+    pub fn in_step(&self, report: &Report, asked: Instant) {
         let mut state = self.state();
-        state.in_step = Some(Instant::now());
+        state.in_step = Some(asked);
         state.is_reached = true;
         state.bytes = report.len;
         state.newest = report.newest;
@@ -44,6 +55,28 @@ impl Lag {
 
     pub fn lost(&self) {
         self.state().is_reached = false;
+    }
+
+    /// Adds the metrics of an archive that is updated at this interval.
+    pub fn with_archive(&self, every: Duration) {
+        let in_step = Instant::now();
+        self.state().archive =
+            Some(Archive { every, in_step, is_up: false, failures: 0, bytes: 0 });
+    }
+
+    /// The archive has what the replica had at `at`.
+    pub fn archived(&self, at: Instant, bytes: u64) {
+        if let Some(archive) = &mut self.state().archive {
+            (archive.in_step, archive.is_up) = (at, true);
+            archive.bytes += bytes;
+        }
+    }
+
+    pub fn archive_failed(&self) {
+        if let Some(archive) = &mut self.state().archive {
+            archive.is_up = false;
+            archive.failures += 1;
+        }
     }
 
     /// Starts to serve /metrics at HOST:PORT.
@@ -71,7 +104,12 @@ impl Lag {
             text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
         };
         let reached = f64::from(u8::from(state.is_reached));
-        line("packmaster_replica_source_up", "gauge", "1 if the source answers", reached);
+        line(
+            "packmaster_replica_source_up",
+            "gauge",
+            "1 if the source answers, and a majority confirms it",
+            reached,
+        );
         if let Some(at) = state.in_step {
             let help = "Seconds since the replica had everything that the source had";
             line("packmaster_replica_lag_seconds", "gauge", help, at.elapsed().as_secs_f64());
@@ -91,6 +129,34 @@ impl Lag {
         line("packmaster_replica_transactions_total", "counter", help, state.transactions as f64);
         let help = "Packs of the source that the replica has followed";
         line("packmaster_replica_packs_total", "counter", help, state.packs as f64);
+        if let Some(archive) = &state.archive {
+            let help = "1 if the last update of the archive has succeeded";
+            line(
+                "packmaster_replica_archive_up",
+                "gauge",
+                help,
+                f64::from(u8::from(archive.is_up)),
+            );
+            let help = "Seconds since the archive had everything that the replica had";
+            let lag = archive.in_step.elapsed().as_secs_f64();
+            line("packmaster_replica_archive_lag_seconds", "gauge", help, lag);
+            let help = "Seconds between two updates of the archive";
+            line(
+                "packmaster_replica_archive_interval_seconds",
+                "gauge",
+                help,
+                archive.every.as_secs_f64(),
+            );
+            let help = "Updates of the archive that have failed or were refused";
+            line(
+                "packmaster_replica_archive_failures_total",
+                "counter",
+                help,
+                archive.failures as f64,
+            );
+            let help = "Bytes of the replica that this process has added to the archive";
+            line("packmaster_replica_archive_bytes_total", "counter", help, archive.bytes as f64);
+        }
         text
     }
 }
@@ -103,7 +169,8 @@ mod tests {
     fn metrics_show_how_long_ago_the_replica_was_in_step() {
         let lag = Lag::default();
         assert!(!lag.metrics().contains("lag_seconds"), "it never was");
-        lag.in_step(&Report { newest: Some((7, 2_500_000)), len: 99, ..Report::default() });
+        let report = Report { newest: Some((7, 2_500_000)), len: 99, ..Report::default() };
+        lag.in_step(&report, Instant::now());
         let text = lag.metrics();
         assert!(text.contains("\npackmaster_replica_seq 7\n"), "{text}");
         assert!(text.contains("\npackmaster_replica_time_seconds 2.5\n"), "{text}");

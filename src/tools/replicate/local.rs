@@ -74,6 +74,10 @@ impl LocalFiles {
     }
 }
 
+fn identity(file: &File) -> String {
+    file.metadata().map(|meta| format!("{}:{}", meta.dev(), meta.ino())).unwrap_or_default()
+}
+
 fn failed(path: &Path, error: &std::io::Error) -> SourceError {
     let why = format!("{}: {error}", path.display());
     match error.kind() {
@@ -85,12 +89,20 @@ fn failed(path: &Path, error: &std::io::Error) -> SourceError {
 impl Source for LocalFiles {
     fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
         let newest = self.newest()?;
-        self.open = vec![(self.path.clone(), newest)];
+        let before = std::mem::replace(&mut self.open, vec![(self.path.clone(), newest)]);
         for path in self.older() {
             // Missing or unreadable files cannot help.
             if let Ok(file) = File::open(&path) {
                 self.open.push((path, file));
             }
+        }
+        // After two packs, the file that was the newest has no name any more. It still has the transactions that lead
+        // from the replica to the file before the last pack.
+        let is_known = |(_, file): &(PathBuf, File)| {
+            before.iter().any(|(_, old)| identity(old) == identity(file))
+        };
+        if self.open.len() > 1 && !self.open.iter().any(is_known) {
+            self.open.extend(before.into_iter().next());
         }
         let mut offers: Vec<Offered> = Vec::new();
         for (id, (path, file)) in self.open.iter().enumerate() {
@@ -98,7 +110,7 @@ impl Source for LocalFiles {
             if !meta.is_file() {
                 return Err(SourceError::Refused(format!("{} is not a file", path.display())));
             }
-            let identity = format!("{}:{}", meta.dev(), meta.ino());
+            let identity = identity(file);
             // During a pack one file may have two names.
             if offers.iter().all(|offer| offer.identity != identity) {
                 let name = path.display().to_string();

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::remote::Remote;
 use crate::config::host_and_port;
@@ -33,6 +33,10 @@ pub struct Nodes {
     failed: Vec<String>,
     credentials: Credentials,
     allow_stale: bool,
+    /// See `waiting_for_given`.
+    patience: Duration,
+    /// When a node that the user has named has last listed its files.
+    given_listed: Option<Instant>,
     current: Option<Node>,
     provenance: Option<Provenance>,
 }
@@ -72,9 +76,17 @@ impl Nodes {
             failed: Vec::new(),
             credentials,
             allow_stale,
+            patience: Duration::ZERO,
+            given_listed: None,
             current: None,
             provenance: None,
         }
+    }
+
+    /// Tries learned addresses only when the given nodes have offered nothing for this long. A follower is pointed at a
+    /// node for a reason, such as a near one, and stays with the next for good: a mere restart should not move it.
+    pub fn waiting_for_given(self, patience: Duration) -> Nodes {
+        Nodes { patience, ..self }
     }
 
     /// As `Source::files`, with the details of a failure.
@@ -113,6 +125,9 @@ impl Nodes {
             if self.origin != Some(origin) || !peers.is_empty() {
                 (self.origin, self.learned) = (Some(origin), peers);
             }
+        }
+        if self.current.as_ref().is_some_and(|node| self.given.contains(&node.address)) {
+            self.given_listed = Some(Instant::now());
         }
         self.provenance = Some(provenance);
         files
@@ -164,7 +179,9 @@ impl Nodes {
     }
 
     fn next_address(&self, tried: &[String]) -> Option<String> {
-        let untried = self.given.iter().chain(&self.learned).filter(|at| !tried.contains(at));
+        let waits = self.given_listed.is_some_and(|listed| listed.elapsed() < self.patience);
+        let learned = if waits { &[][..] } else { &self.learned };
+        let untried = self.given.iter().chain(learned).filter(|at| !tried.contains(at));
         untried.min_by_key(|at| self.failed.iter().position(|failed| failed == *at)).cloned()
     }
 

@@ -92,6 +92,19 @@ fn a_learned_address_counts_only_with_the_same_origin() {
 }
 
 #[test]
+fn a_patient_follower_moves_at_once_only_among_the_given_nodes() {
+    let (n2, n3) = (member("n2", 1, 1, &[]), member("n3", 1, 1, &[]));
+    let n1 = member("n1", 1, 1, &[&n3]);
+    let mut nodes = nodes(&[&n1.address, &n2.address], false).waiting_for_given(Duration::MAX);
+    assert_eq!(source(&mut nodes).0, "n1");
+    n1.cut_off();
+    assert_eq!(source(&mut nodes).0, "n2");
+    n2.cut_off();
+    assert!(nodes.files().is_err());
+    assert_eq!(source(&mut nodes.waiting_for_given(Duration::ZERO)).0, "n3");
+}
+
+#[test]
 fn stale_files_are_the_last_choice_and_those_of_the_fullest_node() {
     let members = [member("n1", 1, 2, &[]), member("n2", 1, 5, &[]), member("n3", 1, 3, &[])];
     let addresses = members.each_ref().map(|member| member.address.as_str());

@@ -1,0 +1,139 @@
+//! A replica is current or says that it is not, never gives up on its own database, and notices foreign changes.
+
+use std::fs;
+
+use cluster_tests::chaincheck::check_file;
+use cluster_tests::cluster::{Builder, Cluster};
+use rustix::process::Signal;
+
+use crate::replicate::python;
+use crate::standby::{Standby, flip, put, signal};
+
+fn pack(cluster: &Cluster, n: u32) {
+    put(cluster.nodes[0].durus, n);
+    cluster.ctl(&["pack", "--wait"]).done();
+}
+
+#[test]
+fn a_follower_goes_on_after_packs_whose_files_are_gone() {
+    let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
+    let (node, source) =
+        (&cluster.nodes[0], format!("-s node:{} --archive archive", cluster.nodes[0].peer));
+    put(node.durus, 0);
+    let follower = standby.follow(&source, &[]);
+    standby.wait_same(&node.file());
+    signal(&follower, Signal::STOP);
+    (1..=20).for_each(|n| pack(&cluster, n));
+    put(node.durus, 21);
+    signal(&follower, Signal::CONT);
+    standby.wait_same(&node.file());
+    signal(&follower, Signal::TERM);
+    let mut follower = follower;
+    follower.0.wait().expect("wait for the follower");
+    // The same between two runs.
+    (22..=25).for_each(|n| pack(&cluster, n));
+    standby.run(&format!("packmaster replicate -d replica.durus {source}")).done();
+    assert_eq!((standby.n("replica.durus"), standby.restored("archive", "")), (25, 25));
+    assert!(!standby.path("replica.durus.aside-1").exists(), "{}", standby.log());
+    assert!(standby.run("packmaster archive list archive").done().contains("gap: seq"));
+    cluster.finish();
+}
+
+#[test]
+fn a_follower_of_a_stock_file_goes_on_after_two_packs() {
+    let standby = Standby::new(None);
+    standby.put("site.durus", 0);
+    let follower = standby.follow("-s site.durus --archive archive --archive-every 100ms", &[]);
+    standby.wait_same(&standby.path("site.durus"));
+    signal(&follower, Signal::STOP);
+    for n in 1..=2 {
+        standby.put("site.durus", n);
+        standby.pack("site.durus");
+    }
+    standby.put("site.durus", 3);
+    signal(&follower, Signal::CONT);
+    standby.wait_same(&standby.path("site.durus"));
+    let restores =
+        || standby.run("rm -f back.durus; packmaster replicate -s archive:archive -d back.durus");
+    standby.wait_for("the archive", || restores().code == Some(0) && standby.n("back.durus") == 3);
+}
+
+#[test]
+fn another_cluster_of_the_same_name_is_not_taken_for_missed_packs() {
+    let [one, other] = [(); 2].map(|()| Builder::default().nodes(1).start());
+    let standby = Standby::new(None);
+    put(one.nodes[0].durus, 100);
+    (1..=4).for_each(|n| pack(&other, n));
+    let run = |cluster: &Cluster| {
+        standby.run(&format!("packmaster replicate -s node:{} -d r", cluster.nodes[0].peer))
+    };
+    run(&one).done();
+    assert_eq!((run(&other).code, standby.n("r")), (Some(5), 100));
+    one.finish();
+    other.finish();
+}
+
+#[test]
+fn a_follower_leaves_its_node_and_needs_a_majority() {
+    let (mut cluster, standby) = (Cluster::start(), Standby::new(None));
+    put(cluster.nodes[0].durus, 1);
+    let source = format!("-s node:{}", cluster.nodes[0].peer);
+    let follower = standby.follow(&source, &[]);
+    standby.wait_same(&cluster.nodes[0].file());
+    cluster.kill(0);
+    put(cluster.nodes[1].durus, 2);
+    standby.wait_same(&cluster.nodes[1].file());
+    cluster.kill(1);
+    standby.wait_for("the loss of the majority", || standby.metric("source_up") == Some(0.0));
+    drop(follower);
+
+    let line = format!(
+        "packmaster replicate -s node:{} -d lone.durus --output json",
+        cluster.nodes[2].peer
+    );
+    let refusal = standby.run(&line).refused("no node provides a current copy");
+    assert!(!standby.path("lone.durus").exists());
+    let told = standby.run(refusal.advice()).done();
+    assert!(
+        told.contains(r#""stale":true"#) && told.contains("may lack the commits of the last"),
+        "{told}"
+    );
+    assert_eq!(standby.n("lone.durus"), 2);
+    cluster.finish();
+}
+
+#[test]
+fn a_changed_replica_is_noticed_and_mended() {
+    let standby = Standby::new(None);
+    let (plain, chained) = (standby.path("plain.durus"), standby.path("chained.durus"));
+    python(&format!(
+        "import os\n\
+         from durus.connection import Connection\n\
+         from durus.file_storage import FileStorage\n\
+         c = Connection(FileStorage({plain:?}))\n\
+         c.get_root()['ballast'] = os.urandom(2_000_000)\n\
+         c.commit()\n\
+         c.pack()"
+    ));
+    standby.put("plain.durus", 1);
+    fs::copy(&plain, &chained).expect("copy");
+    standby.run("packmaster shelf adopt chained.durus").done();
+    let replica = standby.path("replica.durus");
+    for source in [&plain, &chained] {
+        let line = format!("packmaster replicate -s {} -d replica.durus", source.display());
+        standby.run(&line).done();
+        let len = fs::metadata(source).expect("measure").len();
+        for offset in [3, 12, 100_000, len - 500_000, len - 3] {
+            flip(&replica, offset);
+            let told = standby.run(&line).done();
+            assert!(told.contains("was damaged or changed"), "offset {offset}: {told}");
+            assert!(fs::read(&replica).ok() == fs::read(source).ok(), "offset {offset}: {told}");
+        }
+        assert!(standby.run(&line).done().contains("already in step"));
+        let _follower = standby.follow(&format!("-s {}", source.display()), &[]);
+        standby.wait_for("the first round", || standby.metric("source_up") == Some(1.0));
+        flip(&replica, 100_000);
+        standby.wait_same(source);
+    }
+    assert_eq!(check_file(&replica).tip().seq, 0);
+}

@@ -1,0 +1,21 @@
+//! How the states of an archive are named to people.
+
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::object::Point;
+
+/// With microseconds, so that the first and the last time of a range are inside it when they are typed.
+pub fn time(time_us: u64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_us) * 1000).ok();
+    time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| format!("{time_us} us"))
+}
+
+/// "seq 12 of 2026-12-19T14:00:00.123456Z". The seal of the first generation has no time.
+pub fn point(point: Point) -> String {
+    if point.time_us == 0 {
+        format!("seq {}", point.seq)
+    } else {
+        format!("seq {} of {}", point.seq, time(point.time_us))
+    }
+}
