@@ -67,6 +67,10 @@ def first_start(project):
     with open(f'/proc/{image.inspect(project.container("n1"))["State"]["Pid"]}/status') as file:
         process = dict(line.split(':', 1) for line in file)
     assert (process['Uid'].split()[1], process['NSpid'].split()[-1]) == ('2972', '1'), process
+    step('the image has root certificates, so a client for S3 gets as far as connecting')
+    told = run('sh', '-c', 'docker run --rm --network=none -e AWS_ACCESS_KEY_ID=a -e AWS_SECRET_ACCESS_KEY=b '
+               f'-e AWS_ENDPOINT=https://127.0.0.1:1 {project.tag} archive list s3://bucket 2>&1 || true')
+    assert 'cannot connect to the server' in told, told
 
 
 def start_proxy(project):

@@ -19,7 +19,7 @@ from durus.error import ConflictError
 from google.protobuf import json_format
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from playground import NAMES, ROOT, Playground, get, wait_for
+from playground import BINARY, NAMES, ROOT, Playground, get, wait_for
 
 DEPLOY = ROOT / 'deploy/monitoring'
 RULES = (DEPLOY / 'alerts.yml').read_text()
@@ -37,7 +37,8 @@ class Prometheus:
         (play.home / 'alerts.yml').write_text(re.sub(r'\[\d+[mh]', '[6s', re.sub(r'for: \w+', 'for: 1s', RULES)))
         config = (DEPLOY / 'prometheus.yml').read_text().replace('15s', '1s')
         targets = json.dumps([node['http'] for node in play.nodes.values()])
-        (play.home / 'prometheus.yml').write_text(re.sub('targets: .*', f'targets: {targets}', config))
+        config = re.sub('- targets: .*', f'- targets: {targets}', config).replace('# - {', '- {')
+        (play.home / 'prometheus.yml').write_text(config.replace(':9100', f':{play.port_base + 8}'))
         play.spawn('prometheus', '--config.file', play.home / 'prometheus.yml', '--storage.tsdb.path', play.home / 'tsdb',
                    '--web.listen-address', self.address)
         wait_for('scrapes', lambda: len(self.ask('query', query='count_over_time(packmaster_verdict[1m]) > 1')['result']) == 3)
@@ -77,13 +78,32 @@ def check_metrics(play):
         run('promtool', 'check', 'metrics', input=get(play.url(name, '/metrics')))
 
 
+def follow(play):
+    play.follower = play.spawn(BINARY, 'replicate', '-s', f'node:{play.nodes["n1"]["peer"]}', '-d', play.home / 'replica.durus',
+                               '--follow', '--archive', play.home / 'archive', '--archive-every', '1s',
+                               '--http', f'127.0.0.1:{play.port_base + 8}', stdout=subprocess.DEVNULL)
+
+
+def standby(play, prometheus):
+    run('promtool', 'check', 'metrics', input=get(f'http://127.0.0.1:{play.port_base + 8}/metrics'))
+    later_format = play.home / 'archive/v99-t0001'
+    later_format.mkdir()
+    (later_format / 'object').touch()
+    prometheus.expect('ArchiveBehind')
+    (later_format / 'object').unlink()
+    play.follower.terminate()
+    prometheus.expect('ReplicaDown')
+    play.follower.wait()
+    follow(play)
+
+
 def kills(play, prometheus):
     play.promote('n3')
     play.kill('n3')
     prometheus.expect('Failover', 'NodeDown', 'Degraded')
     play.launch('n3')
     play.quarantine_n3()
-    prometheus.expect('Unavailable', 'Quarantined')
+    prometheus.expect('Unavailable', 'Quarantined', 'ReplicaBehind')
     play.launch('n2')
 
 
@@ -231,9 +251,10 @@ def main():
         play.env.update(LD_PRELOAD=play.home / 'slow.so', SLOW_DISK=play.home / 'delay')
         play.start('--tls')
         play.write_through('n1', pause=0.2)
+        follow(play)
         prometheus = Prometheus(play)
         prometheus.expect_none()
-        for incident in [kills, packs, full_disk, removed_file, slow_disks, bad_clients, neglect, loss]:
+        for incident in [standby, kills, packs, full_disk, removed_file, slow_disks, bad_clients, neglect, loss]:
             incident(play, prometheus)
             prometheus.expect_none()
             print(f'ok: {incident.__name__}')

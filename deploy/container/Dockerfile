@@ -7,7 +7,7 @@ COPY packmaster /usr/bin/packmaster
 
 LABEL org.opencontainers.image.title="packmaster" \
       org.opencontainers.image.description="A highly available storage server for Durus" \
-      org.opencontainers.image.licenses="MIT AND LGPL-2.1-or-later"
+      org.opencontainers.image.licenses="MIT AND LGPL-2.1-or-later AND MPL-2.0"
 # The node opens its socket for ctl in RUNTIME_DIRECTORY, where `packmaster ctl` finds it.
 ENV PATH=/usr/bin RUNTIME_DIRECTORY=/run/packmaster
 # A number, so that Kubernetes can see that it is not root.

@@ -300,3 +300,73 @@ tests:
               summary: "The certificate of db1 expires within 30 days."
               runbook_url: deploy/guides/trouble.md#packmastercertificateexpires
       - {alertname: PackmasterCertificateExpires, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_replica_lag_seconds{job="replica",instance="standby"}
+        values: 0+0x19 100+60x39 0+0x120
+      - series: packmaster_replica_source_up{job="replica",instance="standby"}
+        values: 1+0x180
+    alert_rule_test:
+      - {alertname: PackmasterReplicaBehind, eval_time: 24m}
+      - alertname: PackmasterReplicaBehind
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: replica, instance: standby}
+            exp_annotations:
+              summary: "The replica of standby does not follow its source."
+              runbook_url: deploy/guides/trouble.md#packmasterreplicabehind
+      - {alertname: PackmasterReplicaBehind, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_replica_archive_lag_seconds{job="replica",instance="standby"}
+        values: 0+0x19 100+60x39 0+0x120
+      - series: packmaster_replica_archive_interval_seconds{job="replica",instance="standby"}
+        values: 10+0x180
+      - series: packmaster_replica_archive_up{job="replica",instance="standby"}
+        values: 1+0x180
+    alert_rule_test:
+      - {alertname: PackmasterArchiveBehind, eval_time: 24m}
+      - alertname: PackmasterArchiveBehind
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: replica, instance: standby}
+            exp_annotations:
+              summary: "The archive of standby lacks commits, or its updates fail."
+              runbook_url: deploy/guides/trouble.md#packmasterarchivebehind
+      - {alertname: PackmasterArchiveBehind, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_replica_archive_lag_seconds{job="replica",instance="standby"}
+        values: 0+60x180
+      - series: packmaster_replica_archive_interval_seconds{job="replica",instance="standby"}
+        values: 86400+0x180
+      - series: packmaster_replica_archive_up{job="replica",instance="standby"}
+        values: 1+0x19 0+0x39 1+0x120
+    alert_rule_test:
+      - {alertname: PackmasterArchiveBehind, eval_time: 24m}
+      - alertname: PackmasterArchiveBehind
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: replica, instance: standby}
+            exp_annotations:
+              summary: "The archive of standby lacks commits, or its updates fail."
+              runbook_url: deploy/guides/trouble.md#packmasterarchivebehind
+      - {alertname: PackmasterArchiveBehind, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: up{job="replica",instance="standby"}
+        values: 1+0x19 0+0x39 1+0x120
+    alert_rule_test:
+      - {alertname: PackmasterReplicaDown, eval_time: 24m}
+      - alertname: PackmasterReplicaDown
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: replica, instance: standby}
+            exp_annotations:
+              summary: "packmaster replicate at standby does not answer Prometheus."
+              runbook_url: deploy/guides/trouble.md#packmasterreplicadown
+      - {alertname: PackmasterReplicaDown, eval_time: 90m}

@@ -139,3 +139,26 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 30 days."
           runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmastercertificateexpires"
+      - alert: PackmasterReplicaBehind
+        expr: packmaster_replica_lag_seconds > 60 or packmaster_replica_source_up == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replica of {{ $labels.instance }} does not follow its source."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterreplicabehind"
+      - alert: PackmasterArchiveBehind
+        expr: |
+          packmaster_replica_archive_lag_seconds > 2 * packmaster_replica_archive_interval_seconds + 60
+            or packmaster_replica_archive_up == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.instance }} lacks commits, or its updates fail."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterarchivebehind"
+      - alert: PackmasterReplicaDown
+        expr: up{job=~"replica.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "packmaster replicate at {{ $labels.instance }} does not answer Prometheus."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterreplicadown"

@@ -11,3 +11,5 @@ scrape_configs:
   - job_name: packmaster
     static_configs:
       - targets: ["127.0.0.1:4972", "127.0.0.1:4973", "127.0.0.1:4974"]
+  # Each `packmaster replicate --follow --http ADDRESS`. The name of the job begins with "replica".
+  # - {job_name: replica, static_configs: [{targets: ["127.0.0.1:9100"]}]}
