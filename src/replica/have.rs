@@ -231,6 +231,12 @@ impl Have {
         Ok(is_same.then(|| self.damage.clone().unwrap_or_else(differs)))
     }
 
+    /// For a replica that is longer than this file: whether it has got the rest from somewhere else.
+    pub fn was_extended(&self, offer: &Offered) -> bool {
+        let is_explained = |note: &Note| note.source != offer.identity || note.synced > offer.len;
+        self.is_changed && !self.note.as_ref().is_none_or(is_explained)
+    }
+
     /// Bytes that an earlier run has written but not synced may be only in the page cache, even if they can be read
     /// (see `storage::again`).
     pub fn make_durable(&mut self) -> Result<(), DiskError> {

@@ -8,7 +8,7 @@ use super::note::{Note, note_name, tail_hash};
 use super::rebase::file_at;
 use super::{Offered, Replica, ReplicaError, Report, Shared, TAIL_BYTES, Way, locked, part_name};
 use crate::admin::rfc3339;
-use crate::shelf::{Found, Moment, Progress, Reached, Scan};
+use crate::shelf::{Found, Moment, Progress, Reached, Scan, hash_before};
 use crate::storage::{DiskError, DiskFile};
 
 /// Bytes that are verified before they are written.
@@ -113,6 +113,9 @@ impl Replica {
                 // The bytes of the earlier run may be damaged, or of another history.
                 Err(ReplicaError::Shelf(_)) => {}
                 Err(error) => return Err(error),
+                Ok(pulled)
+                    if pulled.reached.chain().is_none()
+                        && !is_equal(source, offer, &file, written)? => {}
                 Ok(pulled) => return Ok((Have::fresh(file, pulled.reached, offer), pulled)),
             }
         }
@@ -228,4 +231,15 @@ impl Replica {
         }
         Err(ReplicaError::Refused(format!("there is no free name to keep the old {}", self.name)))
     }
+}
+
+/// Whether the first `end` bytes of a copy are those of the source, as far as that can tell.
+fn is_equal(
+    source: &Shared,
+    offer: &Offered,
+    copy: &Arc<dyn DiskFile>,
+    end: u64,
+) -> Result<bool, ReplicaError> {
+    let Some(theirs) = locked(source).hashes(offer.id, 0..end, end)? else { return Ok(true) };
+    Ok(theirs == [hash_before(copy, end)?])
 }

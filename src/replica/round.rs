@@ -178,6 +178,12 @@ impl Replica {
             if self.options.rebase || self.is_rolled_back(source, &have) {
                 return self.replace(source, &offers[0], &have);
             }
+            if have.was_extended(&offers[0]) {
+                return Err(ReplicaError::Diverged(format!(
+                    "something else has added transactions to {} since the last run",
+                    self.name
+                )));
+            }
             if have.file.len()? == have.reached.end {
                 have.make_durable()?;
             }

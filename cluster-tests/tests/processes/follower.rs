@@ -137,3 +137,19 @@ fn a_changed_replica_is_noticed_and_mended() {
     }
     assert_eq!(check_file(&replica).tip().seq, 0);
 }
+
+#[test]
+fn a_commit_into_the_replica_is_not_taken_for_the_sources() {
+    let standby = Standby::new(None);
+    let line = "packmaster replicate -s site.durus -d replica.durus --archive archive";
+    standby.put("site.durus", 1);
+    standby.run(line).done();
+    standby.put("replica.durus", 2);
+    let refusal = standby.run(line);
+    assert!(
+        refusal.code == Some(5) && refusal.text.contains("something else has added"),
+        "{refusal:?}"
+    );
+    standby.run(refusal.advice()).done();
+    assert_eq!((standby.n("replica.durus"), standby.restored("archive", "")), (1, 1));
+}
