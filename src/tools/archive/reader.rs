@@ -37,7 +37,7 @@ pub enum RestoreError {
     /// The archive lacks the state. `whole` is the newest one before it that it has.
     Lacks {
         why: String,
-        whole: Option<Whole>,
+        whole: Option<Box<Whole>>,
     },
     Other(ReplicaError),
 }
@@ -188,7 +188,7 @@ pub fn restore(
     tell(&why);
     let survey = reader.survey.as_mut().expect("a survey has shown the lack");
     let whole = choice::newest_whole(&mut survey.folders[..folders])?;
-    Err(RestoreError::Lacks { why, whole })
+    Err(RestoreError::Lacks { why, whole: whole.map(Box::new) })
 }
 
 impl std::fmt::Display for Whole {

@@ -78,7 +78,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
         rereading: Rereading::Resting { until: Instant::now() + REREAD_REST.1 },
     };
     let (end, ended) = channel();
-    std::thread::spawn(move || end.send((follower.follow(), follower.replica)));
+    std::thread::spawn(move || end.send((follower.follow(), follower.replica)).is_ok());
     let ended = loop {
         let is_stopping = stops.load(Ordering::SeqCst);
         match ended.recv_timeout(if is_stopping { STOP_WITHIN } else { ROUNDS_APART }) {

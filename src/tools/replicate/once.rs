@@ -82,7 +82,7 @@ fn restore(args: &Args, place: &str, replica: &mut Replica) -> Result<(Shared, R
             Ok((reader, report))
         }
         Err(RestoreError::Lacks { why, whole }) => {
-            Err(Failure::Advised { why, advice: advice(args, place, whole.as_ref()) })
+            Err(Failure::Advised { why, advice: advice(args, place, whole.as_deref()) })
         }
         Err(RestoreError::Other(error)) => Err(error.into()),
     }
