@@ -268,7 +268,8 @@ impl Generations {
     fn list_old(&mut self, names: &[String], cx: &mut Context) {
         let current = cx.file.shelf.generation();
         let before = std::mem::take(&mut self.old_files.files);
-        for name in names {
+        // An imported file has the name of the first generation, whichever it is.
+        for name in names.iter().filter(|name| *name != cx.file.shelf.name()) {
             let Some(generation) = generation_of(name).filter(|it| *it < current) else { continue };
             // An old file does not change any more.
             let known = before.iter().find(|file| file.name == *name).map(|file| file.bytes);
