@@ -162,7 +162,7 @@ fn to_directory(transfer: &Transfer, dir: &Path, keep: Option<u32>) -> Result<An
     answer.add("removed", "removed", &rotated.removed);
     answer.add(
         "unproved",
-        "left alone, since nothing proves them to be of this database",
+        "left alone, since nothing proves them to be earlier states of this database",
         &rotated.unproved,
     );
     answer.add(

@@ -59,6 +59,11 @@ impl Lineage<'_> {
         self.plan.provenance.origin
     }
 
+    /// Whether it is from before a rescue or an accepted loss. It may then be the only copy of the lost commits.
+    pub fn may_be_given_up(&self, backup: &Backup) -> bool {
+        self.plan.provenance.rollback.is_some_and(|rollback| backup.last.epoch < rollback)
+    }
+
     /// `proved` are backups that are known to be of this database.
     pub fn includes<'b>(
         &self,
@@ -80,7 +85,7 @@ impl Lineage<'_> {
                 Err(_) => return false,
             }
         }
-        self.is_of_removed_generation(backup)
+        !self.may_be_given_up(backup) && self.is_of_removed_generation(backup)
     }
 
     fn is_of_removed_generation(&self, backup: &Backup) -> bool {

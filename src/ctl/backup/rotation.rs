@@ -16,7 +16,7 @@ use crate::replica::{Origin, note_name};
 #[derive(Default)]
 pub(super) struct Rotated {
     pub removed: Vec<String>,
-    /// Named by version 0.2.0, perhaps for another cluster.
+    /// Named by version 0.2.0, perhaps for another cluster; or from before a rescue.
     pub unproved: Vec<String>,
     /// They must not take the place of a good backup, and a person should look at them.
     pub incomplete: Vec<String>,
@@ -69,14 +69,15 @@ pub(super) fn rotate(
     let new = Backup::open(new).ok_or("it cannot be read again, so no older backup was removed")?;
     let (mut rotated, mut own, mut doubtful) = (Rotated::default(), Vec::new(), Vec::new());
     for name in before.iter().filter(|name| **name != new.name) {
-        let list = match recognise(name, lineage.origin()) {
-            Some(Named::Own(Kind::Current)) => &mut own,
-            Some(Named::WithoutOrigin) => &mut doubtful,
+        let has_origin = match recognise(name, lineage.origin()) {
+            Some(Named::Own(Kind::Current)) => true,
+            Some(Named::WithoutOrigin) => false,
             _ => continue,
         };
         let path = dir.join(name);
         match Backup::open(&path) {
-            Some(backup) => list.push(backup),
+            Some(backup) if has_origin && !lineage.may_be_given_up(&backup) => own.push(backup),
+            Some(backup) => doubtful.push(backup),
             None if path.exists() => rotated.incomplete.push(name.clone()),
             None => {}
         }
