@@ -7,7 +7,11 @@
 use super::have::Have;
 use super::rebase::offered_seal;
 use super::{Offered, Provenance, ReplicaError, Shared, locked};
+use crate::shelf::{Moment, Scan};
 use crate::types::{Seq, Tip};
+
+/// A cluster's first transaction follows its first election within this time.
+const OPENED_WITHIN_US: u64 = 1_000_000;
 
 /// Whether a file follows the replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,9 +51,20 @@ pub(super) fn kinship(
     {
         return Ok(Kinship::Unknown);
     }
-    // All databases that began empty have the same first base.
-    let is_named = have.of.as_ref().is_some_and(|of| of.starts_with(&format!("{}/", said.cluster)));
-    let is_own_base = same_base == Some(true) && (first.seq.0 > 0 || is_named);
+    // Many clusters have the same first base. The time of their first election tells them apart.
+    let is_own_base = match known(ours.generation.0).filter(|_| same_base == Some(true)) {
+        Some(base) if base.cut.0 == 0 && have.origin.is_none() => {
+            let mut scan = Scan::up_to(have.file.clone(), have.reached.end)
+                .skipping_base()
+                .at_moment(Some(Moment::Seq(first.seq.next())));
+            scan.finish(&mut |_| {})?;
+            let prefix = format!("{}/", said.cluster);
+            have.of.as_ref().is_some_and(|identity| identity.starts_with(&prefix))
+                && base.since_us > 0
+                && scan.time_us().abs_diff(base.since_us) <= OPENED_WITHIN_US
+        }
+        base => base.is_some(),
+    };
     Ok(match have.origin {
         Some(origin) if said.origin == Some(origin) => Kinship::Proved,
         None if is_own_base || same_cut == Some(true) => Kinship::Likely,

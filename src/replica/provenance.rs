@@ -56,6 +56,8 @@ pub struct KnownBase {
     pub cut: Seq,
     /// The chain of that transaction in the generation before.
     pub cut_chain: Chain,
+    /// When it became current, in microseconds since 1970-01-01 UTC; 0 if that is unknown.
+    pub since_us: u64,
 }
 
 impl From<pb::Provenance> for Provenance {
@@ -65,6 +67,7 @@ impl From<pb::Provenance> for Provenance {
                 generation: Generation(base.generation),
                 base_hash: Chain(base.base_hash[..].try_into().ok()?),
                 cut: Seq(base.cut_seq),
+                since_us: base.since_us,
                 cut_chain: Chain(base.cut_chain[..].try_into().ok()?),
             })
         };

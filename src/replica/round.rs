@@ -238,7 +238,7 @@ impl Replica {
                 let until = next_cut(source, offers, nth)?;
                 let (new, pulled) = self.copy(source, offer, until)?;
                 report.moved += pulled.moved;
-                return Ok((self.succeed(have, new, kinship == Kinship::Proved, report)?, nth));
+                return Ok((self.succeed(have, new, kinship, report)?, nth));
             }
         }
         Ok((self.move_onto(source, have, &offers[0], &Proof::Objects, report)?, 0))
@@ -321,7 +321,8 @@ impl Replica {
             self.rebase(source, have, onto, proof)?;
         report.moved += moved;
         report.unfinished = unfinished;
-        self.succeed(have, new, doubt.is_none(), report)
+        let kinship = if doubt.is_none() { Kinship::Proved } else { Kinship::Unknown };
+        self.succeed(have, new, kinship, report)
     }
 
     /// Copies a file of the source, and keeps the present replica under another name.
@@ -333,7 +334,7 @@ impl Replica {
     ) -> Result<Report, ReplicaError> {
         let (new, pulled) = self.copy(source, offer, None)?;
         let mut report = pulled.report();
-        let mut new = self.succeed(have, new, false, &mut report)?;
+        let mut new = self.succeed(have, new, Kinship::Unknown, &mut report)?;
         new.compared_with(source, offer);
         Ok(self.in_step(new, report))
     }
@@ -343,20 +344,21 @@ impl Replica {
         &mut self,
         old: &Have,
         mut new: Have,
-        is_proved: bool,
+        kinship: Kinship,
         report: &mut Report,
     ) -> Result<Have, ReplicaError> {
         if old.damage.is_none() {
             (self.retire)(old.held(self.copies));
         }
-        if is_proved {
-            (new.origin, new.archived) = (old.origin, old.archived.clone());
-            if !matches!(report.way, Way::Replaced { .. }) {
-                report.way = Way::Rebased;
-            }
-        } else {
-            report.way = Way::Replaced { kept: self.keep_aside()? };
+        if kinship == Kinship::Unknown {
             self.copies += 1;
+        } else {
+            (new.origin, new.archived) = (old.origin, old.archived.clone());
+        }
+        if kinship != Kinship::Proved {
+            report.way = Way::Replaced { kept: self.keep_aside()? };
+        } else if !matches!(report.way, Way::Replaced { .. }) {
+            report.way = Way::Rebased;
         }
         self.take_name(&new)?;
         Ok(new)

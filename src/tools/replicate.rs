@@ -74,7 +74,8 @@ pub struct Args {
     /// If no majority of the nodes answers, take all that one node holds, although it may be old
     #[arg(long, conflicts_with_all = ["follow", "archive", "host"])]
     allow_stale: bool,
-    /// Read and compare both files from the beginning, instead of only their last bytes
+    /// Read and compare both files from the beginning, instead of only their last bytes. Also read the newest folder of
+    /// the archive, and write its damaged objects again
     #[arg(long)]
     verify_all: bool,
     /// Also store the replica's data in an archive: a directory, or s3://BUCKET/PREFIX (with
@@ -132,7 +133,13 @@ impl Failure {
     }
 }
 
-pub fn run(args: Args) -> ExitCode {
+pub fn run(mut args: Args) -> ExitCode {
+    // A pack renames a new file over the replica, which would replace a link and leave its target behind.
+    if args.dest.is_symlink()
+        && let Ok(target) = args.dest.canonicalize()
+    {
+        args.dest = target;
+    }
     let output = args.output;
     let unchanged = format!(
         "{} was not changed. To copy the source anyway, and keep the present replica beside the new one:\nnext: {}",
@@ -168,6 +175,12 @@ fn interval(text: &str) -> anyhow::Result<Duration> {
 
 fn check(args: &Args) -> anyhow::Result<()> {
     check_file(&args.dest)?;
+    if args.dest.is_symlink() {
+        bail!(
+            "{} is a link to a file that does not exist: mount its place, or name that file itself",
+            args.dest.display()
+        );
+    }
     let (dir, _) = place(&args.dest)?;
     if dir.join(CURRENT).exists() {
         bail!(
@@ -179,6 +192,9 @@ fn check(args: &Args) -> anyhow::Result<()> {
         bail!(
             "--at-time and --at-seq need a new replica and no --follow: give the name of a file that does not exist"
         );
+    }
+    if args.up_to.is_some() && args.dest.exists() {
+        bail!("--up-to needs a new replica: give the name of a file that does not exist");
     }
     if args.up_to.is_some() && archived(args).is_none() {
         bail!("--up-to needs an archive as the source: -s archive:DIR-OR-URL");
@@ -211,7 +227,7 @@ fn prepare(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
         .hashed_by(HashBehind::start)
         .stamped_by(Box::new(move || stamp(&dest)));
     let Some(place) = &args.archive else { return Ok((replica, None)) };
-    let archiver = Archiver::new(place, &args.dest, rebase)?;
+    let archiver = Archiver::new(place, &args.dest, rebase, verify_all)?;
     let waiting = archiver.handover().waiting;
     Ok((replica.retiring_to(Box::new(move |held| waiting.retire(held))), Some(archiver)))
 }

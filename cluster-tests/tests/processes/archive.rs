@@ -174,8 +174,17 @@ fn each_lost_or_damaged_object_is_refused_with_a_command_that_works() {
     }
     fs::remove_file(&objects[1]).expect("remove");
     assert!(standby.run(update).done().contains("written again"));
+    flip(&objects[0], 30);
+    assert!(standby.run(&format!("{update} --verify-all")).done().contains("written again"));
     standby.run("packmaster archive verify archive").done();
     assert_eq!(standby.restored("archive", ""), 2);
+
+    // The advice must not end in a replica that has more than the state that it names.
+    fs::remove_file(standby.objects("archive").pop().expect("the head")).expect("remove");
+    let refusal =
+        standby.run("packmaster replicate -s archive:archive -d back.durus").refused("head");
+    standby.run(refusal.advice()).done();
+    assert_eq!(standby.n("back.durus.whole"), 2);
 }
 
 #[test]
@@ -217,6 +226,9 @@ fn replica_and_archive_follow_a_rescue() {
     put(cluster.nodes[0].durus, 2);
     let line = archive_line(&cluster, "archive");
     standby.run(&line).done();
+    fs::create_dir(standby.path("backups")).expect("create a directory");
+    let backups = standby.path("backups").display().to_string();
+    cluster.ctl(&["backup", &backups]).done();
     cluster.kill(0);
     cluster.kill(1);
     let data = cluster.nodes[2].data.to_str().expect("UTF-8").to_owned();
@@ -230,6 +242,12 @@ fn replica_and_archive_follow_a_rescue() {
     let line = line.replace(&cluster.nodes[0].peer.to_string(), &cluster.nodes[2].peer.to_string());
     assert!(standby.run(&line).done().contains("timeline 2 begins"));
     assert_eq!((standby.restored("archive", ""), standby.n("replica.durus.aside-1")), (3, 2));
+    let rotation = cluster.ctl_on(2, &["backup", &backups, "--keep", "1"]).done().json();
+    assert_eq!(
+        rotation["unproved"].as_array().map(Vec::len),
+        Some(1),
+        "the lost commit is kept: {rotation}"
+    );
     cluster.finish();
 }
 
@@ -372,4 +390,41 @@ fn replica_and_archive_of_the_previous_release_are_continued() {
     }
     standby.run("packmaster archive verify archive").done();
     cluster.finish();
+}
+
+#[test]
+fn the_file_that_a_restored_cluster_began_with_is_archived_to_its_end() {
+    let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
+    put(cluster.nodes[0].durus, 1);
+    cluster.ctl(&["pack", "--wait"]).done();
+    let backup = standby.path("backup.durus");
+    cluster.ctl(&["backup", backup.to_str().expect("UTF-8")]).done();
+    cluster.finish();
+    let cluster = Builder::default().nodes(1).import(&backup).start();
+    put(cluster.nodes[0].durus, 2);
+    standby.run(&archive_line(&cluster, "archive")).done();
+    put(cluster.nodes[0].durus, 3);
+    let wanted = seq(&cluster);
+    put(cluster.nodes[0].durus, 4);
+    cluster.ctl(&["pack", "--wait"]).done();
+    standby.run(&archive_line(&cluster, "archive")).done();
+    assert_eq!(standby.restored("archive", &format!("--at-seq {wanted}")), 3);
+    cluster.finish();
+}
+
+#[test]
+fn a_stock_file_that_was_put_back_takes_the_archive_only_with_rebase() {
+    let standby = Standby::new(None);
+    let line = "packmaster replicate -s site.durus -d replica.durus --archive archive";
+    standby.put("site.durus", 1);
+    standby.run("cp site.durus backup.durus").done();
+    standby.put("site.durus", 2);
+    standby.run(line).done();
+    let refusal = standby.run(&format!("cp backup.durus site.durus; {line}"));
+    assert!(
+        refusal.code == Some(5) && refusal.text.contains("older than the replica"),
+        "{refusal:?}"
+    );
+    standby.run(refusal.advice()).done();
+    assert_eq!((standby.restored("archive", ""), standby.n("replica.durus.aside-1")), (1, 2));
 }

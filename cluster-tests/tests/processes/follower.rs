@@ -1,9 +1,14 @@
 //! A replica is current or says that it is not, never gives up on its own database, and notices foreign changes.
 
 use std::fs;
+use std::process::Command;
+use std::time::Duration;
 
+use cluster_tests::binary::previous_release;
 use cluster_tests::chaincheck::check_file;
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::fixture::print;
+use cluster_tests::stock;
 use rustix::process::Signal;
 
 use crate::replicate::python;
@@ -152,4 +157,43 @@ fn a_commit_into_the_replica_is_not_taken_for_the_sources() {
     );
     standby.run(refusal.advice()).done();
     assert_eq!((standby.n("replica.durus"), standby.restored("archive", "")), (1, 1));
+}
+
+#[test]
+fn a_link_to_the_replica_stays_one() {
+    let standby = Standby::new(None);
+    let line = "packmaster replicate -s site.durus -d link";
+    standby.put("site.durus", 1);
+    standby.run(&format!("ln -s share/replica.durus link; {line}")).refused("is a link");
+    standby.run("mkdir share; cp site.durus share/replica.durus").done();
+    standby.put("site.durus", 2);
+    standby.pack("site.durus");
+    standby.run(line).done();
+    assert!(standby.path("link").is_symlink() && standby.n("share/replica.durus") == 2);
+}
+
+/// Its note does not name the cluster, and all clusters that began empty have the same first base.
+#[test]
+fn a_replica_of_the_previous_release_follows_only_its_own_cluster_through_missed_packs() {
+    let Some(old) = previous_release() else {
+        return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
+    };
+    let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
+    let words = |cluster: &Cluster| {
+        format!("replicate -s node:{} -d r --archive archive", cluster.nodes[0].peer)
+    };
+    put(cluster.nodes[0].durus, 0);
+    let mut command = Command::new(old);
+    stock::run(command.args(words(&cluster).split(' ')).current_dir(standby.path("")))
+        .expect("run 0.2.0");
+    (1..=3).for_each(|n| pack(&cluster, n));
+    // Clusters that are formed within a second of each other look alike.
+    std::thread::sleep(Duration::from_secs(1));
+    let other = Builder::default().nodes(1).start();
+    (1..=3).for_each(|n| pack(&other, 100 + n));
+    assert_eq!(standby.run(&format!("packmaster {}", words(&other))).code, Some(5));
+    standby.run(&format!("packmaster {}", words(&cluster))).done();
+    assert_eq!((standby.n("r"), standby.restored("archive", "")), (3, 3));
+    cluster.finish();
+    other.finish();
 }

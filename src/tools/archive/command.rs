@@ -238,8 +238,8 @@ fn as_text(found: &Findings, place: &str, reads_all: bool) -> String {
     lines.extend(found.remarks.iter().map(|remark| format!("note: {remark}")));
     if found.ranges.last().is_some_and(|newest| newest.fault.is_some()) {
         lines.push(format!(
-            "The ranges above end before their faults. To mend the newest folder, remove its damaged objects: the next \
-             update by `replicate --archive {}` writes again what is missing.",
+            "The ranges above end before their faults. To write the newest folder again, run `replicate --archive {}` \
+             on its replica with --verify-all.",
             quoted(place)
         ));
     }

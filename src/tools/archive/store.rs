@@ -40,6 +40,9 @@ pub fn open(place: &str, writes: bool) -> Result<Arc<dyn Store>, SourceError> {
         None if place.to_ascii_lowercase().starts_with("s3:") => {
             return Err(refused(&"write a place in S3 as s3://BUCKET/PREFIX, with two slashes"));
         }
+        None if place == "-" => {
+            return Err(refused(&"an archive is a directory or s3://BUCKET/PREFIX"));
+        }
         None if place.is_empty() => {
             return Err(SourceError::Refused("the name of the archive is empty".to_owned()));
         }

@@ -83,6 +83,8 @@ pub struct Writer {
     store: Arc<dyn Store>,
     pub piece_bytes: u64,
     pub lanes: usize,
+    /// Until an update has succeeded, all pieces of the newest folder are read, so that damaged ones are written again.
+    pub verifies_all: bool,
     /// None: the next update lists the archive.
     survey: Option<Survey>,
     /// When the archive had all that the survey says.
@@ -105,6 +107,7 @@ impl Writer {
             store,
             piece_bytes: PIECE_BYTES,
             lanes: LANES,
+            verifies_all: false,
             survey: None,
             seen: Instant::now(),
             updates_since_listing: 0,
@@ -133,6 +136,7 @@ impl Writer {
         let written =
             self.look(update).and_then(|survey| self.update_with(survey, update, idle_us));
         self.is_undecided = matches!(written, Ok(Written::Undecided));
+        self.verifies_all &= !matches!(written, Ok(Written::Added(_)));
         self.has_failed = matches!(written, Err(WriteError::Failed(_)));
         written
     }
@@ -154,7 +158,7 @@ impl Writer {
         let mut survey = Survey::of(&self.store)?;
         if let Some(newest) = survey.folders.last_mut() {
             newest.examine()?;
-            newest.check_beyond_head()?;
+            if self.verifies_all { newest.check_row()? } else { newest.check_beyond_head()? }
         }
         (self.seen, self.updates_since_listing) = (Instant::now(), 0);
         Ok(survey)

@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 
 use super::Failure;
 use super::lag::Lag;
-use super::waiting::{Next, Waiting};
+use super::waiting::{Call, Next, Waiting};
 use crate::replica::{Provenance, Replica, ReplicaError};
 use crate::tools::archive::{self, Current, Update, WriteError, Writer, Written};
 use crate::tools::command_with;
@@ -72,9 +72,15 @@ impl Handover {
 
 impl Archiver {
     /// Checks the name of the archive and its settings, and sends no request.
-    pub fn new(place: &str, replica: &Path, rebase: bool) -> anyhow::Result<Archiver> {
+    pub fn new(
+        place: &str,
+        replica: &Path,
+        rebase: bool,
+        verify_all: bool,
+    ) -> anyhow::Result<Archiver> {
         let place = place.strip_prefix("archive:").unwrap_or(place);
-        let writer = Writer::new(archive::open(place, true)?);
+        let mut writer = Writer::new(archive::open(place, true)?);
+        writer.verifies_all = verify_all;
         let handover = Handover { waiting: Waiting::beside(replica)?, archived: Arc::default() };
         Ok(Archiver { place: place.to_owned(), writer, rebase, accepted: None, handover, added: 0 })
     }
@@ -134,11 +140,11 @@ impl Archiver {
         eprintln!("packmaster replicate: {why}");
         let advice = match error {
             WriteError::NeedsRebase(_) => format!(
-                "The archive was not changed. If the source was rolled back on purpose, let it begin a new timeline; \
+                "The replica was not archived. If the source was rolled back on purpose, let it begin a new timeline; \
                  the old one is kept:\nnext: {}",
                 command_with("--rebase")
             ),
-            WriteError::OtherDatabase(_) => "The archive was not changed.".to_owned(),
+            WriteError::OtherDatabase(_) => "The replica was not archived.".to_owned(),
             WriteError::Failed(_) => {
                 "The archive lacks the newest commits; the next update adds them.".to_owned()
             }
@@ -146,16 +152,21 @@ impl Archiver {
         Failure::Advised { why, advice }
     }
 
-    /// Updates the archive at this interval until `Waiting::last_call`. The result is that of the last update.
+    /// Updates the archive at this interval until `Call::Last`. The result is that of the last update.
     pub(super) fn spawn(mut self, every: Duration, lag: Lag) -> JoinHandle<Result<(), Failure>> {
         lag.with_archive(every);
         std::thread::spawn(move || {
             let (mut due, mut was_undecided, mut is_told) = (Instant::now() + every, false, false);
             let mut trouble: Option<String> = None;
             loop {
-                let is_last = self.handover.waiting.wait(due);
+                let call = self.handover.waiting.wait(due);
+                let is_last = call == Some(Call::Last);
                 let began = Instant::now();
-                let updated = self.update(if is_last { Duration::ZERO } else { IDLE_EVERY });
+                let updated = self.update(if call >= Some(Call::SourceLost) {
+                    Duration::ZERO
+                } else {
+                    IDLE_EVERY
+                });
                 due = began + every;
                 match &updated {
                     Ok(None) => {}

@@ -15,6 +15,7 @@ use signal_hook::{flag, low_level};
 use super::archiving::{Archiver, Handover};
 use super::lag::Lag;
 use super::tell::tell;
+use super::waiting::Call;
 use super::{Args, Failure, node, reach};
 use crate::replica::{Provenance, Replica, ReplicaError, Report, Shared, SourceError, Way, locked};
 use crate::tools::archive::Current;
@@ -46,6 +47,8 @@ struct Follower {
     current: Option<Current>,
     /// Some while the source is lost: the next pause.
     pause: Option<Duration>,
+    /// The source has had less than the replica in the last round.
+    is_ahead: bool,
     noted: Instant,
     rereading: Rereading,
 }
@@ -74,6 +77,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
         said: None,
         current: None,
         pause: None,
+        is_ahead: false,
         noted: Instant::now(),
         rereading: Rereading::Resting { until: Instant::now() + REREAD_REST.1 },
     };
@@ -88,7 +92,12 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
             Err(RecvTimeoutError::Disconnected) => panic!("the rounds have ended with a panic"),
         }
     };
-    archive.iter().for_each(|archive| archive.waiting.last_call());
+    if let Some(archive) = &archive {
+        eprintln!(
+            "packmaster replicate: updating the archive a last time; another signal ends this at once"
+        );
+        archive.waiting.call(Call::Last);
+    }
     let archived =
         writer.map_or(Ok(()), |writer| writer.join().expect("the writer does not panic"));
     if let Some((followed, mut replica)) = ended {
@@ -164,6 +173,15 @@ impl Follower {
     }
 
     fn on_in_step(&mut self, report: &Report, said: Option<Provenance>, current: Current) {
+        // A source that was put back has not what the replica has, so the replica is not known to be current.
+        let was_ahead = std::mem::replace(&mut self.is_ahead, report.way == Way::Ahead);
+        if self.is_ahead {
+            self.lag.lost();
+            if !was_ahead {
+                tell(&self.args, report, said.as_ref(), current.at.elapsed());
+            }
+            return;
+        }
         self.lag.in_step(report, current.at);
         let node = |said: &Option<Provenance>| said.as_ref().map(|said| said.node.clone());
         if let Some((before, now)) =
@@ -175,14 +193,17 @@ impl Follower {
             );
         }
         // After the first round, appended transactions are not reported one by one.
-        let is_news = !matches!(report.way, Way::InStep | Way::Appended | Way::Ahead);
+        let is_news = !matches!(report.way, Way::InStep | Way::Appended) || was_ahead;
         if is_news || report.cut.is_some() || self.pause.is_some() || self.current.is_none() {
             tell(&self.args, report, said.as_ref(), current.at.elapsed());
         }
         let is_first = self.current.is_none();
         (self.said, self.current, self.pause) = (said, Some(current), None);
         self.offer();
-        self.archive.iter().filter(|_| is_first).for_each(|archive| archive.waiting.hurry());
+        self.archive
+            .iter()
+            .filter(|_| is_first)
+            .for_each(|archive| archive.waiting.call(Call::Soon));
     }
 
     fn on_lost(&mut self, why: &str) {
@@ -197,7 +218,7 @@ impl Follower {
         self.archive
             .iter()
             .filter(|_| self.pause.is_none())
-            .for_each(|archive| archive.waiting.hurry());
+            .for_each(|archive| archive.waiting.call(Call::SourceLost));
         self.drop_source();
         let pause = self.pause.unwrap_or(AGAIN_AFTER.0);
         self.pause = Some((pause * 2).min(AGAIN_AFTER.1));

@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::archiving::Archiver;
 use super::tell::tell;
 use super::{Args, Failure, archived, node, reach, read_archive};
-use crate::replica::{Replica, ReplicaError, Report, Shared, SourceError, locked};
+use crate::admin::shell::quoted;
+use crate::replica::{Replica, ReplicaError, Report, Shared, SourceError, Way, locked};
 use crate::tools::archive::{self, Current, RestoreError, Whole};
 use crate::tools::command_replacing;
 
@@ -35,6 +36,13 @@ pub(super) fn run(
         }
     };
     replica.keep_note().map_err(ReplicaError::from)?;
+    let is_confirmed = locked(&source).provenance().is_some_and(|said| said.confirmed);
+    // A file may merely lag behind another source of the replica. A majority cannot, and no archive must go on from it.
+    if report.way == Way::Ahead && (is_confirmed || archiver.is_some()) {
+        let why =
+            format!("{} is older than the replica: it lacks its last transactions", args.source);
+        return Err(ReplicaError::Diverged(why).into());
+    }
     tell(args, &report, locked(&source).provenance().as_ref(), current.at.elapsed());
     archiver.map_or(Ok(()), |archiver| update_archive(&source, &mut replica, archiver, current))
 }
@@ -54,19 +62,20 @@ fn copy(args: &Args, replica: &mut Replica) -> Result<(Shared, Report), Failure>
             Err(ReplicaError::Source(SourceError::Lost(why)))
                 if node(args).is_some() && !args.allow_stale =>
             {
-                return Err(no_majority(&why));
+                return Err(no_majority(args, &why));
             }
             round => return Ok((source, round?)),
         }
     }
 }
 
-fn no_majority(causes: &str) -> Failure {
+fn no_majority(args: &Args, causes: &str) -> Failure {
+    let unarchived = if args.archive.is_some() { " and is therefore not archived" } else { "" };
     let why = format!("no node provides a current copy ({causes})");
     eprintln!("packmaster replicate: {why}");
     let advice = format!(
         "Try again when a majority of the nodes runs. If that cannot be had, take what one running node holds, which \
-         may be old:\nnext: {}",
+         may be old{unarchived}:\nnext: {}",
         command_replacing(&["--archive"], "--allow-stale")
     );
     Failure::Advised { why, advice }
@@ -91,15 +100,19 @@ fn restore(args: &Args, place: &str, replica: &mut Replica) -> Result<(Shared, R
 /// The way on from a restore that was refused.
 fn advice(args: &Args, place: &str, whole: Option<&Whole>) -> String {
     let Some(whole) = whole else {
-        let place = crate::admin::shell::quoted(place);
+        let place = quoted(place);
         return format!(
             "Nothing was restored. To see what can be:\nnext: packmaster archive list {place}"
         );
     };
-    let seq =
-        whole.last.filter(|_| !args.dest.exists()).map(|last| format!(" --at-seq {}", last.seq));
-    let flags = format!("--up-to {}{}", whole.up_to, seq.unwrap_or_default());
-    let command = command_replacing(&["--at-seq", "--at-time", "--up-to", "--archive"], &flags);
+    let seq = whole.last.map(|last| format!(" --at-seq {}", last.seq));
+    let mut flags = format!("--up-to {}{}", whole.up_to, seq.unwrap_or_default());
+    let mut replaced = vec!["--at-seq", "--at-time", "--up-to", "--archive"];
+    if args.dest.exists() {
+        flags += &format!(" -d {}", quoted(&format!("{}.whole", args.dest.display())));
+        replaced.extend(["-d", "--dest"]);
+    }
+    let command = command_replacing(&replaced, &flags);
     format!(
         "Nothing was restored. The newest whole state before that is {whole}. To take it:\nnext: {command}"
     )

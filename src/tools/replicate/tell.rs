@@ -9,6 +9,7 @@ use super::{Args, Output, print};
 use crate::admin::rfc3339;
 use crate::admin::shell::printable;
 use crate::replica::{Provenance, Report, Way};
+use crate::tools::command_with;
 use crate::tools::shelf::past::now_us;
 
 /// `said` is what a node has said with its files.
@@ -63,6 +64,12 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
         HumanBytes(saved),
         took.as_secs_f64(),
     ));
+    if report.way == Way::Ahead && !args.allow_stale {
+        eprintln!(
+            "if the source was put back on purpose, take its state, and keep the present replica beside it:\nnext: {}",
+            command_with("--rebase")
+        );
+    }
     if report.unfinished > 0 && !args.follow {
         eprintln!(
             "the last {} bytes of {} are an incomplete transaction and were not copied: a server is writing it, or \

@@ -35,8 +35,17 @@ struct State {
     /// The number of the last of them.
     count: u64,
     present: Option<Update>,
-    is_urgent: bool,
-    is_last_call: bool,
+    call: Option<Call>,
+}
+
+/// Why the writer is not to wait for its interval. A later variant includes the earlier ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Call {
+    Soon,
+    /// The archive must also learn until when it was current, since no later time may follow.
+    SourceLost,
+    /// After this update, the writer ends.
+    Last,
 }
 
 struct Retired {
@@ -124,31 +133,23 @@ impl Waiting {
             state.retired.iter_mut().filter(|retired| retired.held.copy != update.held.copy);
         replaced.for_each(Retired::unlink);
         if state.present.replace(update).is_none() {
-            state.is_urgent = true;
+            state.call = state.call.max(Some(Call::Soon));
             self.0.changed.notify_all();
         }
     }
 
-    /// The writer is not to wait for its interval.
-    pub fn hurry(&self) {
-        self.state().is_urgent = true;
+    pub fn call(&self, call: Call) {
+        let mut state = self.state();
+        state.call = state.call.max(Some(call));
         self.0.changed.notify_all();
     }
 
-    /// The writer is to make one more update, and end.
-    pub fn last_call(&self) {
-        self.state().is_last_call = true;
-        self.hurry();
-    }
-
-    /// Returns at `until`, or earlier if that is asked for; and whether this is the last call.
-    pub fn wait(&self, until: Instant) -> bool {
+    /// Returns at `until`, or earlier with a call.
+    pub fn wait(&self, until: Instant) -> Option<Call> {
         let left = until.saturating_duration_since(Instant::now());
         let waited =
-            self.0.changed.wait_timeout_while(self.state(), left, |state| !state.is_urgent);
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
-        state.is_urgent = false;
-        state.is_last_call
+            self.0.changed.wait_timeout_while(self.state(), left, |state| state.call.is_none());
+        waited.unwrap_or_else(PoisonError::into_inner).0.call.take()
     }
 
     /// None if there is no replica yet.

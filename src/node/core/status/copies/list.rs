@@ -43,6 +43,7 @@ fn provenance(confirmed: bool, cx: &Context) -> Provenance {
         base_hash: wire::put_chain(record.base_hash),
         cut_seq: record.cut_seq.0,
         cut_chain: wire::put_chain(record.cut_chain),
+        since_us: record.since_wall_us,
     };
     Provenance {
         cluster: cx.setup.cluster.clone(),
