@@ -284,7 +284,12 @@ fn a_silent_store_holds_up_no_replica_and_loses_no_commit() {
     let endpoint = format!("http://{}", silent.local_addr().expect("an address"));
     let words = format!("-s node:{} --archive {BUCKET} --archive-every 1s", node.peer);
     let follower = standby.follow(&words, &[("AWS_ENDPOINT", &endpoint)]);
-    let _request = silent.accept().expect("the first request");
+    silent.set_nonblocking(true).expect("accept without waiting");
+    let mut requests = Vec::new();
+    standby.wait_for("the first request", || {
+        requests.extend(silent.accept());
+        !requests.is_empty()
+    });
     put(node.durus, 2);
     let before_pack = seq(&cluster);
     put(node.durus, 3);
