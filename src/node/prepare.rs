@@ -348,11 +348,12 @@ mod tests {
         assert!(here.contains("CheckedDisk::new(Arc::new(disk))"));
         // No other code can open a file of a data directory: the remaining places open a configuration, a log, a
         // socket, an imported file, a certificate, a proxy's sessions in memory, or the source of random numbers.
-        // `release` only closes files.
+        // `release` only closes files, and `private` creates copies outside of data directories.
         for word in ["fs::File", "File::open", "OpenOptions"] {
             for user in users(word) {
                 let may = [
                     "disk/posix.rs",
+                    "disk/private.rs",
                     "disk/release.rs",
                     "node/identity.rs",
                     "node/prepare.rs",

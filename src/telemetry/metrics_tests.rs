@@ -61,6 +61,8 @@ fn alerts_dashboard_and_guides_name_only_metrics_that_exist() {
         let mut used = names(deployed(file));
         // A test with a real proxy compares these.
         used.retain(|name| !name.starts_with("packmaster_proxy_"));
+        // A test in `tools::replicate::lag` compares these.
+        used.retain(|name| !name.starts_with("packmaster_replica_"));
         assert!(!used.is_empty() && used.is_subset(&known), "{file}: {:?}", &used - &known);
     }
 }

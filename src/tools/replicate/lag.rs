@@ -166,6 +166,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_alerts_name_only_metrics_that_exist() {
+        let lag = Lag::default();
+        lag.with_archive(Duration::ZERO);
+        lag.in_step(&Report::default(), Instant::now());
+        let alerts = include_str!("../../../deploy/monitoring/alerts.yml").split_whitespace();
+        let used: Vec<_> = alerts.filter(|word| word.starts_with("packmaster_replica_")).collect();
+        assert!(!used.is_empty());
+        for name in used {
+            assert!(lag.metrics().contains(&format!("\n{name} ")), "{name}");
+        }
+    }
+
+    #[test]
     fn metrics_show_how_long_ago_the_replica_was_in_step() {
         let lag = Lag::default();
         assert!(!lag.metrics().contains("lag_seconds"), "it never was");
