@@ -19,7 +19,7 @@ test:
 
 # one seed of the simulator, with its report
 seed number:
-    SIM_SEED={{number}} cargo test --workspace --test simulation one_seed -- --nocapture
+    SIM_SEED={{number}} cargo test --workspace --test simulation one_seed -- --ignored --nocapture
 
 # simulate random seeds for some hours; stops at the first failure
 soak hours="1":

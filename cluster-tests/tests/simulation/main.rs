@@ -2,8 +2,8 @@
 //!
 //! Environment variables:
 //!
-//! * `SIM_SEED=123 cargo test --workspace --test simulation one_seed -- --nocapture` runs one seed again and prints its
-//!   report. `SIM_ECHO=1` prints every event. `SIM_NODES=5` sets the number of nodes. `SIM_HUNT=NAME` uses the options
+//! * `SIM_SEED=123 cargo test --workspace --test simulation one_seed -- --ignored --nocapture` runs one seed again and
+//!   prints its report. `SIM_ECHO=1` prints every event. `SIM_NODES=5` sets the number of nodes. `SIM_HUNT=NAME` uses the options
 //!   with which the tests look for that mutant, but breaks no rule.
 //! * `SIM_FIRST=10000 SIM_COUNT=5000` selects the seeds of `random_seeds_keep_all_properties`. With `SIM_GO_ON=1` it
 //!   prints which seeds fail and continues. `SIM_THREADS` sets the number of threads.
@@ -712,8 +712,9 @@ fn options_of_hunt() -> Option<Options> {
 }
 
 #[test]
+#[ignore = "needs a seed: SIM_SEED=123"]
 fn one_seed() {
-    let Some(seed) = number("SIM_SEED") else { return };
+    let seed = number("SIM_SEED").expect("SIM_SEED is a number");
     let mut options = options_of_hunt().unwrap_or_else(|| Options::of_seed(seed));
     if let Some(nodes) = number("SIM_NODES") {
         options.nodes = nodes as usize;
