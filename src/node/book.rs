@@ -6,7 +6,8 @@
 //! (`links::elsewhere`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+
+use tokio::sync::watch;
 
 use crate::config::{Config, Member};
 use crate::control::Role;
@@ -14,7 +15,7 @@ use crate::proto::control;
 use crate::types::NodeId;
 
 #[derive(Clone)]
-pub struct Book(Arc<Mutex<Others>>);
+pub struct Book(watch::Sender<Others>);
 
 #[derive(Default)]
 struct Others {
@@ -29,7 +30,7 @@ impl Book {
     pub fn new(config: &Config) -> Book {
         let others = config.members.iter().filter(|member| member.id != config.node);
         let members = others.cloned().collect();
-        Book(Arc::new(Mutex::new(Others { members, ..Others::default() })))
+        Book(watch::Sender::new(Others { members, ..Others::default() }))
     }
 
     pub fn update(&self, told: Vec<control::Member>, config: &Config) {
@@ -57,7 +58,7 @@ impl Book {
                 others.members.push(member);
             }
         }
-        *self.all() = others;
+        self.0.send_replace(others);
     }
 
     pub fn members(&self) -> Vec<Member> {
@@ -90,8 +91,14 @@ impl Book {
         all.members.iter().map(told).collect()
     }
 
-    fn all(&self) -> MutexGuard<'_, Others> {
-        self.0.lock().expect("a thread panicked while it held the members")
+    /// Returns when this node no longer accepts connections of that one.
+    pub async fn until_unlisted(&self, id: NodeId) {
+        let is_unlisted = |others: &Others| others.members.iter().all(|member| member.id != id);
+        self.0.subscribe().wait_for(is_unlisted).await.expect("this book is the sender");
+    }
+
+    fn all(&self) -> watch::Ref<'_, Others> {
+        self.0.borrow()
     }
 }
 

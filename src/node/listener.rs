@@ -293,6 +293,8 @@ async fn converse(
             let ended = tokio::select! {
                 ended = take_messages(port, frames, Speaker { node, disk_uuid, lane }) => ended,
                 () = replaced.notified() => Ok(()),
+                // It was only listed in the configuration, or taken for a newer member. It asks to join when it connects again.
+                () = port.book.until_unlisted(node) => Ok(()),
                 why = port.guard.until_refused(&certificate, true) => {
                     Err(ProtocolError::WrongCertificate(why))
                 }

@@ -34,6 +34,8 @@ use crate::telemetry::testing::Lines;
 use crate::types::{BootId, ConnId, NodeId, Now};
 
 const SOON: Duration = Duration::from_secs(10);
+/// Marks a list of members that the substitute for the core takes over.
+const BY_THE_TEST: u64 = u64::MAX;
 
 #[derive(Debug, PartialEq)]
 enum Event {
@@ -95,6 +97,13 @@ impl Machine for Echo {
                     members,
                     origin: Default::default(),
                     last_node: 0,
+                });
+            }
+            Input::MembersTold { members, last_node: BY_THE_TEST } => {
+                return out.push(Action::Connect {
+                    members,
+                    origin: Default::default(),
+                    last_node: 1,
                 });
             }
             Input::Stop => {
@@ -472,6 +481,17 @@ fn messages_arrive_on_every_lane_and_a_dead_peer_is_noticed_at_once() {
         let bytes = message(2).encoded_len();
         two.wait_for(&Event::Heard { from: NodeId(1), disk: 1, kind: "append", bytes });
     }
+}
+
+/// A node that the configuration lists is accepted until the core has said who the members are. If its connection outlived that, it
+/// would never ask to join, and `ctl member add` would not find it.
+#[test]
+fn a_node_that_turns_out_to_be_no_member_loses_its_connections() {
+    let configs = configs(2);
+    let (one, two) = (Node::start(&configs, 1), Node::start(&configs, 2));
+    two.wait_for(&Event::Up(NodeId(1)));
+    one.to_core.put(Input::MembersTold { members: Vec::new(), last_node: BY_THE_TEST });
+    two.wait_for(&Event::Down { peer: NodeId(1), refused: false });
 }
 
 /// A simulated peer: it accepts connections and answers hellos with `answer`.

@@ -57,6 +57,9 @@ impl World {
             link.up = false;
             link.era += 1;
             link.held.clear();
+            // It closes the other one's connections too.
+            let era = self.link(*peer, node).era;
+            self.at(1000, Event::LinkLost { from: *peer, to: node, era });
         }
         let life = self.hosts[node].life;
         for peer in book.difference(&before) {
