@@ -133,10 +133,10 @@ impl Controller {
                 voters.filter(|id| view.is_alive(*id)).map(ControllerAction::LeadRaft).next(),
             );
         } else if state.is_leaving(id) {
-            // It ends when it has learned that it is removed.
+            // It ends when it has learned that it is removed, and that a voter has stored this.
             let knows =
                 view.beat(id).is_none_or(|beat| beat.raft_applied >= state.members_changed());
-            if knows || !view.is_alive(id) {
+            if knows && !view.own_beat.raft_commit_unstored || !view.is_alive(id) {
                 self.step(view, id, MemberRole::NoMember, out);
             }
         }

@@ -399,6 +399,12 @@ impl Driver {
         !self.pending.is_empty()
     }
 
+    /// Whether the commit index on the disk may be lower than what was applied.
+    pub fn is_commit_unstored(&self) -> bool {
+        let mut batches = self.outstanding.iter().map(|(_, batch)| batch).chain([&self.pending]);
+        batches.any(|batch| batch.record.hard_state.is_some())
+    }
+
     /// Returns everything that may be done now. Empty if there is nothing new.
     pub fn poll(&mut self) -> Polled {
         while self.node.has_ready() {

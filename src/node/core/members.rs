@@ -260,12 +260,13 @@ impl Context {
         self.connect();
     }
 
-    /// Whether a remaining voter knows that this node no longer counts. Until then, it may need this node's vote to learn that.
+    /// Whether a remaining voter knows that this node no longer counts, also after a crash. Until then, it may need this node's vote
+    /// to learn that.
     fn is_removal_known(&self) -> bool {
         let changed = self.control.members_changed();
         let beats = self.control.raft_voters().into_iter();
         let mut beats = beats.filter_map(|id| self.peers.health.beat(id));
-        beats.any(|beat| beat.raft_applied >= changed)
+        beats.any(|beat| beat.raft_applied >= changed && !beat.raft_commit_unstored)
     }
 
     /// Ends the process if this node was removed from the cluster.
@@ -338,8 +339,11 @@ mod tests {
         let (role, after) = (MemberRole::RaftLearner.into(), core.cx.control.members_changed());
         decide(&mut core, Kind::MemberStep(MemberStep { node: 1, role, after }));
         let step = core.cx.control.applied();
-        for (raft_applied, ends) in [(step - 1, false), (step, true)] {
-            core.cx.peers.health.on_beat(NodeId(2), Beat { raft_applied, ..Beat::default() }, now);
+        for (raft_applied, raft_commit_unstored, ends) in
+            [(step - 1, false, false), (step, true, false), (step, false, true)]
+        {
+            let beat = Beat { raft_applied, raft_commit_unstored, ..Beat::default() };
+            core.cx.peers.health.on_beat(NodeId(2), beat, now);
             core.cx.poll_removed();
             assert_eq!(core.cx.is_exited(), ends);
         }

@@ -179,6 +179,10 @@ impl Context {
             Ok(()) => self.raft.driver.persisted(number),
             Err(error) => self.exit(&format!("the Raft log can't be written: {error}"), true),
         }
+        // A member that leaves waits until this node has stored that.
+        if self.control.members().any(|member| self.control.is_leaving(member.id)) {
+            self.beat_soon();
+        }
     }
 
     /// If a majority finds the port of the Raft leader closed or the leader overdue, its process is gone or stopped. Then a

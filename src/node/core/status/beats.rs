@@ -221,6 +221,7 @@ pub fn beat(cx: &Context) -> Beat {
         free_bytes: cx.free_bytes.unwrap_or(0),
         raft_leader: cx.raft.driver.leader().map_or(0, |leader| leader.0),
         raft_applied: cx.raft.driver.applied(),
+        raft_commit_unstored: cx.raft.driver.is_commit_unstored(),
         views: cx.views(),
         leaving: cx.is_leaving(),
         stopped: cx.stopped().unwrap_or_default().to_owned(),
