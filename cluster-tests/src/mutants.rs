@@ -5,9 +5,12 @@
 //! the simulator names. Failed assertions in the node's own core or in raft-rs count too. The place of the panic tells
 //! them apart.
 
+pub mod pins;
+
 use std::cell::{Cell, RefCell};
+use std::fmt;
 use std::sync::Once;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -22,35 +25,8 @@ use crate::sim::world::script::{
 };
 use crate::sim::{Options, run};
 
-/// Mutants that usually need more than 400 seeds. Only the long hunt includes them.
-pub fn is_elusive(mutant: Mutant) -> bool {
-    matches!(
-        mutant,
-        Mutant::GreatestSeqOnly
-            | Mutant::RemovedNotRefused
-            | Mutant::PackSurvivesElection
-            | Mutant::FlipInTwoSteps
-            | Mutant::RecoveringCounts
-            | Mutant::AheadBelieved
-            | Mutant::ConflictForgotten
-            | Mutant::LocalNeverCut
-            | Mutant::FarSeqBelieved
-            | Mutant::AmnesiaForgotten
-            | Mutant::BadBaseServed
-            | Mutant::LogNotAwaited
-            | Mutant::LeavesUnknown
-    )
-}
-
 fn with_speed(physics: Physics) -> Options {
     Options { faults_ms: 2000, physics: Some(physics), ..Options::default() }
-}
-
-/// When a hunt gives up.
-#[derive(Clone, Copy)]
-pub struct Limit {
-    pub seeds: u64,
-    pub time: Duration,
 }
 
 /// A mutant, and the circumstances in which its rule matters.
@@ -88,9 +64,7 @@ impl Hunt {
             | M::CacheOutlivesGap
             | M::BlockNotRegistered
             | M::ClaimedOidReturns => Options::with_proxies(),
-            M::LeavesUnknown => Options { spares: 2, siege_permille: 0, ..usual },
-            M::RemovedNotRefused
-            | M::MarkNotRechecked
+            M::MarkNotRechecked
             | M::HolesBeforeTold
             | M::DeadReferredTo
             | M::UncommittedPacked
@@ -98,18 +72,6 @@ impl Hunt {
                 clients: 8,
                 every_us: Some(150_000),
                 favour: vec![(weight::PACK, 60), (weight::PROMOTE, 30)],
-                ..usual
-            },
-            M::PackSurvivesElection => Options {
-                clients: 6,
-                every_us: Some(100_000),
-                favour: vec![(weight::PACK, 80), (weight::PROMOTE, 30)],
-                ..usual
-            },
-            M::PackIdentityNotChecked => Options {
-                clients: 6,
-                every_us: Some(100_000),
-                favour: vec![(weight::LATE, 150), (weight::PACK_AGAIN, 200), (weight::PROMOTE, 15)],
                 ..usual
             },
             M::LateStartTaken | M::LateCancelTaken | M::LatePromoteTaken | M::LateSettingTaken => {
@@ -129,26 +91,10 @@ impl Hunt {
             M::FirstBaseForGood => {
                 Options { every_us: Some(400_000), favour: vec![(weight::ROT, 0)], ..usual }
             }
-            M::FlipInTwoSteps => Options {
-                clients: 1,
-                every_us: Some(40_000),
-                favour: vec![(weight::PACK, 40), (weight::CRASH_IN_DISK, 80)],
-                ..usual
-            },
-            M::GreatestSeqOnly | M::AheadBelieved => Options {
-                clients: 6,
-                every_us: Some(60_000),
-                favour: vec![(weight::CRASH, 40), (weight::CUT, 60), (weight::LAGGY, 30)],
-                ..usual
-            },
             M::AckBySeqOnly
             | M::LateCutTaken
             | M::CutLeftOut
-            | M::AppendWhileCutting
-            | M::LateMismatchTaken
-            | M::OldEpochReply
             | M::CutStillDurable
-            | M::CutIdsKept
             | M::AgainIsTold => Options {
                 clients: 10,
                 every_us: Some(200_000),
@@ -192,32 +138,18 @@ impl Hunt {
                 favour: vec![(weight::ROT_MOST, 60), (weight::SLOW_DISK, 20)],
                 ..usual
             },
-            M::AmnesiacTakesPart
-            | M::LostAcknowledged
-            | M::WipedBelieved
-            | M::AccusedTakesPart
-            | M::AmnesiaForgotten => Options {
-                every_us: Some(150_000),
-                favour: vec![
-                    (weight::IMAGE, 30),
-                    (weight::ROLLBACK, 30),
-                    (weight::REPLACE, 10),
-                    (weight::PROMOTE, 20),
-                ],
-                ..usual
-            },
-            // Disks that were reset to an older state, while the other nodes remember but answer slowly.
-            M::LogNotAwaited => Options {
-                every_us: Some(100_000),
-                favour: vec![
-                    (weight::IMAGE, 80),
-                    (weight::ROLLBACK, 80),
-                    (weight::PROMOTE, 40),
-                    (weight::CRASH, 30),
-                    (weight::LOSSY, 30),
-                ],
-                ..usual
-            },
+            M::AmnesiacTakesPart | M::LostAcknowledged | M::WipedBelieved | M::AccusedTakesPart => {
+                Options {
+                    every_us: Some(150_000),
+                    favour: vec![
+                        (weight::IMAGE, 30),
+                        (weight::ROLLBACK, 30),
+                        (weight::REPLACE, 10),
+                        (weight::PROMOTE, 20),
+                    ],
+                    ..usual
+                }
+            }
             // Nodes that restart while the others continue.
             M::UnprovedConfirms
             | M::UnprovedVotes
@@ -236,14 +168,6 @@ impl Hunt {
                 clients: 8,
                 every_us: Some(150_000),
                 favour: vec![(weight::LAGGY, 60), (weight::LOSSY, 40), (weight::CUT, 20)],
-                ..usual
-            },
-            // A commit that was refused because of a pack is no longer refused after that pack was cancelled.
-            M::ConflictForgotten => Options {
-                clients: 8,
-                every_us: Some(150_000),
-                favour: vec![(weight::PACK, 60), (weight::LOSSY, 80)],
-                refused_again_permille: 1000,
                 ..usual
             },
             // Commits during elections, on slow disks.
@@ -276,20 +200,18 @@ impl Hunt {
                 ..usual
             },
             // Masters that acknowledge alone and then lose mastership while they are alive.
-            M::LocalNeverCut | M::LostStillServed | M::HeldGoOnEarly | M::HeldStillAsks => {
-                Options {
-                    clients: 10,
-                    every_us: Some(120_000),
-                    favour: vec![
-                        (weight::SETTING, 30),
-                        (weight::CUT, 60),
-                        (weight::STALL, 30),
-                        (weight::LAGGY, 20),
-                    ],
-                    durability: Some("local"),
-                    ..usual
-                }
-            }
+            M::LostStillServed => Options {
+                clients: 10,
+                every_us: Some(120_000),
+                favour: vec![
+                    (weight::SETTING, 30),
+                    (weight::CUT, 60),
+                    (weight::STALL, 30),
+                    (weight::LAGGY, 20),
+                ],
+                durability: Some("local"),
+                ..usual
+            },
             M::AllIsMajority | M::ShownIsTold | M::LocalAnnounced | M::AnnouncedBelieved => {
                 Options {
                     clients: 6,
@@ -306,7 +228,7 @@ impl Hunt {
             M::RaftLogMadeAnew => {
                 Options { every_us: Some(150_000), favour: vec![(weight::LOSE, 60)], ..usual }
             }
-            M::FarTermBelieved | M::FarEpochBelieved | M::ViewBelieved | M::FarSeqBelieved => {
+            M::FarTermBelieved | M::FarEpochBelieved | M::ViewBelieved => {
                 Options { every_us: Some(60_000), favour: vec![(weight::FORGE, 100)], ..usual }
             }
             // A node takes the index of a snapshot from the message. Frequent compaction makes the leader send many
@@ -320,13 +242,6 @@ impl Hunt {
             M::OpenTimeoutByClock | M::TransferForgotten | M::PieceProvesWhole => {
                 Options { siege_permille: 1000, faults_ms: 2000, ..usual }
             }
-            // Starts that find damage in bases whose checksum tables were saved.
-            M::BadBaseServed => Options {
-                clients: 8,
-                every_us: Some(150_000),
-                favour: vec![(weight::ROT, 40), (weight::ROT_MOST, 80)],
-                ..usual
-            },
             M::ReadUnchecked => {
                 Options { clients: 8, every_us: Some(200_000), live_rot_permille: 500, ..usual }
             }
@@ -374,13 +289,24 @@ impl Hunt {
             _ => usual,
         };
         let script = match mutant {
-            M::LateSealBuilt => Some(&LATE_SEAL),
+            // Two rules protect against the seal of a cancelled pack. The first of these mutants breaks one, the second both.
+            M::PackIdentityNotChecked | M::LateSealBuilt => Some(&LATE_SEAL),
+            M::PackSurvivesElection => Some(&script::ELECTION_IN_PACK),
+            M::RemovedNotRefused => Some(&script::REMOVED_LINKED),
+            M::ConflictForgotten => Some(&script::REFUSED_AGAIN),
+            M::GreatestSeqOnly => Some(&script::LONGER_FORK),
+            M::AheadBelieved => Some(&script::TOLD_AHEAD),
+            M::FarSeqBelieved => Some(&script::FAR_COMMIT),
+            M::AmnesiaForgotten => Some(&script::OUTDATED_RESTARTS),
+            M::BadBaseServed => Some(&script::BAD_BASE),
+            M::LogNotAwaited => Some(&script::LOG_IS_LATE),
+            M::LeavesUnknown => Some(&script::LAST_BUT_ONE_LEAVES),
             M::CutIdsKept => Some(&CUT_ID),
             M::OldEpochReply => Some(&LATE_ACK),
             M::GoneStillReported => Some(&STOPPED),
             M::LateMismatchTaken => Some(&LATE_CUT),
             M::AppendWhileCutting => Some(&APPEND_AT_CUT),
-            M::HeldGoOnEarly | M::HeldStillAsks => Some(&SHOWN_ALONE),
+            M::HeldGoOnEarly | M::HeldStillAsks | M::LocalNeverCut => Some(&SHOWN_ALONE),
             M::CutRecordKept => Some(&script::LOADED_ALONE),
             M::SuspectTakes | M::SuspectConfirms => Some(&script::OUTDATED),
             M::LocalToldElsewhere => Some(&LOST_ELSEWHERE),
@@ -388,14 +314,11 @@ impl Hunt {
         };
         let operation = match mutant {
             M::RaftBelievedFromCache => Some("raft log: a is lost after a start"),
+            M::FlipInTwoSteps => Some("flip"),
             M::NoteOutlivesCut => Some("cut back below what was noted, then append"),
             _ => None,
         };
         Hunt { mutant, options, script, operation }
-    }
-
-    pub fn scripted(mutant: Mutant, script: &'static Script) -> Hunt {
-        Hunt { mutant, options: Options::default(), script: Some(script), operation: None }
     }
 
     /// Runs one seed. Returns the violation, if any.
@@ -437,72 +360,67 @@ pub struct Verdict {
     pub found: Vec<(u64, String)>,
 }
 
-/// Hunts all mutants on all processor cores. The verdicts are in the order of `hunts`.
-pub fn hunt_all(hunts: &[Hunt], limit: Limit) -> Vec<Verdict> {
-    let next = AtomicU64::new(0);
-    let verdicts: Mutex<Vec<(usize, Verdict)>> = Mutex::default();
+/// Does the work for each mutant, on all processor cores. The results are in the order of `mutants`.
+pub fn for_each<T: Send>(mutants: &[Mutant], work: impl Fn(Mutant) -> T + Sync) -> Vec<T> {
+    let next = AtomicUsize::new(0);
+    let results: Mutex<Vec<(usize, T)>> = Mutex::default();
     let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get());
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
-                while let at = next.fetch_add(1, Ordering::Relaxed) as usize
-                    && let Some(hunt) = hunts.get(at)
+                while let at = next.fetch_add(1, Ordering::Relaxed)
+                    && let Some(mutant) = mutants.get(at)
                 {
-                    let verdict = hunt_one(hunt, limit);
-                    verdicts.lock().unwrap_or_else(PoisonError::into_inner).push((at, verdict));
+                    let result = work(*mutant);
+                    results.lock().unwrap_or_else(PoisonError::into_inner).push((at, result));
                 }
             });
         }
     });
-    let mut verdicts = verdicts.into_inner().unwrap_or_else(PoisonError::into_inner);
-    verdicts.sort_by_key(|(at, _)| *at);
-    verdicts.into_iter().map(|(_, verdict)| verdict).collect()
+    let mut results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
+    results.sort_by_key(|(at, _)| *at);
+    results.into_iter().map(|(_, result)| result).collect()
 }
 
-pub fn hunt_one(hunt: &Hunt, limit: Limit) -> Verdict {
-    let mutant = &hunt.mutant;
-    let began = Instant::now();
-    let mut verdict = Verdict {
-        mutant: *mutant,
-        seeds: 0,
-        seconds: 0.0,
-        reached: 0,
-        kill: None,
-        found: Vec::new(),
-    };
-    while verdict.kill.is_none() && verdict.seeds < limit.seeds && began.elapsed() < limit.time {
-        let seed = verdict.seeds;
-        let ((violation, at), reached) =
-            mutants::with(*mutant, || noting_panics(|| hunt.run(seed)));
+/// Tries these seeds until one kills the mutant, or the time is over.
+pub fn hunt(mutant: Mutant, seeds: impl IntoIterator<Item = u64>, time: Duration) -> Verdict {
+    let (hunt, began) = (Hunt::new(mutant), Instant::now());
+    let mut verdict =
+        Verdict { mutant, seeds: 0, seconds: 0.0, reached: 0, kill: None, found: Vec::new() };
+    for seed in seeds {
+        let ((violation, at), reached) = mutants::with(mutant, || noting_panics(|| hunt.run(seed)));
         verdict.seeds += 1;
         verdict.reached += reached;
-        let Some(violation) = violation else { continue };
-        match noting_panics(|| hunt.run(seed)).0 {
-            Some(found) => verdict.found.push((seed, found)),
-            None => {
-                let property = property(&violation, &at);
-                verdict.kill = Some(Kill { seed, property, violation });
+        if let Some(violation) = violation {
+            match noting_panics(|| hunt.run(seed)).0 {
+                Some(found) => verdict.found.push((seed, found)),
+                None => {
+                    let property = property(&violation, &at);
+                    verdict.kill = Some(Kill { seed, property, violation });
+                }
             }
+        }
+        if verdict.kill.is_some() || began.elapsed() >= time {
+            break;
         }
     }
     verdict.seconds = began.elapsed().as_secs_f64();
     verdict
 }
 
-/// The property that a checker's panic names after its first word, "violated", or else a description of the assertion.
+/// The property that a checker's panic names after the word "violated", or else a description of the assertion.
 fn property(violation: &str, at: &str) -> String {
     let first = violation.lines().next().unwrap_or_default();
-    let said = first.split_once(" failed: ").map_or(first, |(_, said)| said);
-    match said.strip_prefix("violated ") {
-        Some(rest) => rest.split(": ").next().unwrap_or_default().to_string(),
-        _ if at.contains("cluster-tests/") => first.chars().take(60).collect(),
+    match first.split_once("violated ") {
+        Some((_, rest)) => rest.split(": ").next().unwrap_or_default().to_string(),
+        _ if at.contains("cluster-tests/") => clip(first),
         _ if at.contains("/raft-") => format!("assertion in raft-rs: {}", clip(first)),
         _ => format!("assertion in the core: {}", clip(first)),
     }
 }
 
 fn clip(text: &str) -> String {
-    text.chars().take(40).collect()
+    String::from_iter(text.chars().take(40)).trim_end().to_owned()
 }
 
 thread_local! {
@@ -530,20 +448,18 @@ fn noting_panics<T>(run: impl FnOnce() -> T) -> (T, String) {
     (result, PANICKED_AT.take())
 }
 
-/// A table for people: each mutant, what noticed it, and after how many seeds.
-pub fn table(verdicts: &[Verdict]) -> String {
-    let mut text = format!(
-        "{:<22} {:<64} {:>7} {:>8}  {}\n",
-        "mutant", "killed by", "seeds", "seconds", "the rule it breaks (where it comes from)"
-    );
-    for Verdict { mutant, seeds, seconds, reached, kill, .. } in verdicts {
-        let rule = format!("{} ({})", mutant.rule(), mutant.source());
-        let killed = match kill {
-            Some(kill) => kill.property.clone(),
-            None => format!("NOT KILLED, reached {reached} times"),
-        };
-        text += &format!("{:<22} {killed:<64} {seeds:>7} {seconds:>8.1}  {rule}\n", mutant.name());
+/// A line for people: the mutant, what noticed it, and after how many seeds.
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Verdict { mutant, seeds, seconds, reached, kill, found } = self;
+        write!(f, "{:<24}{seeds:>5} seeds{seconds:>7.1} s  ", mutant.name())?;
+        match kill {
+            Some(kill) => write!(f, "killed by seed {}: {}", kill.seed, kill.property)?,
+            None => write!(f, "SURVIVES, reached {reached} times: {}", mutant.rule())?,
+        }
+        for (seed, violation) in found {
+            write!(f, "\n    seed {seed} fails with every rule kept: {violation}")?;
+        }
+        Ok(())
     }
-    let killed = verdicts.iter().filter(|verdict| verdict.kill.is_some()).count();
-    text + &format!("{killed} of {} mutants killed\n", verdicts.len())
 }

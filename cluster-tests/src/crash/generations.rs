@@ -126,6 +126,8 @@ fn flip() -> Operation {
             Ok(())
         }),
         check: Box::new(move |disk, crash| {
+            // A start would restore the link, but tools and backups open it without one.
+            ensure!(disk.exists(CURRENT)?, "there is no current file");
             let flipped = which(disk, crash.start, &of)? - 1;
             ensure!(flipped >= crash.acked, "the flip was undone");
             Ok(flipped)

@@ -529,7 +529,12 @@ impl Client {
 
     /// For scripts: commits a change of one counter.
     pub fn change(&mut self) {
-        let plan = Plan::Count { a: 0, b: None, read: 0 };
+        self.change_counter(0);
+    }
+
+    /// For scripts: commits a change of this counter.
+    pub fn change_counter(&mut self, counter: usize) {
+        let plan = Plan::Count { a: counter, b: None, read: counter };
         self.directed.get_or_insert_default().push_back(plan);
     }
 
@@ -537,6 +542,12 @@ impl Client {
     pub fn link_again(&mut self) -> bool {
         self.directed.get_or_insert_default().push_back(Plan::Move { from: 0, to: 1 });
         self.hand.is_some()
+    }
+
+    /// For scripts: links the entry in hand into another journal, and does not load it.
+    pub fn link_unloaded(&mut self) {
+        let plan = self.hand.take().map(|entry| Plan::Link { entry, to: 1 });
+        self.directed.get_or_insert_default().extend(plan);
     }
 
     /// For scripts: whether all plans were carried out or refused.

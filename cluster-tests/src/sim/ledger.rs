@@ -22,7 +22,7 @@
 //! | QuorumsOverlap | every commit and every election | `claim`, `voters` |
 //! | NothingBeforeOpened | the first commit of every epoch | `voters` |
 //! | SoundNotAccused | every heartbeat | `messages::on_beat` |
-//! | AmnesiacSilent | every message | `messages::on_send` |
+//! | AmnesiacSilent | every message; every commit | `messages::on_send`, `claim` |
 //! | RefusedStays | every answer to a commit | `fresh` |
 //! | FreshRead | every answer to a sync | `fresh` |
 //! | SentOnce | every commit that is sent to another master | `fresh` |
@@ -111,6 +111,8 @@ struct DiskView {
     left: Vec<Hash>,
     /// Epoch and seq at the end of the file when it was damaged. Reset when the node counts again.
     ended: Option<(u64, u64)>,
+    /// Epoch and seq of its newest acknowledgement that counts.
+    acknowledged: (u64, u64),
     /// The node's last heartbeat.
     says: Says,
 }

@@ -21,6 +21,7 @@ mod most;
 mod network;
 mod process;
 mod proxies;
+mod recovery;
 mod report;
 mod requests;
 mod rescue;
@@ -83,6 +84,7 @@ pub struct World {
     open_requests: BTreeMap<u64, requests::Open>,
     copies: copies::Copies,
     maintainer: maintenance::Maintainer,
+    promises: recovery::Promises,
     ledger: Ledger,
     book: Book,
     schedule: Schedule,
@@ -223,6 +225,7 @@ impl World {
             open_requests: BTreeMap::new(),
             copies: copies::Copies::default(),
             maintainer: Default::default(),
+            promises: Default::default(),
             ledger: Ledger::new(nodes, options.data_nodes(), options.spares > 0 || options.rescue),
             status_asked: None,
             members: None,
@@ -345,6 +348,7 @@ impl World {
         }
         self.check_liveness();
         self.check_answered();
+        self.check_recovers_as_said();
         // The next checks count elections, so no fault may still be at work.
         self.drop_outdated_beats();
         self.last_large();

@@ -1,4 +1,4 @@
-//! `packmaster proxy`. Its histories are checked in `real_faults.rs` and `simulation.rs`, and stock Durus's own tests use it in
+//! `packmaster proxy`. Its histories are checked in `real_faults.rs` and `simulation`, and stock Durus's own tests use it in
 //! `stock_suite.rs`.
 
 use std::io::{Read, Write};

@@ -691,6 +691,42 @@ fn records_of_lost_transactions_are_not_served_from_the_cache() {
 }
 
 #[test]
+fn objects_that_a_pack_removes_are_not_linked_again() {
+    [script::REMOVED_LINKED, script::REFUSED_AGAIN, script::ELECTION_IN_PACK]
+        .iter()
+        .for_each(holds_in_a_few_seeds);
+}
+
+#[test]
+fn what_only_a_minority_had_counts_for_nothing() {
+    [script::LONGER_FORK, script::TOLD_AHEAD, script::FAR_COMMIT]
+        .iter()
+        .for_each(holds_in_a_few_seeds);
+}
+
+#[test]
+fn a_restart_forgets_no_doubt() {
+    [script::OUTDATED_RESTARTS, script::BAD_BASE, script::LOG_IS_LATE, script::LAST_BUT_ONE_LEAVES]
+        .iter()
+        .for_each(holds_in_a_few_seeds);
+}
+
+/// For scripts whose mutant has a pinned seed, which shows that they reach their situation.
+fn holds_in_a_few_seeds(script: &Script) {
+    let runs = Vec::from_iter((0..4).map(|seed| script::run(script, seed, None)));
+    for (seed, run) in runs.iter().enumerate() {
+        assert_eq!(run.violation, None, "{}, seed {seed}:\n{}", script.name, run.tail(150));
+    }
+    for what in script.reaches {
+        assert!(
+            runs.iter().any(|run| run.counts.contains_key(what)),
+            "{}: never {what}",
+            script.name
+        );
+    }
+}
+
+#[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in [7, 8, 9, 10, 11, 12] {
         let options = Options::of_seed(seed);

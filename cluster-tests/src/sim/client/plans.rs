@@ -15,6 +15,8 @@ pub(super) enum Plan {
     Journal { head: usize },
     Hold { holder: usize, deep: bool },
     Move { from: usize, to: usize },
+    // A stock client can store a reference to an object without loading that.
+    Link { entry: u64, to: usize },
     Look,
 }
 
@@ -128,6 +130,11 @@ impl Client {
                     self.hand = None;
                 }
             },
+            Plan::Link { entry, to } => {
+                let oid = root.refs[heads + to];
+                let before = self.get(oid)?;
+                self.put(oid, value_of(&before) + 1, vec![entry]);
+            }
             Plan::Look => {
                 let unknown: Vec<u64> =
                     root.refs.iter().filter(|oid| !self.cache.contains_key(oid)).copied().collect();

@@ -333,6 +333,14 @@ impl Ledger {
                 "violated AckedIsDurable: node {} calls seq {seq} committed, but no majority of disks has it",
                 node + 1
             );
+            let is_counted = tx.epoch == epoch && !matches!(tx.kind, Kind::Seal { .. });
+            let counts =
+                |other: usize| other == node || self.disks[other].acknowledged >= (epoch, seq);
+            assert!(
+                !is_counted || self.most_are(epoch, counts),
+                "violated AmnesiacSilent: node {} calls seq {seq} committed, but its majority has a node that still recovers",
+                node + 1
+            );
         }
         if !new.is_empty() {
             self.voters.on_commit(tx.epoch);
@@ -366,6 +374,10 @@ impl Ledger {
             from + 1,
             tip.seq
         );
+        if !reply.recovering {
+            let acknowledged = &mut self.disks[from].acknowledged;
+            *acknowledged = (*acknowledged).max((reply.epoch, tip.seq));
+        }
         // A torn append is cut off before the node says anything.
         let view = &self.disks[from];
         let is_it = |file: &&File| file.seal.is_some_and(|seal| seal[..] == *reply.base_hash);

@@ -189,6 +189,7 @@ impl World {
                     Outcome::Elsewhere => "an administrator sent to another node",
                 });
                 self.on_status(&reply);
+                self.note_promise(&reply);
                 self.on_maintenance_status(node, &reply);
                 if self.askers.on_reply(&reply) {
                     let read = self.ask(node, Verb::History(admin::History { number: 0 }));

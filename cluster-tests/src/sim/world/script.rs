@@ -6,10 +6,13 @@
 //! everything must hold that holds for other runs: the properties of the ledger at any time, and at the end liveness,
 //! equal files and a valid history. Only the run without a crash must reach what the script is written for.
 
+mod ahead;
 mod five;
 mod forks;
 mod held;
 mod outdated;
+mod removed;
+mod restarts;
 mod stopped;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,10 +29,13 @@ use packmaster::storage::mem::MemDisk;
 use packmaster::types::{CommitId, Epoch, Tip};
 use tempfile::NamedTempFile;
 
-pub use five::LATE_ACK;
+pub use ahead::{LONGER_FORK, TOLD_AHEAD};
+pub use five::{FAR_COMMIT, LATE_ACK};
 pub use forks::{APPEND_AT_CUT, Act, CUT_ID, LATE_CUT, LOADED_ALONE, SHOWN_ALONE};
 pub use held::{Held, LATE_SEAL, LOST_ELSEWHERE};
-pub use outdated::OUTDATED;
+pub use outdated::{OUTDATED, OUTDATED_RESTARTS};
+pub use removed::{ELECTION_IN_PACK, REFUSED_AGAIN, REMOVED_LINKED};
+pub use restarts::{BAD_BASE, LAST_BUT_ONE_LEAVES, LOG_IS_LATE};
 pub use stopped::STOPPED;
 
 use super::{Event, World};
@@ -187,14 +193,15 @@ fn run_on(script: &Script, seed: u64, crash: Option<CrashAt>, lying: bool) -> Sc
     let nodes = if begins(Act::Five) { 5 } else { 3 };
     // The usual distance would take most of the time of these runs.
     let compact_every = script.steps.contains(&Step::Compacted).then_some(COMPACT_EVERY);
-    let options =
-        Options { nodes, clients: nodes, faults: false, compact_every, ..Options::default() };
+    let spares = usize::from(begins(Act::MembersChange));
+    let usual = Options::default();
+    let options = Options { nodes, spares, clients: nodes, faults: false, compact_every, ..usual };
     let mut world = World::new(seed, &options, trace.clone());
     world.keep_generations = 1;
     world.never_master = begins(Act::OneNever).then_some(stopped::NEVER);
     // The base then has a few blocks, so that there is a crash before each of them.
     world.block_bytes = 1024;
-    let changes = vec![0; options.nodes];
+    let changes = vec![0; nodes + spares];
     world.script = Some(Run { changes, crash, lying, ..Run::default() });
     let result = catch_unwind(AssertUnwindSafe(|| world.run_script(script)));
     let violation = result.err().map(|panic| {
@@ -239,7 +246,10 @@ impl World {
         self.script().armed = false;
         self.come_to_rest();
         let all = (0..self.hosts.len()).all(|node| self.takes_part(node));
-        assert!(all, "a node takes no part after a crash on a sound disk");
+        assert!(
+            all || self.options.voters_change(),
+            "a node takes no part after a crash on a sound disk"
+        );
     }
 
     /// Waits until `done`, up to the usual time limit of a step.

@@ -300,6 +300,7 @@ impl Role {
     /// Repeats the answer if the commit was refused before, and returns whether it was.
     fn answer_refused(&mut self, asker: &Asker, cx: &mut Context) -> bool {
         let answer = self.master().and_then(|master| master.refused.get(asker).cloned());
+        let answer = answer.filter(|_| !mutants::broken(Mutant::ConflictForgotten));
         answer.map(|answer| send_answer(*asker, answer, cx)).is_some()
     }
 

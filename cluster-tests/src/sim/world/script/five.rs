@@ -1,9 +1,14 @@
-//! A script for five nodes: an acknowledgement from an earlier epoch reaches the same master process late.
+//! Scripts for five nodes, in which a master and one slave have a transaction that is cut off later.
 //!
+//! `LATE_ACK`: an acknowledgement from an earlier epoch reaches the same master process late.
 //! With three nodes this is harmless, since a transaction that master and slave have is on a majority and stays. With
 //! five nodes another master in between, which has never heard of the transaction, can cut it off from the slave's
 //! file. The first master keeps it, and is elected again. The slave's old acknowledgement is no longer true by then. If
 //! the master believed it, it would conclude that the slave has forgotten what it acknowledged.
+//!
+//! `FAR_COMMIT`: the slave gets an append whose committed position is far ahead.
+
+use packmaster::proto::control::peer_message::Kind;
 
 use super::forks::Act;
 use super::{FOR_NOW_US, Held, Script, Step, Who};
@@ -26,7 +31,39 @@ pub const LATE_ACK: Script = {
     }
 };
 
+/// With all rules kept, the slave does not believe the number, and can cut the transaction off.
+pub const FAR_COMMIT: Script = {
+    use Step::*;
+    Script {
+        name: "an append says that far more is committed than was written",
+        steps: &[Fork(Act::Five), Commits(6), Equal, Fork(Act::FarCommit), Commits(2), Equal],
+        reaches: &["number not believed", "orphan made"],
+    }
+};
+
 impl World {
+    pub(super) fn commit_position_is_forged(&mut self) {
+        let (master, slave) = (self.who(Who::Master), self.who(Who::Slave));
+        self.hold_back(Held::Appends);
+        self.script().forks.spared = Some(slave);
+        self.script().forks.copies_of = Some(Held::Appends);
+        self.commit_alone(master);
+        self.script().forks.copies_of = None;
+        let copies = std::mem::take(&mut self.script().forks.copies);
+        for mut flight in copies.into_iter().filter(|flight| flight.to == slave) {
+            if let Some(Kind::Append(append)) = &mut flight.message.kind {
+                append.commit.iter_mut().for_each(|commit| commit.seq += 1 << 40);
+            }
+            self.fly(flight);
+        }
+        self.wait_for(HEARD_US / 10, |_| false);
+        let (all, top) = (Vec::from_iter(0..self.hosts.len()), self.ledger.committed_top);
+        [master, slave].into_iter().for_each(|away| self.separate(away, &all));
+        self.drop_held();
+        self.wait(|world| world.ledger.committed_top > top);
+        [master, slave].into_iter().for_each(|away| self.join(away, &all));
+    }
+
     pub(super) fn ack_comes_late(&mut self) {
         let (first, slave) = (self.who(Who::Master), self.who(Who::Slave));
         let others: Vec<usize> =

@@ -8,8 +8,6 @@
 //! * `LOADED_ALONE`: with durability `local`, a node has loaded records of transactions that it cuts off later.
 //! * `SHOWN_ALONE`: with durability `local`, a node has shown its clients transactions that will be cut off. One of
 //!   these clients syncs.
-//!
-//! `cluster-tests/tests/mutants.rs` says which mutants must be noticed by each script.
 
 use packmaster::proto::admin::Promote;
 use packmaster::proto::admin::admin_request::Verb;
@@ -66,6 +64,26 @@ pub enum Act {
     StopMaster,
     /// See `outdated`.
     ResetRaftLog,
+    /// The node that is away is killed, and starts again.
+    RestartAway,
+    /// The master dies, and the node that was away returns.
+    Exchange,
+    /// See `ahead`.
+    CommitBehindOthers,
+    /// See `five`.
+    FarCommit,
+    /// Makes a node master on which the client that unlinks objects is not.
+    MasterElsewhere,
+    /// The client that has unlinked an object links it again without loading it.
+    LinkUnloaded,
+    /// See `restarts`.
+    DamageBase,
+    /// See `restarts`.
+    StartWithoutLog,
+    /// Must be the first step: the checkers expect that members change.
+    MembersChange,
+    /// See `restarts`.
+    ShrinkToOne,
 }
 
 /// With all rules kept, the node that has cut off the commit stores it a second time.
@@ -263,10 +281,19 @@ impl World {
                 (forks.copies_of, forks.at_cut) = (Some(what), true);
             }
             Act::Pass(ms) => self.wait_for(ms * 1000, |_| false),
-            Act::Five | Act::OneNever => {}
+            Act::Five | Act::OneNever | Act::MembersChange => {}
             Act::StopMaster => self.stop_the_only_master(),
             Act::ResetRaftLog => self.reset_raft_log(),
             Act::LateAck => self.ack_comes_late(),
+            Act::RestartAway => self.restart_away(),
+            Act::Exchange => self.exchange_masters(),
+            Act::CommitBehindOthers => self.commit_behind_others(),
+            Act::FarCommit => self.commit_position_is_forged(),
+            Act::MasterElsewhere => self.move_master_from_holder(),
+            Act::LinkUnloaded => self.link_unloaded(),
+            Act::DamageBase => self.damage_a_base(),
+            Act::StartWithoutLog => self.start_without_log(),
+            Act::ShrinkToOne => self.shrink_to_one(),
         }
     }
 

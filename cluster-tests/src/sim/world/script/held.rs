@@ -5,8 +5,6 @@
 //!   links garbage again, and a new pack before the old seal arrives. 806 random seeds did not reach it.
 //! * `LOST_ELSEWHERE`: with durability `local`, the master has the commit of another node's client on its own disk
 //!   only, and dies. 345 random seeds did not show a difference.
-//!
-//! `cluster-tests/tests/mutants.rs` says which mutants must be noticed by each script.
 
 use packmaster::proto::admin::admin_request::Verb;
 use packmaster::proto::admin::{ConfigSet, Pack, PackVerb, Promote};
@@ -20,7 +18,7 @@ use crate::sim::world::World;
 use crate::sim::world::events::Flight;
 
 /// The client that unlinks an object and links it again.
-const HOLDER: usize = 0;
+pub(super) const HOLDER: usize = 0;
 /// Time for the answer to reach the client's node after the master's disk has the commit, in microseconds.
 const ANSWERED_US: u64 = 30_000;
 /// Counted when the old seal is released in the intended situation.
@@ -81,6 +79,10 @@ pub const LOST_ELSEWHERE: Script = {
 pub enum Held {
     /// Proposals of a pack's seal, sent to the Raft leader.
     Seals,
+    /// Proposals that say that a node has built a base, sent to the Raft leader.
+    Bases,
+    /// Raft's own messages.
+    Raft,
     /// Transactions, sent by the master.
     Appends,
     /// Acknowledgements of slaves.
@@ -107,6 +109,11 @@ impl Held {
                 let command = propose.command.as_ref().and_then(|command| command.kind.as_ref());
                 matches!(command, Some(Command::PackSeal(_)))
             }
+            (Held::Bases, Some(Kind::Propose(propose))) => {
+                let command = propose.command.as_ref().and_then(|command| command.kind.as_ref());
+                matches!(command, Some(Command::PackBase(_) | Command::PackReady(_)))
+            }
+            (Held::Raft, Some(Kind::Raft(_))) => true,
             _ => false,
         }
     }

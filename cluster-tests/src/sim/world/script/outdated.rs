@@ -41,7 +41,36 @@ pub const OUTDATED: Script = {
     }
 };
 
+/// With all rules kept, the next process is quarantined too, although nobody accuses it.
+pub const OUTDATED_RESTARTS: Script = {
+    use Step::*;
+    Script {
+        name: "a quarantined node restarts, and hears only the master",
+        steps: &[
+            Commits(6),
+            Apart,
+            Commits(2),
+            Equal,
+            Fork(Act::ResetRaftLog),
+            Fork(Act::RestartAway),
+            Fork(Act::OnMaster(3)),
+            Fork(Act::Pass(1000)),
+            Rest,
+            Back,
+            Commits(2),
+            Equal,
+        ],
+        reaches: &[STAYS],
+    }
+};
+
 impl World {
+    pub(super) fn restart_away(&mut self) {
+        let Some(node) = self.script().away else { return };
+        self.dies(node, false, DOWN_US);
+        self.wait_for(FORGOTTEN_US, |_| false);
+    }
+
     pub(super) fn reset_raft_log(&mut self) {
         let leader = (0..self.hosts.len()).find(|node| self.ledger.says(*node).leads);
         let (Some(master), Some(leader)) = (self.ledger.master(), leader) else { return };
