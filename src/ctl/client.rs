@@ -92,9 +92,21 @@ pub struct Client {
 /// Why a node cannot be asked.
 #[derive(Debug)]
 pub(crate) enum NoGreeting {
+    /// Nothing accepts a connection.
     Unreachable(String),
+    /// Something has accepted the connection, but TLS or the exchange of hellos has failed.
+    Failed(String),
     /// It runs, but accepts no requests from here.
     TurnedAway(String),
+}
+
+/// Why there is no status from an address.
+#[derive(Debug)]
+pub(super) enum NoStatus {
+    /// Nothing accepts a connection there.
+    Absent(String),
+    /// Something does.
+    Running(String),
 }
 
 /// At which point a request to one node failed.
@@ -150,6 +162,22 @@ impl Client {
 
     pub fn status(&self) -> Result<Status, Failure> {
         understood(self.status_raw()?)
+    }
+
+    /// The status of the node at this address.
+    pub(super) fn status_of(&self, node: &str) -> Result<Status, NoStatus> {
+        let deadline = Instant::now() + self.timeout;
+        let (stream, _) =
+            greet(node, deadline, &self.credentials).map_err(|error| match error {
+                NoGreeting::Unreachable(why) => NoStatus::Absent(why),
+                NoGreeting::Failed(why) | NoGreeting::TurnedAway(why) => NoStatus::Running(why),
+            })?;
+        let reply = self.ask_one(stream, Verb::Status(admin::Status {}), false, deadline);
+        let reply =
+            reply.map_err(|(Trouble::Before(why) | Trouble::After(why))| NoStatus::Running(why))?;
+        let status = accepted(reply)
+            .and_then(|reply| serde_json::from_slice(&reply.json).map_err(not_understood));
+        status.map_err(|failure| NoStatus::Running(failure.to_string()))
     }
 
     /// All decisions that are kept; or with a `number` other than 0, those of the epoch of that decision.
@@ -338,7 +366,9 @@ impl Greetings<'_> {
                     self.client.slow().extend(overtaken);
                     return Some((node, stream));
                 }
-                Err(NoGreeting::Unreachable(why)) => troubles.push(format!("{node}: {why}")),
+                Err(NoGreeting::Unreachable(why) | NoGreeting::Failed(why)) => {
+                    troubles.push(format!("{node}: {why}"));
+                }
                 Err(NoGreeting::TurnedAway(why)) => {
                     self.turned_away.get_or_insert((node, why));
                 }
@@ -367,13 +397,14 @@ pub(crate) fn greet(
         return match hello(&mut stream) {
             Ok(accepted) if accepted.refused.is_empty() => Ok((stream, accepted)),
             Ok(refused) => Err(NoGreeting::TurnedAway(shell::printable(&refused.refused))),
-            Err(error) => Err(NoGreeting::Unreachable(error.to_string())),
+            Err(error) => Err(NoGreeting::Failed(error.to_string())),
         };
     }
     let addresses = node.to_socket_addrs();
     let addresses: Vec<_> =
         addresses.map_err(|error| NoGreeting::Unreachable(error.to_string()))?.collect();
     let mut why = "the name has no address".to_owned();
+    let mut is_mute = false;
     // An address that does not answer leaves time for the others.
     let share = GREETING_MAX / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX);
     for address in addresses {
@@ -391,15 +422,18 @@ pub(crate) fn greet(
                 return Err(NoGreeting::TurnedAway(shell::printable(&turned_away.refused)));
             }
             // The node may have another address.
-            Err(error @ ConnectionError::TimedOut) => why = error.to_string(),
+            Err(ConnectionError::TimedOut) => is_mute = true,
             Err(ConnectionError::Version(why)) => {
-                return Err(NoGreeting::Unreachable(why.to_string()));
+                return Err(NoGreeting::Failed(why.to_string()));
             }
             Err(why) => {
                 let why = other_port::recognise(node, &address).unwrap_or_else(|| why.to_string());
-                return Err(NoGreeting::Unreachable(why));
+                return Err(NoGreeting::Failed(why));
             }
         }
+    }
+    if is_mute {
+        return Err(NoGreeting::Failed(ConnectionError::TimedOut.to_string()));
     }
     Err(NoGreeting::Unreachable(why))
 }

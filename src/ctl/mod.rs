@@ -20,7 +20,7 @@ mod pause;
 mod probe;
 mod promote;
 mod record;
-mod rescue;
+pub mod rescue;
 mod schedule;
 mod status;
 mod support;

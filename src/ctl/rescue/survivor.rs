@@ -2,12 +2,10 @@
 
 use std::path::Path;
 
-use super::super::client::Client;
 use super::super::orphans::{Cut, FOLDER, HEAD_BYTES};
 use super::super::{Failure, refused};
 use crate::admin::model::{NodeStatus, Phase, Status};
 use crate::admin::rfc3339;
-use crate::config::host_and_port;
 use crate::control::State;
 use crate::disk::posix::{DirLock, PosixDisk};
 use crate::node::{identity, rescue};
@@ -35,6 +33,8 @@ pub struct Survivor {
     /// A transaction that it must have had, or of which it has heard.
     pub had: Seq,
     pub cluster: Option<Known>,
+    /// None if its identity is lost.
+    pub cluster_name: Option<String>,
     pub is: Is,
 }
 
@@ -74,16 +74,9 @@ pub struct Known {
 }
 
 impl Survivor {
-    pub fn read(client: &Client, place: &str) -> Result<Survivor, Failure> {
-        match Path::new(place).is_dir() {
-            true => stopped(place),
-            false if host_and_port(place).is_some() => {
-                Ok(running(place, &client.only(place).status()?))
-            }
-            false => Err(Failure::Refused(format!(
-                "{place} is neither a data directory on this host nor the peer address HOST:PORT of a running node"
-            ))),
-        }
+    /// Reads a disk that no node uses. Changes nothing.
+    pub fn on_disk(place: &str, disk: &dyn Disk) -> Result<Survivor, Failure> {
+        read(place, disk, None)
     }
 
     /// Whether its file and its memory are undamaged, so that it has everything that it has ever acknowledged.
@@ -145,11 +138,13 @@ pub fn running(place: &str, status: &Status) -> Survivor {
         orphans: Vec::new(),
         had: Seq(0),
         cluster: Some(cluster),
+        cluster_name: Some(status.cluster.clone()),
         is: Is::Running { data_dir: own.and_then(|own| own.data_dir.clone()), works },
     }
 }
 
-fn stopped(place: &str) -> Result<Survivor, Failure> {
+/// Reads a data directory, and keeps its node from starting meanwhile.
+pub fn stopped(place: &str) -> Result<Survivor, Failure> {
     let dir = Path::new(place);
     // A lock that is created here would belong to the wrong user. Without one, no node has ever run in the directory.
     let lock = match dir.join("lock").exists() {
@@ -160,19 +155,22 @@ fn stopped(place: &str) -> Result<Survivor, Failure> {
             ))
         })?),
     };
-    let disk = PosixDisk::read_only(dir);
+    read(place, &PosixDisk::read_only(dir), lock)
+}
+
+fn read(place: &str, disk: &dyn Disk, lock: Option<DirLock>) -> Result<Survivor, Failure> {
     let mut troubles = Vec::new();
-    let known = identity::look(&disk).map_err(|error| refused(format!("{place}: {error}")))?;
-    let node = known.map(|(_, node)| node);
+    let known = identity::look(disk).map_err(|error| refused(format!("{place}: {error}")))?;
+    let (cluster_name, node) = known.unzip();
     if node.is_none() {
         troubles.push("its identity is lost".to_owned());
     }
-    let is_decided = rescue::decided(&disk).map_err(refused)?.is_some();
-    let state = rescue::last_state(&disk, "").map_err(refused)?.map(|(state, ..)| state);
+    let is_decided = rescue::decided(disk).map_err(refused)?.is_some();
+    let state = rescue::last_state(disk, "").map_err(refused)?.map(|(state, ..)| state);
     if state.is_none() {
         troubles.push("its Raft log is lost".to_owned());
     }
-    let promised = promise::look(&disk).map_err(refused)?;
+    let promised = promise::look(disk).map_err(refused)?;
     if promised.is_none() {
         troubles.push("its promise is lost".to_owned());
     }
@@ -185,14 +183,14 @@ fn stopped(place: &str) -> Result<Survivor, Failure> {
             troubles.push(what.to_owned());
         }
     }
-    let lost = loss::read(&disk, promised.unwrap_or_default()).map_err(refused)?;
+    let lost = loss::read(disk, promised.unwrap_or_default()).map_err(refused)?;
     let bound = lost.and_then(|lost| lost.bound).map_or(Seq(0), |tip| tip.seq);
     // Its last master had to have this.
     let floor = state.as_ref().and_then(|state| state.mastership()?.floor.tip.as_ref());
     let mut had = bound.max(Seq(floor.map_or(0, |tip| tip.seq)));
     let is_witness = state.as_ref().zip(node).is_some_and(|(state, node)| state.is_witness(node));
     let mut of_file = Vec::new();
-    let (file, shelf) = data_file(&disk, &mut of_file, &mut had)?;
+    let (file, shelf) = data_file(disk, &mut of_file, &mut had)?;
     // A witness has data only if an administrator has put a backup there.
     if !is_witness || shelf.is_some() {
         troubles.append(&mut of_file);
@@ -208,14 +206,15 @@ fn stopped(place: &str) -> Result<Survivor, Failure> {
         time: shelf.as_ref().and_then(|shelf| rfc3339(shelf.last_time_us())),
         epoch: epochs.into_iter().flatten().max().unwrap_or_default(),
         troubles,
-        orphans: orphans(&disk).map_err(refused)?,
+        orphans: orphans(disk).map_err(refused)?,
         had,
         cluster: state.as_ref().map(known_of),
+        cluster_name,
         is: Is::Stopped(Box::new(Directory { file, shelf, state, is_decided, _lock: lock })),
     })
 }
 
-fn orphans(disk: &PosixDisk) -> Result<Vec<(String, Seq)>, DiskError> {
+fn orphans(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {
     let mut found = Vec::new();
     for name in disk.list()?.into_iter().filter(|name| name.starts_with(FOLDER)) {
         let file = disk.open(&name)?;
@@ -243,7 +242,7 @@ fn known_of(state: &State) -> Known {
 
 /// The current file; if it is lost or has nothing, the one that has most.
 fn data_file(
-    disk: &PosixDisk,
+    disk: &dyn Disk,
     troubles: &mut Vec<String>,
     had: &mut Seq,
 ) -> Result<(String, Option<Shelf>), Failure> {
@@ -266,7 +265,7 @@ fn data_file(
 }
 
 fn open(
-    disk: &PosixDisk,
+    disk: &dyn Disk,
     name: &str,
     troubles: &mut Vec<String>,
     had: &mut Seq,

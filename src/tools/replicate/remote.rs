@@ -122,7 +122,7 @@ impl Remote {
         let lost = |why: String| SourceError::Lost(format!("{address}: {why}"));
         let greeted = client::greet(address, Instant::now() + GREETING_MAX, credentials);
         let (stream, hello) = greeted.map_err(|why| match why {
-            NoGreeting::Unreachable(why) => lost(why),
+            NoGreeting::Unreachable(why) | NoGreeting::Failed(why) => lost(why),
             NoGreeting::TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
         })?;
         Ok(Remote { hello, ..Remote::on(Line::Node(stream), address) })

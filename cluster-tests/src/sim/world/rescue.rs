@@ -1,26 +1,23 @@
 //! A majority of the disks is lost at a random moment, and a new cluster begins with the one that has most.
 //!
-//! That disk has every commit, so all properties must hold across the rescue. Other nodes come back with empty disks, or with
-//! their old ones. The faults continue meanwhile, also during the start that carries the rescue out.
+//! The choice of that disk, the loss and the decision are those of `ctl rescue`. The disk has every commit, so all properties must hold
+//! across the rescue. Other nodes come back with empty disks, or with their old ones. The faults continue meanwhile, also during the
+//! start that carries the rescue out.
 //!
 //! With `Options::gives_up`, the disk is behind. Then exactly the commits that it lacks may be lost. Earlier sessions are checked against
 //! the old history, and later ones against the new one.
 
+use packmaster::ctl::rescue::{Consent, Remains, Survivor};
 use packmaster::node::{prepare, rescue};
 use packmaster::proto::admin::Promote;
 use packmaster::proto::admin::admin_request::Verb;
-use packmaster::proto::control::Rescue;
-use packmaster::storage::Disk;
-use packmaster::storage::task::CURRENT;
 use packmaster::types::NodeId;
 
 use super::World;
 use crate::sim::faults::Fault;
 
-/// Above every epoch that a run reaches before.
-const EPOCH: u64 = 1000;
-/// Each oid takes space in later bases, which are fetched in very small blocks here.
-const OID_LIMIT: u64 = 1 << 14;
+/// Fewer than `ctl rescue` leaves unused: each oid takes space in later bases, which are fetched in very small blocks here.
+const OIDS_AHEAD: u64 = 1 << 14;
 
 impl World {
     /// Lets `node` fall behind.
@@ -30,7 +27,8 @@ impl World {
         self.until(self.now + 2_000_000, |_| false);
     }
 
-    fn give_up_what_lacks(&mut self, node: usize, has_all: usize) {
+    /// Returns how many acknowledged commits are given up.
+    fn give_up_what_lacks(&mut self, node: usize, has_all: usize) -> u64 {
         let (_, old) = self.ledger.current(has_all).expect("it has a file");
         self.judge_copies(old);
         let kept = self.ledger.give_up_what_lacks(node, old);
@@ -43,6 +41,16 @@ impl World {
             self.ledger.tags.get(tag).into_iter().flatten().any(is_in_tail)
         });
         World::add(&mut self.sometimes, "acknowledged commit given up", lost);
+        lost
+    }
+
+    /// What `ctl rescue` reads from the disks of these stopped nodes.
+    fn remains(&self, nodes: impl Iterator<Item = usize>) -> Remains {
+        let read = |node: usize| {
+            let disk = self.hosts[node].medium.mount();
+            Survivor::on_disk(&node.to_string(), &*disk).expect("a readable disk")
+        };
+        Remains::of(nodes.map(read).collect())
     }
 
     /// Beside a witness: the master continues alone, and fails. Its disk returns after the other data node has taken over.
@@ -93,47 +101,62 @@ impl World {
             self.dies(node, true, down_us);
             self.hosts[node].medium.lock().disarm();
         }
-        let position = |node: &usize| {
-            let (generation, tip) = self.ledger.current(*node)?;
-            Some((self.ledger.txs[&tip].epoch, self.ledger.txs[&tip].seq, generation))
-        };
-        let has_all = (0..nodes).max_by_key(position).expect("there are nodes");
-        let best = behind.unwrap_or(has_all);
-        if self.options.gives_up {
-            self.give_up_what_lacks(best, has_all);
-        }
-        self.trace.line(format_args!("FAULT most disks are lost; n{} is rescued", best + 1));
-        let mut old_disks = self.rng.index(nodes.div_ceil(2));
-        for node in (0..nodes).filter(|node| *node != best) {
-            if old_disks > 0 {
-                old_disks -= 1;
-                self.ledger.is_given_up(node);
-                self.count("old disk after a rescue");
-            } else {
-                self.wipe(node);
-            }
-            self.hosts[node].damaged = true;
-            self.look(node);
-        }
-        let host = &mut self.hosts[best];
-        host.disk_uuid[..8].copy_from_slice(&self.rng.number().to_be_bytes());
-        let disk = host.medium.mount();
         // Without this file, a Raft log without a snapshot cannot be read, and the rescue has only the data file.
         if self.rng.chance(600) {
             let founders: Vec<NodeId> = (1..=nodes as u64).map(NodeId).collect();
-            prepare::write_founders(&*disk, &founders).expect("a sound disk");
+            for host in &self.hosts {
+                prepare::write_founders(&*host.medium.mount(), &founders).expect("a sound disk");
+            }
         }
-        let decision = Rescue {
-            id: host.disk_uuid.to_vec().into(),
-            epoch: EPOCH,
-            oid_limit: OID_LIMIT,
-            last_node: nodes as u64,
-            file: disk.read_link(CURRENT).expect("a sound disk").expect("it has a data file"),
-            ..Rescue::default()
-        };
-        rescue::decide(&*disk, &decision).expect("a sound disk");
-        host.medium.lock().unmount();
-        self.ledger.on_rescue(best, EPOCH);
+        if let Some(has_most) = self.remains(0..nodes).best() {
+            let has_most = has_most.place.parse().expect("the number of a node");
+            self.rescue(behind.unwrap_or(has_most), has_most);
+        }
+        self.hosts.iter().for_each(|host| host.medium.lock().unmount());
+    }
+
+    /// Types `ctl rescue apply` for the disk of `chosen`. Of the other disks, a minority is left.
+    fn rescue(&mut self, chosen: usize, has_most: usize) {
+        let nodes = self.hosts.len();
+        let others: Vec<usize> = (0..nodes).filter(|node| *node != chosen).collect();
+        let (old, wiped) = others.split_at(self.rng.index(nodes.div_ceil(2)));
+        // Old disks need not be at hand.
+        let compared = &old[..self.rng.index(old.len() + 1)];
+        let remains = self.remains([chosen].into_iter().chain(compared.iter().copied()));
+        let survivor = &remains.survivors[0];
+        // The command refuses a file without objects.
+        let Some(tip) = survivor.tip else { return };
+        let figure = remains.loss(survivor, tip).expect("readable disks").figure();
+        self.trace.line(format_args!(
+            "FAULT most disks are lost; n{} is rescued, accepted loss: {figure}",
+            chosen + 1
+        ));
+        if self.options.gives_up {
+            let lost = self.give_up_what_lacks(chosen, has_most);
+            // The other figures say that more may be lost.
+            if let Ok(typed) = figure.parse::<u64>() {
+                assert!(
+                    lost <= typed,
+                    "violated AbandonedIsTyped: {lost} acknowledged commits are lost, and {typed} were accepted"
+                );
+                self.count("rescue with an exact loss");
+            }
+        }
+        let id = &mut self.hosts[chosen].disk_uuid;
+        id[..8].copy_from_slice(&self.rng.number().to_be_bytes());
+        let consent = Consent { id: *id, figure, asked_by: String::new() };
+        let decision = remains.decision(survivor, consent, OIDS_AHEAD).expect("a usable file");
+        for &node in old {
+            self.ledger.is_given_up(node);
+            self.count("old disk after a rescue");
+        }
+        wiped.iter().for_each(|node| self.wipe(*node));
+        for &node in &others {
+            self.hosts[node].damaged = true;
+            self.look(node);
+        }
+        rescue::decide(&*self.hosts[chosen].medium.mount(), &decision).expect("a sound disk");
+        self.ledger.on_rescue(chosen, decision.epoch);
         self.askers.on_rescue();
         self.count("rescue");
     }
