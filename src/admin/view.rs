@@ -21,6 +21,8 @@ pub struct ClusterView {
     pub heard: BTreeMap<NodeId, LastBeat>,
     /// Members whose connections are closed and whose ports refuse new ones, so their processes are gone.
     pub refused: BTreeSet<NodeId>,
+    /// Members whose ports accept connections, or were not tried yet. They may run, even if nothing is heard from them.
+    pub accepting: BTreeSet<NodeId>,
     /// Members that run on another disk than the cluster knows, and whether that can replace the known one.
     pub other_disks: BTreeMap<NodeId, bool>,
     /// Nodes that ask to join, as they describe themselves.

@@ -21,6 +21,8 @@ pub struct Peer {
     pub connected: bool,
     /// When its port last refused a connection, if it has not accepted one since. So the process is gone.
     pub refused: Option<Now>,
+    /// The last attempt to connect found nothing that accepts connections.
+    pub unreachable: bool,
     /// When anything was last received from it; at first the start of this process.
     pub heard: Now,
     pub beat: Option<(Beat, Now)>,
@@ -135,6 +137,7 @@ impl Health {
     pub fn on_up(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.connected = true;
+            peer.unreachable = false;
             if let Some(refused) = peer.refused.take() {
                 // This is a new process. What the old one reported need not be true of it.
                 peer.beat.take_if(|(_, at)| at.mono_us <= refused.mono_us);
@@ -148,11 +151,19 @@ impl Health {
             Some(peer) => {
                 let news = peer.connected || peer.refused.is_some() != refused;
                 peer.connected = false;
+                peer.unreachable = true;
                 peer.pulses = None;
                 peer.refused = refused.then_some(now);
                 news
             }
             None => false,
+        }
+    }
+
+    /// The peer's port has accepted a connection that could not be used.
+    pub fn on_accepted(&mut self, id: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.unreachable = false;
         }
     }
 

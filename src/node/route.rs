@@ -37,6 +37,8 @@ pub enum Failure {
     Reset(String),
     /// The peer answers but refuses this connection.
     TurnedAway(String),
+    /// The connection was accepted, but no usable answer came.
+    Unusable(String),
     Other(String),
 }
 

@@ -162,7 +162,7 @@ fn kind(input: &Input) -> &'static str {
             _ => "peer message",
         },
         Input::PeerUp { .. } => "peer up",
-        Input::PeerDown { .. } => "peer down",
+        Input::PeerDown { .. } | Input::PeerUnusable { .. } => "peer down",
         Input::PeerOdd { .. } => "odd peer",
         Input::Certificate(_) => "certificate",
         Input::Newcomer { .. } => "newcomer",

@@ -58,6 +58,7 @@ impl Machine for Echo {
         let event = match input {
             Input::PeerUp { peer } => Event::Up(peer),
             Input::PeerDown { peer, refused } => Event::Down { peer, refused },
+            Input::PeerUnusable { peer } => Event::Down { peer, refused: false },
             Input::Peer { message: PeerMessage { kind: Some(Kind::Pulse(_)) }, .. } => return,
             Input::Peer { from, from_disk, message } => heard(from, from_disk[0], &message),
             Input::ClientOpened { conn, .. } => Event::Opened(conn),

@@ -106,7 +106,10 @@ impl Dialer {
     async fn open(&self, route: &Route) -> Result<(FrameReader<Socket>, Hello), String> {
         let stream = route.connect().await.map_err(|failure| match failure {
             Failure::Refused => "connection refused".to_owned(),
-            Failure::Reset(why) | Failure::TurnedAway(why) | Failure::Other(why) => why,
+            Failure::Reset(why)
+            | Failure::TurnedAway(why)
+            | Failure::Unusable(why)
+            | Failure::Other(why) => why,
         })?;
         tune(&stream).map_err(|error| error.to_string())?;
         let socket = self.guard.connect(stream).await.map_err(|error| error.to_string())?;

@@ -73,6 +73,7 @@ pub fn is_routine(input: &Input) -> bool {
         input,
         Input::PeerUp { .. }
             | Input::PeerDown { .. }
+            | Input::PeerUnusable { .. }
             | Input::JobDone { .. }
             | Input::Stop
             | Input::DiskDone { result: Err(_), .. }
@@ -105,6 +106,7 @@ pub fn input(input: &Input) -> String {
             format!("the port of node {peer} refuses connections")
         }
         Input::PeerDown { peer, .. } => format!("the connection to node {peer} is lost"),
+        Input::PeerUnusable { peer } => format!("node {peer} accepts a connection, but no hello"),
         Input::PeerOdd { peer, kind, what } => format!("about node {peer} ({kind:?}): {what}"),
         Input::Certificate(_) => "the certificate was read".into(),
         Input::Newcomer { member, .. } => format!("{} asks to join", member.name),

@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::stock;
+use packmaster::security::Role;
 use serde_json::Value;
 
 const SOON_S: u64 = 20;
@@ -162,5 +163,90 @@ fn a_node_that_is_starting_again_can_be_stopped() {
         assert!(Instant::now() < deadline, "the old node does not start again");
     }
     cluster.terminate(1);
+    cluster.finish();
+}
+
+/// Neither `show` nor `apply` goes on with the stopped n1. `tls` is the certificate of ctl, and `cause` a part of the refusal.
+#[track_caller]
+fn assert_others_run(cluster: &Cluster, tls: &Path, cause: &str) {
+    let data = &cluster.nodes[0].data;
+    for verb in ["show", "apply --accept-loss unknown"] {
+        let line = format!("PACKMASTER_TLS={tls:?} packmaster ctl rescue {verb} {data:?}");
+        let told = cluster.type_line(&line);
+        assert_eq!((told.code, told.stdout.as_str()), (Some(1), ""), "{told:?}");
+        let n2 = format!("n2 at {}: ", cluster.nodes[1].peer);
+        for part in ["they are running", &n2, cause, "--tls DIR", "must be stopped"] {
+            assert!(told.stderr.contains(part), "no {part:?} in {told:?}");
+        }
+    }
+    assert!(!data.join("rescue").exists());
+}
+
+fn stranger(cluster: &Cluster) -> PathBuf {
+    Certificates::make(&cluster.dir().join("strangers")).issue(Role::Admin, "eve")
+}
+
+#[test]
+fn nodes_that_refuse_the_certificate_are_not_lost() {
+    let mut cluster = Builder::default().tls().start();
+    add(cluster.nodes[0].durus, 1);
+    cluster.wait_level();
+    cluster.terminate(0);
+    assert_others_run(&cluster, Path::new(""), "TLS");
+    assert_others_run(&cluster, &stranger(&cluster), "trusted authority");
+    cluster.wait_for("the right certificate to show the master", SOON_S, |cluster| {
+        let line = format!("packmaster ctl rescue show {:?}", cluster.nodes[0].data);
+        cluster.type_line(&line).stdout.contains("has a master").then_some(())
+    });
+    cluster.finish();
+}
+
+#[test]
+fn nodes_without_tls_and_frozen_ones_are_not_lost() {
+    let mut cluster = Cluster::start();
+    add(cluster.nodes[0].durus, 1);
+    cluster.wait_level();
+    cluster.terminate(0);
+    assert_others_run(&cluster, &stranger(&cluster), "n3 at");
+    cluster.kill(2);
+    cluster.stop(1);
+    assert_others_run(&cluster, Path::new(""), "no answer in time");
+
+    // The way on.
+    cluster.kill(1);
+    let told = show(&cluster, &[&cluster.nodes[0].data]);
+    assert_eq!(told["missing"], serde_json::json!(["n2", "n3"]), "{told:#}");
+    cluster.type_line(told["next"].as_str().expect("a command")).done();
+    cluster.finish();
+}
+
+#[test]
+fn the_status_suggests_no_rescue_beside_nodes_that_run() {
+    let mut cluster = Cluster::start();
+    add(cluster.nodes[0].durus, 1);
+    cluster.wait_level();
+    let suggests_rescue = |next: &[String]| next.iter().any(|line| line.contains("ctl rescue"));
+    cluster.kill(2);
+    cluster.stop(1);
+    let status = cluster.wait_for("n1 to miss the others", SOON_S, |cluster| {
+        let status = cluster.try_status_of(0).ok()?;
+        status.nodes[1..].iter().all(|node| !node.answering).then_some(status)
+    });
+    assert!(!suggests_rescue(&status.next), "n2 is only frozen: {:#?}", status.next);
+
+    cluster.cont(1);
+    cluster.terminate(0);
+    cluster.protect(0, &Certificates::make(&cluster.dir().join("certs")), "required");
+    cluster.launch(0);
+    let socket = cluster.nodes[0].data.join("ctl.sock");
+    let ask = format!("packmaster ctl status --node {socket:?}");
+    let status = cluster.wait_for("n1 to be refused", SOON_S, |cluster| {
+        Some(cluster.type_line(&ask).stdout).filter(|text| text.contains("cannot connect"))
+    });
+    assert!(!status.contains("ctl rescue"), "n2 only has no TLS: {status}");
+    cluster.kill(1);
+    cluster.wait_for("the advice, now that n2 is gone", SOON_S, |cluster| {
+        cluster.type_line(&ask).stdout.contains("rescue show").then_some(())
+    });
     cluster.finish();
 }

@@ -34,8 +34,18 @@ pub(super) fn others_suffice(view: &ClusterView, member: &Member) -> bool {
     2 * voters.iter().filter(|id| remembers(id)).count() > voters.len()
 }
 
-/// The last resort, if the nodes that answer cannot elect a Raft leader or a master.
+/// Whether the member runs, and nothing is known against its disk: it is frozen, or TLS or the versions keep the two nodes apart.
+fn runs_unheard(view: &ClusterView, id: NodeId) -> bool {
+    view.accepting.contains(&id)
+        && view.fresh_beat(id).is_none()
+        && !view.other_disks.contains_key(&id)
+}
+
+/// The last resort, if the nodes that answer cannot elect a Raft leader or a master, and the other voters do not run.
 pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
+    if view.raft_voters().into_iter().any(|id| runs_unheard(view, id)) {
+        return None;
+    }
     let raft = Voters::count(&view.raft_voters(), |id| view.takes_part(*id));
     let has_data =
         |id: &NodeId| view.fresh_beat(*id).is_some_and(|beat| beat.quarantined.is_none());

@@ -44,6 +44,11 @@ pub enum Input {
         /// The peer's port refuses connections, so its process is gone.
         refused: bool,
     },
+    /// Like `PeerDown`, but the peer's port has accepted the connection, so a process runs there. TLS or the hello has failed.
+    PeerUnusable {
+        /// The member at the other end.
+        peer: NodeId,
+    },
     /// Something unusual about a peer that administrators should know. If the text is empty, it is over.
     PeerOdd {
         /// The member that this is about.

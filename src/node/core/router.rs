@@ -102,6 +102,10 @@ impl Core {
             Input::Peer { from, from_disk, message } => self.on_peer(from, from_disk, message),
             Input::PeerUp { peer } => self.on_peer_up(peer),
             Input::PeerDown { peer, refused } => self.on_peer_down(peer, refused),
+            Input::PeerUnusable { peer } => {
+                self.on_peer_down(peer, false);
+                self.cx.peers.health.on_accepted(peer);
+            }
             Input::PeerOdd { peer, kind, what } => cx.on_peer_odd(peer, kind, &what),
             Input::Certificate(report) => cx.on_certificate(report),
             Input::Newcomer { member, last_node } => cx.on_newcomer(member, last_node),

@@ -128,7 +128,10 @@ impl Dialler {
         let refused = matches!(failure, Failure::Refused);
         let why = match failure {
             Failure::Refused => "connection refused",
-            Failure::Reset(why) | Failure::TurnedAway(why) | Failure::Other(why) => why,
+            Failure::Reset(why)
+            | Failure::TurnedAway(why)
+            | Failure::Unusable(why)
+            | Failure::Other(why) => why,
         };
         match failure {
             Failure::TurnedAway(_) => {
@@ -150,7 +153,13 @@ impl Dialler {
         }
         if self.lane == Lane::Control {
             self.up = false;
-            self.to_core.put(Input::PeerDown { peer: self.peer.id, refused });
+            let peer = self.peer.id;
+            self.to_core.put(match failure {
+                Failure::Refused | Failure::Other(_) => Input::PeerDown { peer, refused },
+                Failure::Reset(_) | Failure::TurnedAway(_) | Failure::Unusable(_) => {
+                    Input::PeerUnusable { peer }
+                }
+            });
         }
     }
 
@@ -244,14 +253,14 @@ impl Dialler {
                     Some(why) => Err(Failure::TurnedAway(why)),
                     None => Err(error.into()),
                 },
-                Err(error) => Err(Failure::Other(error.to_string())),
+                Err(error) => Err(Failure::Unusable(error.to_string())),
             }
         });
         let (socket, answer) = answered.await.map_err(|_| {
             route.is_mute();
-            Failure::Other("no answer to the hello".into())
+            Failure::Unusable("no answer to the hello".into())
         })??;
-        let other = |why: frame::FrameError| Failure::Other(why.to_string());
+        let other = |why: frame::FrameError| Failure::Unusable(why.to_string());
         let hello: Hello = frame::decode("hello", answer).map_err(other)?;
         self.me.check_answer(&hello, &self.peer).map_err(|error| match error {
             HelloError::OtherOrigin | HelloError::Version(_) => {
@@ -259,10 +268,10 @@ impl Dialler {
             }
             _ => Failure::Other(error.to_string()),
         })?;
-        if let Some(shown) = socket.identity().map_err(|why| Failure::Other(why.to_string()))? {
+        if let Some(shown) = socket.identity().map_err(|why| Failure::Unusable(why.to_string()))? {
             self.me
                 .check_certificate(&shown, &self.book.certified_name(self.peer.id, &shown.name))
-                .map_err(|why| Failure::Other(why.to_string()))?;
+                .map_err(|why| Failure::Unusable(why.to_string()))?;
         } else if hello.needs_tls && self.guard.uses_tls() {
             self.is_plain.store(false, Ordering::Relaxed);
             return Err(Failure::Reset(hello.refused));

@@ -296,6 +296,9 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         {
             view.refused.insert(id);
         }
+        if cx.peers.health.peer(id).is_some_and(|peer| !peer.unreachable) {
+            view.accepting.insert(id);
+        }
     }
     let with_other_disks = cx
         .control
