@@ -155,6 +155,11 @@ impl Client {
         self.ask(verb, true)
     }
 
+    /// The same, but a node's refusal is returned as its reply.
+    pub(super) fn try_change(&self, verb: Verb) -> Result<AdminReply, Failure> {
+        self.reply_to(verb, true)
+    }
+
     /// Sends a request that changes nothing.
     pub fn look(&self, verb: Verb) -> Result<AdminReply, Failure> {
         self.ask(verb, false)
@@ -242,6 +247,10 @@ impl Client {
     }
 
     fn ask(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
+        self.reply_to(verb, changes).and_then(accepted)
+    }
+
+    fn reply_to(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
         let deadline = Instant::now() + self.timeout;
         let mut troubles = Vec::new();
         let (mut silent, mut ignorant) = (false, None);
@@ -251,7 +260,7 @@ impl Client {
                 Ok(reply) if reply.outcome() == Outcome::Elsewhere => {
                     ignorant.get_or_insert(reply);
                 }
-                Ok(reply) => return accepted(reply),
+                Ok(reply) => return Ok(reply),
                 Err(Trouble::After(why)) if changes => {
                     return Err(unknown(&format!("{node}: {why}")));
                 }
@@ -264,7 +273,7 @@ impl Client {
             }
         }
         if let Some(reply) = ignorant {
-            return accepted(reply);
+            return Ok(reply);
         }
         if let Some((node, why)) = greeted.turned_away {
             return Err(Failure::Refused(format!("{node}: {why}")));

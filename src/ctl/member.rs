@@ -2,15 +2,18 @@
 
 use std::time::{Duration, Instant};
 
+mod request;
+
+use self::request::request;
 use super::client::Client;
 use super::{Answer, Failure, POLL, done, peer_address, unknown};
-use crate::admin::model::{NEW_DISK, NodeStatus, Status};
+use crate::admin::model::{NodeStatus, Status};
 use crate::admin::render;
+use crate::admin::shell::quoted;
 use crate::config::DurusAddress;
 use crate::proto::admin::admin_request::Verb as Request;
 use crate::proto::admin::{self, AdminReply};
 use crate::proto::control::MemberChange;
-use crate::raft::BUSY;
 
 /// Shortest time between two lines of progress.
 const SHOW_EVERY: Duration = Duration::from_secs(1);
@@ -181,14 +184,14 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
             let (peer, role) =
                 (peer.clone().unwrap_or_default(), role.map_or("", Role::name).into());
             let add = admin::AddMember { node, peer, dry_run, role, reason };
-            let reply = request(client, Request::AddMember(add), |_| false)?;
+            let reply = request(client, Request::AddMember(add), common.wait)?;
             follow(client, common, reply, "is a member and in step", has_settled)
         }
         Verb::Set(args) => set(client, args),
         Verb::Remove(Remove { common, force }) => {
             let (node, dry_run, reason) = common.fields();
             let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
-            let reply = request(client, Request::RemoveMember(remove), |_| false)?;
+            let reply = request(client, Request::RemoveMember(remove), false)?;
             follow(client, common, reply, "is no member any more", |row| row.is_none())
         }
         Verb::Replace(args) => replace(client, args),
@@ -202,7 +205,7 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
         let (node, dry_run, reason) = common.fields();
         let change = Some(MemberChange { peer: Some(peer.clone()), ..MemberChange::default() });
         let set = admin::SetMember { node, dry_run, force: false, reason, change };
-        let mut moved = request(client, Request::SetMember(set), |_| false)?;
+        let mut moved = request(client, Request::SetMember(set), false)?;
         if dry_run {
             moved
                 .message
@@ -211,46 +214,8 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
         }
         eprintln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
-    // The nodes do not all see a new disk at the same moment, and its node may still be starting.
-    let is_expected = peer.is_some() || common.wait;
-    let reply = request(client, Request::ReplaceDisk(replace), |row| {
-        row.name == common.node && (row.state == NEW_DISK || (is_expected && !row.answering))
-    })?;
+    let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
     follow(client, common, reply, "is in step on its new disk", |row| row.is_some_and(has_its_role))
-}
-
-/// Requests a change of the members. Repeats a refused request while the cluster is changing, or while `is_awaited` holds for a member.
-///
-/// Such refusals often pass by themselves: no voter is in step during an election, and the automatic steps of an earlier change
-/// count as changes too. A refusal is final after the timeout, or if no node saw a reason to wait before and after the request.
-fn request(
-    client: &Client,
-    change: Request,
-    is_awaited: impl Fn(&NodeStatus) -> bool,
-) -> Result<AdminReply, Failure> {
-    let is_changing = |row: &NodeStatus| {
-        is_awaited(row) || (row.answering && row.role != "learner" && !has_its_role(row))
-    };
-    let (began, mut was_calm, mut shown) = (Instant::now(), false, false);
-    loop {
-        let why = match client.change(change.clone()) {
-            Err(Failure::Refused(why)) if began.elapsed() < client.timeout() => why,
-            answer => return answer,
-        };
-        // The status does not show a decision on its way, such as the outcome of a hook. A refusal has only its text.
-        let is_busy = why.contains(BUSY);
-        let is_calm =
-            !is_busy && !client.statuses().iter().flat_map(|it| &it.nodes).any(is_changing);
-        if is_calm && was_calm {
-            return Err(Failure::Refused(why));
-        }
-        was_calm = is_calm;
-        if !is_calm && !shown && began.elapsed() >= SHOW_EVERY {
-            eprintln!("not yet, trying again for up to {} s: {why}", client.timeout().as_secs());
-            shown = true;
-        }
-        std::thread::sleep(POLL);
-    }
 }
 
 /// Whether the node has taken all steps to its role, and is in step.
@@ -274,7 +239,7 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     let set = admin::SetMember { node, dry_run, force: *force, reason, change: Some(new) };
     let node = asked.name.as_ref().unwrap_or(&common.node).clone();
     let common = &Common { node, ..common.clone() };
-    let reply = request(client, Request::SetMember(set), |_| false)?;
+    let reply = request(client, Request::SetMember(set), false)?;
     follow(client, common, reply, "is changed, and in step", |row| {
         row.is_some_and(|row| {
             let has_role =
@@ -299,6 +264,7 @@ fn follow(
     }
     eprintln!("{}", answer.text);
     let (mut heard, mut shown, mut last) = (Instant::now(), Instant::now(), String::new());
+    let mut disk_checked = Instant::now();
     loop {
         if let Ok(status) = client.status() {
             let row = status.node(node);
@@ -306,6 +272,11 @@ fn follow(
                 let text = format!("{node} {complete}");
                 let json = serde_json::json!({"outcome": "done", "message": text});
                 return Ok(Answer { text, json, code: 0 });
+            }
+            let is_silent = row.is_some_and(|row| !row.answering && row.role != "leaving");
+            if is_silent && disk_checked.elapsed() >= SHOW_EVERY {
+                refuse_new_disk(client, node)?;
+                disk_checked = Instant::now();
             }
             heard = Instant::now();
             let line = row.map(|row| progress(row, &status));
@@ -319,6 +290,20 @@ fn follow(
         }
         std::thread::sleep(POLL);
     }
+}
+
+/// A node on another disk than the cluster knows never gets in step by itself, so there is nothing to wait for.
+fn refuse_new_disk(client: &Client, node: &str) -> Result<(), Failure> {
+    let dry_run =
+        admin::ReplaceDisk { node: node.into(), dry_run: true, force: true, reason: String::new() };
+    if client.change(Request::ReplaceDisk(dry_run)).is_err() {
+        return Ok(());
+    }
+    Err(Failure::Refused(format!(
+        "the change is made, but {node} runs on another disk than the cluster knows. If its earlier data directory is gone for good: \
+         packmaster ctl member replace {} --wait",
+        quoted(node)
+    )))
 }
 
 fn progress(row: &NodeStatus, status: &Status) -> String {
@@ -342,33 +327,4 @@ fn list(client: &Client) -> Result<Answer, Failure> {
         })
     });
     Ok(Answer { text: render::members(&status).to_string(), json: json.collect(), code: 0 })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use super::*;
-    use crate::ctl::fake_node::FakeNode;
-    use crate::proto::admin::Outcome;
-
-    /// Asks a node that refuses the first five changes for this reason.
-    fn remove_after_refusals(why: String) -> Result<AdminReply, Failure> {
-        let changes = AtomicUsize::new(0);
-        let node = FakeNode::start(move |request| {
-            let is_change = matches!(request.verb, Some(Request::RemoveMember(_)));
-            let is_refused = is_change && changes.fetch_add(1, Ordering::Relaxed) < 5;
-            let outcome = if is_refused { Outcome::Refused } else { Outcome::Done };
-            Some(AdminReply { outcome: outcome.into(), ..FakeNode::done(request.id, &why) })
-        });
-        let client = Client::new(vec![node.address.clone()], Duration::from_secs(60));
-        request(&client, Request::RemoveMember(admin::RemoveMember::default()), |_| false)
-    }
-
-    #[test]
-    fn a_change_is_repeated_while_another_decision_is_under_way() {
-        assert!(remove_after_refusals(format!("{BUSY}; try again")).is_ok());
-        let other = remove_after_refusals("n9 is no member".to_owned());
-        assert!(matches!(other, Err(Failure::Refused(_))), "other refusals are final");
-    }
 }

@@ -200,6 +200,7 @@ pub(super) fn begin(
     let (core, raft_log) = start_with(setup, verified, HashBehind::start(), clock.now())
         .map_err(|error| error.in_directory(&config.data))?;
     mark_born(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
+    join::forget_announced(&*prepared.disk).map_err(IdentityError::from)?;
     Ok(Begun { prepared, boot, core, raft_log })
 }
 
@@ -292,10 +293,10 @@ fn run_core(
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
     let host = check_host(&config, log)?;
     let (guard, certificate) = guard(&config.tls)?;
-    let new_disk = identity::new_uuid()?;
+    let mut new_disk = identity::new_uuid()?;
     let forming = if config.join.is_some() { Forming::Never } else { Forming::WithAllListed };
     if config.join.is_some() {
-        runtime.block_on(join::complete(&mut config, new_disk, &guard, log))?;
+        new_disk = runtime.block_on(join::complete(&mut config, new_disk, &guard, log))?;
     }
     let open = config.peer_port_is_open(&host).then(|| (config.node, config.listen.peer.clone()));
     let tls_listeners = config.listeners.iter().filter(|it| it.tls.is_some()).count();

@@ -3,6 +3,9 @@
 //! Usually its own Raft log has them. Without one, it asks the addresses in `join`, with a hello under a provisional id. Every node
 //! refuses such a hello, notes that this node asks to join, and answers with the members. If they include this node's name, that member
 //! is this node. Otherwise it asks again until an administrator has added it. It never forms a cluster: only `packmaster cluster init` does.
+//!
+//! The hello names the node's disk, and `ctl member add` binds that one to the member. So its uuid is stored before the first hello,
+//! although the identity, which has the node's id as well, can only be written afterwards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::frame::{self, FrameError, FrameReader, HELLO_BYTES_MAX};
 use super::hello::{HelloError, Me};
 use super::identity::{self, IdentityError};
-use super::prepare::{PrepareError, has_votes};
+use super::prepare::{PrepareError, has_votes, make_private};
 use super::{book, rescue, systemd};
 use crate::admin::shell::{printable, quoted};
 use crate::config::{Config, Member};
@@ -25,9 +28,11 @@ use crate::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN, Role};
 use crate::disk::posix::PosixDisk;
 use crate::proto::control::{self, Hello, Lane};
 use crate::security::{Guard, HandshakeError, SecurityError};
-use crate::storage::{Disk, promise};
+use crate::storage::{Disk, DiskError, promise, whole};
 use crate::types::NodeId;
 
+/// The name of the file with the uuid (16 bytes) under which a node without an identity asks to join, followed by the node's name.
+const ANNOUNCED: &str = "joining";
 const ASK_EVERY: Duration = Duration::from_millis(200);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
@@ -52,14 +57,14 @@ enum NoAnswer {
     NoCluster,
 }
 
-/// Fills in `node` and `members`. Waits for as long as neither the data directory nor the cluster knows this node. `new_disk` is the
-/// uuid that an empty data directory will get.
+/// Fills in `node` and `members`. Waits for as long as neither the data directory nor the cluster knows this node. Returns the
+/// uuid that a data directory without an identity must get: `new_disk`, unless an earlier process has announced another one.
 pub async fn complete(
     config: &mut Config,
-    new_disk: [u8; 16],
+    mut new_disk: [u8; 16],
     guard: &Guard,
     log: &Logger,
-) -> Result<(), PrepareError> {
+) -> Result<[u8; 16], PrepareError> {
     let disk = PosixDisk::read_only(&config.data);
     let exists = config.data.is_dir();
     // A damaged identity is reported when the directory is opened.
@@ -68,6 +73,16 @@ pub async fn complete(
     let state = if exists { rescue::known_state(&disk)? } else { None };
     let knows = exists && has_votes(&disk)? && (state.is_some() || disk.exists(promise::NAME)?);
     let listed: Vec<_> = state.iter().flat_map(|it| it.members()).map(|it| it.message()).collect();
+    if own_id.is_none() && !knows && !is_rescued {
+        make_private(&config.data)
+            .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
+        match announce(&PosixDisk::new(&config.data).private(), &config.me().name, new_disk) {
+            Ok(announced) => new_disk = announced,
+            // The start of the core waits for space, and says so.
+            Err(error) if error.space_needed().is_some() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
     let members = match knows || is_rescued {
         true => listed,
         false => wait_for_members(config, &listed, new_disk, own_id.is_some(), guard, log).await?,
@@ -94,6 +109,34 @@ pub async fn complete(
     config.members = members;
     // The data comes from the cluster.
     config.import = None;
+    Ok(new_disk)
+}
+
+/// Returns the uuid that this node has announced before, or else stores `new`. A copy of the directory for a node of another name is
+/// another disk.
+fn announce(disk: &dyn Disk, name: &str, new: [u8; 16]) -> Result<[u8; 16], DiskError> {
+    let mut uuid = new;
+    if disk.exists(ANNOUNCED)? {
+        let (file, mut bytes) = (disk.open(ANNOUNCED)?, vec![0; new.len() + name.len()]);
+        if file.len()? == bytes.len() as u64 {
+            file.read_at(0, &mut bytes)?;
+            uuid = bytes
+                .strip_suffix(name.as_bytes())
+                .and_then(|stored| stored.try_into().ok())
+                .unwrap_or(new);
+        }
+    }
+    // An earlier process may have ended before its sync.
+    whole::write(disk, ANNOUNCED, &[&uuid[..], name.as_bytes()].concat())?;
+    Ok(uuid)
+}
+
+/// To be called when the identity has the uuid. A directory that loses its identity must become another disk.
+pub(super) fn forget_announced(disk: &dyn Disk) -> Result<(), DiskError> {
+    if disk.exists(ANNOUNCED)? {
+        disk.remove(ANNOUNCED)?;
+        disk.sync_dir()?;
+    }
     Ok(())
 }
 

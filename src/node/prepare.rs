@@ -200,7 +200,7 @@ fn intact(bytes: &[u8]) -> Option<Vec<NodeId>> {
 
 /// Creates the data directory with access for the node's user only. An existing one keeps its permissions, and so do
 /// the directories above.
-fn make_private(data: &Path) -> io::Result<()> {
+pub(super) fn make_private(data: &Path) -> io::Result<()> {
     if let Some(above) = data.parent() {
         std::fs::create_dir_all(above)?;
     }

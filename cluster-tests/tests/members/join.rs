@@ -154,3 +154,33 @@ fn a_renamed_member_keeps_its_old_certificate_until_it_starts_with_the_new_name(
     });
     cluster.kill(2);
 }
+
+/// (Regression: each process asked under another disk, so the node had a new disk as soon as it was added.)
+#[test]
+fn a_node_that_restarts_while_it_is_added_keeps_its_disk() {
+    let mut cluster = Builder::default().join().prepare();
+    init(&cluster, 0).done();
+    cluster.launch(0);
+    cluster.wait_healthy();
+    let add_while_down = |cluster: &mut Cluster, i: usize| {
+        cluster.launch(i);
+        let typed = cluster.advice(0, &format!("member add {}", cluster.nodes[i].name));
+        cluster.kill(i);
+        cluster.type_line(&typed).done();
+        typed
+    };
+    add_while_down(&mut cluster, 1);
+    cluster.launch(1);
+    wait_members(&cluster, &["n1", "n2"]);
+
+    // An emptied directory is another disk. Then the wait ends, too, and names the way on.
+    let typed = add_while_down(&mut cluster, 2);
+    put_aside(&cluster, 2, "lost");
+    cluster.launch(2);
+    let waited = cluster.type_line(&format!("{typed} --wait"));
+    assert_eq!(waited.code, Some(1), "{waited:?}");
+    let way_on = waited.stderr.find("packmaster ctl member replace").expect("a command");
+    cluster.type_line(waited.stderr[way_on..].trim()).done();
+    wait_members(&cluster, &["n1", "n2", "n3"]);
+    cluster.finish();
+}

@@ -32,10 +32,12 @@ use crate::proto::control::{
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now};
 
+mod declined;
 mod heard;
 mod maintenance;
 mod members;
 
+use declined::Declined;
 use heard::Heard;
 use maintenance::{ask_drain, ask_pause, ask_schedule};
 use members::what_was_set;
@@ -186,9 +188,9 @@ fn lag_of(target: NodeId, cx: &Context) -> String {
 }
 
 impl Admin {
-    fn tell(&mut self, number: u64, done: Result<String, Refusal>, cx: &mut Context) {
+    fn tell(&mut self, number: u64, done: Result<String, Declined>, cx: &mut Context) {
         let Some(Open { request, message, .. }) = self.open.remove(&number) else { return };
-        cx.answer_request(request, reply(message.id, done));
+        cx.answer_request(request, declined::answer(&message, done));
     }
 
     /// The Raft leader has answered a request that this node passed on.
@@ -231,7 +233,11 @@ impl Admin {
                     open.given = None;
                 }
             }
-            Applied::Refused(why) => self.tell(asked.number, Err(why.clone()), cx),
+            Applied::Refused(why) => {
+                let Some(open) = self.open.get(&asked.number) else { return };
+                let declined = Declined::by_state(why.clone(), &open.seen, cx);
+                self.tell(asked.number, Err(declined), cx);
+            }
         }
     }
 
@@ -322,13 +328,41 @@ fn answer_as_leader(
     seen: &Seen,
     own: &Beat,
     cx: &mut Context,
-) -> Option<Result<String, Refusal>> {
+) -> Option<Result<String, Declined>> {
     let asked_by = request.asked_by;
     let decided = match request.verb {
-        Some(Verb::Promote(it)) if it.accept_loss => ask_accept_loss(&it, asked_by, seen, own, cx),
-        Some(Verb::Promote(promote)) => {
-            return Some(ask_promote(promote, asked_by, seen, own, cx));
+        Some(Verb::ReplaceDisk(replace)) => ask_replace_disk(&replace, asked_by, seen, own, cx),
+        Some(Verb::AddMember(add)) => ask_add_member(&add, asked_by, seen, cx),
+        Some(Verb::RemoveMember(remove)) => ask_remove_member(&remove, asked_by, seen, own, cx),
+        Some(Verb::SetMember(set)) => ask_set_member(&set, asked_by, seen, own, cx),
+        Some(Verb::Promote(promote)) if !promote.accept_loss => {
+            return Some(ask_promote(promote, asked_by, seen, own, cx).map_err(Declined::from));
         }
+        verb => ask_other(verb, &asked, asked_by, seen, own, cx).map_err(Declined::from),
+    };
+    match decided {
+        Ok(Asks::Already(done)) => Some(Ok(done)),
+        Ok(Asks::For(kind)) => {
+            let done = what_was_done(&kind, cx);
+            let refused = cx.propose_asked(asked, kind).err().map(Declined::soon).map(Err);
+            let early = mutants::broken(Mutant::SaidBeforeDone);
+            refused.or_else(|| early.then_some(Ok(done)))
+        }
+        Err(why) => Some(Err(why)),
+    }
+}
+
+/// Requests that need a command, and do not change the members.
+fn ask_other(
+    verb: Option<Verb>,
+    asked: &Asked,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Refusal> {
+    match verb {
+        Some(Verb::Promote(it)) if it.accept_loss => ask_accept_loss(&it, asked_by, seen, own, cx),
         Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
         Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
         Some(Verb::NoteHook(it)) => {
@@ -338,21 +372,7 @@ fn answer_as_leader(
         Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
         Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
         Some(Verb::ConfigSet(set)) => ask_setting(set, asked_by, seen, cx),
-        Some(Verb::ReplaceDisk(replace)) => ask_replace_disk(&replace, asked_by, seen, own, cx),
-        Some(Verb::AddMember(add)) => ask_add_member(&add, asked_by, seen, cx),
-        Some(Verb::RemoveMember(remove)) => ask_remove_member(&remove, asked_by, seen, own, cx),
-        Some(Verb::SetMember(set)) => ask_set_member(&set, asked_by, seen, own, cx),
         _ => Err("the leader does not know this verb: is this tool newer than the node?".into()),
-    };
-    match decided {
-        Ok(Asks::Already(done)) => Some(Ok(done)),
-        Ok(Asks::For(kind)) => {
-            let done = what_was_done(&kind, cx);
-            let refused = cx.propose_asked(asked, kind).err().map(Err);
-            let early = mutants::broken(Mutant::SaidBeforeDone);
-            refused.or_else(|| early.then_some(Ok(done)))
-        }
-        Err(why) => Some(Err(why)),
     }
 }
 
@@ -488,7 +508,7 @@ impl Admin {
                 None if free && waited_ms >= LEADER_WAIT_MS => {
                     let why = "the nodes have no Raft leader: fewer than a majority can talk to each other. \
                         Start the missing nodes; `packmaster ctl status` says which";
-                    self.tell(number, Err(why.into()), cx);
+                    self.tell(number, Err(Declined::soon(why)), cx);
                 }
                 _ => {}
             }
@@ -528,9 +548,8 @@ impl Admin {
             return Ok(());
         }
         let answer = self.heard.once(term, &asked, || {
-            let id = request.id;
-            let done = answer_as_leader(asked, request, &seen, own, cx)?;
-            Some(reply(id, done).encode_to_vec().into())
+            let done = answer_as_leader(asked, request.clone(), &seen, own, cx)?;
+            Some(declined::answer(&request, done).encode_to_vec().into())
         });
         if let Some(reply) = answer {
             let reply = AdminForwardReply { asked: Some(asked), reply, term };

@@ -1,6 +1,7 @@
 //! Requests that change the members: `ctl member add`, `set`, `remove` and `replace`, and `ctl promote --accept-loss`. The Raft leader answers them.
 
 use super::Asks;
+use super::declined::Declined;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerStatus;
@@ -24,29 +25,34 @@ pub(super) fn ask_replace_disk(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Asks, Declined> {
     let member = member_named(&replace.node, cx)?;
     let (name, id) = (&member.name, member.id);
     let (Some(was), Some(disk)) = (member.disk_uuid, cx.other_disk(id)) else {
-        let now = match cx.is_heard(id) || id == cx.setup.id {
-            true => "runs on the disk that the cluster knows",
-            false => "does not answer",
-        };
-        return Err(format!(
+        let runs = cx.is_heard(id) || id == cx.setup.id;
+        let now = if runs { "runs on the disk that the cluster knows" } else { "does not answer" };
+        let why = format!(
             "no new disk of {name} waits to be let in: {name} {now}. To replace its disk, start {name} with an empty data \
              directory, and repeat this command"
-        ).into());
+        );
+        return Err(if runs {
+            why.into()
+        } else if seen.other_disk.is_empty() {
+            Declined::until_it_runs(why)
+        } else {
+            Declined::soon(why) // the node that was asked hears it already
+        });
     };
     if !disk.can_replace {
-        return Err(format!(
+        return Err(Declined::soon(format!(
             "{name}'s disk still has a Raft log that the cluster does not know: {name} puts that aside by itself. Repeat this \
              command in a few seconds"
-        ).into());
+        )));
     }
     if seen.other_disk[..] != disk.uuid {
-        return Err(format!(
+        return Err(Declined::soon(format!(
             "the node that was asked does not see this disk of {name}: see `packmaster ctl status`, and repeat the request"
-        ).into());
+        )));
     }
     let behind: Vec<String> =
         cx.others_behind(id, own).into_iter().map(|id| cx.name_of(id)).collect();
@@ -56,11 +62,11 @@ pub(super) fn ask_replace_disk(
         ).into());
     }
     if !behind.is_empty() && !replace.force {
-        return Err(format!(
+        return Err(Declined::soon(format!(
             "{} is not in step, so the old disk of {name} may have transactions that only one other node has. Wait until `packmaster \
              ctl status` shows all others in step. If the old disk is gone for good, use --force --reason TEXT: nothing that a majority has is lost",
             behind.join(" and ")
-        ).into());
+        )));
     }
     let (was, disk_uuid) = (was.to_vec().into(), disk.uuid.to_vec().into());
     let (node, reason) = (id.0, replace.reason.clone());
@@ -68,12 +74,13 @@ pub(super) fn ask_replace_disk(
     let kind = CommandKind::DiskReplaced(replaced);
     match replace.dry_run {
         false => Ok(Asks::For(kind)),
-        true => try_out(
+        true => try_change(
             kind,
             format!(
                 "{name}'s new disk would be let in, and fetch all data from the others. The old one could not come back \
                  without this command"
             ),
+            seen,
             cx,
         ),
     }
@@ -154,7 +161,7 @@ pub(super) fn ask_add_member(
     asked_by: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Asks, Declined> {
     let name = &add.node;
     if cx.control.member_by_name(name).is_some() {
         return Ok(Asks::Already(format!("{name} is a member already")));
@@ -163,10 +170,10 @@ pub(super) fn ask_add_member(
         member.name == *name && cx.now.since_ms(*heard) < NEWCOMER_MS
     };
     let Some((member, _)) = cx.peers.newcomers.values().find(asks) else {
-        return Err(format!(
+        return Err(Declined::until_it_runs(format!(
             "no node {name:?} asks to join. Put the peer address of a member into `join` in its configuration, and start it with an \
              empty data directory. Then repeat this command"
-        ).into());
+        )));
     };
     if !add.peer.is_empty() && add.peer != member.peer {
         return Err(format!(
@@ -184,7 +191,7 @@ pub(super) fn ask_add_member(
     let kind = CommandKind::MemberAdded(MemberAdded { member, asked_by, after, reason });
     match add.dry_run {
         false => Ok(Asks::For(kind)),
-        true => try_out(kind, format!("{name} at {peer} would join as a {role}"), cx),
+        true => try_change(kind, format!("{name} at {peer} would join as a {role}"), seen, cx),
     }
 }
 
@@ -194,7 +201,7 @@ pub(super) fn ask_remove_member(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Asks, Declined> {
     let member = member_named(&remove.node, cx)?;
     let (name, id) = (&member.name, member.id);
     if !remove.force {
@@ -204,7 +211,9 @@ pub(super) fn ask_remove_member(
     let kind = CommandKind::MemberLeaves(MemberLeaves { node, asked_by, after, reason });
     match remove.dry_run {
         false => Ok(Asks::For(kind)),
-        true => try_out(kind, format!("{name} would leave the cluster, and then stop"), cx),
+        true => {
+            try_change(kind, format!("{name} would leave the cluster, and then stop"), seen, cx)
+        }
     }
 }
 
@@ -214,7 +223,7 @@ pub(super) fn ask_set_member(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Asks, Declined> {
     let member = member_named(&set.node, cx)?;
     let (name, id) = (&member.name, member.id);
     let change = set.change.clone().unwrap_or_default();
@@ -255,12 +264,12 @@ pub(super) fn ask_set_member(
     let kind = CommandKind::MemberSet(set_to);
     match set.dry_run {
         false => Ok(Asks::For(kind)),
-        true => try_out(kind, format!("{name} would be changed: {changes}"), cx),
+        true => try_change(kind, format!("{name} would be changed: {changes}"), seen, cx),
     }
 }
 
 /// Refuses if the cluster would go on without this voter, but take no commits after the next failure, and would now.
-fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Refusal> {
+fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Declined> {
     let view = cx.view(own);
     let in_step = |id: &NodeId| {
         view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.in_step || beat.open)
@@ -289,14 +298,38 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
             Some(1) => "survives one failure".to_owned(),
             Some(more) => format!("survives {more} failures"),
         };
-        return Err(format!(
+        let why = format!(
             "now the cluster {}; without {name} it {}. Add another node first, or use --force --reason TEXT",
             told(now),
             told(then)
-        )
-        .into());
+        );
+        return Err(if is_changing(own, cx) { Declined::soon(why) } else { why.into() });
     }
     Ok(())
+}
+
+/// Whether a member that answers is still on the way to its role, or to being in step. No voter is in step during an election.
+fn is_changing(own: &Beat, cx: &Context) -> bool {
+    let (view, state) = (cx.view(own), &cx.control);
+    let has_its_role = |member: &Member, beat: &Beat| {
+        let has_data = state.voters().contains(&member.id) && (beat.in_step || beat.open);
+        let counts = beat.takes_part && state.raft_voters().contains(&member.id);
+        member.role == Role::Learner || (counts && (has_data || member.role == Role::Witness))
+    };
+    let mut answering = state.members().filter(|member| view.is_alive(member.id));
+    !state.is_open()
+        || answering
+            .any(|member| view.beat(member.id).is_some_and(|beat| !has_its_role(member, beat)))
+}
+
+/// Answers the dry run of a change of the members.
+fn try_change(
+    kind: CommandKind,
+    what: String,
+    seen: &Seen,
+    cx: &Context,
+) -> Result<Asks, Declined> {
+    try_out(kind, what, cx).map_err(|why| Declined::by_state(why, seen, cx))
 }
 
 const CAN_BE_SET: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl member set --help`)";
