@@ -53,6 +53,8 @@ impl Retry {
 pub const CAMPAIGN_STEP_MS: u64 = 30;
 /// A Raft leader whose disk is stuck asks another node to lead; it asks again after this long.
 pub const YIELD_AGAIN_MS: u64 = 500;
+/// The same for a leader whose disk a member of 0.2.0 does not know.
+pub const LEAD_FOR_STALE_MS: u64 = 2000;
 /// During an election, Raft's commit index waits this long for the next entry before it gets a record of its own.
 pub const COMMIT_INDEX_WAIT_MS: u64 = 2000;
 /// The controller runs after every event that concerns it, and at least this often.

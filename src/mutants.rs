@@ -95,6 +95,9 @@ mutants! {
         "raft-rs to_commit out of range, openraft PR 2002";
     WipedBelieved: "messages from another disk than the known one are ignored",
         "raft-rs to_commit out of range, openraft PR 2002";
+    StaleClaimBelieved: "a claim about a disk lapses when that disk is replaced", "packmaster 0.2.0";
+    ClaimLapsesByIndex: "a claim about a disk does not lapse through a greater Raft index alone", "packmaster: design";
+    NewerDiskRefused: "a node with an old state listens to a disk that has replaced the one it knows", "packmaster 0.2.0";
     UnprovedConfirms: "a node that may have lost a newer promise confirms no reads", "lease read by a paused process";
     UnprovedVotes: "a node that may have lost its vote does not vote", "tikv #8381";
     ProvedWithoutLog: "after a start a node has as much of the Raft log as the others before it takes part",
@@ -233,6 +236,7 @@ mutants! {
     LeavesUnknown: "a removed node stays until one that remains knows of it", "raft-rs PR 584";
     OpenedNotAwaited: "a master with new voters commits nothing before Raft has its opening", "Neon RFC 035";
     SettledAtElection: "new voters count for elections only when their master has opened", "pg_auto_failover PR 535";
+    HalfNeverEnough: "half of the voters elect a master if the others are recovering", "packmaster 0.2.0";
     DroppedStillCounts: "a voter that was dropped counts for no election", "pg_auto_failover 997";
     SessionsOutliveLoss: "sessions end when commits are given up", "MongoDB rollback closes connections";
     ProxyOutlivesLoss: "the sessions of proxies end when commits are given up", "MongoDB rollback closes connections";

@@ -64,6 +64,10 @@ impl Hunt {
             | M::CacheOutlivesGap
             | M::BlockNotRegistered
             | M::ClaimedOidReturns => Options::with_proxies(),
+            M::StaleClaimBelieved | M::ClaimLapsesByIndex | M::NewerDiskRefused => {
+                Options::with_member_away(3, 1)
+            }
+            M::HalfNeverEnough => Options::with_disk_lost_beside_witness("all"),
             M::MarkNotRechecked
             | M::HolesBeforeTold
             | M::DeadReferredTo

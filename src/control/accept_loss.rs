@@ -45,10 +45,9 @@ impl State {
         };
         self.on_fence(at, &fence)?;
         let unused = self.hash_of_disks();
-        let others =
-            self.members.values_mut().filter(|it| it.id != node && it.role != Role::Witness);
-        for other in others {
-            other.disk_uuid = Some(disk_of(unused, other.id, node));
+        let others = self.data_members().map(|member| member.id).filter(|id| *id != node);
+        for other in others.collect::<Vec<_>>() {
+            self.replace_disk(other, disk_of(unused, other, node));
         }
         self.settled_voters = vec![node];
         self.forget_proxies();

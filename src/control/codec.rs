@@ -103,6 +103,7 @@ impl State {
             last_node: self.last_node.0,
             members_changed: self.members_changed,
             command_level: self.command_level,
+            replacements: Some(self.replacements.clone()),
             rescues: self.rescues.iter().map(|id| Bytes::copy_from_slice(id)).collect(),
         };
         state.encode_to_vec()
@@ -138,6 +139,7 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
         .rescues
         .iter()
         .map(|id| id[..].try_into().map_err(|_| FieldError::DiskUuid(id.len())));
+    let has_replacements = state.replacements.is_some();
     let mut state = State {
         promises: promises.collect(),
         members: members.collect::<Result<_, FieldError>>()?,
@@ -177,6 +179,7 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
         last_node: NodeId(state.last_node),
         members_changed: state.members_changed,
         command_level: state.command_level,
+        replacements: state.replacements.unwrap_or_default(),
         rescues: rescues.collect::<Result<_, _>>()?,
     };
     // In states of older versions, all members counted.
@@ -186,6 +189,9 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
     }
     if let Some(elected) = state.mastership.as_ref().filter(|_| state.settled_voters.is_empty()) {
         state.settled_voters = elected.voters.clone();
+    }
+    if !has_replacements {
+        state.replacements = state.replacements_in_history();
     }
     // States of older versions have only the promises of the newest election.
     state.note_promises();

@@ -25,7 +25,7 @@ use sha1::{Digest, Sha1};
 use super::apply::{AUTOMATIC, About, Decided, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_member;
 use super::member_set::because;
-use super::state::{Role, State};
+use super::state::{DISK_REPLACED, Role, State};
 use crate::proto::control as pb;
 use crate::proto::control::MemberRole;
 use crate::types::NodeId;
@@ -91,17 +91,16 @@ impl State {
         refuse_if(owner.is_some(), || {
             format!("that disk belongs to {} already", owner.map_or("", |owner| &owner.name))
         })?;
-        let member = self.members.get_mut(&node).expect("checked above");
-        refuse_if(member.disk_uuid != Some(was), || {
+        refuse_if(self.members[&node].disk_uuid != Some(was), || {
             format!(
                 "the disk of {name} was replaced by another request in the meantime: see `packmaster ctl history`"
             )
         })?;
-        member.disk_uuid = Some(uuid);
+        self.replace_disk(node, uuid);
         let why = format!("{name} has a new disk; what the old one says no longer counts");
         let why = because(&why, &replaced.reason);
         let about =
-            About { what: "disk replaced", why: &why, node: Some(node), ..Default::default() };
+            About { what: DISK_REPLACED, why: &why, node: Some(node), ..Default::default() };
         self.record(at, About { asked_by: &replaced.asked_by, ..about });
         Ok(())
     }

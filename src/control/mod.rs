@@ -54,6 +54,7 @@ mod members;
 mod packs;
 mod proxies;
 mod refusal;
+mod replacements;
 mod rescue;
 pub(crate) mod settings;
 mod state;

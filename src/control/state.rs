@@ -16,6 +16,8 @@ pub const GENERATIONS_MAX: usize = 64;
 /// `HistoryEntry::what` of the decisions that give up commits.
 pub(super) const RESCUE: &str = "rescue";
 pub(super) const LOSS_ACCEPTED: &str = "loss accepted";
+/// `HistoryEntry::what` of the decision that lets another disk in.
+pub(super) const DISK_REPLACED: &str = "disk replaced";
 
 /// What a member does. Only voters can become master.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -52,7 +54,7 @@ pub struct Member {
     pub id: NodeId,
     /// Identifies it for people and in its certificate.
     pub name: String,
-    /// None until the member has started once. Then it never changes.
+    /// None until the member has started once. Then only a replacement changes it.
     pub disk_uuid: Option<[u8; 16]>,
     /// The three addresses are HOST:PORT.
     pub durus: String,
@@ -385,6 +387,8 @@ pub struct State {
     pub(super) origin: Option<[u8; 16]>,
     /// The rescues that this cluster began with, oldest first (see `rescue`).
     pub(super) rescues: Vec<[u8; 16]>,
+    /// The former disks of the members (see `replacements`).
+    pub(super) replacements: crate::proto::control::Replacements,
     /// The highest level of a command in the log (see `levels`).
     pub(super) command_level: u32,
     /// Raft index of the last command.

@@ -123,6 +123,22 @@ fn the_report_of_the_last_elected_process_is_enough_while_it_runs() {
 }
 
 #[test]
+fn half_of_the_voters_are_enough_while_another_one_recovers() {
+    let voters_elected = |nodes, reports: &[Report]| {
+        let (state, reports) =
+            (fenced(nodes), (1..).map(NodeId).zip(reports.iter().cloned()).collect());
+        match judge(&state, state.fencing().unwrap(), &reports, true) {
+            ElectionOutcome::Elect(elect) => Some((elect.master, elect.voters.len())),
+            _ => None,
+        }
+    };
+    assert_eq!(voters_elected(2, &[damaged(None), clean(9)]), Some((2, 2)));
+    assert_eq!(voters_elected(2, &[clean(9)]), None, "nobody would acknowledge");
+    assert_eq!(voters_elected(4, &[damaged(None), clean(8), clean(9)]), Some((3, 4)));
+    assert_eq!(voters_elected(4, &[damaged(None), damaged(None), clean(9)]), None);
+}
+
+#[test]
 fn nodes_that_can_still_report_are_waited_for() {
     let state = fenced(3);
     let reports = BTreeMap::from([(NodeId(1), clean(9)), (NodeId(2), damaged(Some(9)))]);

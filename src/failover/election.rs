@@ -6,7 +6,7 @@
 //! preferred.
 //!
 //! **Damaged and missing files.** A voter whose file was damaged or lost cannot be elected, and what is left of the
-//! file does not show what the voter has acknowledged. Without a majority of clean reports, two facts can still prove
+//! file does not show what the voter has acknowledged. Without a majority of clean reports, three facts can still prove
 //! that nothing is missing (models in `cluster-tests`, `models::election`, "bounds" and "elected lives"):
 //!
 //! * *The elected process lives*: one clean report is from the very process that was elected last, at a position of its
@@ -15,8 +15,9 @@
 //! * *Enough bounds, and a holder*: a recovering voter may know its *bound*, the greatest position that it can have
 //!   acknowledged (`storage::loss`), and counts with that. The greatest of all counted positions must not be lost, so a
 //!   clean reporter must have it in its file. Any majority is enough, so the lowest bounds are taken.
+//! * *Half of the voters are clean*: every majority contains one of them (`policy::quorums`, model `data_voters`).
 //!
-//! Both require that a majority is clean or recovering, since no other node will acknowledge anything to the new
+//! All require that a majority is clean or recovering, since no other node will acknowledge anything to the new
 //! master. If neither holds, the election waits, and `blocked` says what is missing.
 
 use std::collections::BTreeMap;
@@ -121,7 +122,8 @@ pub fn judge(
     let enough = match clean {
         true => Some(Enough { bounded: Vec::new(), lives: None }),
         false if !all_in => return ElectionOutcome::Wait,
-        false => damaged::enough(state, reports, &counted),
+        false => damaged::enough(state, reports, &counted)
+            .or_else(|| half_is_enough(state, reports, &counted)),
     };
     let Some(Enough { bounded, lives }) = enough else {
         return damaged::blocked(state, reports, &counted)
@@ -193,6 +195,21 @@ pub fn judge(
         elect.why.push_str("; the last elected process still runs and has everything");
     }
     ElectionOutcome::Elect(elect)
+}
+
+/// Half of an even number of voters have every commit. The voters stay the same, so the master opens when a recovering one has all data.
+fn half_is_enough(
+    state: &State,
+    reports: &BTreeMap<NodeId, Report>,
+    counted: &Counted<'_>,
+) -> Option<Enough> {
+    let voters = state.voters().len();
+    let recovering =
+        reports.iter().filter(|(id, report)| report.recovering && !counted.contains_key(id));
+    let is_enough = counted.len() >= reports_needed(voters, true)
+        && counted.len() + recovering.count() >= majority(voters)
+        && !mutants::broken(Mutant::HalfNeverEnough);
+    is_enough.then(|| Enough { bounded: Vec::new(), lives: None })
 }
 
 /// The data voters of the new epoch: those that the fence asks for, if one of them can be master.

@@ -23,14 +23,14 @@ use crate::raft::{RaftLog, RaftLogError};
 use crate::replication::wire::Position;
 use crate::shelf::{Opened, Shelf, ShelfError};
 use crate::storage::promise;
-use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING, generation_of};
+use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING, generation_of};
 use crate::storage::{Disk, DiskError, whole};
 use crate::types::{Epoch, NodeId, Seq};
 
 /// The name of the file with the decision: a `Rescue`, and its CRC32C in 4 bytes.
 const NAME: &str = "rescue";
 /// Files of the old cluster that must not count in the new one.
-const OF_THE_OLD: [&str; 10] = [
+const OF_THE_OLD: [&str; 11] = [
     "raft-a.log",
     "raft-b.log",
     promise::NAME,
@@ -41,6 +41,7 @@ const OF_THE_OLD: [&str; 10] = [
     RECOVERING,
     REJOINING,
     AMNESIAC,
+    CONFIRMED,
 ];
 /// Added to the greatest term and index of the old Raft log.
 const AHEAD: u64 = 1000;

@@ -347,6 +347,11 @@ impl Driver {
         self.applied
     }
 
+    /// Index of the last entry in the log.
+    pub(crate) fn last_index(&self) -> u64 {
+        self.node.raft.raft_log.last_index()
+    }
+
     /// Whether this node is leader and has applied its whole log. If it is the only voter, no decision is missing then.
     pub fn is_up_to_date(&self) -> bool {
         self.is_leader() && self.applied == self.node.raft.raft_log.last_index()

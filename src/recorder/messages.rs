@@ -85,6 +85,7 @@ messages!(
     control::Member,
     control::Process,
     control::Quarantine,
+    control::Replacements,
     control::RaftRecord,
     control::Seen,
     control::TailLost,

@@ -38,6 +38,10 @@ pub const RECOVERING: &str = "recovering";
 /// `REJOINING` beside it, the next process begins with an empty Raft log.
 pub const AMNESIAC: &str = "amnesiac";
 
+/// The name of the file that confirms `AMNESIAC`. Version 0.2.0 did not write it, and could be wrong about a disk that had replaced
+/// another one.
+pub const CONFIRMED: &str = "amnesiac-confirmed";
+
 /// The name of the file that marks a disk whose Raft log was lost and created anew. While it exists, the node takes no part in
 /// Raft.
 pub const REJOINING: &str = "rejoining";

@@ -304,6 +304,9 @@ impl Schedule {
         if rng.chance(400) || options.spares > 0 || options.rescue || options.gives_up {
             unlucky.clear();
         }
+        if options.away || options.loses_disk {
+            unlucky.clear();
+        }
         if options.two_stay {
             unlucky = vec![2];
         }

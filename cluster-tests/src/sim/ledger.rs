@@ -89,6 +89,8 @@ pub enum Fate {
 #[derive(Default)]
 struct DiskView {
     fate: Fate,
+    /// It has replaced another disk, and nothing has happened to it since.
+    is_sound_replacement: bool,
     /// What it had before it was damaged, as pairs of seq and data hash, and the seq up to which it had everything.
     had: BTreeSet<(u64, Hash)>,
     had_below: u64,
@@ -401,6 +403,7 @@ impl Ledger {
         if view.fate == Fate::Sound || fate != Fate::Damaged {
             view.fate = fate;
         }
+        view.is_sound_replacement = fate == Fate::Replaced;
         if fate != Fate::Damaged {
             view.promise = 0;
         }

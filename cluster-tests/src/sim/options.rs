@@ -16,6 +16,10 @@ pub struct Options {
     pub witness: bool,
     /// With `spares`: the first two nodes stay voters, so that the disk of the third one may be damaged, reset or replaced.
     pub two_stay: bool,
+    /// A member is away for long, while other members get new disks or rejoin. No other disk is damaged.
+    pub away: bool,
+    /// With `witness`: the disk of a data node is replaced or reset while the other one has every commit. No other disk is damaged.
+    pub loses_disk: bool,
     /// In the middle of the faults, most disks are lost and the cluster is rescued. No other disk is damaged.
     pub rescue: bool,
     /// Commits are given up: by the rescue of a disk that is behind, or beside a witness by `promote --accept-loss`.
@@ -71,6 +75,8 @@ impl Default for Options {
             spares: 0,
             witness: false,
             two_stay: false,
+            away: false,
+            loses_disk: false,
             rescue: false,
             gives_up: false,
             records: false,
@@ -128,9 +134,32 @@ impl Options {
         Options { witness: true, siege_permille: 0, favour, ..Options::default() }
     }
 
+    /// One member is away: a learner if there are spares, and otherwise one of the nodes.
+    pub fn with_member_away(nodes: usize, spares: usize) -> Options {
+        Options { nodes, spares, away: true, ..Options::around_a_scenario("majority") }
+    }
+
+    /// Two data nodes and a witness, and one of the two loses its disk.
+    pub fn with_disk_lost_beside_witness(durability: &'static str) -> Options {
+        Options { witness: true, loses_disk: true, ..Options::around_a_scenario(durability) }
+    }
+
+    /// A scenario takes long, and decides itself which disks are damaged.
+    fn around_a_scenario(durability: &'static str) -> Options {
+        let (durability, favour) = (Some(durability), vec![(weight::ROT_MOST, 0)]);
+        Options {
+            clients: 2,
+            faults_ms: 1000,
+            siege_permille: 0,
+            durability,
+            favour,
+            ..Options::default()
+        }
+    }
+
     /// Whether the voters can change during the run.
     pub fn voters_change(&self) -> bool {
-        self.spares > 0 || self.witness || self.rescue
+        self.spares > 0 || self.witness || self.away || self.rescue
     }
 
     /// How many of the first members keep the data.

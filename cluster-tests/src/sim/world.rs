@@ -6,6 +6,7 @@
 //! handle the events: `process`, `disks`, `network`, `clients`, `copies` (backups), `inject` (faults), `siege` (narrow lines), `machines` (speeds) and `liveness` (the
 //! end of a run).
 
+mod away;
 mod clients;
 mod copies;
 mod decisions;
@@ -305,7 +306,7 @@ impl World {
         }
         self.begin_proxies();
         self.begin_copies();
-        if self.options.spares > 0 {
+        if self.options.spares > 0 && !self.options.away {
             self.at(1_500_000, Event::Members);
         }
         if self.options.maintenance {
@@ -325,6 +326,10 @@ impl World {
         } else if self.options.gives_up {
             self.until(faults_until / 2, |_| false);
             self.lose_master_and_accept();
+        } else if self.options.away {
+            self.change_disks_behind_a_member();
+        } else if self.options.loses_disk {
+            self.change_disk_beside_a_witness();
         }
         let faults_until = faults_until.max(self.now + faults_until / 2);
         if self.until(faults_until, |world| world.unprovable) {

@@ -1,6 +1,7 @@
 //! Members that join and leave, and members that lose their disk or get an older copy of it.
 
 mod join;
+mod old_state;
 mod ways_back;
 mod witness;
 

@@ -180,3 +180,26 @@ fn no_loss_is_accepted_while_a_learner_has_more_or_the_master_may_run() {
     wait_back(&cluster);
     cluster.finish();
 }
+
+/// (Regression: nobody was elected, although the other node had everything.)
+#[test]
+fn with_durability_all_the_other_node_is_elected_when_the_disk_of_the_master_is_replaced() {
+    let mut cluster = Builder::default().witness().start();
+    cluster.ctl(&["config", "set", "durability", "all"]).done();
+    for all_restart in [false, true] {
+        let master = cluster.master();
+        let data = format!("acknowledged; all restart: {all_restart}");
+        commit(&cluster, master, data.as_bytes());
+        let stopped = if all_restart { vec![0, 1, 2] } else { vec![master] };
+        stopped.iter().for_each(|i| cluster.kill(*i));
+        put_aside(&cluster, master, &format!("lost-{all_restart}"));
+        stopped.iter().for_each(|i| cluster.launch(*i));
+        let typed = cluster.advice(2, "member replace");
+        cluster.type_line(&format!("{typed} --timeout 60s")).done();
+        wait_back(&cluster);
+        assert!(
+            matches!(root(&cluster, master), Loaded::Record(found) if found.ends_with(data.as_bytes()))
+        );
+    }
+    cluster.finish();
+}

@@ -30,6 +30,8 @@
 //!   request", "pack could not be built". All its files are removed: "pack's leftovers removed", `tests/pack.rs`,
 //!   `ten_packs`.
 
+mod away;
+
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;

@@ -47,11 +47,16 @@ impl Context {
                 true => self.peers.in_successor.insert(from),
                 false => self.peers.in_successor.remove(&from),
             };
+            if let Some(known) = known_disk.filter(|known| *known != from_disk) {
+                self.judge_other_disk(from, known, from_disk, beat);
+            }
         }
+        let is_newer =
+            self.newer_disk(from) == Some(from_disk) && !mutants::broken(Mutant::NewerDiskRefused);
         // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored. The same
         // holds for one that has joined a successor. Without a Raft log, this node knows no disks, and listens to the successor.
         let has_left = self.peers.in_successor.contains(&from);
-        if known_disk.is_some_and(|known| known != from_disk || has_left)
+        if known_disk.is_some_and(|known| (known != from_disk && !is_newer) || has_left)
             && !mutants::broken(Mutant::WipedBelieved)
         {
             if let Some(MessageKind::Beat(beat)) = &message.kind {
@@ -154,10 +159,15 @@ impl Context {
     /// The other data voters that are not in step. While there is one, this member's disk may have commits that only one other has.
     pub(super) fn others_behind(&self, member: NodeId, own: &Beat) -> Vec<NodeId> {
         let view = self.view(own);
+        let voters = self.control.voters();
+        // Each of two voters has every commit, and without the other one there may be no master to be in step with.
+        let is_sound =
+            |beat: &Beat| voters.len() == 2 && beat.takes_part && beat.quarantined.is_none();
         let has_all = |id: NodeId| {
-            view.is_alive(id) && view.beat(id).is_some_and(|beat| beat.in_step || beat.open)
+            view.is_alive(id)
+                && view.beat(id).is_some_and(|beat| beat.in_step || beat.open || is_sound(beat))
         };
-        self.control.voters().into_iter().filter(|id| *id != member && !has_all(*id)).collect()
+        voters.iter().copied().filter(|id| *id != member && !has_all(*id)).collect()
     }
 
     /// On the Raft leader, with `repair.replaced_disk = automatic`: lets a new disk in, if `ctl member replace` would do so without
@@ -205,7 +215,7 @@ impl Context {
         if is_provisional && self.control.members().any(|it| it.answers_to(&member.name)) {
             return; // the answer to its hello has told it its id
         }
-        if self.raft.driver.leader().is_none() && !is_provisional {
+        if self.present_leader().is_none() && !is_provisional {
             self.on_hints(vec![member.clone()]);
         }
         self.peers.on_newcomer(member, self.now);
@@ -222,15 +232,25 @@ impl Context {
     /// Tells the shell whom to connect to: at the start, since the configuration may list other members than there are; and when this
     /// node follows a leader that is a member, because then it learns of all others from the log.
     pub fn poll_connections(&mut self) {
-        let leader =
-            self.raft.driver.leader().filter(|leader| self.control.member(*leader).is_some());
-        let has_hints = leader.is_some() && !self.peers.hinted.is_empty();
+        let is_member = |leader: NodeId| self.control.member(leader).is_some();
+        let has_hints =
+            !self.peers.hinted.is_empty() && self.present_leader().is_some_and(is_member);
         if has_hints {
             self.peers.hinted.clear();
         }
         if has_hints || !self.peers.connected {
             self.connect();
         }
+    }
+
+    /// The Raft leader, unless it is silent or follows another one. A learner never campaigns, so Raft remembers its last leader for ever.
+    fn present_leader(&self) -> Option<NodeId> {
+        let leads =
+            |id: NodeId| self.peers.health.beat(id).is_none_or(|beat| beat.raft_leader == id.0);
+        self.raft
+            .driver
+            .leader()
+            .filter(|id| *id == self.setup.id || (self.is_heard(*id) && leads(*id)))
     }
 
     /// Another node has told which members it knows. Ids are never given twice. So if it has none with this node's id, although later ones

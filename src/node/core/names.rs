@@ -17,7 +17,7 @@ use crate::node::core::local_file::tasks::Purpose;
 use crate::proto::control::FilesReport;
 use crate::storage::DiskError;
 use crate::storage::names::{Expected, Looked};
-use crate::storage::task::{AMNESIAC, CURRENT, DiskTask, REJOINING};
+use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
 use crate::types::Now;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -51,7 +51,11 @@ fn expected(cx: &Context) -> Expected {
     let recovered = cx.has_task(|purpose| matches!(purpose, Purpose::Recovered));
     let rejoined = cx.has_task(|purpose| matches!(purpose, Purpose::Rejoined));
     let rejoins = cx.voter.rejoins && !cx.voter.is_new && !rejoined;
-    let marks = [(AMNESIAC, cx.voter.amnesiac), (REJOINING, rejoins)];
+    let marks = [
+        (CONFIRMED, cx.voter.amnesia_confirmed),
+        (AMNESIAC, cx.voter.amnesiac),
+        (REJOINING, rejoins),
+    ];
     Expected {
         file: cx.file.shelf.file(),
         name: cx.file.shelf.name().to_owned(),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::delays::Retry;
 use crate::durus::{Answer, Holder};
 use crate::failover::health::Health;
 use crate::node::core::context::Context;
@@ -26,6 +27,10 @@ pub(super) struct Peers {
     pub(super) early_registers: BTreeMap<Holder, (NodeId, Register)>,
     /// Members that run on another disk than the cluster knows under their id. Nothing else that they say counts.
     pub(super) other_disks: BTreeMap<NodeId, OtherDisk>,
+    /// Members whose disks were replaced by commands that this node has not applied yet.
+    pub(super) newer_disks: BTreeMap<NodeId, NewerDisk>,
+    /// When this node last gave up leading Raft, since a member did not know its disk.
+    pub(super) led_for_stale: Retry,
     /// Members whose last heartbeat came from the cluster that a rescue has begun from this one. They may have kept their disks.
     pub(super) in_successor: BTreeSet<NodeId>,
     /// Nodes that ask to join, as they describe themselves, and when they last did.
@@ -56,6 +61,13 @@ pub(super) struct OtherDisk {
     pub(super) heard: Now,
 }
 
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct NewerDisk {
+    /// The disk that this node's state had for the member.
+    pub(super) replaces: [u8; 16],
+    pub(super) uuid: [u8; 16],
+}
+
 #[derive(Serialize, Deserialize)]
 pub(super) struct Moved {
     pub(super) peer: String,
@@ -74,6 +86,8 @@ impl Peers {
             disbelieved: Memory::default(),
             early_registers: BTreeMap::new(),
             other_disks: BTreeMap::new(),
+            newer_disks: BTreeMap::new(),
+            led_for_stale: Retry::default(),
             in_successor: BTreeSet::new(),
             newcomers: BTreeMap::new(),
             moved: BTreeMap::new(),

@@ -71,7 +71,7 @@ use crate::shelf::{self, Hashing, Shelf, ShelfError};
 use crate::storage::loss::{self, LossBound};
 use crate::storage::promise::{self, PromiseError};
 use crate::storage::synced::{self, Note};
-use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING};
+use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING};
 use crate::storage::{Disk, DiskError};
 use crate::storage::{again, disk_space};
 use crate::types::{Epoch, NodeId, Now, Seq};
@@ -248,6 +248,7 @@ pub fn start_with(
     let recovering = recovering.filter(|_| !mutants::broken(Mutant::LossForgotten));
     let quarantined = quarantine_at_start(&*disk, &lost, others)?;
     let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
+    let amnesia_confirmed = amnesiac && disk.exists(CONFIRMED)?;
     if let Some(it) = &quarantined {
         match others {
             true => {
@@ -306,6 +307,7 @@ pub fn start_with(
                 fence_asked_by: None,
                 quarantined,
                 amnesiac,
+                amnesia_confirmed,
                 succeeded: false,
                 rejoins,
                 is_new,
@@ -393,7 +395,7 @@ fn begin_raft_log_anew(
 
 /// The disk is an older copy of itself, and its Raft log is put aside (`voter::outdated`). With the mark, the reason is gone, too.
 fn forget_promise(disk: &dyn Disk) -> Result<(), DiskError> {
-    for name in [promise::NAME, AMNESIAC] {
+    for name in [promise::NAME, CONFIRMED, AMNESIAC] {
         if disk.exists(name)? {
             disk.remove(name)?;
             disk.sync_dir()?;

@@ -103,8 +103,9 @@ impl Ledger {
     fn is_not_accused(&self, from: usize, beat: &Beat) {
         let view = &self.disks[from];
         let Some(it) = &beat.quarantined else { return };
+        let is_sound = view.fate == Fate::Sound || view.is_sound_replacement;
         assert!(
-            it.cause() != QuarantineCause::Forgotten || view.hurt || view.fate != Fate::Sound,
+            it.cause() != QuarantineCause::Forgotten || view.hurt || !is_sound,
             "violated SoundNotAccused: the disk of node {} is sound, but the node says: {}",
             from + 1,
             it.why

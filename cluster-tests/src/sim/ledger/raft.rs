@@ -35,8 +35,12 @@ impl Ledger {
     /// The Raft log of `node` is gone, and with it the votes of the node.
     pub fn votes_lost(&mut self, node: usize) {
         self.raft_log_lost(node);
-        let committed = self.raft.committed.keys().next_back().copied();
-        self.raft.lost.insert(node, committed.unwrap_or(0));
+        self.raft.lost.insert(node, self.raft_committed());
+    }
+
+    /// The greatest index that is committed on any disk.
+    pub fn raft_committed(&self) -> u64 {
+        self.raft.committed.keys().next_back().copied().unwrap_or(0)
     }
 
     /// The disk was replaced, and the node was not let in yet.

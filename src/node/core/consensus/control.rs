@@ -73,7 +73,10 @@ impl Context {
     /// Whether the message has the command that replaces this disk by another one. A replaced disk must not acknowledge it: whoever then
     /// votes for this disk must lack that command, so a majority has to have it without this disk. See the model `raft_rejoin`.
     fn is_replaced_by(&self, message: &RaftMessage) -> bool {
-        let commands = message.entries.iter().filter_map(|it| Command::decode(&it.data[..]).ok());
+        // The leader may send entries from before this disk was let in. They are about earlier disks.
+        let entries =
+            message.entries.iter().filter(|entry| entry.index > self.raft.driver.applied());
+        let commands = entries.filter_map(|entry| Command::decode(&entry.data[..]).ok());
         commands.filter_map(|command| command.kind).any(|kind| match kind {
             CommandKind::DiskReplaced(it) => {
                 it.node == self.setup.id.0 && it.disk_uuid[..] != self.setup.disk_uuid

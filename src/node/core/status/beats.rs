@@ -226,6 +226,7 @@ pub fn beat(cx: &Context) -> Beat {
         leaving: cx.is_leaving(),
         stopped: cx.stopped().unwrap_or_default().to_owned(),
         command_level: cx.setup.command_level,
+        replacements: Some(cx.control.replacements().of(cx.setup.id)),
         rescues: cx.control.rescues().iter().map(|id| Bytes::copy_from_slice(id)).collect(),
         ..Beat::default()
     }

@@ -24,12 +24,15 @@
 //! acknowledges nor confirms. The next heartbeat of the same peer settles the accusation, or it expires. So a forged
 //! heartbeat silences a node for at most a second.
 //!
+//! A claim is about one disk, and lapses when a committed command replaces that disk (`disks`). A claim about a disk that
+//! has rejoined needs no such rule: the node has promised the epoch of its barrier, which is at least every earlier
+//! one, and counts as recovering until the next.
+//!
 //! A node that knows that its file is damaged (`recovering`) is not accused of lacking what it acknowledged. It counts
 //! for nothing until it has restored everything, including what the others have heard of it in the current epoch.
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::mutants::{self, Mutant};
@@ -40,7 +43,7 @@ use crate::node::core::local_file::tasks::Purpose;
 use crate::plausible::{Claim, EPOCH_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::proto::control::{Beat, PeerView, QuarantineCause};
 use crate::replication::quorum::majority;
-use crate::storage::task::{AMNESIAC, DiskTask};
+use crate::storage::task::{AMNESIAC, CONFIRMED, DiskTask};
 use crate::types::{Epoch, NodeId, Now, Seq};
 
 /// The check of a node that has just started.
@@ -118,8 +121,7 @@ impl Context {
         for view in &mut views {
             let id = NodeId(view.node);
             view.promised = view.promised.max(self.control.promise_of(id).0);
-            let disk = self.control.member(id).and_then(|member| member.disk_uuid);
-            view.disk_uuid = disk.map(|uuid| Bytes::copy_from_slice(&uuid)).unwrap_or_default();
+            self.bind_to_disk(view);
         }
         views
     }
@@ -157,6 +159,14 @@ impl Context {
         let (promised, fenced) = (self.voter.promise_durable.0, self.control.epoch().0);
         let name = self.name_of(from);
         if !view.disk_uuid.is_empty() && view.disk_uuid[..] != self.setup.disk_uuid {
+            if self.is_about_former_disk(beat, view) {
+                self.find_leader_for(beat);
+                return View::Fine;
+            }
+            // Without a Raft log, this node cannot tell an old state. The leader either sends the log, or makes the same claim.
+            if self.voter.rejoins && beat.raft_leader != from.0 {
+                return View::Unsettled;
+            }
             return View::Below(format!("{name} knows another disk under its id"));
         }
         if view.promised > promised {
@@ -215,7 +225,9 @@ impl Context {
 
     /// The disk lacks something that this node has promised or acknowledged. `why` names it.
     pub fn quarantine_amnesiac(&mut self, why: &str) {
-        if self.voter.quarantined.is_some() || mutants::broken(Mutant::AmnesiacTakesPart) {
+        let is_unconfirmed = self.voter.amnesiac && !self.voter.amnesia_confirmed;
+        let is_known = self.voter.quarantined.is_some() && !is_unconfirmed;
+        if is_known || mutants::broken(Mutant::AmnesiacTakesPart) {
             return;
         }
         let text = format!("this disk does not hold what this node has promised ({why}). {REMEDY}");
@@ -227,8 +239,10 @@ impl Context {
 
     /// Also tells the next process of this node. By then, the nodes that remember may have been restarted.
     pub fn mark_amnesiac(&mut self) {
-        self.voter.amnesiac = true;
-        self.disk(Purpose::Housekeeping, DiskTask::Create { name: AMNESIAC.into() });
+        (self.voter.amnesiac, self.voter.amnesia_confirmed) = (true, true);
+        for name in [CONFIRMED, AMNESIAC] {
+            self.disk(Purpose::Housekeeping, DiskTask::Create { name: name.into() });
+        }
         self.beat_soon();
     }
 }

@@ -1,7 +1,9 @@
 //! This node's promises, and whether it may vote and acknowledge.
 
+mod acquittal;
 pub mod amnesia_check;
 pub mod barrier;
+mod disks;
 pub mod fence;
 pub mod new_disk;
 pub mod outdated;
@@ -29,6 +31,8 @@ pub struct Voter {
     pub quarantined: Option<Quarantine>,
     /// This node has forgotten what it promised or acknowledged. A mark on its disk (`AMNESIAC`) tells later processes.
     pub amnesiac: bool,
+    /// That mark cannot be a mistake of 0.2.0 (`acquittal`).
+    pub amnesia_confirmed: bool,
     /// This node's cluster was given up, and has a successor.
     pub succeeded: bool,
     /// The disk has no Raft log that remembers what this node has voted for. Until the leader has sent the state after this node's

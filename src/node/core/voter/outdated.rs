@@ -28,10 +28,14 @@ impl Context {
             return;
         }
         let is_marked = self.has_task(|purpose| matches!(purpose, Purpose::Outdated));
-        if is_marked || !(self.voter.succeeded || self.others_have_a_leader()) {
+        if is_marked {
             return;
         }
-        self.disk(Purpose::Outdated, DiskTask::Create { name: REJOINING.into() });
+        if self.voter.succeeded || self.others_have_a_leader() {
+            self.disk(Purpose::Outdated, DiskTask::Create { name: REJOINING.into() });
+        } else {
+            self.acquit_if_disproved();
+        }
     }
 
     /// The mark is on the disk.
