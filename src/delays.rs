@@ -230,6 +230,10 @@ pub const REPAIR_SOON_MS: u64 = 20;
 pub const DAMAGE_RETURNS_MS: u64 = 10_000;
 /// A peer that does not answer a request for a block is replaced by another one.
 pub const LENDER_PATIENCE_MS: u64 = 2000;
+/// A damaged file is restored from other damaged ones if no undamaged one has helped for this long.
+pub const RESTORE_AFTER_MS: u64 = 2000;
+/// If that fails, the pause doubles up to this time. It is longer for a large file.
+pub const RESTORE_AGAIN_MS_MAX: u64 = 8000;
 /// A peer that is busy is asked again.
 pub const LENDER_BUSY_MS: u64 = 50;
 /// A master whose uncommitted transactions are damaged hands over after this long.

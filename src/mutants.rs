@@ -261,6 +261,7 @@ mutants! {
     BelievedFromCache: "after a failed sync, data is written again before it counts as durable", "PostgreSQL 2018";
     RaftBelievedFromCache: "both copies of the Raft log are written again before they are used", "PostgreSQL 2018";
     PromiseFromCache: "a promise is written again before it is used", "PostgreSQL 2018";
+    DamagedWaitForSound: "damaged files are restored from each other, without an undamaged one", "CTRL paper";
     NoteOutlivesCut: "nothing above a cut is recorded as synced", "PostgreSQL 2018";
     CorruptionCutAsTorn: "damage to data that was once complete is corruption, not an incomplete write", "CTRL paper";
 }

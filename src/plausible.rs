@@ -40,6 +40,7 @@
 //! | `Propose`: node of `MemberUp`, `PackBase`, `PackReady`, `TailLost` | equal to the sender |
 //! | `Propose`: `Fence`, `Elect`, `Opened`, `Setting`, `Pause`, `NodePause`, `NodeDrain`, `PromoteSchedule`, `HookRan` | never: only the leader decides these |
 //! | offsets, lengths, counts, `file_len`, `base_len`, block numbers | as far as bytes with the right chain or block hash arrive |
+//! | `CompareRequest`, `CompareReply` | whole blocks within the compared range; their bytes only as far as this node's own chains prove them |
 //! | time in a transaction | as part of a matching chain; it is for people only |
 //!
 //! **Claims.** Some facts only one peer can know: that this node has acknowledged an entry which its log lacks, or has

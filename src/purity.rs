@@ -137,8 +137,18 @@ fn only_the_router_uses_the_core() {
     assert_eq!(files, <[PathBuf; 0]>::default());
 }
 
-const MACHINES: [&str; 9] =
-    ["clients", "generations", "leading", "mend", "names", "proxies", "role", "scrub", "status"];
+const MACHINES: [&str; 10] = [
+    "clients",
+    "generations",
+    "leading",
+    "mend",
+    "names",
+    "proxies",
+    "restore",
+    "role",
+    "scrub",
+    "status",
+];
 /// The modules of the core that know all machines. What is in neither list is the ground.
 const ABOVE_MACHINES: [&str; 5] = ["heartbeat", "mod", "router", "start", "timers"];
 

@@ -488,9 +488,8 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
     let beat = view.beat(NodeId(member.id));
     if let Some(it) = beat.and_then(|beat| beat.quarantined.as_ref()) {
         return Some(match it.cause() {
-            // No other node has what it lacks.
-            QuarantineCause::Recovering if view.voters() == [NodeId(member.id)] => return None,
-            QuarantineCause::Recovering | QuarantineCause::AwaitsEpoch => Advice::Watch { at },
+            QuarantineCause::Recovering => return lost::recovering(view, member),
+            QuarantineCause::AwaitsEpoch => Advice::Watch { at },
             // The others let it come back, if they can go on without it.
             QuarantineCause::Forgotten if others_suffice(view, member) => Advice::Watch { at },
             QuarantineCause::Forgotten => Advice::PutDirectoryBack { at },

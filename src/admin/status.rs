@@ -329,6 +329,9 @@ fn state(view: &ClusterView, id: NodeId) -> String {
     };
     if let Some(it) = &beat.quarantined {
         return match it.cause() {
+            QuarantineCause::Recovering if view.is_unrestored(id) => {
+                "damaged, and no other node can restore its file".to_owned()
+            }
             QuarantineCause::Recovering => "recovering what its file lost".to_owned(),
             QuarantineCause::AwaitsEpoch => "recovering, counts from the next epoch on".to_owned(),
             _ => format!("quarantined: {}", it.in_short()),

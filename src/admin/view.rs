@@ -81,6 +81,12 @@ impl ClusterView {
         places.all(|it| it == Some(first)).then_some(first.1)
     }
 
+    /// Whether the node has started with a damaged file, and has found that no other node helps to restore it.
+    pub(super) fn is_unrestored(&self, id: NodeId) -> bool {
+        let report = self.fresh_beat(id).and_then(|beat| beat.report.as_ref());
+        report.is_some_and(|report| report.unrestored_from > 0)
+    }
+
     /// None if the replicated state has no such member.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.state.members.iter().find(|member| member.id == id.0)

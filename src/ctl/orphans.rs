@@ -155,6 +155,9 @@ impl Orphan {
             None if kept.contains("-torn-at-") => {
                 "an incomplete transaction at the end of a file".to_owned()
             }
+            None if kept.contains("-damaged-at-") => {
+                "the rest of a damaged file, which may have acknowledged commits".to_owned()
+            }
             None if kept.contains("-damaged-") => "a damaged file".to_owned(),
             None => "a file that another one has replaced".to_owned(),
         }

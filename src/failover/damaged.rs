@@ -113,9 +113,8 @@ pub(super) fn blocked(
     let each: Vec<String> =
         voters.iter().map(|id| reported_by(state, *id, reports.get(id), counted)).collect();
     Some(format!(
-        "{missing}: {}. Start every member, especially one with an undamaged disk. Or, on a node with a damaged file: \
-         stop it, replace the file that current.durus points to with an intact copy (the damaged one is in orphans/), \
-         and start it again",
+        "{missing}: {}. Start every member: the nodes restore damaged files from each other, if every byte is intact \
+         on one of them. Otherwise a backup is needed. What a node has put aside of its file is in orphans/",
         each.join("; ")
     ))
 }

@@ -29,6 +29,7 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use crate::shelf::restore;
 use crate::shelf::{Doubtful, Opened, Opening, ShelfError, Verified, Verify, blocks_of};
 use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Oid, Seq, Tip};
@@ -70,6 +71,8 @@ pub enum Job {
     },
     /// Checks bytes against agreed hashes.
     Judge(Box<Judge>),
+    /// A part of the restoration of a damaged file from other damaged ones.
+    Restore(Box<restore::Work>),
 }
 
 /// Greatest rates of jobs in bytes per second, read and written; 0: unlimited.
@@ -111,6 +114,8 @@ pub enum JobOutcome {
     Verified(Verified),
     /// Of [`Job::Judge`].
     Judged(Judged),
+    /// Of [`Job::Restore`].
+    Restore(restore::Done),
 }
 
 /// A new base, complete and durable under its temporary name.
@@ -222,6 +227,10 @@ impl Job {
                 None => Step::More { permille: verify.permille() },
             }),
             Job::Judge(judge) => judge.step(disk),
+            Job::Restore(work) => Ok(match work.step(disk)? {
+                Some(done) => Step::Done(JobOutcome::Restore(done)),
+                None => Step::More { permille: 0 },
+            }),
         }
     }
 

@@ -13,6 +13,7 @@
 //!   `end_tip`: where a damaged file ended
 //! * `adopt`: makes a data file out of a plain file of stock Durus; `repair`: repairs a damaged file that no server
 //!   uses
+//! * `restore`: puts a damaged file together again from copies that may be damaged too
 //! * `offset_map`, `oid_map`, `index`: where the objects are, on disk and in memory, and how much of the file is
 //!   garbage
 //! * `undo`, `before`: take back the newest changes of the index; find earlier versions of objects
@@ -34,6 +35,7 @@ mod prefetch;
 mod reader;
 mod record_cache;
 mod repair;
+pub mod restore;
 mod scan;
 mod step_reads;
 mod store;

@@ -11,7 +11,7 @@ use super::store::{Opened, Parts, Recent, Shelf, remember};
 use super::{ShelfError, TxMeta, transaction};
 use crate::storage::table_file::Identity;
 use crate::storage::{Disk, DiskError, DiskFile, disk_space};
-use crate::types::Chain;
+use crate::types::{Chain, Seq};
 
 /// Bytes copied at a time when a torn end is saved.
 const COPY: u64 = 1 << 20;
@@ -79,6 +79,19 @@ impl Shelf {
         torn: &Torn,
         keep_as: &str,
     ) -> Result<(), ShelfError> {
+        Shelf::keep_torn(disk, name, torn, keep_as)?;
+        let file = disk.open(name)?;
+        file.truncate(torn.offset)?;
+        Ok(file.sync()?)
+    }
+
+    /// The first half of `cut_torn`: makes the durable copy.
+    pub(crate) fn keep_torn(
+        disk: &dyn Disk,
+        name: &str,
+        torn: &Torn,
+        keep_as: &str,
+    ) -> Result<(), ShelfError> {
         let file = disk.open(name)?;
         let kept = disk.create(keep_as)?;
         if let Err(error) = copy_torn(&*file, torn, &*kept) {
@@ -86,10 +99,12 @@ impl Shelf {
             let _ = disk.remove(keep_as);
             return Err(disk_space::missed(disk, error, torn.len).into());
         }
-        disk.sync_dir()?;
-        file.truncate(torn.offset)?;
-        file.sync()?;
-        Ok(())
+        Ok(disk.sync_dir()?)
+    }
+
+    /// Whether the file is as `create` makes it. A node has such a file while it fetches a lost one.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.tip().seq == Seq(0) && self.is_blank()
     }
 }
 

@@ -12,10 +12,12 @@
 //! The file `recovering` holds big-endian numbers: epoch (8 bytes), generation (8) and length (8). From version 2 on,
 //! the bound follows: 1, or 0 for "not known" (8), epoch (8), seq (8), offset (8), chain (20). The last 4 bytes are the
 //! CRC32C of all these. In version 1, without a bound, it is not known. The file is durable before the damaged bytes
-//! are cut off.
+//! are cut off. What follows these bytes says where the damaged bytes are kept (`kept`).
 
 use serde::{Deserialize, Serialize};
 
+use super::kept::Kept;
+use super::mend::as_it_is;
 use super::task::RECOVERING;
 use super::{Disk, DiskError, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
@@ -76,11 +78,29 @@ pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<LossBound>, DiskE
 /// acknowledged. So new damage does not increase what this node may have acknowledged: the earlier bound stays, even if
 /// it is unknown.
 pub fn write(disk: &dyn Disk, loss: LossBound) -> Result<(), DiskError> {
+    put(disk, loss, &appendix(disk)?)
+}
+
+/// The same, and records where the damaged file is kept.
+pub fn write_with(disk: &dyn Disk, loss: LossBound, kept: &Kept) -> Result<(), DiskError> {
+    put(disk, loss, &kept.encode())
+}
+
+/// The bytes after the loss in its file.
+pub(super) fn appendix(disk: &dyn Disk) -> Result<Vec<u8>, DiskError> {
+    if !disk.exists(RECOVERING)? {
+        return Ok(Vec::new());
+    }
+    let file = disk.open(RECOVERING)?;
+    as_it_is(&*file, LEN as u64, (file.len()? as usize).saturating_sub(LEN))
+}
+
+fn put(disk: &dyn Disk, loss: LossBound, appendix: &[u8]) -> Result<(), DiskError> {
     let earlier = read(disk, loss.epoch)?;
     let same = earlier.filter(|it| (it.epoch, it.generation) == (loss.epoch, loss.generation));
     let end = same.map_or(loss.end, |it| it.end.max(loss.end));
     let bound = earlier.map_or(loss.bound, |it| it.bound);
-    whole::write(disk, RECOVERING, &encode(LossBound { end, bound, ..loss }))
+    whole::write(disk, RECOVERING, &[&encode(LossBound { end, bound, ..loss }), appendix].concat())
 }
 
 fn encode(loss: LossBound) -> Vec<u8> {

@@ -24,6 +24,7 @@ mod block_table;
 pub mod checked;
 pub(crate) mod crc;
 pub mod disk_space;
+pub mod kept;
 pub mod loss;
 pub mod mem;
 pub mod mend;

@@ -4,6 +4,7 @@ use super::{Advice, At};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
 use crate::control::is_successor;
+use crate::policy::eligible;
 use crate::policy::quorums::{self, Voters};
 use crate::proto::control::{Beat, Member, QuarantineCause};
 use crate::types::NodeId;
@@ -70,6 +71,27 @@ pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice>
         |it: &NodeStatus| it.answering && (it.tip_epoch, it.seq) > (dropped.tip_epoch, dropped.seq);
     (is_possible && !status.nodes.iter().any(has_more))
         .then(|| Advice::AcceptLoss { name: dropped.name.clone() })
+}
+
+/// For a node whose file was damaged or lost. Only a master with an undamaged file is certain to end that.
+pub(super) fn recovering(view: &ClusterView, member: &Member) -> Option<Advice> {
+    let is_stuck = |member: &&Member| view.is_unrestored(NodeId(member.id));
+    if is_stuck(&member) {
+        // One repaired file is enough for all that have the same damage.
+        let first = view.data_members().find(is_stuck)?;
+        return (first.id == member.id)
+            .then(|| Advice::RepairFromBackup { at: At::new(view, member) });
+    }
+    let master = view.open_master().and_then(|id| view.fresh_beat(id));
+    if master.is_some_and(|beat| eligible::damage(beat).is_none()) {
+        return Some(Advice::Watch { at: At::new(view, member) });
+    }
+    let name = member.name.clone();
+    let why = format!(
+        "{name}'s file was damaged or lost, and there is no master with an undamaged one: shows what it has found, and whether \
+         the other nodes can restore it"
+    );
+    Some(Advice::ReadLog { name, why })
 }
 
 /// Prefers a node that is stopped already, and then a slave.

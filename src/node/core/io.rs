@@ -423,6 +423,8 @@ pub fn lane(message: &PeerMessage, small_max: u64) -> Lane {
             | Kind::FetchReply(_)
             | Kind::BlockListRequest(_)
             | Kind::BlockList(_)
+            | Kind::CompareRequest(_)
+            | Kind::CompareReply(_)
             | Kind::RepairRequest(_)
             | Kind::RepairReply(_),
         ) => Lane::Bulk,

@@ -17,6 +17,8 @@ pub enum JobPurpose {
     Repair,
     /// Reads bytes for a repair of another node's file.
     Lend,
+    /// Compares or merges damaged files.
+    Restore,
     Scrub,
     /// Reads bytes for a tool.
     Copy,

@@ -34,6 +34,7 @@ mod mend;
 mod names;
 mod peers;
 mod proxies;
+mod restore;
 mod role;
 mod router;
 mod scrub;

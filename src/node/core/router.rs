@@ -20,6 +20,7 @@ use super::members::Ignored;
 use super::mend::Mending;
 use super::names::Names;
 use super::proxies::Proxies;
+use super::restore::Restoring;
 use super::role::Role;
 use super::scrub::Scrub;
 use super::status::{admin, beats, copies};
@@ -59,6 +60,7 @@ pub struct Core {
     pub(super) proxies: Proxies,
     pub(super) generations: Generations,
     pub(super) mending: Mending,
+    pub(super) restoring: Restoring,
     pub(super) scrub: Scrub,
     pub(super) names: Names,
     pub(super) leading: Leading,
@@ -190,7 +192,7 @@ impl Core {
     /// Lets every machine continue that can: first the state, then data, then clients, and at the end the messages to
     /// other nodes.
     fn poll(&mut self) {
-        const POLLS: [fn(&mut Core); 22] = [
+        const POLLS: [fn(&mut Core); 23] = [
             |core| core.cx.poll_durable(),
             Core::poll_raft,
             |core| core.cx.poll_amnesia_check(),
@@ -200,7 +202,11 @@ impl Core {
             |core| core.cx.poll_outdated(),
             |core| core.cx.poll_removed(),
             |core| core.cx.poll_connections(),
-            |core| core.generations.poll_rebase(&mut core.cx),
+            |core| {
+                if !core.restoring.needs_old_file(&core.cx) {
+                    core.generations.poll_rebase(&mut core.cx);
+                }
+            },
             |core| core.generations.poll_pack(core.role.master_of(), &mut core.cx),
             |core| core.generations.poll_generations(&mut core.cx),
             |core| core.scrub.poll_scrub(core.generations.is_moving(), &mut core.cx),
@@ -220,6 +226,7 @@ impl Core {
             },
             Core::poll_leading,
             |core| core.role.give_up_tail(&mut core.cx),
+            |core| core.restoring.poll_restore(&mut core.cx),
             |core| core.mending.poll_mend(&mut core.cx),
         ];
         // Each pass can make the next one possible.
@@ -335,6 +342,7 @@ impl Core {
             Purpose::Founded => cx.on_founded(),
             Purpose::Outdated => cx.on_outdated_marked(),
             Purpose::Mend => self.mending.on_mended(task, done, cx),
+            Purpose::Restore => self.restoring.on_written(task, done, cx),
             Purpose::Names => {
                 if let TaskDone::Looked(looked) = done {
                     self.names.on_checked(looked, cx);
@@ -351,6 +359,7 @@ impl Core {
             Some(JobPurpose::Generations(purpose)) => self.generations.on_job(purpose, done, cx),
             Some(JobPurpose::Repair) => self.mending.on_mend_job(job, done.result, cx),
             Some(JobPurpose::Lend) => self.mending.on_lent(job, done.result, cx),
+            Some(JobPurpose::Restore) => self.restoring.on_job(job, done.result, cx),
             Some(JobPurpose::Scrub) => self.scrub.on_job(done, cx),
             Some(JobPurpose::Copy) => self.copies.on_copy_job(job, done.result, cx),
             None => generations::discard(done, cx),
@@ -402,6 +411,8 @@ impl Core {
             Kind::BlockList(list) => self.generations.on_block_list(from, list, cx),
             Kind::RepairRequest(request) => self.mending.on_repair_request(from, request, cx),
             Kind::RepairReply(reply) => self.mending.on_repair_reply(from, reply, cx),
+            Kind::CompareRequest(request) => self.restoring.on_compare_request(from, request, cx),
+            Kind::CompareReply(reply) => self.restoring.on_compare_reply(from, reply, cx),
             Kind::Confirm(confirm) => serve::on_confirm(from, confirm, cx),
             Kind::ConfirmReply(reply) => self.role.on_confirm_reply(from, reply, cx),
             Kind::Register(register) => self.role.on_register(from, register, cx),

@@ -27,8 +27,8 @@
 //! 3. The node takes no part until it knows whether the whole cluster is new (`voter::new_disk`). Only then it creates the promise.
 //!
 //! If only blocks of the base are damaged, and the table of checksums shows which, the running node fetches just these
-//! (`shelf::bad_base`, `mend`). If other parts of the file are damaged, they are cut off, or the whole file is fetched
-//! again. A file that lacks something before the offset that was noted as synced counts as damaged, too, even if it
+//! (`shelf::bad_base`, `mend`). If other parts of the file are damaged, it is put aside from there on (`storage::kept`).
+//! A master sends that again. Without one, the nodes restore their files from each other (`restore`, `put_back`). A file that lacks something before the offset that was noted as synced counts as damaged, too, even if it
 //! looks complete or as if a crash has interrupted an append.
 //!
 //! A file that is damaged in both copies is lost. If only the link is missing, nothing is lost, provided that it is
@@ -64,7 +64,7 @@ use crate::node::core::status::beats;
 use crate::node::core::status::copies;
 use crate::node::core::voter::amnesia_check::AmnesiaCheck;
 use crate::node::core::voter::{LostPromise, Voter};
-use crate::node::core::{Core, REMEDY, Setup, generations, mend, names, scrub};
+use crate::node::core::{Core, REMEDY, Setup, generations, mend, names, restore, scrub};
 use crate::proto::control::{Quarantine, QuarantineCause};
 use crate::raft::{Driver, DriverError, RaftLog, RaftLogError, Recovered};
 use crate::shelf::{self, Hashing, Shelf, ShelfError};
@@ -73,8 +73,8 @@ use crate::storage::promise::{self, PromiseError};
 use crate::storage::synced::{self, Note};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING};
 use crate::storage::{Disk, DiskError};
-use crate::storage::{again, disk_space};
-use crate::types::{Epoch, NodeId, Now, Seq};
+use crate::storage::{again, disk_space, kept};
+use crate::types::{Epoch, NodeId, Now, Seq, Tip};
 use crate::work::Work;
 
 /// `REMEDY` for the only node of a cluster.
@@ -88,6 +88,7 @@ const REMEMBER_BYTES: u64 = 256 << 20;
 
 mod data_file;
 mod links;
+mod put_back;
 
 /// Why a node cannot start with its data directory or its configuration.
 #[derive(Debug, thiserror::Error)]
@@ -234,15 +235,21 @@ pub fn start_with(
     crate::storage::names::clear(&*disk, &now.wall_us.to_string())?;
     let was_used =
         setup.born || (rejoins && !is_new) || promised > Epoch(0) || !recovered.is_blank();
-    let mut shelf = match verified {
+    let shelf = match verified {
         Some(shelf) if data_file::is_current(&*disk, &shelf)? => shelf,
         _ => data_file::open_current(&disk, promised, &log, now, others, was_used, hashing)?,
     };
+    let (mut shelf, restored) = put_back::put_back(&*disk, shelf, &log, || {
+        // The time is in the names of orphans, which must differ from those that were just made.
+        let now = Now { wall_us: now.wall_us + 1, ..now };
+        data_file::open_current(&disk, promised, &log, now, others, true, Box::new(Sha1::new()))
+    })?;
     write_again(&*disk, &shelf, ended, &log)?;
     disk_space::begin(&*disk)?;
     let cut_before = losses::cut_before(&*disk, setup.id)?;
     let is_promise_lost = lost.promise && !mutants::broken(Mutant::PromiseWithoutBarrier);
-    let recovering = still_lost(&*disk, &shelf, loss::read(&*disk, promised)?)?;
+    let recovering = still_lost(&*disk, &shelf, loss::read(&*disk, promised)?, restored)?;
+    put_back::forget(&*disk)?;
     // The loss counts from now on, so it must be durable.
     recovering.map_or(Ok(()), |loss| loss::write(&*disk, loss))?;
     let recovering = recovering.filter(|_| !mutants::broken(Mutant::LossForgotten));
@@ -287,6 +294,7 @@ pub fn start_with(
         clients: Clients::new(&setup, &shelf),
         generations: Generations::default(),
         mending: mend::Mending::default(),
+        restoring: restore::Restoring::new(kept::read(&*disk)?),
         scrub: if is_verified { scrub::Scrub::verified_at(now) } else { scrub::Scrub::waiting() },
         names: names::Names::begin_at(now),
         goes_on: false,
@@ -316,6 +324,7 @@ pub fn start_with(
                 amnesia_check,
                 recovering,
                 awaits_epoch: None,
+                unrestored_at: None,
             },
             peers: Peers::new(peers, now),
             file: LocalFile::new(shelf, checker, is_verified.then_some(now.wall_us)),
@@ -422,13 +431,14 @@ fn find_lost(disk: &dyn Disk, born: bool) -> Result<Lost, DiskError> {
 }
 
 /// Returns the loss, unless it is restored. If the file has the bound again, because it was put back or repaired, it
-/// also has everything that was acknowledged before the loss.
+/// also has everything that was acknowledged before the loss. The same holds for the end of a `restored` file.
 fn still_lost(
     disk: &dyn Disk,
     shelf: &Shelf,
     loss: Option<LossBound>,
+    restored: Option<Tip>,
 ) -> Result<Option<LossBound>, StartError> {
-    let Some(bound) = loss.and_then(|loss| loss.bound) else { return Ok(loss) };
+    let Some(bound) = loss.and_then(|loss| restored.or(loss.bound)) else { return Ok(loss) };
     if !at(shelf.name(), shelf.find(&bound))? {
         return Ok(loss);
     }

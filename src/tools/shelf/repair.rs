@@ -1,14 +1,17 @@
 //! `packmaster shelf repair`: repairs a damaged file that no server uses, with bytes that hashes prove to be right.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 
 use crate::admin::shell::quoted;
 use crate::disk::posix::PosixDisk;
+use crate::shelf::restore::{self, Merged};
 use crate::shelf::{self, Repaired, ShelfError};
-use crate::storage::Disk;
+use crate::storage::kept::{self, Kept};
 use crate::storage::task::CURRENT;
+use crate::storage::{Disk, DiskFile};
 use crate::tools::place;
 
 #[derive(Debug, clap::Args)]
@@ -39,6 +42,12 @@ pub fn repair(args: &Args) -> Result<()> {
         }
         None => None,
     };
+    if (name == CURRENT || disk.read_link(CURRENT)?.as_deref() == Some(name))
+        && let Some(kept) = kept::read(&disk)?.filter(|kept| kept.is_all)
+        && let Some(copy) = &copy
+    {
+        return restore_kept(&disk, &kept, copy, &shown.to_string());
+    }
     let repair = if is_of_node { shelf::repair_uncut } else { shelf::repair };
     let repaired = repair(&disk, name, copy.as_ref());
     let Repaired { written, cut, kept } = repaired.map_err(|error| match (&error, &args.from) {
@@ -67,4 +76,27 @@ pub fn repair(args: &Args) -> Result<()> {
     }
     println!("{shown}: the file is intact now; the old bytes are kept in: {}", kept.join(" "));
     Ok(())
+}
+
+/// For a node that has started with the damage, and has put its file aside from there on.
+fn restore_kept(disk: &dyn Disk, kept: &Kept, copy: &Arc<dyn DiskFile>, shown: &str) -> Result<()> {
+    let piece = &kept.pieces[0].name;
+    let merged =
+        restore::from_copies(disk, kept, std::slice::from_ref(copy)).with_context(|| {
+            format!("restore {shown} with {piece}, where the node has kept its damaged part")
+        })?;
+    match merged {
+        Merged::Whole(restored) => {
+            println!(
+                "{shown}: restored up to seq {} with {piece}; the node takes the result when it starts",
+                restored.tip.seq
+            );
+            Ok(())
+        }
+        Merged::Lacks(offset) => bail!(
+            "{shown} is damaged after offset {offset}, and {} has no bytes that match the hashes there: try another \
+             copy. Nothing was changed",
+            copy.name()
+        ),
+    }
 }

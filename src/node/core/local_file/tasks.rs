@@ -57,6 +57,8 @@ pub enum Purpose {
     Outdated,
     /// Damaged blocks are repaired.
     Mend,
+    /// Damaged blocks are restored from other damaged files.
+    Restore,
     /// The names of all files are checked.
     Names,
     /// Nothing follows, for example after a file was removed.

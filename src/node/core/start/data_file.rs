@@ -5,17 +5,23 @@ use std::sync::Arc;
 use super::{StartError, at, links};
 use crate::mutants::{self, Mutant};
 use crate::node::core::local_file::FIRST;
+use crate::shelf::restore::flipped_bit;
 use crate::shelf::{self, Hashing, Opened, Shelf, ShelfError};
+use crate::storage::kept::{self, Kept, Piece};
 use crate::storage::loss::{self, LossBound};
+use crate::storage::mend::as_it_is;
 use crate::storage::synced;
-use crate::storage::task::{CURRENT, generation_of};
-use crate::storage::{Disk, DiskFile};
+use crate::storage::task::{CURRENT, RECOVERING, generation_of};
+use crate::storage::{Disk, DiskError, DiskFile};
 use crate::types::{Epoch, Generation, Now, Tip};
 
 /// The blank file that is current while the data is fetched from other nodes.
 const BLANK: &str = "g00000001-blank.durus";
 /// The same if that file is damaged itself.
 const BLANK_AGAIN: &str = "g00000001-blank-again.durus";
+
+/// The smallest unit that a disk writes, in bytes.
+const SECTOR: u64 = 512;
 
 /// Whether the link points to this file, and the file ends at its tip.
 pub(super) fn is_current(disk: &dyn Disk, shelf: &Shelf) -> Result<bool, StartError> {
@@ -65,6 +71,7 @@ pub(super) fn open_current(
             FIRST.to_string()
         }
     };
+    finish_putting_aside(&**disk, &name)?;
     let opened = Shelf::open_proved_by(&**disk, &name, hashing);
     if let Err(damage @ (ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. })) = &opened
         && others
@@ -79,50 +86,149 @@ pub(super) fn open_current(
             node neither votes nor acknowledges"; "damage" => %damage, "bad_blocks" => blocks);
         return begin_anew(&**disk, promised, Some(&name), now);
     }
-    let (Opened { shelf, torn }, mut damage) = at(&name, opened)?;
-    let noted = synced::noted(&**disk, shelf.generation())?;
-    let has_noted = shelf.tip().offset >= noted;
-    if let Some(ShelfError::Corrupt { offset, why, .. }) = &damage
-        && !others
-        && has_noted
-    {
-        slog::warn!(log, "the end of the file was never synced, and is damaged after a power failure; nothing of it was \
-            acknowledged"; "offset" => offset, "what" => why);
-        damage = None;
+    let (Opened { shelf, torn }, damage) = at(&name, opened)?;
+    let (generation, tip, file) = (shelf.generation(), shelf.tip(), shelf.file());
+    let noted = synced::noted(&**disk, generation)?;
+    let damage = judge_end(&shelf, damage, noted, others, log)?;
+    let damage = damage.filter(|_| !mutants::broken(Mutant::CorruptionCutAsTorn));
+    let what = if damage.is_some() || tip.offset < noted { "damaged" } else { "torn" };
+    let keep_as = format!("orphans/{name}-{what}-at-{}-{}", tip.offset, now.wall_us);
+    if let Some(torn) = &torn {
+        at(&name, Shelf::keep_torn(&**disk, &name, torn, &keep_as))?;
     }
-    // Data that was synced is missing, even if the rest looks as if an append was interrupted. A node alone cannot
-    // fetch it from anywhere: it logs what it cuts off, and continues. (An administrator may also have restored an
-    // older copy of the file.)
-    if damage.is_none() && !has_noted && others {
-        let why = format!("{noted} bytes were on the disk, and not all of them are there");
-        let (name, offset, seq) = (name.clone(), shelf.tip().offset, shelf.tip().seq);
-        damage = Some(ShelfError::Corrupt { name, offset, seq, why });
-    }
-    if let Some(damage) = damage.as_ref().filter(|_| !mutants::broken(Mutant::CorruptionCutAsTorn))
-    {
+    if let Some(damage) = &damage {
         let blocks = bad_blocks(&**disk, &name);
         slog::crit!(log, "the file is damaged: what is proved of it is used, the rest is kept aside; this node neither \
-            votes nor acknowledges until it has fetched everything again"; "damage" => %damage,
-            "proved" => %shelf.tip(), "bad_blocks" => blocks);
+            votes nor acknowledges until it has everything again"; "damage" => %damage,
+            "proved" => %tip, "bad_blocks" => blocks);
         // The loss is noted before the cut. Otherwise a crash after the cut would leave a node that looks undamaged.
-        let end = torn.as_ref().map_or(shelf.tip().offset, |torn| torn.offset + torn.len);
-        let generation = shelf.generation();
-        let (end, bound) = how_far(&name, &*shelf.file(), end, noted)?;
-        loss::write(&**disk, LossBound { epoch: promised, generation, end, bound })?;
-    }
-    let Some(torn) = torn else { return Ok(shelf) };
-    drop(shelf);
-    let keep_as = format!("orphans/{name}-torn-at-{}-{}", torn.offset, now.wall_us);
-    if damage.is_none() {
+        let len = file.len()?;
+        let (end, bound) = how_far(&name, &*file, len, noted)?;
+        let loss = LossBound { epoch: promised, generation, end, bound };
+        let piece = torn.as_ref().map(|_| Piece { offset: tip.offset, name: keep_as });
+        note_loss(&**disk, loss, &Found { name: &name, generation, len, noted }, piece)?;
+    } else if tip.offset < noted {
+        let ends = match torn {
+            Some(_) => "ends inside its last transaction: cut there, the piece is kept",
+            None => "ends with an earlier transaction",
+        };
+        slog::warn!(log, "the file has lost bytes that were synced, and {}. Unless an older copy was put here on \
+            purpose, acknowledged commits are missing. This node is alone, and continues with what is there", ends;
+            "synced_bytes" => noted, "proved" => %tip, "kept_as" => torn.as_ref().map(|_| &keep_as));
+    } else if let Some(torn) = &torn {
         slog::warn!(log, "the file ends inside its last transaction: cut there, the piece is kept";
             "offset" => torn.offset, "bytes" => torn.len, "kept_as" => &keep_as);
     }
-    at(&name, Shelf::cut_torn(&**disk, &name, &torn, &keep_as))?;
+    let Some(torn) = torn else { return Ok(shelf) };
+    file.truncate(torn.offset)?;
+    file.sync()?;
+    drop((shelf, file));
     let Opened { shelf, torn } = at(&name, Shelf::open(&**disk, &name))?;
     match torn {
         None => Ok(shelf),
         Some(torn) => Err(StartError::Setup(format!("{name} is torn again at {}", torn.offset))),
     }
+}
+
+/// What is wrong after the verified part of the file, if acknowledged transactions may be there. `found` is what the
+/// scan has reported, and the file was noted as synced up to `noted`.
+fn judge_end(
+    shelf: &Shelf,
+    found: Option<ShelfError>,
+    noted: u64,
+    others: bool,
+    log: &slog::Logger,
+) -> Result<Option<ShelfError>, StartError> {
+    let (tip, file) = (shelf.tip(), shelf.file());
+    if let Some(ShelfError::Corrupt { offset, why, .. }) = &found
+        && !others
+        && tip.offset >= noted
+        && lacks_a_sector(&*file, &tip)?
+    {
+        slog::warn!(log, "the end of the file is not noted as synced, and a part of it never reached the disk, as after \
+            a power failure"; "offset" => offset, "what" => why);
+        return Ok(None);
+    }
+    // Data that was synced is missing, even if the rest looks as if an append was interrupted. If the file is too
+    // short, a node alone has nothing to restore it from, and an administrator may have put an older copy there.
+    if found.is_none() && tip.offset < noted && (others || file.len()? >= noted) {
+        let why = format!("{noted} bytes were on the disk, and not all of them are there");
+        let name = shelf.name().to_owned();
+        return Ok(Some(ShelfError::Corrupt { name, offset: tip.offset, seq: tip.seq, why }));
+    }
+    Ok(found)
+}
+
+/// Whether an unfinished write explains what is wrong with the transaction after `tip`: its part of a sector reads as
+/// zeros. The note of what is synced is up to a second behind, so other damage may be in an acknowledged commit.
+fn lacks_a_sector(file: &dyn DiskFile, tip: &Tip) -> Result<bool, DiskError> {
+    let len = shelf::u64_at(&as_it_is(file, tip.offset, 8)?, 0).unwrap_or_default();
+    let end = file.len()?.min(len.saturating_add(tip.offset + 8));
+    // Objects may contain zeros, and lengths begin with some.
+    let flipped = flipped_bit(file, tip.offset, &tip.chain)?.map(|(at, _)| at);
+    let mut from = tip.offset;
+    while from < end {
+        let to = end.min((from / SECTOR + 1) * SECTOR);
+        let is_zeros = as_it_is(file, from, (to - from) as usize)?.iter().all(|byte| *byte == 0);
+        if is_zeros && flipped.is_none_or(|at| (from..to).contains(&at)) {
+            return Ok(true);
+        }
+        from = to;
+    }
+    Ok(false)
+}
+
+/// A damaged file, as this start has found it.
+struct Found<'a> {
+    name: &'a str,
+    generation: Generation,
+    len: u64,
+    /// How far it was noted as synced.
+    noted: u64,
+}
+
+/// Makes the loss durable, together with the place where the damaged part of the file is kept.
+fn note_loss(
+    disk: &dyn Disk,
+    loss: LossBound,
+    found: &Found<'_>,
+    piece: Option<Piece>,
+) -> Result<(), DiskError> {
+    let Some(piece) = piece else { return loss::write(disk, loss) };
+    let mut kept = kept::read(disk)?.unwrap_or(Kept {
+        generation: found.generation,
+        epoch: loss.epoch,
+        end: found.len,
+        synced: found.noted,
+        is_all: found.len >= found.noted && !disk.exists(RECOVERING)?,
+        file: found.name.to_owned(),
+        pieces: Vec::new(),
+    });
+    if kept.file == found.name && !kept.pieces.contains(&piece) {
+        kept.pieces.push(piece);
+    }
+    loss::write_with(disk, loss, &kept)
+}
+
+/// The name that an interrupted start has recorded for this whole file, but not yet given to it.
+fn unused_name(disk: &dyn Disk, name: &str) -> Result<Option<String>, DiskError> {
+    let Some(Kept { file, mut pieces, end, .. }) = kept::read(disk)? else { return Ok(None) };
+    let first = pieces.swap_remove(0);
+    let is_it = file == name && first.offset == 0 && disk.open(name)?.len()? == end;
+    Ok((is_it && !disk.exists(&first.name)?).then_some(first.name))
+}
+
+/// Puts a damaged file aside, if a start was interrupted after it had made the blank file current.
+fn finish_putting_aside(disk: &dyn Disk, current: &str) -> Result<(), DiskError> {
+    if let Some(Kept { file, .. }) = kept::read(disk)?
+        && file != current
+        && disk.exists(&file)?
+        && let Some(keep_as) = unused_name(disk, &file)?
+    {
+        disk.rename(&file, &keep_as)?;
+        disk.sync_dir()?;
+    }
+    Ok(())
 }
 
 /// For a damaged file of `end` bytes: how long it was, and the greatest position that this node can have acknowledged.
@@ -174,18 +280,25 @@ fn begin_anew(
 ) -> Result<Shelf, StartError> {
     // The generation of the lost file is not known either, so within this epoch no later generation makes up for the
     // loss. Of a missing file, not even the length is known.
-    let (end, bound) = match damaged {
-        None => (u64::MAX, None),
-        Some(name) => {
-            let file = disk.open(name)?;
-            let noted = match generation_of(name) {
-                Some(generation) => synced::noted(disk, generation)?,
-                None => 0,
-            };
-            how_far(name, &*file, file.len()?, noted)?
-        }
-    };
-    loss::write(disk, LossBound { epoch: promised, generation: Generation(u64::MAX), end, bound })?;
+    let unknown =
+        LossBound { epoch: promised, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
+    let mut keep_as = None;
+    if let Some(name) = damaged {
+        // An imported file has the name of the first generation, whichever it is of.
+        let noted = synced::read(disk)?.map(|note| note.generation).filter(|noted| noted.0 > 0);
+        let generation = generation_of(name).filter(|_| name != FIRST).or(noted);
+        let generation = generation.unwrap_or(Generation(1));
+        let file = disk.open(name)?;
+        let (len, noted) = (file.len()?, synced::noted(disk, generation)?);
+        let (end, bound) = how_far(name, &*file, len, noted)?;
+        let fresh = || format!("orphans/{name}-damaged-{}", now.wall_us);
+        keep_as = Some(unused_name(disk, name)?.unwrap_or_else(fresh));
+        let piece = keep_as.clone().map(|name| Piece { offset: 0, name });
+        let found = Found { name, generation, len, noted };
+        note_loss(disk, LossBound { end, bound, ..unknown }, &found, piece)?;
+    } else {
+        loss::write(disk, unknown)?;
+    }
     if disk.exists(synced::SYNCED)? {
         synced::forget(disk)?;
     }
@@ -198,8 +311,8 @@ fn begin_anew(
     let shelf = at(blank, Shelf::create(disk, blank))?;
     disk.set_link(CURRENT, blank)?;
     disk.sync_dir()?;
-    if let Some(damaged) = damaged {
-        disk.rename(damaged, &format!("orphans/{damaged}-damaged-{}", now.wall_us))?;
+    if let Some((damaged, keep_as)) = damaged.zip(keep_as) {
+        disk.rename(damaged, &keep_as)?;
         disk.sync_dir()?;
     }
     Ok(shelf)

@@ -58,6 +58,12 @@ impl Context {
 
     /// Why this node's report about its file does not count; None if it does.
     pub fn told_quarantine(&self) -> Option<Quarantine> {
+        let unrestored = self.voter.unrestored_at.map(|offset| {
+            format!(
+                "its file is damaged after offset {offset}, and no node that answers has these bytes intact. Nothing is \
+                 deleted: the rest of the file is in orphans/"
+            )
+        });
         let (cause, why) = match (&self.voter.quarantined, self.voter.recovering) {
             (Some(quarantined), _) => return Some(quarantined.clone()),
             (None, None) => return None,
@@ -68,7 +74,9 @@ impl Context {
             ),
             (None, Some(_)) => (
                 QuarantineCause::Recovering,
-                "recovering: its file was damaged or lost, and it is fetching what it lacks",
+                unrestored.as_deref().unwrap_or(
+                    "recovering: its file was damaged or lost, and it is fetching what it lacks",
+                ),
             ),
         };
         Some(Quarantine { cause: cause.into(), why: why.into() })

@@ -53,6 +53,8 @@ pub struct Voter {
     /// While recovering: this node has everything that the master of this epoch has announced. Only a later epoch
     /// proves that nothing is missing.
     pub awaits_epoch: Option<Epoch>,
+    /// While recovering without a master: no node that answers has intact bytes for the damaged file at this offset.
+    pub unrestored_at: Option<u64>,
 }
 
 /// How far the replacement of a lost promise has come (`barrier`).

@@ -1,0 +1,68 @@
+//! Finds the blocks in which two copies of a file differ, by their checksums, so that the copies can be on two nodes.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{DIFFERING_BYTES_MAX, Patches};
+use crate::storage::mend::as_it_is;
+use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
+
+/// Greatest number of bytes in one comparison; a multiple of the block size.
+pub const COMPARED_BYTES_MAX: u64 = 4 << 20;
+/// A comparison ends early when this many blocks differ.
+const BLOCKS_MAX: usize = 16;
+
+/// The result of a comparison.
+#[derive(Serialize, Deserialize)]
+pub struct Differences {
+    /// The copy's blocks that have another checksum.
+    pub blocks: Patches,
+    /// Where the comparison has ended. At its beginning: the copy has nothing there.
+    pub upto: u64,
+}
+
+pub(super) fn sums(file: &dyn DiskFile, range: &Range<u64>) -> Result<Bytes, DiskError> {
+    let bytes = as_it_is(file, range.start, (range.end - range.start) as usize)?;
+    let sums = bytes.chunks(CHECK_BLOCK as usize).map(crc32c::crc32c);
+    Ok(sums.flat_map(u32::to_be_bytes).collect())
+}
+
+pub(super) fn differences(
+    copy: &dyn DiskFile,
+    range: &Range<u64>,
+    sums: &[u8],
+) -> Result<Differences, DiskError> {
+    let end = range.end.min(copy.len()?);
+    let mut found = Differences { blocks: Patches::new(), upto: range.start };
+    for sum in sums.as_chunks().0 {
+        let at = found.upto;
+        if at >= end || found.blocks.len() == BLOCKS_MAX {
+            break;
+        }
+        let block = as_it_is(copy, at, CHECK_BLOCK.min(end - at) as usize)?;
+        if crc32c::crc32c(&block) != u32::from_be_bytes(*sum) {
+            found.blocks.insert(at, block.into());
+        }
+        found.upto = range.end.min(at + CHECK_BLOCK);
+    }
+    Ok(found)
+}
+
+/// The differing blocks of a copy on the same machine.
+pub(super) fn all_differences(
+    ours: &dyn DiskFile,
+    copy: &dyn DiskFile,
+) -> Result<Patches, DiskError> {
+    let (mut blocks, end) = (Patches::new(), ours.len()?.min(copy.len()?));
+    let part = BLOCKS_MAX as u64 * CHECK_BLOCK;
+    for from in (0..end).step_by(part as usize) {
+        let range = from..end.min(from + part);
+        blocks.extend(differences(copy, &range, &sums(ours, &range)?)?.blocks);
+        if blocks.len() * CHECK_BLOCK as usize >= DIFFERING_BYTES_MAX {
+            break;
+        }
+    }
+    Ok(blocks)
+}

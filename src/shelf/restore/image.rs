@@ -1,0 +1,130 @@
+//! Files for reading that are put together from others. Their reads are not checked, since damage is expected.
+
+use std::sync::Arc;
+
+use super::{Damaged, Patches};
+use crate::storage::kept::Piece;
+use crate::storage::mend::as_it_is;
+use crate::storage::view::{ReadOnly, View};
+use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
+
+/// The damaged file as it is.
+pub(super) fn of(disk: &dyn Disk, damaged: &Damaged) -> Result<Arc<dyn DiskFile>, DiskError> {
+    let layers = match damaged {
+        Damaged::InUse { name, .. } => vec![Piece { offset: 0, name: name.clone() }],
+        Damaged::Kept(kept) => {
+            // Only the first piece shows how the file ended, so no other layer may stand in for it.
+            let Piece { offset, name } = kept.pieces[0].clone();
+            let wanted = kept.end.saturating_sub(offset);
+            if disk.open(&name)?.len()? != wanted {
+                return Err(DiskError::Short { name, offset: 0, wanted });
+            }
+            kept.layers()
+        }
+    };
+    join(disk, &layers, Some(damaged.end()))
+}
+
+/// Each byte comes from the first layer that has it, and is zero if none does. Without `end`, it is as long as they are.
+pub(super) fn join(
+    disk: &dyn Disk,
+    layers: &[Piece],
+    end: Option<u64>,
+) -> Result<Arc<dyn DiskFile>, DiskError> {
+    let mut opened = Vec::new();
+    for Piece { offset, name } in layers {
+        let file = match disk.open(name) {
+            Err(DiskError::Missing { .. }) => continue,
+            file => file?,
+        };
+        opened.push(Layer { from: *offset, to: offset.saturating_add(file.len()?), file });
+    }
+    let end = end.or(opened.iter().map(|layer| layer.to).max()).unwrap_or(0);
+    Ok(Arc::new(ReadOnly(Joined { layers: opened, end })))
+}
+
+/// `file` with those bytes of `patches` that are at or after `from`.
+pub(super) fn patched(
+    file: Arc<dyn DiskFile>,
+    patches: Arc<Patches>,
+    from: u64,
+) -> Arc<dyn DiskFile> {
+    Arc::new(ReadOnly(Patched { file, patches, from }))
+}
+
+/// The block at `offset`; the last one of a file is shorter.
+pub(super) fn block(file: &dyn DiskFile, offset: u64) -> Result<Vec<u8>, DiskError> {
+    as_it_is(file, offset, file.len()?.saturating_sub(offset).min(CHECK_BLOCK) as usize)
+}
+
+/// Applies the patches to `bytes`, which are at `offset` of their file.
+pub(super) fn apply(patches: &Patches, offset: u64, bytes: &mut [u8]) {
+    let end = offset + bytes.len() as u64;
+    for (at, patch) in patches.range(offset - offset % CHECK_BLOCK..end) {
+        let (from, to) = (offset.max(*at), end.min(at + patch.len() as u64));
+        if from < to {
+            bytes[(from - offset) as usize..(to - offset) as usize]
+                .copy_from_slice(&patch[(from - at) as usize..(to - at) as usize]);
+        }
+    }
+}
+
+struct Layer {
+    from: u64,
+    to: u64,
+    file: Arc<dyn DiskFile>,
+}
+
+struct Joined {
+    layers: Vec<Layer>,
+    end: u64,
+}
+
+impl View for Joined {
+    fn name(&self) -> &str {
+        "the damaged file"
+    }
+
+    fn size(&self) -> Result<u64, DiskError> {
+        Ok(self.end)
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        let wanted = buf.len() as u64;
+        let Some(end) = offset.checked_add(wanted).filter(|end| *end <= self.end) else {
+            return Err(DiskError::Short { name: self.name().to_owned(), offset, wanted });
+        };
+        buf.fill(0);
+        for layer in self.layers.iter().rev() {
+            let (from, to) = (offset.max(layer.from), end.min(layer.to));
+            if from < to {
+                let part = &mut buf[(from - offset) as usize..(to - offset) as usize];
+                layer.file.read_unchecked(from - layer.from, part)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Patched {
+    file: Arc<dyn DiskFile>,
+    patches: Arc<Patches>,
+    from: u64,
+}
+
+impl View for Patched {
+    fn name(&self) -> &str {
+        self.file.name()
+    }
+
+    fn size(&self) -> Result<u64, DiskError> {
+        self.file.len()
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        self.file.read_at(offset, buf)?;
+        let skipped = self.from.saturating_sub(offset).min(buf.len() as u64);
+        apply(&self.patches, offset + skipped, &mut buf[skipped as usize..]);
+        Ok(())
+    }
+}

@@ -1,0 +1,104 @@
+//! The result of a merge, on its way from a process to the next start of its node.
+//!
+//! The file `restored` has big-endian numbers: the length of a name (8 bytes) and that name, which is the first piece of
+//! the damaged file and so tells it from any other; the tip as epoch (8), seq (8), offset (8) and chain (20); for each
+//! block its offset (8), its length (8) and its bytes; and the CRC32C of all these (4).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Damaged, Patches, image};
+use crate::storage::kept::Kept;
+use crate::storage::mend::as_it_is;
+use crate::storage::{Disk, DiskError, DiskFile, disk_space, whole};
+use crate::types::{Chain, Epoch, Seq, Tip};
+
+/// The name of the saved result.
+pub const RESTORED: &str = "restored";
+/// Bytes that are copied at a time.
+const COPY: u64 = 1 << 20;
+
+/// What makes a damaged file as it was before.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Restored {
+    /// The end of its last complete transaction.
+    pub tip: Tip,
+    /// The right bytes of the blocks that were damaged.
+    pub blocks: Patches,
+}
+
+impl Restored {
+    /// The saved result for this file, if there is a readable one.
+    pub fn read(disk: &dyn Disk, kept: &Kept) -> Result<Option<Restored>, DiskError> {
+        if !disk.exists(RESTORED)? {
+            return Ok(None);
+        }
+        let file = disk.open(RESTORED)?;
+        Ok(decode(&as_it_is(&*file, 0, file.len()? as usize)?, &kept.pieces[0].name))
+    }
+
+    pub(super) fn save(&self, disk: &dyn Disk, kept: &Kept) -> Result<(), DiskError> {
+        let (name, tip) = (kept.pieces[0].name.as_bytes(), self.tip);
+        let mut bytes = [&(name.len() as u64).to_be_bytes(), name].concat();
+        bytes.extend([tip.epoch.0, tip.seq.0, tip.offset].map(u64::to_be_bytes).concat());
+        bytes.extend(tip.chain.0);
+        for (offset, block) in &self.blocks {
+            bytes.extend([*offset, block.len() as u64].map(u64::to_be_bytes).concat());
+            bytes.extend_from_slice(block);
+        }
+        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+        whole::write(disk, RESTORED, &bytes)
+    }
+
+    /// Whether the restored file has this position, and so everything before it.
+    pub fn has(&self, disk: &dyn Disk, kept: &Kept, tip: &Tip) -> Result<bool, DiskError> {
+        let at = tip.offset.saturating_sub(Chain::LEN as u64);
+        let chain = as_it_is(&*self.file(disk, kept)?, at, Chain::LEN)?;
+        Ok(tip.offset <= self.tip.offset && chain == tip.chain.0)
+    }
+
+    /// Writes the restored file from the offset `from` on to the same place of `to`, and syncs that.
+    pub fn copy(
+        &self,
+        disk: &dyn Disk,
+        kept: &Kept,
+        from: u64,
+        to: &dyn DiskFile,
+    ) -> Result<(), DiskError> {
+        let (file, end) = (self.file(disk, kept)?, self.tip.offset);
+        for at in (from..end).step_by(COPY as usize) {
+            let bytes = as_it_is(&*file, at, COPY.min(end - at) as usize)?;
+            to.write_at(at, &bytes).map_err(|error| disk_space::missed(disk, error, end - at))?;
+        }
+        to.sync()
+    }
+
+    fn file(&self, disk: &dyn Disk, kept: &Kept) -> Result<Arc<dyn DiskFile>, DiskError> {
+        let damaged = image::of(disk, &Damaged::Kept(kept.clone()))?;
+        Ok(image::patched(damaged, Arc::new(self.blocks.clone()), 0))
+    }
+}
+
+fn decode(bytes: &[u8], piece: &str) -> Option<Restored> {
+    fn number(rest: &mut &[u8]) -> Option<u64> {
+        Some(u64::from_be_bytes(rest.split_off(..8)?.try_into().ok()?))
+    }
+    fn counted<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+        let len = number(rest)?;
+        rest.split_off(..usize::try_from(len).ok()?)
+    }
+    let (mut rest, sum) = bytes.split_last_chunk()?;
+    let rest = &mut rest;
+    if u32::from_be_bytes(*sum) != crc32c::crc32c(rest) || counted(rest)? != piece.as_bytes() {
+        return None;
+    }
+    let (epoch, seq, offset) = (Epoch(number(rest)?), Seq(number(rest)?), number(rest)?);
+    let tip = Tip { epoch, seq, offset, chain: Chain::from_slice(rest.split_off(..Chain::LEN)?)? };
+    let mut blocks = Patches::new();
+    while !rest.is_empty() {
+        blocks.insert(number(rest)?, Bytes::copy_from_slice(counted(rest)?));
+    }
+    Some(Restored { tip, blocks })
+}

@@ -1,0 +1,184 @@
+//! Records where the parts of a damaged data file are that a start has put aside.
+//!
+//! A start uses a damaged file up to the damage, and moves the rest into `orphans/`; if the base is damaged, the whole
+//! file. Nearly all of these bytes are right, and no other node may have them. So the file can be put together again as
+//! it was, to restore it (`shelf::restore`) or to help other nodes with theirs.
+//!
+//! The record follows the loss in the file `recovering` (`loss`), so that it ends with that loss and is never taken for
+//! the record of a later one. Version 0.2.0 does not read that far. It is text, followed by its CRC32C (4 bytes,
+//! big-endian). The first line has the fields of [`Kept`] in their order, and each further line is a [`Piece`].
+
+use serde::{Deserialize, Serialize};
+
+use super::loss::{self, LossBound};
+use super::mend::as_it_is;
+use super::task::generation_of;
+use super::{Disk, DiskError};
+use crate::types::{Chain, Epoch, Generation};
+
+/// A file that has the bytes of a data file from `offset` on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Piece {
+    /// The place of its first byte in the data file.
+    pub offset: u64,
+    /// Its name in the data directory.
+    pub name: String,
+}
+
+/// A data file as it was when a start found it damaged.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Kept {
+    /// The file's generation.
+    pub generation: Generation,
+    /// The promised epoch at that start.
+    pub epoch: Epoch,
+    /// The file's length in bytes.
+    pub end: u64,
+    /// How far it was noted as synced. Only after this offset may an append have been interrupted.
+    pub synced: u64,
+    /// It has everything that this node may have acknowledged: it was not too short, and nothing was lost before.
+    pub is_all: bool,
+    /// The file's name. The part before the pieces is still there.
+    pub file: String,
+    /// What was put aside, oldest first. The first piece reaches to `end`. Others follow if the rest was damaged again.
+    pub pieces: Vec<Piece>,
+}
+
+impl Kept {
+    /// The files that make up the data file. Where they overlap, the earlier one counts.
+    pub fn layers(&self) -> Vec<Piece> {
+        let rest = Piece { offset: 0, name: self.file.clone() };
+        self.pieces.iter().cloned().chain([rest]).collect()
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let Kept { generation, epoch, end, synced, is_all, file, pieces } = self;
+        let mut text = format!("{} {} {end} {synced} {is_all} {file}\n", generation.0, epoch.0);
+        for Piece { offset, name } in pieces {
+            text += &format!("{offset} {name}\n");
+        }
+        let sum = crc32c::crc32c(text.as_bytes());
+        [text.as_bytes(), &sum.to_be_bytes()].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Kept> {
+        let (text, sum) = bytes.split_last_chunk()?;
+        if u32::from_be_bytes(*sum) != crc32c::crc32c(text) {
+            return None;
+        }
+        let mut lines = str::from_utf8(text).ok()?.lines();
+        let mut words = lines.next()?.splitn(6, ' ');
+        let mut number = || words.next()?.parse::<u64>().ok();
+        let (generation, epoch) = (Generation(number()?), Epoch(number()?));
+        let (end, synced) = (number()?, number()?);
+        let (is_all, file) = (words.next()?.parse().ok()?, words.next()?.to_owned());
+        let piece = |line: &str| {
+            let (offset, name) = line.split_once(' ')?;
+            Some(Piece { offset: offset.parse().ok()?, name: name.to_owned() })
+        };
+        let pieces: Vec<Piece> = lines.map(piece).collect::<Option<_>>()?;
+        (!pieces.is_empty()).then_some(Kept {
+            generation,
+            epoch,
+            end,
+            synced,
+            is_all,
+            file,
+            pieces,
+        })
+    }
+}
+
+/// The damaged file of the present loss. None if there is no loss, or nothing was put aside for it.
+pub fn read(disk: &dyn Disk) -> Result<Option<Kept>, DiskError> {
+    let Some(loss) = loss::read(disk, Epoch(0))? else { return Ok(None) };
+    match Kept::decode(&loss::appendix(disk)?) {
+        Some(kept) => Ok(Some(kept)),
+        None => find(disk, &loss),
+    }
+}
+
+/// Without a record, as after a start of version 0.2.0: the orphan that ends with the bound of the loss.
+fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<Kept>, DiskError> {
+    let Some(bound) = loss.bound else { return Ok(None) };
+    for name in disk.list()? {
+        let Some((file, offset)) = origin(&name) else { continue };
+        let orphan = disk.open(&name)?;
+        let len = orphan.len()?;
+        let chain = as_it_is(&*orphan, len.saturating_sub(Chain::LEN as u64), Chain::LEN)?;
+        let known = Some(loss.generation).filter(|generation| generation.0 != u64::MAX);
+        if offset.checked_add(len) == Some(bound.offset)
+            && chain == bound.chain.0
+            && let Some(generation) = known.or(generation_of(file))
+        {
+            let (epoch, end, file) = (loss.epoch, bound.offset, file.to_owned());
+            let pieces = vec![Piece { offset, name }];
+            return Ok(Some(Kept {
+                generation,
+                epoch,
+                end,
+                synced: end,
+                is_all: true,
+                file,
+                pieces,
+            }));
+        }
+    }
+    Ok(None)
+}
+
+/// The data file from which a start has made this orphan, and the orphan's place in it.
+fn origin(orphan: &str) -> Option<(&str, u64)> {
+    let (name, _time) = orphan.strip_prefix("orphans/")?.rsplit_once('-')?;
+    if let Some(file) = name.strip_suffix("-damaged") {
+        return Some((file, 0));
+    }
+    let (file, offset) = name.split_once("-damaged-at-").or(name.split_once("-torn-at-"))?;
+    Some((file, offset.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::mem::MemDisk;
+    use crate::storage::task::RECOVERING;
+    use crate::types::{Seq, Tip};
+
+    const LOSS: LossBound =
+        LossBound { epoch: Epoch(3), generation: Generation(1), end: 900, bound: None };
+
+    fn kept(name: &str) -> Kept {
+        Kept {
+            generation: Generation(1),
+            epoch: Epoch(3),
+            end: 900,
+            synced: 900,
+            is_all: true,
+            file: "g00000001.durus".into(),
+            pieces: vec![Piece { offset: 800, name: name.into() }],
+        }
+    }
+
+    #[test]
+    fn the_record_lasts_as_long_as_its_loss() {
+        let (disk, kept) = (MemDisk::default(), kept("orphans/a piece"));
+        loss::write_with(&disk, LOSS, &kept).unwrap();
+        loss::write(&disk, LossBound { epoch: Epoch(4), ..LOSS }).unwrap();
+        assert_eq!(read(&disk).unwrap(), Some(kept));
+        disk.remove(RECOVERING).unwrap();
+        loss::write(&disk, LOSS).unwrap();
+        assert_eq!(read(&disk).unwrap(), None);
+    }
+
+    #[test]
+    fn without_a_record_only_an_orphan_that_ends_with_the_bound_counts() {
+        let disk = MemDisk::default();
+        let bound = Tip { epoch: Epoch(3), seq: Seq(9), offset: 900, chain: Chain([7; 20]) };
+        loss::write(&disk, LossBound { bound: Some(bound), ..LOSS }).unwrap();
+        let names = [1, 2].map(|time| format!("orphans/g00000001.durus-torn-at-800-{time}"));
+        disk.create(&names[0]).unwrap().write_at(0, &[8; 100]).unwrap();
+        assert_eq!(read(&disk).unwrap(), None);
+        disk.create(&names[1]).unwrap().write_at(0, &[7; 100]).unwrap();
+        assert_eq!(read(&disk).unwrap(), Some(kept(&names[1])));
+    }
+}
