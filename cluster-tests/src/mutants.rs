@@ -137,6 +137,7 @@ impl Hunt {
                 favour: vec![(weight::ROT_MOST, 60), (weight::CUT, 40), (weight::SLOW_DISK, 20)],
                 ..usual
             },
+            M::DamagedWaitForSound => Options::with_all_damaged(),
             M::ElectedBootIgnored => Options {
                 every_us: Some(200_000),
                 favour: vec![(weight::ROT_MOST, 60), (weight::SLOW_DISK, 20)],

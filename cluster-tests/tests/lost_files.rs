@@ -362,8 +362,8 @@ fn kill_rest(fixture: &mut Fixture, gone: [usize; 2]) {
     }
 }
 
-/// Two nodes have commits that the third lacks, and a flipped bit each. No master may be elected until one of the two
-/// files is restored.
+/// Two nodes have commits that the third lacks, and the same byte of these commits is damaged on both. No master may be
+/// elected until one of the two files is restored.
 #[test]
 fn no_master_is_elected_while_no_undamaged_file_has_all_commits() {
     let mut fixture = begin("nobody has it", 35);
@@ -377,6 +377,7 @@ fn no_master_is_elected_while_no_undamaged_file_has_all_commits() {
         fixture.harm(i);
         fixture.cluster.kill(i);
     }
+    let lacked = fs::metadata(fixture.cluster.nodes[behind].file()).unwrap().len();
     let kept: Vec<PathBuf> = damaged
         .iter()
         .map(|&i| {
@@ -384,7 +385,9 @@ fn no_master_is_elected_while_no_undamaged_file_has_all_commits() {
             let kept = data.with_extension("kept");
             cut_torn_end(&fixture.cluster.nodes[i].file());
             fs::copy(data.join("current.durus"), &kept).unwrap();
-            FlipBase.perform(data);
+            // Two bits, since a single one is found without a copy.
+            let file = fixture.cluster.nodes[i].file();
+            (0..2).for_each(|nth| flip(&file, lacked + 40 + nth));
             kept
         })
         .collect();
@@ -406,7 +409,7 @@ fn no_master_is_elected_while_no_undamaged_file_has_all_commits() {
         None,
         "a master may lack acknowledged commits"
     );
-    // The status suggests this: copy an undamaged file to the place to which the link points.
+    // An undamaged file may be copied to the place to which the link points.
     let i = damaged[0];
     fixture.cluster.kill(i);
     fs::copy(&kept[0], fixture.cluster.nodes[i].file()).unwrap();

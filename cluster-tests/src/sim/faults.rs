@@ -282,7 +282,7 @@ impl Schedule {
             weights[*which] = *weight;
         }
         // It counts on the first members being the voters.
-        if options.witness || options.two_stay || options.rescue {
+        if (options.witness && !options.rot_all) || options.two_stay || options.rescue {
             weights[weight::ROT_MOST] = 0;
         }
         let every_us = options.every_us.unwrap_or(every_us);
@@ -304,7 +304,7 @@ impl Schedule {
         if rng.chance(400) || options.spares > 0 || options.rescue || options.gives_up {
             unlucky.clear();
         }
-        if options.away || options.loses_disk {
+        if options.away || options.loses_disk || options.damages_sole_voter {
             unlucky.clear();
         }
         if options.two_stay {

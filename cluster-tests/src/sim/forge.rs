@@ -61,7 +61,8 @@ fn is_message(path: &[u64]) -> bool {
         [31, inner @ ..] => matches!(inner, [] | [5] | [6] | [9]),
         [32, inner @ ..] => inner.is_empty(),
         [35, inner @ ..] => matches!(inner, [] | [6]),
-        [36, inner @ ..] => inner.is_empty(),
+        [36 | 70, inner @ ..] => inner.is_empty(),
+        [71, inner @ ..] => matches!(inner, [] | [3]),
         [3 | 6 | 10 | 25..=28 | 30 | 33 | 34] => true,
         _ => false,
     }

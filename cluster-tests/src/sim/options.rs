@@ -12,7 +12,7 @@ pub struct Options {
     pub nodes: usize,
     /// Further hosts, which may become members. Then no disks are damaged.
     pub spares: usize,
-    /// The last of the nodes is a witness. One disk may be damaged, except while it is the only copy.
+    /// The last of the nodes is a witness. One disk may be damaged, also while it is the only copy.
     pub witness: bool,
     /// With `spares`: the first two nodes stay voters, so that the disk of the third one may be damaged, reset or replaced.
     pub two_stay: bool,
@@ -62,6 +62,10 @@ pub struct Options {
     pub refused_again_permille: u64,
     /// Of 1,000 faults, this many are flipped bits in a file of a running node.
     pub live_rot_permille: u64,
+    /// The fault that damages most data files damages all of them, in several places each.
+    pub rot_all: bool,
+    /// Beside a witness: in the middle of the faults, the master is left alone and then its disk is damaged.
+    pub damages_sole_voter: bool,
     /// In this many of 1,000 runs, a pack is requested at the end.
     pub last_pack_permille: u64,
     /// The speeds of lines, disks and processors. `None`: everything is unlimited and takes no time by its size.
@@ -98,6 +102,8 @@ impl Default for Options {
             durability: None,
             refused_again_permille: 300,
             live_rot_permille: 0,
+            rot_all: false,
+            damages_sole_voter: false,
             last_pack_permille: 250,
             physics: None,
         }
@@ -126,6 +132,13 @@ impl Options {
     pub fn with_stalls() -> Options {
         let usual = Options::default();
         Options { pulses: true, faults: false, faults_ms: 2000, last_pack_permille: 0, ..usual }
+    }
+
+    /// All nodes often stop together, and then all their files are damaged.
+    pub fn with_all_damaged() -> Options {
+        let favour = vec![(weight::ROT_MOST, 60), (weight::CUT, 20), (weight::PACK, 20)];
+        let every_us = Some(400_000);
+        Options { rot_all: true, favour, every_us, siege_permille: 0, ..Options::default() }
     }
 
     /// Two data nodes and a witness.

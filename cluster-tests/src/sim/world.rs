@@ -29,6 +29,7 @@ mod rescue;
 mod rounds;
 pub mod script;
 mod siege;
+mod sound;
 mod stalls;
 mod words;
 
@@ -103,8 +104,9 @@ pub struct World {
     /// The only node of this run that may build wrong bases.
     wrong_builder: Option<usize>,
     mending: bool,
-    /// No undamaged file has everything that may be committed: see `most`.
+    /// After its damage, the cluster need not heal: see `sound`.
     unprovable: bool,
+    soundness: sound::Soundness,
     /// Most files were damaged. No further damage is done until all are repaired.
     fragile: bool,
     priorities: Vec<i64>,
@@ -203,7 +205,7 @@ impl World {
         // A hole in unsynced data looks like damage, and has the same consequences. So there are no holes if other
         // disks may be damaged (seed 439).
         let loss = match rng.chance(500) {
-            _ if !schedule.unlucky.is_empty() => Loss::Ordered,
+            _ if !schedule.unlucky.is_empty() || options.damages_sole_voter => Loss::Ordered,
             true => Loss::Ordered,
             false => Loss::Any,
         };
@@ -243,6 +245,7 @@ impl World {
             calm_until: 0,
             mending: false,
             unprovable: false,
+            soundness: Default::default(),
             fragile: false,
             priorities,
             never_master: None,
@@ -330,10 +333,13 @@ impl World {
             self.change_disks_behind_a_member();
         } else if self.options.loses_disk {
             self.change_disk_beside_a_witness();
+        } else if self.options.damages_sole_voter {
+            self.until(faults_until / 2, |_| false);
+            self.damage_sole_voter();
         }
         let faults_until = faults_until.max(self.now + faults_until / 2);
-        if self.until(faults_until, |world| world.unprovable) {
-            return self.check_waits();
+        if self.until(faults_until, |world| world.unprovable) && !self.says_it_heals() {
+            return self.check_recovers_as_said();
         }
         self.come_to_rest();
     }
@@ -346,6 +352,7 @@ impl World {
             (0..self.options.proxies).for_each(|proxy| self.proxy_dies(proxy));
         }
         self.end_maintenance();
+        self.check_restored();
         self.settle_members();
         if self.options.faults && self.rng.chance(self.options.siege_permille) {
             self.siege();

@@ -9,6 +9,7 @@ mod backup;
 mod backup_rotation;
 mod bench_tool;
 mod client_limits;
+mod damaged_everywhere;
 mod deploy;
 mod documents;
 mod drill;

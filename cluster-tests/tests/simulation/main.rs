@@ -31,6 +31,7 @@
 //!   `ten_packs`.
 
 mod away;
+mod damaged_everywhere;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};

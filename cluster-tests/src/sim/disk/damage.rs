@@ -134,11 +134,11 @@ impl Platter {
         Some(format!("a bit of {name} at byte {at}"))
     }
 
-    /// Flips a bit at this offset of the current file on the medium.
-    pub fn flip_current(&mut self, at: usize) {
+    /// Flips these bits at this offset of the current file on the medium.
+    pub fn flip_current(&mut self, at: usize, bits: u8) {
         for (_, number) in self.files_of(Part::Data) {
             if let Some(inode) = self.inodes.get_mut(&number) {
-                inode.flip(at, 1 << (at % 8));
+                inode.flip(at, bits);
                 self.changed.insert(number);
             }
         }

@@ -228,9 +228,19 @@ impl World {
             self.hosts[node].image = Some(image);
             return true;
         }
-        if self.options.witness && self.ledger.may_be_alone(node) {
-            return false;
+        let is_sole = self.options.witness && self.ledger.may_be_alone(node);
+        let is_done = self.damage_disk(node, fault, is_sole);
+        if is_done && is_sole {
+            self.count("disk of a node damaged that may be the only voter");
+            // After other damage, no node can know whether the file has all that was acknowledged.
+            if !matches!(fault, Fault::Rot { .. } | Fault::Lose { what: Gone::RaftLogCopy, .. }) {
+                self.expect_healing(false);
+            }
         }
+        is_done
+    }
+
+    fn damage_disk(&mut self, node: usize, fault: &Fault, is_sole: bool) -> bool {
         if let Fault::Rollback { .. } | Fault::Replace { .. } = fault {
             return self.swap_disk(node, fault);
         }
@@ -263,11 +273,15 @@ impl World {
             return self.lose(node, what, in_a_file);
         }
         self.ledger.disk_damaged(node, Fate::Damaged);
+        let before = is_sole.then(|| self.data_files());
         let what = match *fault {
             Fault::Rot { part, .. } => medium.lock().rot(part, &mut self.rng),
             _ => medium.lock().astray_write(&mut self.rng),
         };
         let Some(what) = what else { return false };
+        if let Some(before) = before {
+            self.on_sole_voter_rotten(node, before);
+        }
         self.hosts[node].damaged = true;
         self.hosts[node].damage_unseen |= in_a_file;
         self.trace.line(format_args!("n{}: damaged: {what}", node + 1));

@@ -3,9 +3,10 @@
 //! When the nodes start, a majority of them find that their file is damaged. This module computes from the disks
 //! whether it can still be proved that nothing is missing. An undamaged file counts with its end. A damaged file counts
 //! too if its last transaction is valid. (A flipped bit in that transaction, or in the chain before it, leaves the end
-//! unknown.) If a majority counts, and an undamaged file has the greatest of these ends, then a master must be elected,
-//! which the end of the run checks (Liveness). Otherwise no master may be elected, and the status must say why. In that
-//! case the run ends with this check. A file also counts as undamaged if the flipped bit is in a block of its base that
+//! unknown.) If a majority counts, and an undamaged file has the greatest of these ends, then a master must be elected.
+//! Otherwise that depends on whether the nodes can restore their files, which `sound` computes and checks.
+//!
+//! A file also counts as undamaged if the flipped bit is in a block of its base that
 //! is covered by a saved checksum table. The other nodes repair that block, and the rest of the file is used.
 
 use std::ops::Range;
@@ -15,13 +16,7 @@ use packmaster::types::Generation;
 
 use super::World;
 use crate::sim::disk::Entry;
-use crate::sim::ledger::Fate;
 use crate::sim::parse::{self, Kind};
-
-/// How long the run waits to see that no master is elected, in microseconds.
-const WAITS_US: u64 = 8_000_000;
-/// What a Raft leader logs when it cannot elect a master.
-const STOPPED: &str = "election stopped: a person must look";
 
 /// The end of a data file.
 struct End {
@@ -73,12 +68,19 @@ impl World {
             };
             (0..nodes).all(well) && !world.any_recovers()
         };
-        if nodes < 3 || self.script.is_some() || !self.ledger.has_begun() || !sound(self) {
+        let are_enough = nodes >= 3 || self.options.rot_all;
+        // A single node sends no appends, from which the ledger would learn what is committed.
+        let has_begun = self.ledger.has_begun() || (nodes == 1 && !self.ledger.tags.is_empty());
+        if !are_enough || self.script.is_some() || !has_begun || !sound(self) {
             return false;
         }
         for node in 0..nodes {
             if self.hosts[node].process.is_some() {
-                self.save_tables(node);
+                if self.options.rot_all && self.rng.chance(300) {
+                    self.finish(node);
+                } else {
+                    self.save_tables(node);
+                }
                 self.dies(node, true, down_us);
             } else {
                 let medium = self.hosts[node].medium.clone();
@@ -86,11 +88,15 @@ impl World {
                 self.look(node);
             }
         }
+        if self.options.rot_all {
+            return self.damage_all();
+        }
         let ends: Vec<Option<End>> = (0..nodes).map(|node| self.end_of(node)).collect();
         let Some(ends) = ends.into_iter().collect::<Option<Vec<End>>>() else { return false };
         if ends.iter().any(|end| end.generation != ends[0].generation) {
             return false;
         }
+        let Some(mut files) = self.data_files() else { return false };
         let flips = self.choose_flips(&ends);
         let provable = is_provable(&ends, &flips);
         if !provable && self.rng.chance(500) {
@@ -100,20 +106,16 @@ impl World {
             true => "most files damaged, and nothing missing",
             false => "most files damaged, and something may be missing",
         });
-        self.unprovable = !provable;
         let in_place =
             |(end, at): &(&End, &Option<usize>)| at.is_some_and(|at| end.repairable.contains(&at));
         if ends.iter().zip(&flips).any(|it| in_place(&it)) {
             self.count("most files damaged, and a base is repaired in place");
         }
-        for (node, at) in flips.iter().enumerate().filter_map(|(node, at)| Some((node, (*at)?))) {
-            self.ledger.disk_damaged(node, Fate::Damaged);
-            self.hosts[node].medium.lock().flip_current(at);
-            self.hosts[node].damaged = true;
-            self.hosts[node].damage_unseen = true;
-            self.trace.line(format_args!("n{}: damaged: byte {at} of its file", node + 1));
-            self.look(node);
+        for (file, at) in files.iter_mut().zip(flips) {
+            file.flips.extend(at.map(|at| (at, 1 << (at % 8))));
         }
+        self.spoil(&files);
+        self.expect_healing(provable || self.are_enough_restorable(&files));
         true
     }
 
@@ -174,25 +176,6 @@ impl World {
                 || !names.contains_key("promise")
                 || names.keys().any(|name| recovers(name))
         })
-    }
-
-    /// Checks that no master is elected, and that a node says why.
-    pub(super) fn check_waits(&mut self) {
-        self.mend();
-        let said = self.trace.said(STOPPED);
-        self.until(self.now + WAITS_US, |_| false);
-        for node in 0..self.hosts.len() {
-            assert!(
-                !self.ledger.says(node).is_master,
-                "violated ProvedOnly: n{} is master, but no undamaged file has everything that may be committed;{}",
-                node + 1,
-                self.ledger.describe()
-            );
-        }
-        assert!(
-            self.trace.said(STOPPED) > said,
-            "violated SaysWhy: no master can be elected, but no node says why"
-        );
     }
 }
 

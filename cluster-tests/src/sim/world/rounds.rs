@@ -190,6 +190,7 @@ impl World {
                 });
                 self.on_status(&reply);
                 self.note_promise(&reply);
+                self.on_soundness_status(&reply);
                 self.on_maintenance_status(node, &reply);
                 if self.askers.on_reply(&reply) {
                     let read = self.ask(node, Verb::History(admin::History { number: 0 }));
@@ -230,7 +231,12 @@ impl World {
             }
             Action::StartAgain { reason } => {
                 self.trace.line(format_args!("n{} starts again: {reason}", node + 1));
-                self.count("node that begins with an empty Raft log, since its disk is too old");
+                let is_restored =
+                    self.hosts[node].disk.as_ref().map(|disk| disk.exists("restored"));
+                self.count(match is_restored {
+                    Some(Ok(true)) => "node starts again with its restored file",
+                    _ => "node that begins with an empty Raft log, since its disk is too old",
+                });
                 self.finish(node);
                 let down_us = self.rng.between(1000, 100_000);
                 self.dies(node, false, down_us);

@@ -76,7 +76,7 @@ impl World {
         self.stop(node, FOR_NOW_US);
         self.wait(|world| world.hosts[node].process.is_none());
         self.ledger.disk_damaged(node, Fate::Damaged);
-        self.hosts[node].medium.lock().flip_current(FLIPPED_AT);
+        self.hosts[node].medium.lock().flip_current(FLIPPED_AT, 1 << (FLIPPED_AT % 8));
         self.hosts[node].damaged = true;
         self.look(node);
     }
