@@ -142,6 +142,10 @@ impl Case {
     }
 }
 
+fn is_alive(peer: NodeId, cx: &Context) -> bool {
+    cx.peers.health.peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Alive
+}
+
 impl Mending {
     fn set_case_stage(&mut self, stage: RepairStage) {
         if let Some(case) = &mut self.case {
@@ -161,13 +165,9 @@ impl Mending {
     /// The next living peer that was not asked yet.
     fn next_peer(&self, cx: &Context) -> Option<NodeId> {
         let case = self.case.as_ref()?;
-        let is_there = |id: &NodeId| {
-            cx.peers.health.peer_status(*id, cx.setup.timing.silence_ms, cx.now)
-                == PeerStatus::Alive
-        };
         let me = cx.setup.id;
         let others = cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
-        others.filter(|id| !case.tried.contains_key(id)).find(is_there)
+        others.filter(|id| !case.tried.contains_key(id)).find(|id| is_alive(*id, cx))
     }
 
     /// Asks for the next missing bytes. If nothing is missing, all of them are checked.
@@ -424,6 +424,11 @@ impl Mending {
                     let (of, why) = (asked.of, format!("no answer for {waited_ms} ms"));
                     self.next_lender(of, why, cx);
                 }
+            }
+            // Each failed attempt to connect resets the question, so the time for an answer would never run out.
+            RepairStage::Asking { from: Some(peer), asked: None } if !is_alive(*peer, cx) => {
+                let peer = *peer;
+                self.next_lender(peer, "it cannot be reached".into(), cx);
             }
             RepairStage::Asking { from: Some(_), asked: None } => self.ask(cx),
             RepairStage::Asking { from: None, asked: None } => match self.next_peer(cx) {
