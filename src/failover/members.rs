@@ -7,11 +7,15 @@ use super::controller::{Controller, ControllerAction, View, name};
 use super::progress::lacks_little;
 use crate::control::{Member, Role};
 use crate::delays::VOTER_AGAIN_MS;
+use crate::policy::eligible;
 use crate::policy::quorums::reports_needed;
 use crate::proto::control::command::Kind;
 use crate::proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
 use crate::replication::quorum::majority;
 use crate::types::NodeId;
+
+/// Length of the damaged blocks that heartbeats name.
+const BAD_BLOCK_BYTES: u64 = 4096;
 
 impl Controller {
     /// In a cluster with a witness: lets a master that cannot reach a majority continue with half of its voters. The others come back
@@ -83,6 +87,7 @@ impl Controller {
         let Some(beat) = view.beat(id).filter(|_| view.is_alive(id)) else { return };
         let is_absent = view.beat(master).is_some_and(|beat| beat.absent.contains(&id.0));
         let has_data = beat.in_step && !is_absent && lacks_little(view, id, master);
+        let has_data = has_data && !is_before_damage(view, id, master);
         let has_log = beat.takes_part && beat.raft_applied >= state.members_changed();
         if !has_log || !(has_data || is_witness) {
             return;
@@ -173,6 +178,15 @@ impl Controller {
         };
         self.fence(view, fence, out);
     }
+}
+
+/// Whether the master cannot send what the node lacks, however little that is. As a voter, it would stop all commits.
+fn is_before_damage(view: &View<'_>, id: NodeId, master: NodeId) -> bool {
+    let end = |id| Some(view.beat(id)?.position.as_ref()?.tip.as_ref()?.offset);
+    let bad = view.beat(master).and_then(eligible::damage);
+    bad.is_some_and(|bad| {
+        end(id) < Some(bad.offset.saturating_add(BAD_BLOCK_BYTES)).min(end(master))
+    })
 }
 
 #[cfg(test)]

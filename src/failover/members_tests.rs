@@ -102,6 +102,23 @@ fn a_new_member_counts_once_it_has_everything() {
 }
 
 #[test]
+fn a_member_does_not_count_while_it_lacks_what_the_master_cannot_read() {
+    let mut fixture = fixture();
+    add(&mut fixture, 4, "voter");
+    fixture.beat(4).in_step = true;
+    for (id, offset) in [(1, 20_000), (4, 9000)] {
+        let tip = Some(replication::Tip { offset, ..Default::default() });
+        fixture.beat(id).position =
+            Some(replication::Position { generation: 1, tip, ..Default::default() });
+    }
+    let bad = vec![pb::BadBlocks { generation: 1, offset: 8192, ..Default::default() }];
+    fixture.beat(1).rot = Some(Box::new(pb::Rot { bad, ..Default::default() }));
+    assert_eq!(settle(&mut fixture), [""; 0]);
+    fixture.beat(1).rot = None;
+    assert_eq!(settle(&mut fixture), ["4 RaftVoter", "1 leads [1, 2, 3, 4]"]);
+}
+
+#[test]
 fn a_member_leaves_step_by_step() {
     let mut fixture = fixture();
     leaves(&mut fixture, 3);
