@@ -224,6 +224,11 @@ pub const SCRUB_AGAIN_MS: u64 = 60_000;
 pub const REPAIR_AGAIN_MS: u64 = 250;
 /// The longest that `REPAIR_AGAIN_MS` grows to.
 pub const REPAIR_AGAIN_MS_MAX: u64 = 30_000;
+/// Damage that is not proved to be garbage is examined again after twice this time; twice as long each time, up to the
+/// maximum. Each examination reads the whole file.
+pub const EXAMINE_AGAIN_MS: u64 = 500;
+/// The longest that `EXAMINE_AGAIN_MS` grows to.
+pub const EXAMINE_AGAIN_MS_MAX: u64 = 600_000;
 /// A block whose repair waits only for this node (a commit, a write) is looked at this often.
 pub const REPAIR_SOON_MS: u64 = 20;
 /// A block that is reported again this soon after it was judged or repaired waits, too: the reader may be at fault.

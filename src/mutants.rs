@@ -112,6 +112,7 @@ mutants! {
         "packmaster: 51 MB on a slow line, no master for ever";
     // Damaged blocks.
     MendUnjudged: "bytes from a peer are written as a repair only after SHA-1 has verified them", "packmaster: design";
+    HiddenVersionSkipped: "a pack past damage takes from the index which versions the damaged transactions hold", "packmaster: design";
     // Failure detection.
     LevelNotAwaited: "a command is proposed only if the versions of all members know it", "packmaster: design";
     SilenceNeverWidens: "a node whose pulses were late is given more time", "packmaster: design";

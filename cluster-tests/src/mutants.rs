@@ -257,6 +257,7 @@ impl Hunt {
                 favour: vec![(weight::DISK_ERROR, 80)],
                 ..usual
             },
+            M::HiddenVersionSkipped => Options::with_common_rot(),
             // Slaves that confirm a master at once, and store its commits late.
             M::CopyLacksAlone => Options {
                 clients: 8,

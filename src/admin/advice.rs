@@ -14,12 +14,13 @@ use crate::proto::control::{Member, Process, QuarantineCause};
 use crate::types::NodeId;
 
 mod commands;
+mod damage;
 mod lost;
 mod signs;
 
 pub use commands::begin_anew;
 pub(super) use lost::has_successor;
-use lost::{accept_loss, is_first_start, others_suffice, repair_from_backup, rescue};
+use lost::{accept_loss, is_first_start, others_suffice, rescue};
 
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]
@@ -192,6 +193,16 @@ pub enum Advice {
         /// The node whose file is to be repaired. The others then fetch the block from it.
         at: At,
     },
+    /// No node can repair its damage, which holds only garbage.
+    PackPastDamage {
+        /// The first such node.
+        at: At,
+    },
+    /// No node can repair its damage, which may hold live objects.
+    Salvage {
+        /// The first such node.
+        at: At,
+    },
     /// The last pack has failed.
     PackAgain {
         /// The reason in the history.
@@ -289,7 +300,8 @@ impl Advice {
             Advice::ResumeNode { name } => format!("packmaster ctl resume {}", quoted(name)),
             Advice::UndoDrain { name } => format!("packmaster ctl drain {} --undo", quoted(name)),
             Advice::CancelPack { .. } => "packmaster ctl pack --cancel".to_owned(),
-            Advice::FollowPack | Advice::PackAgain { .. } => {
+            Advice::Salvage { .. } => "packmaster ctl salvage".to_owned(),
+            Advice::FollowPack | Advice::PackAgain { .. } | Advice::PackPastDamage { .. } => {
                 "packmaster ctl pack --wait".to_owned()
             }
             Advice::ListGenerations => "packmaster ctl generations".to_owned(),
@@ -387,6 +399,16 @@ impl Advice {
                 at.stop(),
                 at.start()
             ),
+            Advice::PackPastDamage { at } => format!(
+                "{}'s damage holds only garbage, and a pack removes it without loss. Do not restart a node before that: \
+                 only a running node knows what the damaged blocks held",
+                at.name
+            ),
+            Advice::Salvage { at } => format!(
+                "only if no other node and no backup has the blocks that are damaged on {}: shows the objects that may \
+                 be affected, and gives up nothing before the loss is typed",
+                at.name
+            ),
             Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),
             Advice::ResumeNode { name } => format!("lets automatic elections replace or choose {name}"),
@@ -417,10 +439,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     let nodes = view.state.members.iter().zip(&status.nodes);
     let mut given: Vec<Advice> =
         nodes.filter_map(|(member, node)| for_node(view, member, node)).collect();
-    if let Some(repair) = repair_from_backup(view) {
-        given.retain(|it| !matches!(it, Advice::LookAtKernelLog { .. }));
-        given.insert(0, repair);
-    }
+    damage::add_advice(view, &mut given);
     if !status.durability_now.waits_for.is_empty() {
         given.push(Advice::GoOnWithMajority { away: status.durability_now.awaited() });
     }

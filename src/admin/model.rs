@@ -384,6 +384,27 @@ pub struct Unrepaired {
     pub why: String,
     /// Names of the nodes that may have the data and have not provided it yet.
     pub waits_for: Vec<String>,
+    /// What the blocks hold.
+    #[serde(default)]
+    pub content: Content,
+}
+
+/// What damaged blocks hold. A node examines that when no other node can repair them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Content {
+    /// The repair is still expected to succeed.
+    Repairing,
+    /// The examination runs.
+    Examining,
+    /// A pack needs none of their bytes, and removes them.
+    Garbage,
+    /// A pack needs some of their bytes, or nothing proves that it does not.
+    Needed,
+    /// The file is not the current one, or the node's version does not say.
+    #[default]
+    #[serde(other)]
+    Unknown,
 }
 
 impl Unrepaired {

@@ -9,7 +9,7 @@ use super::lag::{lag, tip};
 use super::model::{IfMasterDied, Loser, Verdict};
 use super::view::ClusterView;
 use crate::policy::eligible::{
-    Candidate, Ineligible, best, counts, damage, electable, eligible, position_counts,
+    Candidate, Ineligible, best, counts, electable, eligible, harmful_damage, position_counts,
 };
 use crate::policy::quorums::{self, Voters};
 use crate::proto::control::{Beat, FenceCommand, Member, Reason};
@@ -212,7 +212,8 @@ fn reports(view: &ClusterView, master: Option<NodeId>) -> Option<Vec<(NodeId, &B
     let voters = view.voters().into_iter().filter(|&id| Some(id) != master);
     let fresh = voters.filter_map(|id| Some((id, view.fresh_beat(id)?)));
     let all: Vec<_> = fresh.filter(|(_, beat)| counts(beat, &view.state)).collect();
-    let sound: Vec<_> = all.iter().copied().filter(|(_, beat)| damage(beat).is_none()).collect();
+    let sound: Vec<_> =
+        all.iter().copied().filter(|(_, beat)| harmful_damage(beat).is_none()).collect();
     let raft = Voters::count(&view.raft_voters(), |id| Some(*id) != master && view.takes_part(*id));
     if view.may_shrink() && 2 * raft.working <= raft.all {
         return None;

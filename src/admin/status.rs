@@ -3,9 +3,10 @@
 use super::advice::{self, Advice};
 use super::lag::{lag, position, tip};
 use super::model::{
-    Addresses, Disbelieved, DiskStatus, FilesStatus, Formats, GenerationStatus, LastRebase,
-    NEW_DISK, NodeStatus, PackNode, PackStatus, Phase, PromoteStatus, RebaseMethodStatus,
-    RebaseNow, RebaseStatus, RotStatus, ScrubStatus, Status, Unrepaired, Verified,
+    Addresses, Content, Disbelieved, DiskStatus, FilesStatus, Formats, GenerationStatus,
+    LastRebase, NEW_DISK, NodeStatus, PackNode, PackStatus, Phase, PromoteStatus,
+    RebaseMethodStatus, RebaseNow, RebaseStatus, RotStatus, ScrubStatus, Status, Unrepaired,
+    Verified,
 };
 use super::safety::{self, fit};
 use super::view::{ClusterView, LastBeat};
@@ -13,8 +14,8 @@ use super::{certificate, durability, generations, hex, maintenance, rfc3339, sum
 use crate::policy::disk_space;
 use crate::policy::eligible::undrained;
 use crate::proto::control::{
-    Beat, Disbelief, FilesReport, GenerationRecord, Member, OddityKind, PackState, QuarantineCause,
-    RebaseMethod, RebaseProgress, Rebases, Rot,
+    Beat, DamageContent, Disbelief, FilesReport, GenerationRecord, Member, OddityKind, PackState,
+    QuarantineCause, RebaseMethod, RebaseProgress, Rebases, Rot,
 };
 use crate::types::NodeId;
 
@@ -195,6 +196,13 @@ fn rot(view: &ClusterView, found: &Rot) -> RotStatus {
         blocks: bad.blocks,
         why: bad.why.clone(),
         waits_for: bad.waits_for.iter().map(|id| view.name(NodeId(*id))).collect(),
+        content: match bad.content() {
+            DamageContent::NotExamined => Content::Unknown,
+            DamageContent::Repairing => Content::Repairing,
+            DamageContent::Examining => Content::Examining,
+            DamageContent::Garbage => Content::Garbage,
+            DamageContent::Needed => Content::Needed,
+        },
     });
     RotStatus {
         found_blocks: found.found_blocks,

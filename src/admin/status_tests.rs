@@ -482,7 +482,14 @@ fn a_node_whose_base_was_outvoted_is_named() {
 fn unrepaired_damage_is_shown_and_excludes_the_node_from_elections() {
     let mut view = cluster(3);
     let why = "n1: no answer for 2000 ms".to_string();
-    let bad = BadBlocks { generation: 2, offset: 12288, blocks: 1, why, waits_for: vec![1, 3] };
+    let bad = BadBlocks {
+        generation: 2,
+        offset: 12288,
+        blocks: 1,
+        why,
+        waits_for: vec![1, 3],
+        content: 0,
+    };
     edit(&mut view, 2).rot = Some(Box::new(Rot {
         found_blocks: 3,
         repaired_blocks: 2,

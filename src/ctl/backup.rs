@@ -5,6 +5,7 @@
 //! acknowledged commit.
 //!
 //! * `transfer`: reads the file from the nodes, and verifies it on the way
+//! * `damage`: waits if no node has an undamaged file
 //! * `part`: the file until it is complete; `unnamed`: the file of `ctl at`
 //! * `name`: the names of backups in a directory
 //! * `rotation`: removes older backups; `lineage` decides which of those that 0.2.0 has named are of this database
@@ -38,6 +39,7 @@ use part::Part;
 use transfer::{Copied, Plan, Transfer};
 use unnamed::Unnamed;
 
+mod damage;
 mod lineage;
 mod name;
 mod part;
@@ -120,7 +122,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
     Ok(answer(&dest.to_string_lossy(), &copied))
 }
 
-fn to_standard_output(transfer: &Transfer) -> Result<Answer, Failure> {
+fn to_standard_output(transfer: &Transfer<'_>) -> Result<Answer, Failure> {
     if io::stdout().is_terminal() {
         return Err(refused(
             "a backup is binary data, and standard output is a terminal: add >FILE or a pipe, or name a file",
@@ -136,7 +138,7 @@ fn to_standard_output(transfer: &Transfer) -> Result<Answer, Failure> {
     Ok(answer("standard output", &copied))
 }
 
-fn to_directory(transfer: &Transfer, dir: &Path, keep: Option<u32>) -> Result<Answer, Failure> {
+fn to_directory(transfer: &Transfer<'_>, dir: &Path, keep: Option<u32>) -> Result<Answer, Failure> {
     // Only files that were complete before this backup began are its predecessors. So two backups that run at the same
     // time never remove each other.
     let before = rotation::files_in(dir)?;

@@ -5,6 +5,9 @@
 //! one pack too many or too few. The leader measures the time between packs with its monotonic clock, from the moment
 //! when it first saw that the last one had ended. The wall clock only says how long before that moment it may have
 //! ended.
+//!
+//! A pack is also the way out if no node can repair damage that holds only garbage. Until it has ended there are no
+//! backups, and no node catches up. So it neither waits for its hours, nor for a second copy.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::controller::{Controller, ControllerAction, View, name};
 use crate::control::{Member, Pack, Phase, Refusal, Rested, Role, Settings};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, Retry};
-use crate::policy::disk_space;
+use crate::policy::{disk_space, eligible};
 use crate::proto::control::command::Kind;
-use crate::proto::control::{Beat, PackCancel, PackProgress, PackStart, Reason};
+use crate::proto::control::{Beat, DamageContent, PackCancel, PackProgress, PackStart, Reason};
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now, PackId};
 
@@ -30,6 +33,8 @@ pub(super) struct Packs {
     rested: Option<(Rested, Now)>,
     /// The last reported reason why a pack that is due does not begin.
     waits: String,
+    /// Since when a pack would remove damage.
+    damaged: Option<Now>,
 }
 
 /// What the leader remembers about the pack in progress.
@@ -98,6 +103,8 @@ impl Controller {
         if self.packs.running.of != of {
             self.packs.running = Running { of, ..Running::default() };
         }
+        let since = self.packs.damaged.unwrap_or(view.now);
+        self.packs.damaged = removes_damage(view).then_some(since);
         let Some(pack) = view.state.pack() else {
             match view.state.pack_again() {
                 Some(again) => self.pack_again(view, &again.asked_by, out),
@@ -289,6 +296,7 @@ impl Controller {
     fn pack_again(&mut self, view: &View<'_>, asked_by: &str, out: &mut Vec<ControllerAction>) {
         let hours = Settings::of(view.state).hours;
         let out_of_hours = asked_by.starts_with(AUTOMATIC) && !hours.contain(view.now.wall_us);
+        let out_of_hours = out_of_hours && !self.is_urgent(view);
         if self.has_settled(view) && !out_of_hours && preflight(view).is_ok() {
             self.start_pack(view, asked_by.to_owned(), out);
         }
@@ -302,7 +310,8 @@ impl Controller {
         };
         // Conditions that pass by themselves are not reported.
         let now = view.now.wall_us;
-        if !self.has_settled(view) || !settings.hours.contain(now) || !self.has_rested(view) {
+        let is_in_hours = settings.hours.contain(now) || self.is_urgent(view);
+        if !self.has_settled(view) || !is_in_hours || !self.has_rested(view) {
             return;
         }
         match preflight(view) {
@@ -317,6 +326,9 @@ impl Controller {
 
     /// The condition that asks for a pack now, by the master's heartbeat.
     fn cause(&self, view: &View<'_>, settings: &Settings) -> Option<String> {
+        if self.is_urgent(view) {
+            return Some("damaged garbage that no node can repair".to_owned());
+        }
         let (master, _) = view.state.master()?;
         let beat = view.beat(master)?;
         let share = disk_space::garbage_percent(beat.file_bytes, beat.garbage_bytes);
@@ -325,6 +337,13 @@ impl Controller {
         }
         let (tail, most) = (beat.tail_bytes, settings.pack_bytes);
         (most != 0 && tail >= most).then(|| format!("{tail} bytes since the last pack >= {most}"))
+    }
+
+    /// Whether a pack would remove damage. A node that has just returned gets a moment to repair it instead.
+    fn is_urgent(&self, view: &View<'_>) -> bool {
+        self.packs
+            .damaged
+            .is_some_and(|since| view.now.since_ms(since) >= view.timing.pack_again_ms)
     }
 
     fn has_settled(&self, view: &View<'_>) -> bool {
@@ -340,7 +359,9 @@ impl Controller {
         let before_ms = seen.wall_us.saturating_sub(rested.since_wall_us) / 1000;
         let rested_ms = before_ms.saturating_add(view.now.since_ms(seen));
         let failed_ms = if rested.failed { view.timing.pack_failed_ms } else { 0 };
-        rested_ms >= Settings::of(view.state).min_distance_ms.max(failed_ms)
+        let distance_ms =
+            if self.is_urgent(view) { 0 } else { Settings::of(view.state).min_distance_ms };
+        rested_ms >= distance_ms.max(failed_ms)
     }
 
     fn start_pack(&mut self, view: &View<'_>, asked_by: String, out: &mut Vec<ControllerAction>) {
@@ -348,6 +369,45 @@ impl Controller {
         let after = view.state.packs_changed();
         self.propose(view, Kind::PackStart(PackStart { generation, asked_by, after }), out);
     }
+}
+
+/// What the damaged blocks of the node's current file hold. None if it reports none.
+fn damage_of(view: &View<'_>, id: NodeId) -> Option<DamageContent> {
+    view.beat(id).and_then(eligible::damage).map(|bad| bad.content())
+}
+
+fn damage_of_master(view: &View<'_>) -> Option<DamageContent> {
+    damage_of(view, view.state.master()?.0)
+}
+
+/// Whether the master has damage that holds only garbage, and a majority can build in spite of theirs. If only other
+/// nodes are damaged, the master repairs them.
+fn removes_damage(view: &View<'_>) -> bool {
+    if damage_of_master(view) != Some(DamageContent::Garbage) {
+        return false;
+    }
+    let voters = view.state.voters();
+    let can_build = |id: &&NodeId| {
+        view.is_alive(**id) && matches!(damage_of(view, **id), None | Some(DamageContent::Garbage))
+    };
+    voters.iter().filter(can_build).count() >= majority(voters.len())
+}
+
+/// Refuses a pack past damage that would wait forever for nodes of an older version.
+fn check_versions(view: &View<'_>) -> Result<(), Refusal> {
+    let voters = view.state.voters();
+    let is_old = |id: &&NodeId| damage_of(view, **id) == Some(DamageContent::NotExamined);
+    let old: Vec<String> = voters.iter().filter(is_old).map(|id| name(view, *id)).collect();
+    let is_lasting =
+        matches!(damage_of_master(view), Some(DamageContent::Garbage | DamageContent::Needed));
+    if is_lasting && voters.len() - old.len() < majority(voters.len()) {
+        return Err(format!(
+            "the files of {} are damaged, and their version cannot pack past damage; see `packmaster ctl status`",
+            old.join(", ")
+        )
+        .into());
+    }
+    Ok(())
 }
 
 /// The reason to cancel a pack that no longer can get a majority, or the master.
@@ -437,8 +497,10 @@ pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
     let is_awaited = |it: &&Member| {
         it.role == Role::Voter && !voters.contains(&it.id) && !state.is_leaving(it.id)
     };
+    // If the master's file is damaged, there may be no second copy without a pack.
+    let is_sound = matches!(damage_of_master(view), None | Some(DamageContent::NotExamined));
     if let Some(Member { name, .. }) =
-        state.members().find(is_awaited).filter(|_| voters.len() == 1)
+        state.members().find(is_awaited).filter(|_| voters.len() == 1 && is_sound)
     {
         return Err(format!(
             "there is no second copy: wait until {name} counts as a voter, or remove it"
@@ -452,6 +514,7 @@ pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
         )
         .into());
     }
+    check_versions(view)?;
     for &id in voters.iter().filter(|id| view.is_alive(**id)) {
         let beat = view.beat(id).expect("alive nodes have said something");
         disk_space::check(beat).map_err(|why| format!("{} {why}", name(view, id)))?;

@@ -82,6 +82,34 @@ fn the_garbage_share_asks_for_a_pack() {
     assert_eq!(fixture.started().as_deref(), Some("automatic, garbage share 54 % >= 50 %"));
 }
 
+fn report_damage(fixture: &mut Fixture, contents: [DamageContent; 3]) {
+    for (id, content) in (1..).zip(contents) {
+        let beat = fixture.beat(id);
+        let generation = beat.position.as_ref().map_or(0, |position| position.generation);
+        let bad = pb::BadBlocks { generation, content: content.into(), ..Default::default() };
+        beat.rot = Some(Box::new(pb::Rot { bad: vec![bad], ..Default::default() }));
+    }
+}
+
+#[test]
+fn damaged_garbage_asks_for_a_pack_if_a_majority_can_build() {
+    use DamageContent::{Examining, Garbage, Needed, NotExamined};
+    let cases = [
+        ([Garbage, Garbage, NotExamined], true, true),
+        ([Garbage, NotExamined, NotExamined], false, false),
+        ([Garbage, Examining, Needed], false, true),
+        ([Needed, Garbage, Garbage], false, true),
+    ];
+    for (contents, starts, is_permitted) in cases {
+        let mut fixture = Fixture::new();
+        report_damage(&mut fixture, contents);
+        assert_eq!(fixture.started(), None, "a repair may still come");
+        fixture.later(2_000_000);
+        assert_eq!(fixture.started().is_some(), starts, "{contents:?}");
+        assert_eq!(fixture.view(|_, view| preflight(view).is_ok()), is_permitted, "{contents:?}");
+    }
+}
+
 #[test]
 fn the_bytes_since_the_last_pack_ask_for_a_pack() {
     let mut fixture = Fixture::new();

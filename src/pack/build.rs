@@ -13,7 +13,9 @@ use super::blocks::Lister;
 use super::walk::{History, Records, Walk};
 use super::{Built, JobError, JobOutcome, Mark, Marked, STEP_BYTES, STEP_OBJECTS, Step, between};
 use crate::mutants::{self, Mutant};
-use crate::shelf::{self, Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, Stitch, TxMeta};
+use crate::shelf::{
+    self, Detour, Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, Stitch, TxMeta,
+};
 use crate::storage::{Disk, DiskError, DiskFile};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
 
@@ -87,6 +89,16 @@ impl Build {
     pub fn new(file: String, generation: Generation, p: Seq, f: Seq, to: String) -> Build {
         let stage = BuildStage::Mark(Mark::between(file, p, f));
         Build { generation, to, block_bytes: None, read: 0, has_seal: true, stage }
+    }
+
+    /// Goes around damaged blocks. The detour must be valid at P.
+    pub(crate) fn around(self, detour: Option<Arc<Detour>>) -> Build {
+        match self.stage {
+            BuildStage::Mark(mark) => {
+                Build { stage: BuildStage::Mark(mark.around(detour)), ..self }
+            }
+            _ => self,
+        }
     }
 
     /// Also hashes the blocks of the base.

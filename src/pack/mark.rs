@@ -4,11 +4,14 @@
 //! that of a new mark at (P, F). Therefore the mark keeps two sets apart: what the root reaches as of P, and what was
 //! stored or referred to since. Each extension follows the references of the second set again.
 
+use std::sync::Arc;
+
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::walk::{History, Records, Walk};
 use super::{JobError, JobOutcome, STEP_BYTES, STEP_OBJECTS, Step, between};
+use crate::shelf::Detour;
 use crate::storage::Disk;
 use crate::types::{Oid, Seq};
 
@@ -45,6 +48,7 @@ pub struct Mark {
     skipped: u64,
     walked: u64,
     moved: u64,
+    detour: Option<Arc<Detour>>,
     stage: MarkStage,
 }
 
@@ -75,7 +79,23 @@ impl Mark {
 
     fn begin(file: String, p: Seq, f: Seq, stage: MarkStage) -> Mark {
         let (reached_bytes, touched_bytes, skipped, walked, moved) = (0, 0, 0, 0, 0);
-        Mark { file, p, f, reached_bytes, touched_bytes, skipped, walked, moved, stage }
+        Mark {
+            file,
+            p,
+            f,
+            reached_bytes,
+            touched_bytes,
+            skipped,
+            walked,
+            moved,
+            detour: None,
+            stage,
+        }
+    }
+
+    /// Goes around damaged blocks. The detour must be valid at P.
+    pub(crate) fn around(self, detour: Option<Arc<Detour>>) -> Mark {
+        Mark { detour, ..self }
     }
 
     /// Extends a mark to a later F. `file` must be the same as for the first mark.
@@ -94,7 +114,10 @@ impl Mark {
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
         let permille = match std::mem::replace(&mut self.stage, MarkStage::Over) {
             MarkStage::Start => {
-                let history = History::new(disk, &self.file, Some(self.p))?;
+                let history = match self.detour.take() {
+                    Some(detour) => History::around(disk, &self.file, self.p, detour)?,
+                    None => History::new(disk, &self.file, Some(self.p))?,
+                };
                 self.stage = MarkStage::Read(Box::new(history));
                 0
             }

@@ -10,13 +10,15 @@
 //! yet. The others follow in ascending order. With P = F and without the seal, the file is byte for byte what stock
 //! Durus writes.
 //!
-//! A job reads the file from its beginning and verifies it on the way. It uses no index of an open file, and the file
-//! may grow in the meantime. It works in bounded steps, so that it can be slowed down and cancelled.
+//! A job reads the file from its beginning and verifies it on the way. It uses the index of an open file only to get
+//! past damage (`detour`). The file may grow in the meantime. A job works in bounded steps, so that it can be slowed
+//! down and cancelled.
 //!
 //! This module does not decide when a pack starts, or what happens to its result.
 
 pub mod blocks;
 mod build;
+mod detour;
 mod judge;
 pub mod layout;
 mod mark;
@@ -185,6 +187,22 @@ pub enum JobError {
         oid: Oid,
         /// Its place in the file, in bytes.
         offset: u64,
+    },
+    /// A pack needs a record that is damaged, or that nothing tells from the damage beside it.
+    #[error("the newest version of oid {oid} is in a damaged block of {name}, and is still in use")]
+    Lost {
+        /// The file that the job reads.
+        name: String,
+        /// The record's object.
+        oid: Oid,
+    },
+    /// A pack cannot go around so much damage.
+    #[error("{blocks} blocks of {name} are damaged, more than a pack can examine")]
+    TooDamaged {
+        /// The file that the job reads.
+        name: String,
+        /// Their number.
+        blocks: u64,
     },
     /// The oids are too sparse for an offset map.
     #[error(

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
+use super::detour::{Lost, Passage};
 use super::{JobError, STEP_BYTES};
-use crate::shelf::{self, Found, OidMap, Progress, Scan, ShelfError, Torn, u64_at};
+use crate::shelf::{self, Detour, Found, OidMap, Progress, Scan, ShelfError, Torn, u64_at};
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Oid, Seq, Tip};
 
@@ -28,6 +29,9 @@ pub(super) struct History {
     pub touched: Option<RoaringTreemap>,
     /// The last seq to read. None: all of the file, to which nothing is written. It may be a plain one of stock Durus.
     wanted: Option<Seq>,
+    /// Reads a damaged file up to where `scan` begins.
+    passage: Option<Passage>,
+    lost: Lost,
 }
 
 impl History {
@@ -37,7 +41,25 @@ impl History {
             Some(_) => Scan::new(file.clone(), until)?,
             None => Scan::still(file.clone())?,
         };
-        Ok(History { file, scan, index: OidMap::new(), touched: None, wanted: until })
+        Ok(History::of(scan, until, None))
+    }
+
+    /// For a file with damage before `until`.
+    pub fn around(
+        disk: &dyn Disk,
+        name: &str,
+        until: Seq,
+        detour: Arc<Detour>,
+    ) -> Result<History, JobError> {
+        let passage = Passage::new(disk.open(name)?, detour)?;
+        let mut scan = passage.onward()?;
+        scan.go_on(Some(until))?;
+        Ok(History::of(scan, Some(until), Some(passage)))
+    }
+
+    fn of(scan: Scan, wanted: Option<Seq>, passage: Option<Passage>) -> History {
+        let (file, index, lost) = (scan.file(), OidMap::new(), Lost::default());
+        History { file, scan, index, touched: None, wanted, passage, lost }
     }
 
     /// Continues to `until`, in the file as long as it is now, and records all oids that are stored or referred to.
@@ -62,11 +84,18 @@ impl History {
 
     /// Bytes read and bytes in the file.
     pub fn position(&self) -> (u64, u64) {
-        self.scan.position()
+        let (at, end) = self.scan.position();
+        (self.passage.as_ref().map_or(at, Passage::position), end)
     }
 
     /// Reads one part. True when the wanted seq is reached.
     pub fn step(&mut self) -> Result<bool, JobError> {
+        if let Some(passage) = &mut self.passage {
+            if let Some(lost) = passage.step(&mut self.index)? {
+                (self.passage, self.lost) = (None, lost);
+            }
+            return Ok(false);
+        }
         let History { scan, index, touched, .. } = self;
         let progress = scan.step(STEP_BYTES, &mut |found| {
             place(index, &found);
@@ -106,7 +135,7 @@ impl History {
 
     /// Access to the records that were read.
     pub fn records(&self) -> Records {
-        Records::new(self.file.clone(), self.position().0)
+        Records { lost: self.lost.clone(), ..Records::new(self.file.clone(), self.position().0) }
     }
 }
 
@@ -130,6 +159,7 @@ pub(super) struct Records {
     blocks: Vec<Block>,
     /// A record that is not in a single block.
     long: Vec<u8>,
+    lost: Lost,
     /// Bytes read so far.
     pub read: u64,
 }
@@ -145,7 +175,7 @@ impl Records {
     /// For the first `end` bytes of a file.
     pub fn new(file: Arc<dyn DiskFile>, end: u64) -> Records {
         let blocks = vec![Block::default(); BLOCKS];
-        Records { file, end, blocks, long: Vec::new(), read: 0 }
+        Records { file, end, blocks, long: Vec::new(), lost: Lost::default(), read: 0 }
     }
 
     pub fn end(&self) -> u64 {
@@ -154,6 +184,7 @@ impl Records {
 
     /// The record of `oid` as it is in the file, from its length field on.
     pub fn raw(&mut self, oid: Oid, offset: u64) -> Result<&[u8], JobError> {
+        self.check_not_lost(oid, offset, 8)?;
         let nth = if offset < self.end { Some(self.block(offset / BLOCK)?) } else { None };
         let changed = || JobError::Changed { name: self.file.name().to_owned(), oid, offset };
         let nth = nth.ok_or_else(changed)?;
@@ -168,6 +199,7 @@ impl Records {
             None => return Err(changed()),
         };
         let whole = len.checked_add(8).filter(|whole| *whole <= room).ok_or_else(changed)?;
+        self.check_not_lost(oid, offset, whole)?;
         let raw = match self.blocks[nth].bytes.get(at..).filter(|rest| rest.len() as u64 >= whole) {
             Some(rest) => &rest[..whole as usize],
             None => {
@@ -184,6 +216,13 @@ impl Records {
             && u64_at(raw, 8) == Some(oid.0)
             && shelf::check_record(oid, &raw[16..]).is_ok();
         if sound { Ok(raw) } else { Err(changed()) }
+    }
+
+    fn check_not_lost(&self, oid: Oid, offset: u64, len: u64) -> Result<(), JobError> {
+        if self.lost.touches(offset, len) {
+            return Err(JobError::Lost { name: self.file.name().to_owned(), oid });
+        }
+        Ok(())
     }
 
     /// The place of the block in `blocks`, after reading it if necessary.

@@ -21,7 +21,9 @@
 use std::cmp::{Ordering, Reverse};
 
 use crate::control::State;
-use crate::proto::control::{BadBlocks, Beat, ControlState, Maintenance, Member, Reason};
+use crate::proto::control::{
+    BadBlocks, Beat, ControlState, DamageContent, Maintenance, Member, Reason,
+};
 use crate::types::{Epoch, NodeId, Seq};
 
 /// Why a node cannot become master. The texts are ends of sentences such as "n2 cannot be master: ...".
@@ -115,7 +117,7 @@ pub fn electable(member: &Member, beat: &Beat, state: &ControlState) -> Result<(
             false => Ineligible::Quarantined(why),
         });
     }
-    if let Some(bad) = damage(beat)
+    if let Some(bad) = harmful_damage(beat)
         && state.members.len() > 1
     {
         let BadBlocks { blocks, offset, .. } = *bad;
@@ -136,6 +138,11 @@ pub fn counts(beat: &Beat, state: &ControlState) -> bool {
 pub fn damage(beat: &Beat) -> Option<&BadBlocks> {
     let current = beat.position.as_ref().map_or(0, |position| position.generation);
     beat.rot.iter().flat_map(|rot| &rot.bad).find(|bad| bad.generation == current)
+}
+
+/// The same, unless it is proved to hold only garbage. Elections ignore such damage.
+pub fn harmful_damage(beat: &Beat) -> Option<&BadBlocks> {
+    damage(beat).filter(|bad| bad.content() != DamageContent::Garbage)
 }
 
 /// A node with another generation must rebase first, since its position cannot be compared with the others.

@@ -185,7 +185,7 @@ impl Shelf {
     }
 
     /// The tip after this transaction, if its chain is in memory or not in a doubtful block.
-    fn anchor(&self, seq: Seq, bad: &BTreeSet<u64>) -> Option<Tip> {
+    pub(super) fn anchor(&self, seq: Seq, bad: &BTreeSet<u64>) -> Option<Tip> {
         let end = self.end_of(seq)?;
         let mut record = blocks_of(end - CHAIN_RECORD_LEN as u64, end);
         if !self.is_in_memory(seq) && record.any(|block| bad.contains(&block)) {

@@ -6,6 +6,8 @@
 //! alone would make enough garbage for the next pack of a small file. Objects that nothing refers to are garbage, too.
 //! Only a mark finds them; `Generations::garbage_bytes` adds the result of the last one.
 
+use std::ops::Range;
+
 use roaring::RoaringTreemap;
 
 use super::RecordAt;
@@ -73,6 +75,22 @@ impl Index {
     /// Whether all transactions from `offset` on can be removed from the index.
     pub fn knows_before(&self, offset: u64) -> bool {
         self.undo.reaches(offset)
+    }
+
+    /// `places_in` knows all states from this offset on.
+    pub fn remembered_from(&self) -> u64 {
+        self.undo.first_offset()
+    }
+
+    /// The records that begin in these ascending ranges, and are the newest of their objects in a remembered state.
+    pub fn places_in(&self, ranges: &[Range<u64>]) -> Vec<(Oid, u64)> {
+        let is_within = |offset: &u64| {
+            let first = ranges.partition_point(|range| range.end <= *offset);
+            ranges.get(first).is_some_and(|range| range.contains(offset))
+        };
+        let entries = self.map.iter().chain(self.undo.replaced());
+        let places = entries.map(|(oid, entry)| (oid, entry % (1 << OFFSET_BITS)));
+        places.filter(|(_, offset)| is_within(offset)).collect()
     }
 
     /// Removes all transactions that begin at `offset` or later.

@@ -11,6 +11,7 @@
 //! * `verify`: verifies a file that is in use; `moment`: names one of its earlier states
 //! * `doubts`: blocks that a read found damaged; `bad_base`: opens a file in spite of damaged blocks in its base;
 //!   `end_tip`: where a damaged file ended
+//! * `detour`: what a pack must know to do without damaged blocks
 //! * `adopt`: makes a data file out of a plain file of stock Durus; `repair`: repairs a damaged file that no server
 //!   uses
 //! * `restore`: puts a damaged file together again from copies that may be damaged too
@@ -24,6 +25,7 @@
 mod adopt;
 mod bad_base;
 mod before;
+mod detour;
 mod doubts;
 mod end_tip;
 mod index;
@@ -51,6 +53,7 @@ use crate::storage::DiskError;
 use crate::types::Seq;
 
 pub use adopt::{Adopted, adopt};
+pub(crate) use detour::{Detour, Gap};
 pub(crate) use doubts::blocks_of;
 pub use doubts::{Doubtful, Span};
 pub use end_tip::end_tip;

@@ -10,6 +10,7 @@
 //! seem to be missing, or a used oid to be free. Therefore the checksums of all blocks of slots are kept in memory.
 //! They are made when the file is verified.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
@@ -259,6 +260,27 @@ impl OffsetMap {
         self.check(block, at, bytes)?;
         let value = number(&bytes[slot * width..(slot + 1) * width]);
         Ok(Some(value).filter(|value| *value < self.shape.start))
+    }
+
+    /// The oids whose slots share the checksum with this number. None after the last one.
+    pub(crate) fn oids_of_block(&self, block: u64) -> Option<Range<u64>> {
+        let per_block = self.shape.slots_per_block();
+        let oids = block * per_block..self.shape.slots.min((block + 1) * per_block);
+        (!oids.is_empty()).then_some(oids)
+    }
+
+    /// Reads the values of these slots from `file`, which need not check its reads. None if they have changed.
+    pub(crate) fn read_block(
+        &self,
+        file: &dyn DiskFile,
+        block: u64,
+    ) -> Result<Option<Vec<u64>>, DiskError> {
+        let Some(oids) = self.oids_of_block(block) else { return Ok(None) };
+        let (at, width) = (self.shape.slot_at(oids.start), self.shape.width as usize);
+        let mut bytes = vec![0; (oids.end - oids.start) as usize * width];
+        file.read_at(at, &mut bytes)?;
+        let is_sound = self.check(block, at, &bytes).is_ok();
+        Ok(is_sound.then(|| bytes.chunks_exact(width).map(number).collect()))
     }
 
     /// Checks that these are the bytes that were verified.

@@ -308,7 +308,7 @@ impl Shelf {
 
     /// Behaves as if the newest transactions were older than `recent` reaches.
     #[cfg(test)]
-    pub(super) fn forget_recent(&mut self) {
+    pub(crate) fn forget_recent(&mut self) {
         self.recent.clear();
     }
 
@@ -327,6 +327,15 @@ impl Shelf {
 
     pub(super) fn ends(&self) -> &[u64] {
         &self.ends
+    }
+
+    /// Must be read through `tape`.
+    pub(super) fn index(&self) -> &Index {
+        &self.index
+    }
+
+    pub(super) fn offset_map(&self) -> &OffsetMap {
+        &self.map
     }
 
     pub(super) fn doubts(&self) -> &Doubts {

@@ -58,6 +58,16 @@ impl Undo {
         offset >= self.from
     }
 
+    /// The offset from which all transactions are remembered.
+    pub fn first_offset(&self) -> u64 {
+        self.from
+    }
+
+    /// The places that the remembered transactions have replaced.
+    pub fn replaced(&self) -> impl Iterator<Item = (Oid, u64)> + '_ {
+        self.places.iter().filter_map(|(oid, place)| Some((*oid, (*place)?)))
+    }
+
     /// Removes the newest transaction if it begins at `offset` or later. Returns the earlier places of its objects, the
     /// last one first, and the earlier amount of garbage in bytes.
     pub fn take_newest(

@@ -66,6 +66,8 @@ pub struct Options {
     pub rot_all: bool,
     /// Beside a witness: in the middle of the faults, the master is left alone and then its disk is damaged.
     pub damages_sole_voter: bool,
+    /// After the faults, the same bit flips on all running nodes: in live data, and then in garbage.
+    pub common_rot: bool,
     /// In this many of 1,000 runs, a pack is requested at the end.
     pub last_pack_permille: u64,
     /// The speeds of lines, disks and processors. `None`: everything is unlimited and takes no time by its size.
@@ -104,6 +106,7 @@ impl Default for Options {
             live_rot_permille: 0,
             rot_all: false,
             damages_sole_voter: false,
+            common_rot: false,
             last_pack_permille: 250,
             physics: None,
         }
@@ -114,6 +117,17 @@ impl Options {
     /// The same as `with_witness`, and the master is given up while it is alone.
     pub fn with_accepted_loss() -> Options {
         Options { gives_up: true, durability: Some("majority"), ..Options::with_witness() }
+    }
+
+    /// No faults but damage that no node can repair.
+    pub fn with_common_rot() -> Options {
+        Options {
+            common_rot: true,
+            faults: false,
+            faults_ms: 1500,
+            last_pack_permille: 0,
+            ..Options::default()
+        }
     }
 
     /// Two proxies, and many deaths of nodes and packs.

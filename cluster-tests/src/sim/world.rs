@@ -8,6 +8,7 @@
 
 mod away;
 mod clients;
+mod common_rot;
 mod copies;
 mod decisions;
 mod disks;
@@ -103,6 +104,8 @@ pub struct World {
     calm_until: u64,
     /// The only node of this run that may build wrong bases.
     wrong_builder: Option<usize>,
+    /// The newest answer to an administrator.
+    last_reply: Option<packmaster::proto::admin::AdminReply>,
     mending: bool,
     /// After its damage, the cluster need not heal: see `sound`.
     unprovable: bool,
@@ -242,6 +245,7 @@ impl World {
             besieged: false,
             loss,
             wrong_builder: None,
+            last_reply: None,
             calm_until: 0,
             mending: false,
             unprovable: false,
@@ -363,6 +367,7 @@ impl World {
         self.check_recovers_as_said();
         // The next checks count elections, so no fault may still be at work.
         self.drop_outdated_beats();
+        self.rot_everywhere();
         self.last_large();
         self.last_pack();
         self.check_told();

@@ -251,6 +251,9 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         Advice::RepairFromBackup { .. } => {
             Ok("incidents.rs, the_same_damage_on_all_nodes_is_repaired_from_a_backup")
         }
+        Advice::PackPastDamage { .. } | Advice::Salvage { .. } => {
+            Ok("damaged_garbage.rs, damaged_live_data_stops_packs_until_it_is_replaced")
+        }
         Advice::VerifyFile { .. } => Err("no test makes a sound disk build a wrong base"),
         Advice::RenewCertificate { .. } => {
             Ok("security.rs, an_expired_member_keeps_its_connections")
@@ -294,6 +297,8 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::MeasureDisk { at: at(), ms: 300 },
         Advice::FindConflicts { percent: 80 },
         Advice::RepairFromBackup { at: at() },
+        Advice::PackPastDamage { at: at() },
+        Advice::Salvage { at: at() },
         Advice::ReadHistory,
         Advice::Resume,
         Advice::ResumeNode { name: "n3".into() },

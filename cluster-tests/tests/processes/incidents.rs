@@ -65,18 +65,22 @@ fn a_storm_of_conflicts_points_at_ctl_top() {
 fn the_same_damage_on_all_nodes_is_repaired_from_a_backup() {
     for is_in_base in [false, true] {
         let mut cluster = Builder::default().prefer(0).start();
-        store(&mut connect(&cluster, 0), &[7; 50_000]);
+        let mut client = connect(&cluster, 0);
+        let large = client.new_oids(2).unwrap().into_iter().max().unwrap();
+        let root = |data: &[u8]| (0, record(0, data, &[large]));
+        client.commit(&[root(b"before"), (large, record(large, &[7; 50_000], &[]))]).unwrap();
         if is_in_base {
             cluster.ctl(&["pack", "--wait"]).done();
         }
         cluster.wait_level();
         let backup = cluster.dir().join("backup.durus").display().to_string();
         cluster.ctl_on(cluster.master(), &["backup", &backup]).done();
-        store(&mut connect(&cluster, 0), b"after the backup");
+        connect(&cluster, 0).commit(&[root(b"after the backup")]).unwrap();
         cluster.wait_level();
         cluster.nodes.iter().for_each(|node| damage::flip(&node.file(), 5 * BLOCK));
         cluster.ctl(&["verify"]).done();
 
+        line(&cluster, 0, "ctl salvage");
         let line = line(&cluster, 0, "shelf repair");
         let shown = screen(&cluster);
         assert!(shown.lines().count() < 50 && !shown.contains("next    dmesg"));
@@ -92,7 +96,7 @@ fn the_same_damage_on_all_nodes_is_repaired_from_a_backup() {
         cluster.launch_typed(node, start);
         cluster.wait_healthy();
         cluster.ctl(&["verify", "--wait"]).done();
-        let newest = Loaded::Record(record(0, b"after the backup", &[]));
+        let newest = Loaded::Record(root(b"after the backup").1);
         assert_eq!(connect(&cluster, node).load(0).unwrap(), newest);
         cluster.finish();
     }

@@ -10,6 +10,7 @@ mod backup_rotation;
 mod bench_tool;
 mod client_limits;
 mod damaged_everywhere;
+mod damaged_garbage;
 mod deploy;
 mod documents;
 mod drill;

@@ -31,6 +31,7 @@
 //!   `ten_packs`.
 
 mod away;
+mod common_rot;
 mod damaged_everywhere;
 
 use std::sync::Mutex;

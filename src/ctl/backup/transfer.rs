@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::State;
+use super::damage::{self, Waited};
 use crate::ctl::client::Client;
 use crate::ctl::{Failure, refused};
 use crate::replica::{Offered, Provenance, ReplicaError, Shared, Source, SourceError, file_at};
@@ -27,7 +28,8 @@ const STEP_BYTES: u64 = 1 << 20;
 const PENDING_MAX: usize = 64 << 20;
 
 /// See the module.
-pub(super) struct Transfer {
+pub(super) struct Transfer<'a> {
+    client: &'a Client,
     nodes: Arc<Mutex<Nodes>>,
     moment: Option<Moment>,
     allow_stale: bool,
@@ -61,10 +63,10 @@ enum Setback {
     Final(Failure),
 }
 
-impl Transfer {
-    pub fn new(client: &Client, State { at, allow_stale }: State) -> Transfer {
+impl<'a> Transfer<'a> {
+    pub fn new(client: &'a Client, State { at, allow_stale }: State) -> Transfer<'a> {
         let nodes = Nodes::new(client.nodes().to_vec(), client.credentials().clone(), allow_stale);
-        Transfer { nodes: Arc::new(Mutex::new(nodes)), moment: at.moment(), allow_stale }
+        Transfer { client, nodes: Arc::new(Mutex::new(nodes)), moment: at.moment(), allow_stale }
     }
 
     /// The node that has provided the end of the copy.
@@ -88,9 +90,13 @@ impl Transfer {
     pub fn stream(&self, out: &mut dyn Write) -> Result<Copied, Failure> {
         let mut out = Stream { out, is_begun: false };
         self.with_any_node(|plan| match self.copy(plan, &mut out) {
-            Err(Setback::OfNode(why)) if out.is_begun => Err(Setback::Final(refused(format!(
-                "{why}\nWhat went to standard output is incomplete: discard it."
-            )))),
+            Err(Setback::OfNode(why)) if out.is_begun => {
+                let next = damage::advice(self.client).map(|next| format!("\n{next}"));
+                Err(Setback::Final(refused(format!(
+                    "{why}\nWhat went to standard output is incomplete: discard it.{}",
+                    next.unwrap_or_default()
+                ))))
+            }
             copied => copied,
         })
     }
@@ -99,16 +105,44 @@ impl Transfer {
         &self,
         mut attempt: impl FnMut(Plan) -> Result<T, Setback>,
     ) -> Result<T, Failure> {
-        let (mut causes, mut attempts) = (Vec::new(), 0);
+        let mut causes = Vec::new();
+        if let Some(done) = self.with_each_node(&mut attempt, &mut causes)? {
+            return Ok(done);
+        }
+        let mut next = "See `packmaster ctl status`, and try again.";
+        // The pack that removes damage also removes the earlier states.
+        if self.moment.is_some() {
+            next = "`packmaster ctl generations` shows which files the nodes keep.";
+        } else {
+            match damage::wait(self.client) {
+                Waited::NoDamage => {}
+                Waited::Stays(way_on) => next = way_on,
+                Waited::Gone => {
+                    if let Some(done) = self.with_each_node(&mut attempt, &mut causes)? {
+                        return Ok(done);
+                    }
+                }
+            }
+        }
+        Err(refused(format!("no node provides that state ({})\n{next}", causes.join("; "))))
+    }
+
+    /// None if all nodes have failed, for the reasons that are added to `causes`.
+    fn with_each_node<T>(
+        &self,
+        mut attempt: impl FnMut(Plan) -> Result<T, Setback>,
+        causes: &mut Vec<String>,
+    ) -> Result<Option<T>, Failure> {
+        let mut attempts = 0;
         // A single node gets a second attempt, since a pack may have removed its file.
         while attempts < lock(&self.nodes).count().max(2) {
             attempts += 1;
             let listed = lock(&self.nodes).list();
-            let files = listed.map_err(|no_node| self.explain(&causes, &no_node))?;
+            let files = listed.map_err(|no_node| self.explain(causes, &no_node))?;
             let provenance = lock(&self.nodes).provenance().unwrap_or_default();
             let node = provenance.node.clone();
             match self.plan(files, provenance).and_then(&mut attempt) {
-                Ok(done) => return Ok(done),
+                Ok(done) => return Ok(Some(done)),
                 Err(Setback::Final(failure)) => return Err(failure),
                 Err(Setback::OfNode(why)) => {
                     let cause = format!("{node}: {why}");
@@ -119,12 +153,7 @@ impl Transfer {
                 }
             }
         }
-        let next = if self.moment.is_some() {
-            "`packmaster ctl generations` shows which files the nodes keep."
-        } else {
-            "See `packmaster ctl status`, and try again."
-        };
-        Err(refused(format!("no node provides that state ({})\n{next}", causes.join("; "))))
+        Ok(None)
     }
 
     fn explain(&self, earlier: &[String], no_node: &NoNode) -> Failure {

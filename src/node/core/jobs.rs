@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::core::Action;
 use crate::node::core::context::Context;
+use crate::node::core::local_file::garbage::Finding;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::shelf::ShelfError;
 
@@ -15,6 +16,8 @@ pub enum JobPurpose {
     Generations(GenerationJob),
     /// Checks bytes for a repair of this node's file.
     Repair,
+    /// Finds out whether damage holds only garbage.
+    Examine,
     /// Reads bytes for a repair of another node's file.
     Lend,
     /// Compares or merges damaged files.
@@ -109,6 +112,10 @@ impl Context {
         {
             self.on_disk_failed(error);
             return None;
+        }
+        // A client may have linked an object again that was garbage when the damage was examined.
+        if let Err(error @ JobError::Lost { .. }) = &result {
+            self.note_finding(Finding::Needed(error.to_string()));
         }
         let damaged = result.as_ref().err().is_some_and(|error| self.doubted(error));
         Some(JobDone { job, result, damaged })

@@ -20,9 +20,13 @@
 //! committed, or until an election cuts it off. In its report to an election, the node says where its file is damaged.
 //! It is not elected, and is no source for that part (`failover::election`).
 //!
+//! If no peer can send any of the blocks, the node finds out whether they hold only garbage (`examine`). Then it takes
+//! part in elections like an undamaged node, and a pack removes the damage.
+//!
 //! Nothing here trusts a checksum to say which bytes are right, and no byte is written that a hash has not verified.
 
 mod case;
+mod examine;
 mod lend;
 
 use std::collections::BTreeSet;
@@ -38,12 +42,14 @@ use crate::types::NodeId;
 use lend::REPAIR_BYTES_MAX;
 
 use case::{Case, new_case};
+use examine::Examining;
 use lend::Lending;
 
 /// The present repair, and the reads for other nodes.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Mending {
     case: Option<Case>,
+    examining: Examining,
     lending: Lending,
 }
 
@@ -98,6 +104,7 @@ impl Mending {
     pub(super) fn poll_mend(&mut self, cx: &mut Context) {
         cx.note_doubts();
         cx.forget_gone();
+        self.poll_examination(cx);
         if self.case.is_none() && !self.begin_case(cx) {
             return;
         }

@@ -358,6 +358,7 @@ impl Core {
         match cx.end_job(job) {
             Some(JobPurpose::Generations(purpose)) => self.generations.on_job(purpose, done, cx),
             Some(JobPurpose::Repair) => self.mending.on_mend_job(job, done.result, cx),
+            Some(JobPurpose::Examine) => self.mending.on_examined(done, cx),
             Some(JobPurpose::Lend) => self.mending.on_lent(job, done.result, cx),
             Some(JobPurpose::Restore) => self.restoring.on_job(job, done.result, cx),
             Some(JobPurpose::Scrub) => self.scrub.on_job(done, cx),

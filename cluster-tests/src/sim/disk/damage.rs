@@ -162,6 +162,17 @@ impl Platter {
         Some(format!("a bit of {name} at byte {at}"))
     }
 
+    /// Flips such a bit at this offset of the current file, or flips it back.
+    pub fn flip_alive(&mut self, at: usize) {
+        for (_, number) in self.files_of(Part::Data) {
+            if let Some(inode) = self.inodes.get_mut(&number)
+                && inode.rotten.remove(&at).is_none()
+            {
+                inode.rotten.insert(at, 1 << (at % 8));
+            }
+        }
+    }
+
     /// Whether the current file has such bits.
     pub fn is_current_rotten(&self) -> bool {
         let files = self.files_of(Part::Data);

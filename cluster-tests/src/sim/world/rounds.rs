@@ -196,6 +196,7 @@ impl World {
                     let read = self.ask(node, Verb::History(admin::History { number: 0 }));
                     self.askers.reads(read, reply.id);
                 }
+                self.last_reply = Some(admin::AdminReply::clone(&reply));
             }
             Action::Disk { task, work } => {
                 self.trace.line(format_args!("n{} disk {task}: {}", node + 1, describe(&work)));

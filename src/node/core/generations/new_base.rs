@@ -78,11 +78,11 @@ pub enum Advanced {
 }
 
 impl NewBase {
-    /// Starts to build `generation`, which a pack has sealed with P and F.
+    /// Starts to build `generation`, which a pack has sealed with P and F. It goes around damage that was examined.
     pub fn begin(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBase {
         let job = cx.next_job();
         let file = cx.file.shelf.name().to_string();
-        let build = Build::new(file, generation, p, f, building_name(job));
+        let build = Build::new(file, generation, p, f, building_name(job)).around(cx.detour_at(p));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         cx.start_job_as(job, GenerationJob::NewBase, work);
         NewBase::Building { job }

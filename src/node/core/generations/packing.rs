@@ -210,6 +210,9 @@ impl Generations {
                 Building::Failed(format!("no chain {} at seq {}", seal.cut_chain, seal.cut_seq));
             return;
         }
+        if cx.bad_from().is_some() && cx.detour_at(seal.pack_seq).is_none() {
+            return self.fail_for_damage(cx);
+        }
         if let Err(why) = self.check_disk_space(pack, seal, cx) {
             slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => %why);
             self.pack.building = Building::Failed(why.to_string());
@@ -220,6 +223,15 @@ impl Generations {
         let base = NewBase::begin(pack.generation, seal.pack_seq, seal.cut_seq, cx);
         self.pack.begin(cx.now);
         self.pack.building = Building::making(base);
+        cx.beat_soon();
+    }
+
+    /// The damage is too new for this pack: in transactions that it needs whole, or found when the index had forgotten P.
+    fn fail_for_damage(&mut self, cx: &mut Context) {
+        let why = "its file is damaged, and no node can repair it: only a pack that begins later can get past that";
+        slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why);
+        self.drop_next(cx);
+        self.pack.building = Building::Failed(why.to_owned());
         cx.beat_soon();
     }
 
@@ -321,11 +333,15 @@ impl Generations {
         if self.pack.mine.is_some() && pack.agreed() != self.pack.mine {
             self.give_up_other_base(pack, cx);
         }
+        let is_stuck = cx.file.next.as_ref().is_some_and(|next| next.stuck && !next.said_ready);
+        if is_stuck && cx.examination().is_some() && !cx.next_is_elected() {
+            return self.fail_for_damage(cx);
+        }
         let due = match &self.pack.building {
             Building::Waiting => {
                 let has_cut =
                     settled(cx) >= seal.cut_seq || mutants::broken(Mutant::BuiltBeforeCut);
-                self.pack.may_build && has_cut && cx.bad_from().is_none()
+                self.pack.may_build && has_cut && !cx.is_damage_open()
             }
             // The other nodes may have agreed on it by now.
             Building::Making { base: NewBase::Built { .. }, .. } => true,

@@ -11,6 +11,8 @@ use crate::delays::{
 };
 use crate::durus::Unread;
 use crate::node::core::context::Context;
+use crate::node::core::events::Event;
+use crate::node::core::local_file::garbage::Examination;
 use crate::proto::control as pb;
 use crate::shelf::{Doubtful, Shelf, ShelfError, blocks_of};
 use crate::storage::{CHECK_BLOCK, DiskError};
@@ -33,6 +35,10 @@ struct Bad {
 impl Bad {
     fn may_try(&self, committed: Seq) -> bool {
         !matches!(self.why, Why::Uncommitted(until) if until > committed)
+    }
+
+    fn is_beyond_repair(&self) -> bool {
+        matches!(self.why, Why::Nobody(_) | Why::Alone)
     }
 }
 
@@ -59,6 +65,8 @@ pub struct Damage {
     bad: BTreeMap<(Generation, u64), Bad>,
     /// Blocks that were recently found right, or were repaired: when, and how often.
     returned: BTreeMap<(Generation, u64), (Now, u32)>,
+    /// Of the current file. It may be outdated: see `Context::examination`.
+    pub examination: Option<Examination>,
     pub found: u64,
     pub repaired: u64,
     pub vouched: u64,
@@ -66,8 +74,12 @@ pub struct Damage {
 
 impl Damage {
     pub fn of(&self, generation: Generation) -> BTreeSet<u64> {
-        let all = self.bad.range((generation, 0)..=(generation, u64::MAX));
-        all.map(|((_, block), _)| *block).collect()
+        self.blocks(generation).collect()
+    }
+
+    /// Ascending.
+    pub fn blocks(&self, generation: Generation) -> impl Iterator<Item = u64> + '_ {
+        self.bad.range((generation, 0)..=(generation, u64::MAX)).map(|((_, block), _)| *block)
     }
 
     /// The first doubtful block between these offsets.
@@ -91,8 +103,8 @@ impl Damage {
             _ if matches!(error, ShelfError::Io(DiskError::NotCached { .. })) => Unread::NotCached,
             Some(_) if !self.hopeless(generation, &error.blocks()) => Unread::Damaged,
             Some(_) => Unread::Failed(format!(
-                "{error}: this node is alone, and nothing can repair it: stop the node, and restore its data directory from \
-                 a backup"
+                "{error}: this node is alone, and nothing can repair it: restore its data directory from a backup, or \
+                 see `packmaster ctl status` for a way without one"
             )),
             None => Unread::Failed(error.to_string()),
         }
@@ -195,7 +207,8 @@ impl Context {
         }
     }
 
-    /// Removes doubts about files that are closed, and about ends of files that were cut off.
+    /// Removes doubts about files that are closed, and about ends of files that were cut off. Also those about
+    /// older files that no node can repair: the current file does not depend on them, and each read of them still fails.
     pub fn forget_gone(&mut self) {
         if self.damage.bad.is_empty() {
             return;
@@ -207,11 +220,14 @@ impl Context {
             *end = shelf.tip().offset.max(*end);
         }
         let before = self.damage.bad.len();
-        self.damage
-            .bad
-            .retain(|(generation, block), _| ends.get(generation).is_some_and(|end| block < end));
+        let current = self.file.shelf.generation();
+        self.damage.bad.retain(|(generation, block), bad| {
+            ends.get(generation).is_some_and(|end| block < end)
+                && (*generation == current || !bad.is_beyond_repair())
+        });
         if self.damage.bad.len() < before {
-            self.beat_soon();
+            // What has waited for these blocks finds its data in the current file.
+            self.tell(Event::Repaired);
         }
     }
 
@@ -278,7 +294,14 @@ impl Context {
     pub fn nobody_repairs(&self) -> bool {
         let generation = self.file.shelf.generation();
         let mut all = self.damage.bad.range((generation, 0)..=(generation, u64::MAX));
-        all.any(|(_, bad)| matches!(bad.why, Why::Nobody(_) | Why::Alone))
+        all.any(|(_, bad)| bad.is_beyond_repair())
+    }
+
+    /// Whether the current file is damaged, and no peer could send any of the blocks.
+    pub fn is_beyond_repair(&self) -> bool {
+        let generation = self.file.shelf.generation();
+        let mut all = self.damage.bad.range((generation, 0)..=(generation, u64::MAX));
+        self.bad_from().is_some() && all.all(|(_, bad)| bad.is_beyond_repair())
     }
 
     fn why_text(&self, why: &Why) -> String {
@@ -293,7 +316,7 @@ impl Context {
                 let each = said.iter().map(|(id, why)| format!("{}: {why}", self.name_of(*id)));
                 each.collect::<Vec<_>>().join("; ")
             }
-            Why::Alone => "this node is alone: restore its data directory from a backup".into(),
+            Why::Alone => "this node is alone, and only a backup has the same bytes".into(),
             Why::Soon(what) | Why::Here(what) => what.clone(),
         }
     }
@@ -321,8 +344,17 @@ impl Context {
                 Why::New | Why::Nobody(_) => others.collect(),
                 _ => Vec::new(),
             };
-            let (generation, offset, why) = (generation.0, *offset, self.why_text(&it.why));
-            report.bad.push(pb::BadBlocks { generation, offset, blocks: 1, why, waits_for });
+            let is_current = *generation == self.file.shelf.generation();
+            let (content, words) =
+                if is_current { self.damage_content() } else { Default::default() };
+            report.bad.push(pb::BadBlocks {
+                generation: generation.0,
+                offset: *offset,
+                blocks: 1,
+                why: self.why_text(&it.why) + &words,
+                waits_for,
+                content: content.into(),
+            });
         }
         Some(report)
     }

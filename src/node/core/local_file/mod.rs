@@ -4,6 +4,7 @@ pub mod acknowledged;
 pub mod cut_back;
 pub mod damage;
 pub mod follow;
+pub mod garbage;
 pub mod losses;
 pub mod rechain;
 pub mod served;

@@ -72,7 +72,7 @@ impl Role {
             blank: cx.file.shelf.is_blank(),
             may_be_master: !cx.is_leaving(),
             failing: self.failing(cx).is_some(),
-            bad_from: cx.bad_from().map_or(0, |offset| offset + 1),
+            bad_from: cx.bad_for_election().map_or(0, |offset| offset + 1),
             recovering: cx.voter.recovering.is_some() && cx.voter.quarantined.is_none(),
             bound: cx.bound().map(|bound| wire::put_position(&bound)),
         };

@@ -11,7 +11,7 @@ use crate::node::core::context::Context;
 use crate::node::core::events::MasterOf;
 use crate::node::core::generations::Generations;
 use crate::node::core::jobs::{GenerationJob, JobDone};
-use crate::pack::{Job, JobOutcome, Mark, Marked};
+use crate::pack::{Job, JobError, JobOutcome, Mark, Marked};
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::{PackCancel, PackSeal};
 use crate::replication::wire;
@@ -38,9 +38,11 @@ impl Generations {
         match &self.pack.marking {
             // Other nodes may have synced these transactions before this one.
             Marking::No if settled(cx) < self.pack.from => {}
-            Marking::No if cx.bad_from().is_some() => {}
+            Marking::No if cx.is_damage_open() => {}
+            Marking::No if cx.bad_from().is_some() && cx.detour_at(settled(cx)).is_none() => {}
             Marking::No => {
                 let mark = Mark::new(cx.file.shelf.name().to_string(), settled(cx));
+                let mark = mark.around(cx.detour_at(settled(cx)));
                 let job = cx.start_job(GenerationJob::Mark, Job::Mark(mark));
                 slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
                 self.pack.begin(cx.now);
@@ -65,7 +67,13 @@ impl Generations {
             Ok(JobOutcome::Marked(marked)) => self.on_marked(marked, extensions, cx),
             Err(error) if !done.damaged => {
                 self.pack.marking = Marking::Failed { proposed: Retry::since(cx.now) };
-                self.cancel_pack(&error.to_string(), cx);
+                let way_on = match error {
+                    JobError::Lost { .. } | JobError::TooDamaged { .. } => {
+                        "; if no node and no backup can repair that, see `packmaster ctl salvage`"
+                    }
+                    _ => "",
+                };
+                self.cancel_pack(&format!("{error}{way_on}"), cx);
             }
             // The mark starts again when the file is repaired.
             _ => {}

@@ -1,0 +1,333 @@
+//! Reads a file up to the end of its damage, for a pack that does without the damaged blocks.
+//!
+//! Undamaged stretches are scanned and verified as always. Where the objects of the other transactions are is known
+//! from the index of the open file (`shelf::Detour`). So the result is the index that a scan of the undamaged file
+//! would give, and a pack writes the same bytes as on any other node. It fails if it needs a record with a *lost* byte.
+//!
+//! A byte in a damaged block is lost unless SHA-1 proves it. The block is read once, without its checksum. A transaction
+//! that overlaps it is proved if its chain follows from the chain before it, and is either known from elsewhere, or of
+//! the epoch of the next known one: an epoch has only one transaction for each seq, whereas a write that the disk has
+//! lost may uncover a valid transaction of an earlier epoch. The base is proved by its hash, and parts of the offset
+//! map by their own checksums.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::walk::place;
+use super::{JobError, STEP_BYTES};
+use crate::mutants::{self, Mutant};
+use crate::shelf::{
+    self, Detour, Gap, OidMap, PREFIX, Progress, Reached, Reader, Scan, ShelfError, blocks_of,
+    u64_at,
+};
+use crate::storage::mend::as_it_is;
+use crate::storage::view::{ReadOnly, View};
+use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
+use crate::types::{Chain, Epoch, Oid, Tip};
+
+/// Greatest number of damaged blocks. They are kept in memory: 64 MiB.
+const BLOCKS_MAX: usize = 16 << 10;
+/// Number of places that a step adds to the index.
+const STEP_PLACES: usize = 8 << 10;
+/// In the index, stands for the place of an object of the base whose slot in the offset map is lost.
+const NOWHERE: u64 = 1;
+
+/// The bytes of a file that are damaged, or cannot be told from damaged ones.
+#[derive(Clone, Default)]
+pub(super) struct Lost {
+    /// Ascending.
+    ranges: Vec<Range<u64>>,
+}
+
+impl Lost {
+    /// Whether a byte is lost of the record that begins at `offset` and has at least `len` bytes.
+    pub fn touches(&self, offset: u64, len: u64) -> bool {
+        let first = self.ranges.partition_point(|range| range.end <= offset);
+        offset == NOWHERE || self.ranges.get(first).is_some_and(|range| range.start < offset + len)
+    }
+}
+
+/// The part of a job that reads up to `Detour::last`.
+pub(super) struct Passage {
+    detour: Arc<Detour>,
+    /// Returns the damaged blocks as they are.
+    file: Arc<dyn DiskFile>,
+    stage: Stage,
+    lost: Lost,
+    /// The greatest offset that was reached.
+    at: u64,
+}
+
+enum Stage {
+    /// Scans the base with its seal.
+    Base(Box<Scan>),
+    /// The base is not proved, but its records are in undamaged blocks.
+    BaseRecords {
+        reader: Reader,
+        at: u64,
+    },
+    /// The base is not proved, so the offset map says where its records are.
+    Map {
+        block: u64,
+    },
+    /// Scans the transactions before a gap.
+    Stretch {
+        gap: usize,
+        scan: Box<Scan>,
+    },
+    /// Hashes the transactions of a gap. `valid`: the epoch of each one so far, if it matches its chain.
+    Gap {
+        gap: usize,
+        valid: Vec<Option<Epoch>>,
+    },
+    /// Adds the places that only the open file knows.
+    Places {
+        done: usize,
+    },
+    Over,
+}
+
+impl Passage {
+    pub fn new(file: Arc<dyn DiskFile>, detour: Arc<Detour>) -> Result<Passage, JobError> {
+        if detour.blocks.len() > BLOCKS_MAX {
+            let (name, blocks) = (file.name().to_owned(), detour.blocks.len() as u64);
+            return Err(JobError::TooDamaged { name, blocks });
+        }
+        let mut blocks = BTreeMap::new();
+        for block in &detour.blocks {
+            let len = CHECK_BLOCK.min(detour.len.saturating_sub(*block));
+            blocks.insert(*block, as_it_is(&*file, *block, len as usize)?);
+        }
+        let file: Arc<dyn DiskFile> = Arc::new(ReadOnly(AsItIs { file, blocks, len: detour.len }));
+        let stage = Stage::Base(Box::new(Scan::up_to(file.clone(), detour.base.offset)));
+        Ok(Passage { detour, file, stage, lost: Lost::default(), at: 0 })
+    }
+
+    /// The scan that continues after the damage. Its file must only be read where nothing is lost.
+    pub fn onward(&self) -> Result<Scan, JobError> {
+        Ok(self.scan_from(self.detour.last(), self.detour.time_us, self.file.len()?))
+    }
+
+    pub fn position(&self) -> u64 {
+        self.at
+    }
+
+    /// Reads one part. Returns what is lost when all are read.
+    pub fn step(&mut self, index: &mut OidMap) -> Result<Option<Lost>, JobError> {
+        self.stage = match std::mem::replace(&mut self.stage, Stage::Over) {
+            Stage::Base(scan) => self.base(scan, index)?,
+            Stage::BaseRecords { reader, at } => self.base_records(reader, at, index)?,
+            Stage::Map { block } => self.map(block, index)?,
+            Stage::Stretch { gap, scan } => self.stretch(gap, scan, index)?,
+            Stage::Gap { gap, valid } => self.gap(gap, valid)?,
+            Stage::Places { done } => self.places(done, index),
+            Stage::Over => return Ok(Some(std::mem::take(&mut self.lost))),
+        };
+        Ok(None)
+    }
+
+    fn scan_from(&self, tip: Tip, time_us: u64, end: u64) -> Scan {
+        let sealed = Some((self.detour.seal, tip));
+        let reached = Reached { end: tip.offset, sealed, time_us, foreign: None };
+        Scan::going_on(self.file.clone(), end, &reached)
+    }
+
+    /// One step of a scan that must end with this chain. Returns whether it has.
+    fn scan_to(
+        &mut self,
+        scan: &mut Scan,
+        chain: Chain,
+        index: &mut OidMap,
+    ) -> Result<bool, ShelfError> {
+        let progress = scan.step(STEP_BYTES, &mut |found| place(index, &found))?;
+        let (at, end) = scan.position();
+        self.at = self.at.max(at);
+        if matches!(progress, Progress::More) {
+            return Ok(false);
+        }
+        if scan.sealed().is_some_and(|(_, tip)| (tip.offset, tip.chain) == (end, chain)) {
+            Ok(true)
+        } else {
+            Err(scan.corrupt("it does not lead to the chain that it had"))
+        }
+    }
+
+    fn base(&mut self, mut scan: Box<Scan>, index: &mut OidMap) -> Result<Stage, JobError> {
+        match self.scan_to(&mut scan, self.detour.base.chain, index) {
+            Ok(false) => Ok(Stage::Base(scan)),
+            Ok(true) => Ok(self.towards(0)),
+            Err(error) if !self.detour.is_in_base() => Err(error.into()),
+            // A damaged length can lead past the end of the base.
+            Err(ShelfError::Io(error)) if !matches!(error, DiskError::Short { .. }) => {
+                Err(error.into())
+            }
+            Err(_) => {
+                *index = OidMap::new();
+                self.lose(0..self.detour.base.offset);
+                let map_at = self.detour.map.shape().start;
+                if self.lost.touches(0, map_at) {
+                    return Ok(Stage::Map { block: 0 });
+                }
+                let reader = Reader::new(self.file.clone(), map_at);
+                Ok(Stage::BaseRecords { reader, at: PREFIX.len() as u64 + 8 })
+            }
+        }
+    }
+
+    fn base_records(
+        &self,
+        mut reader: Reader,
+        mut at: u64,
+        index: &mut OidMap,
+    ) -> Result<Stage, JobError> {
+        let until = reader.end().min(at + STEP_BYTES);
+        while at < until {
+            let head = reader.bytes(at, 16)?;
+            let [len, oid] = [0, 8].map(|field| u64_at(head, field).unwrap_or_default());
+            index.insert(Oid(oid), at);
+            at = (at + 8).saturating_add(len);
+        }
+        Ok(if at < reader.end() { Stage::BaseRecords { reader, at } } else { self.towards(0) })
+    }
+
+    fn map(&self, block: u64, index: &mut OidMap) -> Result<Stage, JobError> {
+        let Some(oids) = self.detour.map.oids_of_block(block) else { return Ok(self.towards(0)) };
+        let slots = self.detour.map.read_block(&*self.file, block)?;
+        for (nth, oid) in oids.enumerate().filter(|(_, oid)| self.detour.base_oids.contains(*oid)) {
+            index.insert(Oid(oid), slots.as_ref().map_or(NOWHERE, |slots| slots[nth]));
+        }
+        Ok(Stage::Map { block: block + 1 })
+    }
+
+    /// The stage that begins where the base or the gap before this one ends.
+    fn towards(&self, gap: usize) -> Stage {
+        let Detour { base, gaps, .. } = &*self.detour;
+        let Some(next) = gaps.get(gap) else { return Stage::Places { done: 0 } };
+        let tip = gaps[..gap].last().map_or(*base, |before| before.after);
+        Stage::Stretch { gap, scan: Box::new(self.scan_from(tip, 0, next.from)) }
+    }
+
+    fn stretch(
+        &mut self,
+        gap: usize,
+        mut scan: Box<Scan>,
+        index: &mut OidMap,
+    ) -> Result<Stage, JobError> {
+        let Gap { from, chains, .. } = &self.detour.gaps[gap];
+        Ok(if self.scan_to(&mut scan, chains[from], index)? {
+            Stage::Gap { gap, valid: Vec::new() }
+        } else {
+            Stage::Stretch { gap, scan }
+        })
+    }
+
+    fn gap(&mut self, nth: usize, mut valid: Vec<Option<Epoch>>) -> Result<Stage, JobError> {
+        let detour = self.detour.clone();
+        let gap = &detour.gaps[nth];
+        if valid.len() < gap.ends.len() {
+            valid.push(self.epoch_if_valid(gap, valid.len())?);
+            self.at = self.at.max(gap.ends[valid.len() - 1]);
+            return Ok(Stage::Gap { gap: nth, valid });
+        }
+        let (mut epoch, mut unproved) = (gap.after.epoch, Vec::new());
+        for (tx, found) in valid.into_iter().enumerate().rev() {
+            let range = range_of(gap, tx);
+            match found {
+                Some(found) if found == epoch || gap.chains.contains_key(&range.end) => {
+                    epoch = found;
+                }
+                _ => unproved.push(range),
+            }
+        }
+        unproved.into_iter().rev().for_each(|range| self.lose(range));
+        Ok(self.towards(nth + 1))
+    }
+
+    /// The epoch of a transaction of the gap, if it has the right seq and matches its chain.
+    fn epoch_if_valid(&self, gap: &Gap, nth: usize) -> Result<Option<Epoch>, DiskError> {
+        let range = range_of(gap, nth);
+        let mut before = Chain::default();
+        match gap.chains.get(&range.start) {
+            Some(known) => before = *known,
+            None => self.file.read_at(range.start - Chain::LEN as u64, &mut before.0)?,
+        }
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        self.file.read_at(range.start, &mut bytes)?;
+        let seq = gap.after.seq.0 + 1 + nth as u64 - gap.ends.len() as u64;
+        let tx = shelf::verify(&before, &bytes).ok().filter(|tx| {
+            (tx.len, tx.meta.seq.0) == (bytes.len() as u64, seq)
+                && gap.chains.get(&range.end).is_none_or(|known| *known == tx.chain)
+        });
+        Ok(tx.map(|tx| tx.meta.epoch))
+    }
+
+    /// Nothing proves these bytes, so those in damaged blocks are lost.
+    fn lose(&mut self, range: Range<u64>) {
+        let damaged =
+            blocks_of(range.start, range.end).filter(|at| self.detour.blocks.contains(at));
+        let parts = damaged.map(|at| at.max(range.start)..range.end.min(at + CHECK_BLOCK));
+        self.lost.ranges.extend(parts);
+    }
+
+    fn places(&self, done: usize, index: &mut OidMap) -> Stage {
+        let rest = &self.detour.places[done..];
+        if rest.is_empty() || mutants::broken(Mutant::HiddenVersionSkipped) {
+            return Stage::Over;
+        }
+        let some = &rest[..rest.len().min(STEP_PLACES)];
+        for (oid, offset) in some {
+            if index.get(*oid) < Some(*offset) {
+                index.insert(*oid, *offset);
+            }
+        }
+        Stage::Places { done: done + some.len() }
+    }
+}
+
+fn range_of(gap: &Gap, nth: usize) -> Range<u64> {
+    gap.ends[..nth].last().copied().unwrap_or(gap.from)..gap.ends[nth]
+}
+
+/// A checked file whose damaged blocks were read once, unchecked. So the bytes that are used are those that were hashed.
+struct AsItIs {
+    file: Arc<dyn DiskFile>,
+    blocks: BTreeMap<u64, Vec<u8>>,
+    /// The file had this length, even if the disk has lost its end.
+    len: u64,
+}
+
+impl View for AsItIs {
+    fn name(&self) -> &str {
+        self.file.name()
+    }
+
+    fn size(&self) -> Result<u64, DiskError> {
+        Ok(self.file.len()?.max(self.len))
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        let (mut at, end) = (offset, offset + buf.len() as u64);
+        let part = |from: u64, to: u64| (from - offset) as usize..(to - offset) as usize;
+        for (block, bytes) in self.blocks.range(offset - offset % CHECK_BLOCK..end) {
+            let (from, to) = (at.max(*block), end.min(block + bytes.len() as u64));
+            if from >= to {
+                continue;
+            }
+            if at < from {
+                self.file.read_at(at, &mut buf[part(at, from)])?;
+            }
+            let kept = &bytes[(from - block) as usize..(to - block) as usize];
+            buf[part(from, to)].copy_from_slice(kept);
+            at = to;
+        }
+        if at < end {
+            self.file.read_at(at, &mut buf[part(at, end)])?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[path = "detour_tests.rs"]
+mod tests;
