@@ -4,7 +4,10 @@ A transaction never spans two sockets. When the socket is lost, every load and c
 transaction. Only then does the storage connect again. The new node does not know which changes and packs the client has
 missed, so the storage reports every cached object as changed.
 
-Nothing here repeats a commit, starts a thread, or keeps anything per object beyond one commit or bulk load.
+An object that the application still holds may be gone by then, and its oid may belong to another one: after a pack, or if the
+cluster was put back from snapshots. Where that shows, the object is retired: it conflicts for ever, and is never stored.
+
+Nothing here repeats a commit or starts a thread.
 """
 
 import contextlib
@@ -12,12 +15,14 @@ import inspect
 import logging
 import socket
 import time
+import weakref
 
 from durus.connection import Connection
 from durus.error import ConflictError, DurusError, DurusKeyError, ProtocolError, ReadConflictError, WriteConflictError
-from durus.serialize import split_oids
+from durus.persistent import PersistentObject
+from durus.serialize import split_oids, unpack_record
 from durus.storage import Storage
-from durus.utils import int4_to_str, int8_to_str, str_to_int4
+from durus.utils import int4_to_str, int8_to_str, loads, str_to_int4
 
 __all__ = ["ClientStorage", "CommitOutcomeUnknown", "ConnectionLost", "Unavailable"]
 
@@ -70,6 +75,7 @@ class ClientStorage(Storage):
         self._unknown = False  # Whether this transaction has a commit with an unknown outcome.
         self._records = None  # By oid, between `begin` and `end`.
         self._new_oids = []  # Given out since `begin`.
+        self._held = weakref.WeakValueDictionary()  # By oid: objects of earlier links that were not loaded since.
         self._link = self._connect()
 
     def __str__(self):
@@ -84,6 +90,9 @@ class ClientStorage(Storage):
         with self._exchange() as link:
             link.send(b"L" + oid)
             answer = link.read_record()
+        retired = self._check_held(oid, *answer)
+        if retired is not None and retired is _caller(Connection.load_state, "obj"):
+            raise DurusKeyError(oid)
         return _record(oid, *answer)
 
     def bulk_load(self, oids):
@@ -100,6 +109,7 @@ class ClientStorage(Storage):
             # The caller may have reconnected meanwhile, and the new node would never invalidate these records.
             if link is not self._link:
                 raise self._error()
+            self._check_held(oid, *answer)
             yield _record(oid, *answer)
 
     def sync(self):
@@ -116,6 +126,7 @@ class ClientStorage(Storage):
         link = self._connect()
         # The link becomes usable last, so that an exception from a signal cannot leave the old cache in use with it.
         connection.invalid_oids.update(connection.cache.objects)
+        self._held.update((instance._p_oid, instance) for instance in connection.cache if instance is not None)
         self._link = link
         return []
 
@@ -132,6 +143,7 @@ class ClientStorage(Storage):
             # `Connection` takes oids back from new objects only if `end` raises the conflict. This placeholder lets the
             # commit get there. It is never sent.
             oid = int8_to_str(_OID_MAX - len(self._new_oids))
+        self._check_held(oid, b"K", None)
         self._new_oids.append(oid)
         return oid
 
@@ -163,6 +175,18 @@ class ClientStorage(Storage):
         if link:
             with contextlib.closing(link.socket), contextlib.suppress(OSError):
                 link.send(b".")
+
+    def _check_held(self, oid: bytes, status: bytes, record: "bytes | None") -> "PersistentObject | None":
+        """Retires and returns the object of an earlier link, if its oid has no object now, or one of another class."""
+        held = None if status == b"I" else self._held.pop(oid, None)
+        if held is None or (record is not None and loads(unpack_record(record)[1]) is type(held)):
+            return None
+        connection, held._p_oid = held._p_connection, None
+        if connection.cache.get(oid) is held:
+            del connection.cache[oid]
+        # No object has this oid, and nodes refuse references to it.
+        held._p_oid = int8_to_str(_OID_MAX)
+        return held
 
     def _commit(self, data, new_oids, handle_invalidations):
         conflict = None
@@ -302,15 +326,16 @@ def _record(oid, status, record):
     return record
 
 
-def _caller(method):
-    """Returns the `Connection` whose `method` is on the stack, or None. Used only after a failure.
+def _caller(method, variable="self"):
+    """Returns the `Connection` whose `method` is on the stack, or another variable of that call, or None.
 
-    Durus does not tell a storage its `Connection`. Without it, the storage would have to remember every oid it has seen.
+    Used only after a failure. Durus does not tell a storage its `Connection`. Without it, the storage would have to
+    remember every oid it has seen.
     """
     frame = inspect.currentframe().f_back
     while frame and frame.f_code is not inspect.unwrap(method).__code__:
         frame = frame.f_back
-    return frame.f_locals["self"] if frame else None
+    return frame.f_locals[variable] if frame else None
 
 
 def _take_back(new_oids):

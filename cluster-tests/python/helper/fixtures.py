@@ -3,6 +3,7 @@
 import contextlib
 import os
 import select
+import shutil
 import signal
 import socket
 import ssl
@@ -78,6 +79,17 @@ class Cluster:
                 assert node.returncode == -signal.SIGKILL, f"n{i} has ended by itself"
                 self.nodes[i] = self.start(i)
         wait_for(lambda: all(map(self.serves, range(3))) and self.ctl("status").returncode == 0)
+
+    def copy_disks(self, source: str, target: str) -> None:
+        """Restarts all nodes, and meanwhile copies their directories from one suffix to another."""
+        for step in self.freeze, self.kill:
+            for i in range(3):
+                step(i)
+        for i in range(3):
+            shutil.rmtree(self.dir / f"n{i}{target}", ignore_errors=True)
+            sockets = shutil.ignore_patterns("*.sock")
+            shutil.copytree(self.dir / f"n{i}{source}", self.dir / f"n{i}{target}", symlinks=True, ignore=sockets)
+        self.heal()
 
     def serves(self, i):
         with contextlib.suppress(OSError), socket.create_connection(self.plain[i], 5) as client:

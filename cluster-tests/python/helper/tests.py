@@ -16,6 +16,7 @@ from durus.client_storage import ClientStorage as StockStorage
 from durus.connection import Connection
 from durus.error import ConflictError, ReadConflictError, WriteConflictError
 from durus.persistent import ComputedAttribute, Persistent
+from durus.persistent_dict import PersistentDict
 from fixtures import Cluster, Relay, wait_for
 from packmaster import ClientStorage, CommitOutcomeUnknown, ConnectionLost, Unavailable
 
@@ -259,6 +260,43 @@ class Tests(unittest.TestCase):
             self.assertEqual(cell.value, "new")
             old.pop(cell._p_oid, None)
         self.assertRaises(ReadConflictError, lambda: old.popitem()[1].value)
+
+    def lose_cells(self) -> "tuple[Connection, dict[bytes, Cell]]":
+        """A client changes a and creates cells. Then all disks are put back, while it is in a transaction on that."""
+        cluster.copy_disks("", ".snapshot")
+        client = self.connect()
+        cells = client.root["a"].value = [Cell("lost") for _ in range(200)]
+        client.commit()
+        client.root["b"].value = len(client.root["a"].value)
+        cluster.copy_disks(".snapshot", "")
+        self.assertRaises(ConnectionLost, client.commit)
+        client.abort()
+        self.assertEqual((client.root["a"].value, client.root["b"].value), (0, 0))
+        return client, {cell._p_oid: cell for cell in cells}
+
+    def reuse(self, connection: Connection, lost: "dict[bytes, Cell]", make: type) -> Cell:
+        """Stores new objects until one has the oid of a lost cell, and returns that cell."""
+        for _ in range(50):
+            made = connection.root["made"] = [make({}) for _ in range(500)]
+            connection.commit()
+            for new in made:
+                if new._p_oid in lost:
+                    return lost[new._p_oid]
+        self.fail("no lost oid was given out again")
+
+    def test_object_of_a_lost_history_does_not_overwrite_one_of_another_class(self) -> None:
+        client, lost = self.lose_cells()
+        cell = self.reuse(self.connect(), lost, PersistentDict)
+        for _ in range(2):
+            client.abort()
+            self.assertRaises(ReadConflictError, setattr, cell, "value", 1)
+        client.abort()
+        self.assertEqual({len(new) for new in client.root["made"]}, {0})
+
+    def test_object_of_a_lost_history_does_not_become_a_new_one_of_its_own_client(self) -> None:
+        client, lost = self.lose_cells()
+        cell = self.reuse(client, lost, Cell)
+        self.assertRaises(ReadConflictError, setattr, cell, "value", 1)
 
     def test_memory_does_not_grow_with_loads(self):
         self.change(a=[Cell(n) for n in range(2000)])
