@@ -145,6 +145,14 @@ pub const NODE_AVOIDED_MS: u64 = 10_000;
 pub const NODE_UNFIT_MS: u64 = 40;
 /// A proxy leaves a node that works for one that has been the better choice for this long.
 pub const NODE_BETTER_MS: u64 = 1000;
+/// A proxy that finds only the master of an older epoch for this long asks whether the cluster was put back to that epoch.
+pub const OLDER_EPOCH_MS: u64 = 300;
+/// A proxy that reaches only another cluster for this long disconnects its clients.
+pub const STRAY_MS: u64 = 3000;
+/// A proxy that starts looks this long for the cluster that it remembers, before it takes another one from its list.
+pub const REMEMBERED_CLUSTER_MS: u64 = 1000;
+/// A silent proxy is forgotten after this time if it keeps others from creating the root. Well below `FIRST_ROOT_WAIT_MS`.
+pub const ROOT_HOLDER_SILENT_MS: u64 = 500;
 /// Both sides close a link on which nothing has arrived for this long.
 pub const LINK_SILENT_MS: u64 = 10_000;
 /// A proxy gives a handover up if its sessions do not come to rest within this time. All clients wait meanwhile.

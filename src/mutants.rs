@@ -247,6 +247,7 @@ mutants! {
     CacheKeepsChanged: "a change removes the object from a proxy's cache", "packmaster's design";
     CacheTakesReplaced: "a record that was replaced during its load is not cached", "ZEO #209";
     CacheOutlivesGap: "a proxy that has missed changes empties its cache", "packmaster's design";
+    PositionNotProved: "a proxy's position is proved by its chain", "packmaster: a proxy served a lost history";
     BlockNotRegistered: "a proxy registers the oids of its block", "packmaster's design";
     ClaimedOidReturns: "an oid that was in a commit never returns to a proxy's block", "packmaster's design";
     SavedWithoutChanges: "the next process of a proxy knows what each client has not been told", "packmaster's design";

@@ -50,6 +50,7 @@ impl Hunt {
             }
             M::SessionsOutliveLoss => Options::with_accepted_loss(),
             M::ProxyOutlivesLoss => Options { proxies: 2, ..Options::with_accepted_loss() },
+            M::PositionNotProved => Options::with_rollbacks(),
             M::ProxyFedUncommitted => Options {
                 durability: Some("local"),
                 favour: vec![(weight::SETTING, 30), (weight::CUT, 40)],

@@ -1,6 +1,6 @@
 //! The proxies in the status, from the reports of the nodes that they follow.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,9 @@ pub struct ProxiesStatus {
     pub connected: Vec<ProxyStatus>,
     /// How many have not left, although no node hears them.
     pub silent: usize,
+    /// The names of proxies that belong to another cluster, and reach only this one. They serve no client. Left out if there is none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub of_other_cluster: Vec<String>,
 }
 
 /// A proxy that a node hears.
@@ -46,7 +49,13 @@ pub(super) fn proxies(view: &ClusterView) -> ProxiesStatus {
     });
     let mut connected: Vec<_> = BTreeMap::from_iter(newest).into_values().collect();
     connected.sort();
-    ProxiesStatus { silent: view.state.proxies.len() - connected.len(), connected }
+    let beats = view.state.members.iter().filter_map(|member| view.fresh_beat(NodeId(member.id)));
+    let strays: BTreeSet<_> = beats.flat_map(|beat| &beat.report().stray_proxies).collect();
+    ProxiesStatus {
+        silent: view.state.proxies.len() - connected.len(),
+        connected,
+        of_other_cluster: strays.into_iter().cloned().collect(),
+    }
 }
 
 /// The number with its noun.
@@ -62,6 +71,9 @@ impl ProxiesStatus {
         if self.silent > 0 {
             text += &format!("; {} silent (forgotten after 10 minutes)", self.silent);
         }
+        if !self.of_other_cluster.is_empty() {
+            text += &format!("; {} of another cluster", self.of_other_cluster.len());
+        }
         (*self != ProxiesStatus::default()).then_some(text)
     }
 
@@ -74,6 +86,12 @@ impl ProxiesStatus {
         if self.connected.len() > LISTED_MAX {
             out +=
                 &format!("proxy   {} more: see --output json\n", self.connected.len() - LISTED_MAX);
+        }
+        for name in self.of_other_cluster.iter().take(LISTED_MAX) {
+            out += &format!(
+                "proxy   {name} belongs to another cluster, and serves no client: correct its list of nodes, or restart it \
+                 to use this cluster\n"
+            );
         }
         out
     }

@@ -1,6 +1,6 @@
 //! The configuration of `packmaster proxy`. Its tables are those of a node, with the same checks.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -24,6 +24,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 #[serde(default, deny_unknown_fields)]
 pub struct RawProxy {
     pub nodes: Vec<String>,
+    pub members_file: Option<PathBuf>,
     pub cluster: Option<String>,
     pub name: Option<String>,
     pub cache: Option<ByteSize>,
@@ -40,6 +41,8 @@ pub struct RawProxy {
 pub struct ProxyConfig {
     /// Peer addresses, each one once.
     pub nodes: Vec<String>,
+    /// Where it remembers the other members. None: the default, which depends on its surroundings.
+    pub members_file: Option<PathBuf>,
     /// None: that of the certificate, or any.
     pub cluster: Option<String>,
     /// None: the name of the host.
@@ -87,6 +90,12 @@ impl RawProxy {
                 return Err(invalid("nodes", format!("{address} is in the list twice")));
             }
         }
+        if self.members_file.as_ref().is_some_and(|path| path.file_name().is_none()) {
+            return Err(invalid(
+                "members_file",
+                "is not the path of a file: write one such as /var/lib/packmaster-proxy/members",
+            ));
+        }
         let of_nodes = [
             ("listen.peer", self.listen.peer.is_some()),
             ("tls.mode", self.tls.mode.is_some()),
@@ -105,6 +114,7 @@ impl RawProxy {
         self.listen.http.iter().try_for_each(|address| check_address("listen.http", address))?;
         Ok(ProxyConfig {
             nodes: self.nodes,
+            members_file: self.members_file,
             cluster: self.cluster,
             name: self.name,
             cache_bytes_max: self.cache.map_or(CACHE_BYTES, |it| it.0),

@@ -134,9 +134,12 @@ pub enum CloseReason {
     ProxyStops,
     /// The cluster has ended the enrollment of the client's proxy.
     #[error(
-        "the cluster has forgotten this proxy: it was away for too long, or commits were given up"
+        "the cluster has forgotten this proxy: it was away for too long, or commits were given up or lost"
     )]
     ProxyForgotten,
+    /// The client's proxy reaches nodes, but none of its own cluster.
+    #[error("this proxy reaches only another cluster: see packmaster proxy status")]
+    ProxyInOtherCluster,
     /// This byte begins no Durus command.
     #[error("unknown command byte {0:#04x}")]
     UnknownCommand(u8),

@@ -3,6 +3,8 @@
 //! When several clients open a new database, each finds no root and creates one. In stock Durus, all of them fail
 //! except the one that got the root's oid. Here, while one client may still store the first root, others that look for
 //! it wait for up to `FIRST_ROOT_WAIT_MS`.
+//!
+//! They also wait while a client of a proxy holds the root's oid. If that proxy is dead, the master forgets it meanwhile.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -10,24 +12,26 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::node::{SessionAction, View};
-use super::oids::SessionKey;
+use super::oids::{Holder, SessionKey};
 use super::requests::Ask;
 use super::session::{Reading, Waiting};
 use super::sessions::Sessions;
 use crate::delays::FIRST_ROOT_WAIT_MS;
-use crate::types::{ConnId, Now, Oid, Seq};
+use crate::types::{BootId, ConnId, Now, Oid, Seq};
 
 /// On the master: which session may create the root, and which ones wait for it. `A` identifies the recipient of an
 /// answer.
 #[derive(Serialize, Deserialize)]
 pub struct FirstRoot<A> {
     maker: Option<(SessionKey, Now)>,
+    /// The session of a proxy that holds the root's oid.
+    holder: Option<SessionKey>,
     waiting: VecDeque<(A, SessionKey, Now)>,
 }
 
 impl<A> Default for FirstRoot<A> {
     fn default() -> FirstRoot<A> {
-        FirstRoot { maker: None, waiting: VecDeque::new() }
+        FirstRoot { maker: None, holder: None, waiting: VecDeque::new() }
     }
 }
 
@@ -36,6 +40,20 @@ impl<A: Copy + PartialEq> FirstRoot<A> {
     pub fn ask(&mut self, asker: A, session: SessionKey, now: Now) {
         if self.waiting.iter().all(|(other, ..)| *other != asker) {
             self.waiting.push_back((asker, session, now));
+        }
+    }
+
+    /// `holder` has the root's oid now.
+    pub fn set_holder(&mut self, holder: Option<SessionKey>) {
+        self.holder = holder.filter(|session| matches!(session.holder, Holder::Proxy(_)));
+    }
+
+    /// The proxy that holds the root's oid, if the next session waits for that.
+    pub fn blocker(&self) -> Option<BootId> {
+        let (_, next, _) = self.waiting.front()?;
+        match self.holder.filter(|holder| holder != next)?.holder {
+            Holder::Proxy(proxy) => Some(proxy),
+            Holder::Node(_) => None,
         }
     }
 
@@ -51,7 +69,7 @@ impl<A: Copy + PartialEq> FirstRoot<A> {
         let is_over = |since: Now| now.since_ms(since) >= FIRST_ROOT_WAIT_MS;
         let (asker, session, since) = *self.waiting.front()?;
         let is_free = self.maker.is_none_or(|(maker, told)| maker == session || is_over(told));
-        if !is_free && !is_over(since) {
+        if (!is_free || self.blocker().is_some()) && !is_over(since) {
             return None;
         }
         self.waiting.pop_front();
@@ -67,7 +85,8 @@ impl<A: Copy + PartialEq> FirstRoot<A> {
     /// When `next` may return a session, in microseconds of the monotonic clock.
     pub fn due_us(&self) -> Option<u64> {
         let (.., since) = self.waiting.front()?;
-        let told = self.maker.map_or(since.mono_us, |(_, told)| told.mono_us);
+        let maker = self.maker.filter(|_| self.blocker().is_none());
+        let told = maker.map_or(since.mono_us, |(_, told)| told.mono_us);
         Some(told.min(since.mono_us) + FIRST_ROOT_WAIT_MS * 1000)
     }
 }
@@ -144,6 +163,21 @@ mod tests {
         root.ask(5, session(5), at(3000));
         assert_eq!(root.all().collect::<Vec<_>>(), [4, 5]);
         assert_eq!((root.next(at(9000)), root.due_us()), (None, None));
+    }
+
+    #[test]
+    fn a_session_waits_while_another_one_of_a_proxy_holds_the_oid() {
+        let holder = SessionKey { holder: Holder::Proxy(BootId(8)), session: 1 };
+        let mut root = FirstRoot::default();
+        root.ask(1, holder, at(0));
+        assert_eq!(root.next(at(0)), Some(1));
+        root.set_holder(Some(holder));
+        assert_eq!(root.blocker(), None, "nobody waits");
+        root.ask(2, session(2), at(9000));
+        assert_eq!((root.next(at(9001)), root.blocker()), (None, Some(BootId(8))));
+        assert_eq!(root.due_us(), Some((9000 + FIRST_ROOT_WAIT_MS) * 1000));
+        root.set_holder(None);
+        assert_eq!(root.next(at(9002)), Some(2));
     }
 
     fn empty() -> Node {

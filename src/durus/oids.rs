@@ -429,7 +429,6 @@ impl OidPool {
     }
 
     /// The session that holds an oid.
-    #[cfg(test)]
     pub fn owner(&self, oid: Oid) -> Option<SessionKey> {
         self.owners.get(&oid).copied()
     }

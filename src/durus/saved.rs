@@ -1,4 +1,4 @@
-//! Sessions between two commands, in the form in which another process continues them.
+//! Sessions in the form in which another process continues them. `saved_waits` has their unanswered commands.
 //!
 //! That process may be of another version. So these types are separate from those that sessions work with, and a change of them needs
 //! another `proxy::core::SAVED_FORMAT`. Clocks and reservations begin again.
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::close::Access;
 use super::invalidations::{ChangeLog, Invalidations};
 use super::node::{SessionAction, View};
+use super::saved_waits::unexecuted;
 use super::session::Session;
 use super::sessions::{Sessions, Waiter};
 use super::unused::UnusedOids;
@@ -61,17 +62,17 @@ impl Sessions {
         self.round.is_none() && self.sessions.values().all(|it| it.waiting.is_none())
     }
 
-    /// The numbers of the sessions.
+    /// The numbers of the open sessions.
     pub fn conns(&self) -> impl Iterator<Item = ConnId> {
-        self.sessions.keys().copied()
+        self.sessions.iter().filter(|(_, session)| !session.closed).map(|(conn, _)| *conn)
     }
 
-    /// The sessions must be at rest, and their view must never have shown uncommitted transactions.
+    /// [`Sessions::can_be_saved`] must hold, and the view must never have shown uncommitted transactions.
     pub fn save(&mut self) -> SavedSessions {
-        assert!(self.are_at_rest(), "a session is inside a command");
+        assert!(self.can_be_saved(), "a session is inside a command");
         let saved = |(conn, it): (&ConnId, &mut Session)| SavedSession {
             conn: *conn,
-            buffer: it.buffer.to_vec(),
+            buffer: [&unexecuted(it.waiting.as_ref())[..], &it.buffer[..]].concat(),
             commit_base: it.commit_base,
             invalid: it.invalid.save(*conn, &self.log),
             touched: it.touched.clone(),
@@ -117,9 +118,15 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.access = access;
         session.restart_clock(now);
+        session.waiting_since = now;
         if !session.fresh {
             self.ask_position(Waiter::Start(conn), out);
         }
-        self.data(conn, sent, now, view, out);
+        // Any input during a wait would show that the client does not wait for answers.
+        if sent.is_empty() {
+            self.run(conn, now, view, out);
+        } else {
+            self.data(conn, sent, now, view, out);
+        }
     }
 }

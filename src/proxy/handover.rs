@@ -1,7 +1,8 @@
 //! `packmaster proxy reload`: the proxy becomes the program that is installed now, and keeps its process id, sockets and sessions.
 //!
-//! 1. The new program is tried in a child process. It reads its configuration, reaches a node, and prints what must stay the same.
-//! 2. The listeners pause, and the core brings its sessions to rest (`core::Proxy::save`).
+//! 1. The new program is tried in a child process. It reads its configuration, reaches a node unless they are all down,
+//!    and prints what must stay the same.
+//! 2. The listeners pause, and the core brings its sessions to rest, as far as the cluster answers (`core::Proxy::save`).
 //! 3. The sessions and all sockets are sent into a Unix socket, where they outlive `exec`. Its other end becomes standard output: a
 //!    proxy does not use that, and it can be taken without unsafe code.
 //!
@@ -16,7 +17,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -30,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{sleep, timeout};
 
-use super::core::{HandoverError, Proxy, SAVED_FORMAT};
+use super::core::{HandoverError, Proxy, SAVED_FORMAT, Status};
 use super::signals::Signals;
 use crate::config::ProxyConfig;
 use crate::delays::HANDOVER_PATIENCE_MS;
@@ -44,6 +45,9 @@ use crate::types::ConnId;
 const VARIABLE: &str = "PACKMASTER_HANDOVER";
 const TRY: &str = "try";
 const TAKE: &str = "take";
+/// In the environment of a trial: `Trial` as JSON. A program that reads it ends its terms with `TAKES_WAITS`; 0.2.0 does neither.
+const TRIAL_VARIABLE: &str = "PACKMASTER_TRIAL";
+const TAKES_WAITS: &str = "; takes waiting clients";
 const TRIED_WITHIN: Duration = Duration::from_secs(10);
 /// Linux's SCM_MAX_FD.
 const SOCKETS_AT_ONCE: usize = 253;
@@ -70,13 +74,36 @@ pub struct Inherited {
     pub gone: Vec<ConnId>,
 }
 
-/// The cluster's origin, if this process must only check its configuration, and print its `terms`.
-pub fn trial() -> Option<String> {
-    Some(std::env::var(VARIABLE).ok()?.strip_prefix(TRY)?.to_owned())
+/// What the running proxy tells the program that it tries.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Trial {
+    /// Of its cluster, in hexadecimal.
+    #[serde(skip)]
+    pub origin: String,
+    /// The addresses of nodes that it has learned.
+    pub learned: Vec<String>,
+    /// It is not ready either, so it is no reason to refuse if no node answers.
+    pub may_be_down: bool,
+    asks_for_waits: bool,
+}
+
+impl Trial {
+    /// What the trial prints if it succeeds.
+    pub fn answer(&self, config: &ProxyConfig) -> String {
+        terms(config) + if self.asks_for_waits { TAKES_WAITS } else { "" }
+    }
+}
+
+/// Some if this process must only check its configuration, and print its answer.
+pub fn trial() -> Option<Trial> {
+    let origin = std::env::var(VARIABLE).ok()?.strip_prefix(TRY)?.to_owned();
+    let told = std::env::var(TRIAL_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
+    Some(Trial { origin, ..told.unwrap_or_default() })
 }
 
 /// What both programs must agree on. A new address could turn out to be in use when there is no way back.
-pub fn terms(config: &ProxyConfig) -> String {
+fn terms(config: &ProxyConfig) -> String {
     let ruled = config.listeners.iter().map(|it| {
         format!("listener {}{}", it.address, if it.tls.is_some() { " with TLS" } else { "" })
     });
@@ -127,6 +154,8 @@ pub struct Handover {
     listeners: Vec<Weak<Bound>>,
     /// None: TLS connections of clients cannot be handed over.
     terms: Option<String>,
+    /// The program of the last trial continues commands that wait.
+    takes_waits: AtomicBool,
     failed: mpsc::UnboundedSender<String>,
     /// Locked during a whole attempt.
     failures: Mutex<mpsc::UnboundedReceiver<String>>,
@@ -140,15 +169,16 @@ impl Handover {
     ) -> Arc<Handover> {
         let terms = config.listeners.iter().all(|it| it.tls.is_none()).then(|| terms(config));
         let (failed, failures) = mpsc::unbounded_channel();
-        Arc::new(Handover { port, listeners, terms, failed, failures: Mutex::new(failures) })
+        let (takes_waits, failures) = (AtomicBool::new(false), Mutex::new(failures));
+        Arc::new(Handover { port, listeners, terms, takes_waits, failed, failures })
     }
 
     /// Returns only if the handover has failed, with the reason. Must not be cancelled.
-    pub async fn ask(&self, origin: &str) -> String {
+    pub async fn ask(&self, status: &Status) -> String {
         let Ok(mut failures) = self.failures.try_lock() else {
             return "another reload is in progress".into();
         };
-        if let Err(why) = self.try_program(origin).await {
+        if let Err(why) = self.try_program(status).await {
             return why;
         }
         // Nobody has to wait for a client that does not read its answer.
@@ -169,11 +199,21 @@ impl Handover {
         why
     }
 
-    async fn try_program(&self, origin: &str) -> Result<(), String> {
+    async fn try_program(&self, status: &Status) -> Result<(), String> {
         let ours = self.terms.as_ref().ok_or("a listener uses TLS, whose connections cannot be handed over: restart the proxy instead")?;
         let args = Vec::from_iter(std::env::args_os());
         let mut trial = tokio::process::Command::new(&args[0]);
-        trial.args(&args[1..]).env(VARIABLE, format!("{TRY}{origin}"));
+        let learned =
+            status.nodes.iter().filter(|node| node.learned).map(|node| node.address.clone());
+        let told = Trial {
+            learned: learned.collect(),
+            may_be_down: !status.ready,
+            asks_for_waits: true,
+            ..Trial::default()
+        };
+        trial.args(&args[1..]).env(VARIABLE, format!("{TRY}{}", status.origin));
+        trial
+            .env(TRIAL_VARIABLE, serde_json::to_string(&told).expect("it is always representable"));
         let tried =
             timeout(TRIED_WITHIN, trial.stdin(Stdio::null()).kill_on_drop(true).output()).await;
         let tried = tried
@@ -184,7 +224,9 @@ impl Handover {
         if !tried.status.success() {
             return Err(format!("the new program would not start ({}): {why}", tried.status));
         }
-        if theirs != *ours {
+        self.takes_waits.store(theirs.ends_with(TAKES_WAITS), Ordering::Relaxed);
+        let theirs = theirs.trim_end_matches(TAKES_WAITS);
+        if theirs != ours {
             return Err(format!("this change needs a restart.\n  now: {ours}\n  new: {theirs}"));
         }
         Ok(())
@@ -200,6 +242,9 @@ impl Handover {
     }
 
     fn pack(&self, proxy: &mut Proxy) -> io::Result<OwnedFd> {
+        if !self.takes_waits.load(Ordering::Relaxed) {
+            proxy.check_at_rest().map_err(io::Error::other)?;
+        }
         let (sessions, conns) = proxy.save().map_err(io::Error::other)?;
         let (port, began) = (&self.port, Instant::now());
         while !port.clients.unflushed().is_empty() {

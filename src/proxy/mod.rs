@@ -2,10 +2,11 @@
 //!
 //! Listeners, clients' connections and the run loop are those of `node`. `server` connects the parts, `dial` keeps a link to each node,
 //! `monitor` answers questions about the proxy, and `status` asks them. `handover` replaces the running program.
-//! Nothing here writes a file, except the log.
+//! Nothing here writes a file, except the log and the list of `members` that the proxy has learned.
 
 mod dial;
 mod handover;
+mod members;
 mod monitor;
 mod server;
 mod signals;
@@ -66,7 +67,7 @@ enum Verb {
     },
     /// Let the proxies of this host run the installed program with the present configuration, and keep their clients
     #[command(
-        after_help = "Exit status: 0 all are ready again; 1 one is not, or continues unchanged, with the reason."
+        after_help = "Exit status: 0 all are reloaded; 1 one continues unchanged, with the reason, or was ready and is not any more."
     )]
     Reload {
         /// Only the proxy that listens here

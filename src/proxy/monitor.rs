@@ -72,7 +72,7 @@ impl Monitor {
         let mut status: Status =
             serde_json::from_slice(&reply.json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
         for node in &mut status.nodes {
-            node.error = self.dialer.errors().get(&node.address).cloned();
+            node.error = self.dialer.errors().get(&node.address).map(ToString::to_string);
         }
         Ok(Report {
             pid: std::process::id(),
@@ -116,7 +116,7 @@ impl Monitor {
         stream.write_all(&[&self.json().await.unwrap_or_default()[..], b"\n"].concat()).await?;
         if stream.read_u8().await? == RELOAD {
             let why = match self.report().await {
-                Ok(report) => handover.ask(&report.status.origin).await,
+                Ok(report) => handover.ask(&report.status).await,
                 Err(_) => "it is too busy; try again".into(),
             };
             slog::warn!(self.port.log, "not reloaded"; "why" => &why);

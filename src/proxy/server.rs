@@ -6,13 +6,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slog::{Logger, info, warn};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::core::{HandoverError, Proxy, Setup};
 use super::dial::Dialer;
-use super::handover::{self, Handover, Inherited};
+use super::handover::{self, Handover, Inherited, Trial};
+use super::members::{self, Learned, MembersFile};
 use super::monitor::Monitor;
 use super::signals::Signals;
 use crate::config::{ConfigError, Finding, Host, ProxyConfig};
@@ -70,13 +71,22 @@ pub enum ProxyError {
     Serve(#[from] ServeError),
 }
 
-impl Machine for Proxy {
+/// The core, which also needs to know why some links are not made.
+struct Driven {
+    proxy: Proxy,
+    dialer: Arc<Dialer>,
+}
+
+impl Machine for Driven {
     fn step(&mut self, now: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
-        Proxy::step(self, now, input, out);
+        if matches!(input, Input::Tick) {
+            self.proxy.set_refused_by_other_cluster(self.dialer.is_refused_by_other_cluster());
+        }
+        self.proxy.step(now, input, out);
     }
 
     fn deadline(&self) -> u64 {
-        Proxy::deadline(self)
+        self.proxy.deadline()
     }
 }
 
@@ -86,8 +96,8 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     let name = config.name.clone().unwrap_or_else(Host::name);
     let logging = telemetry::start(&config.log, &name)?;
     let (guard, cluster, watch) = guard(&config)?;
-    if let Some(origin) = handover::trial() {
-        return try_out(&config, guard, cluster, &origin, &logging.log);
+    if let Some(trial) = handover::trial() {
+        return try_out(&config, guard, cluster, &trial, &logging.log);
     }
     let log = &logging.log;
     end_on_panic(log.clone());
@@ -104,14 +114,31 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     }
     reactor.set_busy_poll(Duration::from_micros(config.busy_poll_us.unwrap_or(BUSY_POLL_US)));
     let mut proxy = core(&mut config, name, inherited.as_ref(), log)?;
-    let wiring = Wiring { config, guard, cluster, to_core, draining, stopped, log: log.clone() };
+    let members_file = MembersFile::of(&config);
+    if let Some(Learned { origin, addresses }) =
+        members_file.as_ref().and_then(|file| file.read(log))
+    {
+        proxy.remember(origin, addresses);
+    }
+    let dialer = Dialer::new(guard, cluster.clone(), log.clone());
+    let mut driven = Driven { proxy, dialer: dialer.clone() };
+    let wiring = Wiring {
+        config,
+        dialer,
+        members_file,
+        cluster,
+        to_core,
+        draining,
+        stopped,
+        log: log.clone(),
+    };
     let mut outlets = runtime.block_on(wiring.open(passed, inherited.unwrap_or_default()))?;
     let (clock, mut observer) = (Clock::start(), Default::default());
     let mut watchdog = Watchdog::start("running; `packmaster proxy status` shows its nodes")
         .map_err(|source| ServeError::Start { what: "a thread", source })?;
     while let Some(Pause::Handover) = signals.receive_during(|| {
         run_loop::run(
-            &mut proxy,
+            &mut driven,
             clock,
             &mut reactor,
             &mut observer,
@@ -120,7 +147,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
             &mut outlets,
         )
     }) {
-        outlets.handover.carry_out(&mut proxy, &signals);
+        outlets.handover.carry_out(&mut driven.proxy, &signals);
     }
     systemd::stopping("closing the last connections");
     drain.give();
@@ -132,22 +159,24 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     Ok(())
 }
 
-/// The first step of a reload: fails if this program could not serve the clients of the cluster with this origin.
+/// The first step of a reload: fails if this program could not serve the clients of the running proxy.
 fn try_out(
     config: &ProxyConfig,
     guard: Guard,
     cluster: String,
-    origin: &str,
+    trial: &Trial,
     log: &Logger,
 ) -> Result<(), ProxyError> {
     for files in config.http.iter().flat_map(|it| &it.1.tls) {
         PortTls::open(files, Callers::Administrators, &cluster)?;
     }
     let (runtime, dialer) = (server::runtime()?, Dialer::new(guard, cluster, log.clone()));
-    let reached = runtime.block_on(dialer.reach_any(&config.nodes, origin));
+    let mut nodes = config.nodes.clone();
+    nodes.extend(trial.learned.iter().filter(|address| !config.nodes.contains(address)).cloned());
+    let reached = runtime.block_on(dialer.reach_any(&nodes, &trial.origin, trial.may_be_down));
     runtime.shutdown_background();
     reached.map_err(ProxyError::NoNode)?;
-    println!("{}", handover::terms(config));
+    println!("{}", trial.answer(config));
     Ok(())
 }
 
@@ -206,7 +235,8 @@ fn guard(config: &ProxyConfig) -> Result<(Guard, String, Option<CertificateWatch
 
 struct Wiring {
     config: ProxyConfig,
-    guard: Guard,
+    dialer: Arc<Dialer>,
+    members_file: Option<MembersFile>,
     cluster: String,
     to_core: InputSender,
     draining: StopSeen,
@@ -249,7 +279,8 @@ impl Wiring {
         mut inherited: Inherited,
     ) -> Result<Outlets, ProxyError> {
         let bound = self.bind(passed, &mut inherited).await?;
-        let Wiring { config, guard, cluster, to_core, draining, stopped, log } = self;
+        let Wiring { config, dialer, members_file, cluster, to_core, draining, stopped, log } =
+            self;
         let limits = Limits::new(&config.limits, log.clone());
         let admission = Arc::new(Admission::new(&config.allow, log.clone()));
         let gateway = AdminGateway::new(to_core.clone());
@@ -265,7 +296,6 @@ impl Wiring {
         port.accepted.store(inherited.accepted, Ordering::Relaxed);
         inherited.gone.into_iter().for_each(|conn| to_core.put(Input::ClientClosed { conn }));
         let links = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
-        let dialer = Dialer::new(guard, cluster.clone(), log.clone());
         let (names, sockets) =
             bound.iter().map(|(it, _)| (it.name.clone(), Arc::downgrade(it))).unzip();
         let handover = Handover::new(&config, port.clone(), sockets);
@@ -280,6 +310,11 @@ impl Wiring {
         for address in config.nodes {
             tokio::spawn(dialer.clone().keep_link(address, links.clone()));
         }
+        let (learned, news) = watch::channel(Learned::default());
+        if let Some(file) = members_file {
+            tokio::spawn(file.keep(news.clone(), log.clone()));
+        }
+        tokio::spawn(members::keep_links(news, dialer, links.clone()));
         let mut listeners = JoinSet::new();
         for (bound, rules) in bound {
             let its = inherited
@@ -300,7 +335,15 @@ impl Wiring {
             draining.seen().await;
             to_core.put(Input::Stop);
         });
-        Ok(Outlets { clients, links: Outbox::new(links), gateway, listeners, handover, log })
+        Ok(Outlets {
+            clients,
+            links: Outbox::new(links),
+            learned,
+            gateway,
+            listeners,
+            handover,
+            log,
+        })
     }
 }
 
@@ -313,6 +356,7 @@ enum Pause {
 struct Outlets {
     clients: Replies,
     links: Outbox,
+    learned: watch::Sender<Learned>,
     gateway: AdminGateway,
     listeners: JoinSet<()>,
     handover: Arc<Handover>,
@@ -330,6 +374,10 @@ impl Outlet<Pause> for Outlets {
             }
             Action::LinkSend { link, message } => self.links.send(link, &message),
             Action::LinkClose { link, reason } => self.links.close(link, reason),
+            Action::Connect { members, origin, .. } => {
+                let addresses = members.into_iter().map(|member| member.peer).collect();
+                self.learned.send_replace(Learned { origin, addresses });
+            }
             Action::AdminReply { request, reply } => self.gateway.answer(request, reply),
             Action::Exit { reason, .. } => {
                 info!(self.log, "proxy stops"; "why" => reason);

@@ -17,6 +17,8 @@ use crate::ctl::Output;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const RELOADED_WITHIN: Duration = Duration::from_secs(20);
+/// How long a reloaded proxy gets to become ready if it was not before.
+const READY_WITHIN: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 pub fn run(address: Option<&str>, output: Output) -> ExitCode {
@@ -41,11 +43,16 @@ pub fn reload(address: Option<&str>) -> ExitCode {
             eprintln!("process {pid} is draining, and stays as it is");
             continue;
         }
-        match reload_one(pid, stream) {
+        match reload_one(pid, status.ready, stream) {
             Ok(it) => eprintln!(
-                "process {pid} is reloaded: version {}, {}",
+                "process {pid} is reloaded: version {}, {}{}",
                 printable(&it.version),
-                clients(it.status.clients)
+                clients(it.status.clients),
+                if it.status.ready {
+                    ""
+                } else {
+                    ". It is still not ready: see `packmaster proxy status`"
+                }
             ),
             Err(why) => errors.push(format!("process {pid} {why}")),
         }
@@ -54,7 +61,7 @@ pub fn reload(address: Option<&str>) -> ExitCode {
     ExitCode::from(u8::from(!errors.is_empty()))
 }
 
-fn reload_one(pid: u32, mut stream: UnixStream) -> Result<Report, String> {
+fn reload_one(pid: u32, was_ready: bool, mut stream: UnixStream) -> Result<Report, String> {
     let mut why = String::new();
     let asked =
         stream.set_read_timeout(Some(RELOADED_WITHIN)).and_then(|()| stream.write_all(&[RELOAD]));
@@ -70,9 +77,11 @@ fn reload_one(pid: u32, mut stream: UnixStream) -> Result<Report, String> {
     let began = Instant::now();
     while began.elapsed() < RELOADED_WITHIN {
         std::thread::sleep(Duration::from_millis(20));
-        if let Some(report) =
-            sockets().flat_map(|it| ask(&it)).find(|it| it.pid == pid && it.status.ready)
-        {
+        let is_done = |report: &Report| {
+            report.pid == pid
+                && (report.status.ready || !was_ready && began.elapsed() >= READY_WITHIN)
+        };
+        if let Some(report) = sockets().flat_map(|socket| ask(&socket)).find(is_done) {
             return Ok(report);
         }
     }
@@ -138,6 +147,10 @@ fn text(Report { pid, version, listeners, certificate_days_left, status }: &Repo
         _ if status.draining => {
             format!("Draining: accepts no new clients, and still has {clients}.")
         }
+        _ if status.other_cluster => {
+            "Not ready: the proxy reaches only another cluster, so it disconnects its clients."
+                .to_owned()
+        }
         Some(node) if status.ready => {
             format!("Ready: {clients} through {node}. Other nodes that could take over: {spare}.")
         }
@@ -147,7 +160,7 @@ fn text(Report { pid, version, listeners, certificate_days_left, status }: &Repo
     if let Some(node) = followed.filter(|_| !status.ready) {
         lines.push(format!("next    packmaster ctl status --node {}", quoted(&node.address)));
     }
-    if status.nodes.iter().any(|it| it.state == "in another cluster") {
+    if status.other_cluster || status.nodes.iter().any(|it| it.state == "in another cluster") {
         lines.push(
             "next    correct the list of nodes, or restart the proxy if the cluster was replaced"
                 .to_owned(),
@@ -170,6 +183,7 @@ fn node(it: &NodeStatus) -> String {
     let mut facts = vec![it.error.clone().unwrap_or_else(|| it.state.clone())];
     facts.extend(it.master.then(|| "master".to_owned()));
     facts.extend(it.round_trip_us.map(|us| format!("round trip {:.2} ms", us as f64 / 1000.0)));
+    facts.extend(it.learned.then(|| "learned".to_owned()));
     facts.extend(it.followed.then(|| "followed".to_owned()));
     format!("node    {name}{}: {}", it.address, facts.join(", "))
 }

@@ -91,12 +91,14 @@ messages!(
     control::TailLost,
     proxy::LinkMessage,
     proxy::Load,
+    proxy::Member,
     proxy::NodeState,
     replication::FetchReply,
     replication::Incoming,
     replication::Piece,
     replication::Position,
     replication::Register,
+    replication::RegisterReply,
     replication::RepairReply
 );
 enums!(control::OddityKind, control::Reason, control::RebaseMethod);

@@ -131,6 +131,13 @@ impl Book {
         lost
     }
 
+    /// What the sessions so far have seen was judged, and belongs to no later history. Their commits still count.
+    pub fn close_judged(&mut self) {
+        for (home, session) in self.homes.iter_mut().zip(&mut self.sessions) {
+            session.elsewhere |= home.tip.take().is_some();
+        }
+    }
+
     /// For each session, the end of the dropped history that it saw, if any.
     pub fn tips(&self) -> impl Iterator<Item = Option<Hash>> {
         self.homes.iter().map(|home| home.tip)

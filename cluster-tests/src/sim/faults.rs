@@ -307,6 +307,10 @@ impl Schedule {
         if options.away || options.loses_disk || options.damages_sole_voter {
             unlucky.clear();
         }
+        if options.rollbacks > 0 {
+            weights[weight::ROT_MOST] = 0;
+            unlucky.clear();
+        }
         if options.two_stay {
             unlucky = vec![2];
         }

@@ -72,7 +72,7 @@ fn judge_by(
 ) -> history::Judged {
     let mut sessions = sessions.to_vec();
     for (session, saw) in sessions.iter_mut().zip(tips) {
-        session.elsewhere = *saw != seen;
+        session.elsewhere |= *saw != seen;
     }
     let (transactions, seals) = ledger.history(tip);
     // A seal follows the transaction at its cut.

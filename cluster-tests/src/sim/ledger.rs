@@ -170,6 +170,17 @@ impl Ledger {
         Ledger { disks, started, voters, members_change, ..Ledger::default() }
     }
 
+    /// All disks are put back, so seqs, epochs and Raft indexes will occur again. Only the transactions stay known.
+    pub fn begin_again(&mut self) {
+        let nodes = self.disks.len();
+        let old = std::mem::replace(self, Ledger::new(nodes, nodes, false));
+        (self.txs, self.bases, self.tags, self.sometimes) =
+            (old.txs, old.bases, old.tags, old.sometimes);
+        for (view, before) in self.disks.iter_mut().zip(old.disks) {
+            view.deceived = before.deceived;
+        }
+    }
+
     /// Whether a majority of the epoch's voters are like that.
     fn most_are(&self, epoch: u64, like_that: impl Fn(usize) -> bool) -> bool {
         self.voters.of(epoch).iter().any(|voters| voters::most(voters, &like_that))

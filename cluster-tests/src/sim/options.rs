@@ -35,6 +35,8 @@ pub struct Options {
     pub proxies: usize,
     /// Silent proxies are forgotten sooner than some faults last.
     pub forgets_proxies: bool,
+    /// How often all disks are put back from snapshots during the faults. No other disk is damaged.
+    pub rollbacks: u64,
     /// Simulated milliseconds with faults. Afterwards all faults end, and the cluster must settle.
     pub faults_ms: u64,
     /// Whether to print the trace while it grows.
@@ -91,6 +93,7 @@ impl Default for Options {
             clients: 4,
             proxies: 0,
             forgets_proxies: false,
+            rollbacks: 0,
             faults_ms: 8000,
             echo: false,
             maintenance: false,
@@ -134,6 +137,12 @@ impl Options {
     pub fn with_proxies() -> Options {
         let favour = vec![(weight::CRASH, 20), (weight::PACK, 20)];
         Options { proxies: 2, clients: 6, siege_permille: 0, favour, ..Options::default() }
+    }
+
+    /// Two proxies, under which all disks are put back twice. Packs are rare, since they remove what proves a position.
+    pub fn with_rollbacks() -> Options {
+        let favour = vec![(weight::PACK, 2), (weight::PACK_AGAIN, 0)];
+        Options { rollbacks: 2, favour, durability: Some("majority"), ..Options::with_proxies() }
     }
 
     /// One node of an older version, and many lost files: after those, the newest command would be proposed.

@@ -27,6 +27,7 @@ mod recovery;
 mod report;
 mod requests;
 mod rescue;
+mod rollback;
 mod rounds;
 pub mod script;
 mod siege;
@@ -81,6 +82,8 @@ pub struct World {
     links: Vec<Link>,
     clients: Vec<Client>,
     proxies: proxies::Proxies,
+    /// All disks were put back at least once.
+    has_rolled_back: bool,
     conns_made: u64,
     askers: Askers,
     /// The requests of administrators that are not answered yet, by number.
@@ -226,6 +229,7 @@ impl World {
             links: (0..nodes * nodes).map(|_| Link::default()).collect(),
             clients: machines::clients(options, &mut rng),
             proxies: Default::default(),
+            has_rolled_back: false,
             conns_made: 0,
             askers: Askers::default(),
             open_requests: BTreeMap::new(),
@@ -341,6 +345,10 @@ impl World {
             self.until(faults_until / 2, |_| false);
             self.damage_sole_voter();
         }
+        for _ in 0..self.options.rollbacks {
+            self.until(self.now + faults_until / 2, |_| false);
+            self.roll_all_back();
+        }
         let faults_until = faults_until.max(self.now + faults_until / 2);
         if self.until(faults_until, |world| world.unprovable) && !self.says_it_heals() {
             return self.check_recovers_as_said();
@@ -351,10 +359,6 @@ impl World {
     /// Ends the run: all faults are healed, the cluster must settle, and the history is checked.
     fn come_to_rest(&mut self) {
         self.mend();
-        if self.options.rescue {
-            // A rescue without a Raft log makes a cluster with another origin, which only a new proxy follows.
-            (0..self.options.proxies).for_each(|proxy| self.proxy_dies(proxy));
-        }
         self.end_maintenance();
         self.check_restored();
         self.settle_members();

@@ -27,6 +27,7 @@ mod maintenance;
 mod pack_objects;
 mod playground;
 mod proxy;
+mod proxy_returns;
 mod python_helper;
 mod recorder;
 mod replicate;

@@ -33,6 +33,7 @@
 mod away;
 mod common_rot;
 mod damaged_everywhere;
+mod rollbacks;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -379,6 +380,7 @@ fn proxies_keep_their_clients_under_faults() {
         "gap in a proxy's feed",
         "session handed over",
         "handover given up",
+        "handover while clients wait",
         "proxy killed",
         "client of a proxy that stops",
     ];

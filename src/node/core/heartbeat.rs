@@ -23,6 +23,7 @@ pub(super) fn full_beat(core: &Core) -> Beat {
     core.leading.put_report(&mut report);
     report.clients = core.clients.count() as u64;
     report.proxies = core.proxies.report(cx);
+    report.stray_proxies = core.proxies.strays(cx);
     report.commit_latency = core.clients.commit_latency(cx);
     report.scrub = Some(core.scrub.scrubbing(cx));
     report.unrestored_from = cx.voter.unrestored_at.map_or(0, |offset| offset + 1);

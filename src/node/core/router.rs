@@ -216,7 +216,7 @@ impl Core {
                 let files = |extent, cx: &Context| core.generations.given(extent, cx);
                 core.copies.poll_lists(&files, &mut core.cx);
             },
-            |core| core.proxies.poll_expiry(&mut core.cx),
+            |core| core.proxies.poll_expiry(core.role.root_blocker(), &mut core.cx),
             |core| core.cx.poll_losses(),
             |core| {
                 if core.admin.has_open() {

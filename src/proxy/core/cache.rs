@@ -14,7 +14,7 @@ use super::CacheStatus;
 use crate::durus::{Ahead, Unread, View};
 use crate::mutants::{self, Mutant};
 use crate::proto::proxy::Version;
-use crate::types::{Generation, Oid, Seq};
+use crate::types::{Chain, CommitId, Generation, Oid, Seq};
 
 /// Memory of an entry beside its record.
 const ENTRY_BYTES: u64 = 128;
@@ -28,6 +28,11 @@ pub struct Position {
     pub generation: Generation,
     pub acknowledged: Seq,
     pub has_root: bool,
+    /// Of transaction `seq`, as far as a node has told them. With these the next node proves the position.
+    pub chain: Option<Chain>,
+    pub commit_id: Option<CommitId>,
+    /// Earlier positions were not proved, so no commit may be based on them.
+    pub proved_from: Seq,
 }
 
 /// The answer to one load.

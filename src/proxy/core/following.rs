@@ -11,7 +11,7 @@ use crate::proto::proxy::{self as pb, LinkMessage};
 use crate::proto::replication::{self, Register, RegisterReply};
 use crate::replication::requests::{self, Reply, Request};
 use crate::replication::wire::{self, WireError};
-use crate::types::{BootId, Epoch, Generation, LinkId, Oid, Seq};
+use crate::types::{Chain, Epoch, Generation, LinkId, Oid, Seq};
 
 /// Why the proxy closes a link.
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +24,8 @@ enum LinkError {
     Unexpected,
     #[error("the node is silent")]
     Silent,
+    #[error("the proxy does not need this node any more")]
+    Unwanted,
 }
 
 impl Proxy {
@@ -36,7 +38,12 @@ impl Proxy {
                 if self.nodes.is_counting() {
                     self.enrollment.sessions.begin_count();
                 }
-                return self.choose_node();
+                self.choose_node();
+                return self
+                    .nodes
+                    .learn(self.now)
+                    .into_iter()
+                    .for_each(|link| self.close_unwanted(link));
             }
             // Everything else waits behind the long message.
             None if is_followed => return self.nodes.progress.restart(),
@@ -54,6 +61,7 @@ impl Proxy {
         match kind {
             Kind::Feed(feed) => self.on_feed(feed)?,
             Kind::Loaded(loaded) => self.on_loaded(loaded),
+            Kind::RegisterReply(reply) if self.trial.is_some() => self.on_trial_reply(&reply),
             Kind::RegisterReply(reply) => self.on_register_reply(reply),
             Kind::Reply(reply) => self.on_reply(requests::reply(reply)?),
             _ => return Err(LinkError::Unexpected),
@@ -67,7 +75,11 @@ impl Proxy {
         self.choose_node();
     }
 
-    fn send(&mut self, link: LinkId, kind: Kind) {
+    pub(super) fn close_unwanted(&mut self, link: LinkId) {
+        self.close(link, &LinkError::Unwanted);
+    }
+
+    pub(super) fn send(&mut self, link: LinkId, kind: Kind) {
         self.out.push(Action::on_link(link, self.incarnation, kind));
     }
 
@@ -83,6 +95,9 @@ impl Proxy {
             ping.loaded_bytes = loads.report();
             (ping.recent_commits, ping.recent_conflicts) = sessions.recent_outcomes(self.now);
             ping.counted = sessions.report_count(self.nodes.is_counting());
+        }
+        if self.nodes.is_stray(self.now) {
+            ping.stray.clone_from(&self.setup.name);
         }
         self.send(link, Kind::Ping(ping));
     }
@@ -102,17 +117,23 @@ impl Proxy {
         };
         self.nodes.check_progress(&pending, self.now);
         self.choose_node();
+        self.poll_trial();
     }
 
     pub(super) fn choose_node(&mut self) {
+        if !self.inherited.is_empty() {
+            return;
+        }
         if let Some(Choice { name, why }) = self.nodes.choose(self.now) {
             slog::info!(self.setup.log, "following a node"; "node" => name, "why" => why, "clients" => self.enrollment.sessions.len());
             self.resume();
         }
     }
 
-    fn resume(&mut self) {
+    pub(super) fn resume(&mut self) {
         self.incarnation += 1;
+        self.trial = None;
+        self.enrollment.early.clear();
         self.enrollment.requests.start_over();
         self.enrollment.loads.start_over();
         self.follow();
@@ -121,7 +142,8 @@ impl Proxy {
     fn follow(&mut self) {
         let Some(link) = self.nodes.followed() else { return };
         let Enrollment { id, index, position, .. } = &self.enrollment;
-        let Position { seq, generation, .. } = position.unwrap_or_default();
+        let Position { seq, generation, chain, commit_id, proved_from, .. } =
+            position.unwrap_or_default();
         let name = self.setup.name.clone();
         self.send(
             link,
@@ -131,6 +153,9 @@ impl Proxy {
                 seq: seq.0,
                 generation: generation.0,
                 name,
+                chain: chain.map(wire::put_chain).unwrap_or_default(),
+                commit_id: commit_id.map(|id| id.0.to_vec().into()).unwrap_or_default(),
+                proved_from: proved_from.0,
             }),
         );
         self.ping(link);
@@ -139,7 +164,7 @@ impl Proxy {
     // ---- to the node ----
 
     pub(super) fn send_due(&mut self) {
-        let Some(link) = self.nodes.followed() else { return };
+        let Some(link) = self.nodes.followed().filter(|_| self.trial.is_none()) else { return };
         while let Some(load) = self.enrollment.loads.take_due(&self.enrollment.sessions) {
             self.send(link, Kind::Load(load));
         }
@@ -184,6 +209,7 @@ impl Proxy {
                 incarnation: self.incarnation,
                 enrolled: *index,
                 leaves,
+                ..replication::Enrollment::default()
             }),
         }
     }
@@ -194,7 +220,9 @@ impl Proxy {
         let epoch = Epoch(reply.epoch);
         // The answer to a late copy of the first registration may name another enrollment.
         let index = self.enrollment.index;
-        if self.nodes.epoch() != Some(epoch) || index != 0 && ![0, index].contains(&reply.enrolled)
+        if self.nodes.epoch() != Some(epoch)
+            || reply.boot != self.enrollment.id.0
+            || index != 0 && ![0, index].contains(&reply.enrolled)
         {
             return;
         }
@@ -210,7 +238,7 @@ impl Proxy {
         self.with_view(None, |sessions, _, _, actions| sessions.revoke(&revoked, actions));
     }
 
-    fn on_forgotten(&mut self) {
+    pub(super) fn on_forgotten(&mut self) {
         if matches!(self.stage, Stage::Leaving(_)) {
             return self.end("asked to stop");
         }
@@ -219,17 +247,24 @@ impl Proxy {
         self.with_view(None, |sessions, _, _, actions| {
             sessions.end_all(&CloseReason::ProxyForgotten, actions)
         });
-        self.enrollment =
-            Enrollment::new(BootId(self.enrollment.id.0.wrapping_add(2)), &self.setup);
+        self.enrollment = Enrollment::new(self.enrollment.next_id(), &self.setup);
+        self.cache.clear();
         self.resume();
     }
 
-    fn on_reply(&mut self, Reply { epoch, id, answer, .. }: Reply) {
+    fn on_reply(&mut self, reply: Reply) {
         self.nodes.progress.on_answer();
-        let Enrollment { requests, sessions, block, .. } = &mut self.enrollment;
-        if !requests.awaits(epoch, id) {
+        let Enrollment { requests, sessions, block, early, .. } = &mut self.enrollment;
+        if !requests.awaits(reply.epoch, reply.id) {
             return;
         }
+        if let Answer::Synced(seq) | Answer::Committed(seq) | Answer::Root(seq) = reply.answer
+            && seq > sessions.newest_shown()
+        {
+            early.insert(reply.id, (seq, reply));
+            return;
+        }
+        let Reply { epoch, id, answer, .. } = reply;
         let mut actions = Vec::new();
         match requests.on_answer(epoch, id, answer, sessions, &mut actions) {
             Some(Answer::Oids(oids)) if block.has_asked(id) => block.on_granted(&oids),
@@ -254,13 +289,14 @@ impl Proxy {
                 return Err(LinkError::OutOfOrder);
             }
             let oids: Vec<Oid> = change.oids.into_iter().map(Oid).collect();
-            position.seq = Seq(change.seq);
+            (position.seq, position.commit_id) = (Seq(change.seq), Some(commit_id));
             position.has_root = position.has_root || oids.contains(&Oid::ROOT);
             if !mutants::broken(Mutant::CacheKeepsChanged) {
                 oids.iter().for_each(|oid| self.cache.remove(*oid));
             }
             sessions.applied(position.seq, &oids, commit_id);
         }
+        position.chain = Chain::from_slice(&feed.chain);
         position.acknowledged = position.acknowledged.max(Seq(feed.acknowledged_seq));
         if let Some(packed) = feed.packed {
             let (generation, removed) =
@@ -276,6 +312,10 @@ impl Proxy {
             });
         }
         self.with_view(None, |sessions, now, view, actions| sessions.wake(now, view, actions));
+        let Enrollment { early, sessions, .. } = &mut self.enrollment;
+        let shown = sessions.newest_shown();
+        let due: Vec<_> = early.extract_if(.., |_, (seq, _)| *seq <= shown).collect();
+        due.into_iter().for_each(|(_, (_, reply))| self.on_reply(reply));
         Ok(())
     }
 
@@ -286,12 +326,9 @@ impl Proxy {
         if seq < before.seq || generation < before.generation {
             return Err(LinkError::OutOfOrder);
         }
-        if self
-            .enrollment
-            .position
-            .replace(Position { seq, generation, has_root: gap.has_root, ..before })
-            .is_some()
-        {
+        let (has_root, proved_from) = (gap.has_root, before.proved_from.max(Seq(gap.proved_from)));
+        let after = Position { seq, generation, has_root, commit_id: None, proved_from, ..before };
+        if self.enrollment.position.replace(after).is_some() {
             slog::warn!(self.setup.log, "the node does not remember all changes since this proxy's position: clients will empty \
                 their caches"; "from_seq" => before.seq.0, "to_seq" => seq.0);
         }

@@ -1,8 +1,8 @@
 //! Passes the sessions on to the next process of this proxy, which may be of another version.
 //!
-//! Further input of clients is held until every command is answered. What remains is small and simple: no request, no load and no commit
-//! is on its way. The next process is the next incarnation of the same proxy, so for the cluster it only changes its node. Saving
-//! changes nothing: if the handover fails, this process continues. The cache is not passed on.
+//! Further input of clients is held until every command is answered, or until it is clear that the cluster does not answer. Then the
+//! waiting commands are passed on as well. The next process is the next incarnation of the same proxy, so for the cluster it only
+//! changes its node. Saving changes nothing: if the handover fails, this process continues. The cache is not passed on.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use super::cache::Position;
 use super::{Proxy, Setup, Stage};
 use crate::delays::HANDOVER_PATIENCE_MS;
-use crate::durus::{Access, SavedSessions};
+use crate::durus::{Access, Ask, SavedSessions, SavedWaits};
 use crate::node::core::{Action, Input};
-use crate::types::{BootId, ConnId, Epoch, Generation, Now, Oid, Seq};
+use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
-/// The version of what [`Proxy::save`] returns: `Saved` in the encoding of postcard 1. Only processes with the same one hand over.
+/// The version of what [`Proxy::save`] returns: `Saved` and `Appendix` in the encoding of postcard 1. Only processes with the same one hand over.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait ends early if clients send this much meanwhile.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -25,7 +25,7 @@ const HELD_BYTES_MAX: usize = 256 << 20;
 /// Why the sessions stay with this process.
 #[derive(Debug, thiserror::Error)]
 pub enum HandoverError {
-    /// It has no position yet, or was asked to stop.
+    /// It was asked to stop, or has no position for a program that needs one.
     #[error("the proxy has not begun to serve, or is stopping")]
     NotServing,
     /// The sessions have not come to rest in time.
@@ -53,6 +53,7 @@ struct Saved {
     origin: Bytes,
     epoch: Epoch,
     seq: Seq,
+    /// 0: there is no position, and `sent` has the clients that wait for one.
     generation: Generation,
     has_root: bool,
     free: Vec<Oid>,
@@ -62,23 +63,39 @@ struct Saved {
     sent: BTreeMap<ConnId, Vec<u8>>,
 }
 
+/// Follows `Saved`. Version 0.2.0 neither writes nor reads it.
+#[derive(Default, Serialize, Deserialize)]
+struct Appendix {
+    chain: Option<Chain>,
+    commit_id: Option<CommitId>,
+    proved_from: Seq,
+    learned: Vec<String>,
+    waits: SavedWaits,
+    /// Unanswered requests that no session waits for: the id, and the session that has ended, or none for a pack.
+    notices: Vec<(u64, Option<u64>)>,
+}
+
 impl Proxy {
     /// The state for [`Proxy::restore`], and the connections that belong to it. For the moment after `Action::StartAgain`.
     pub fn save(&mut self) -> Result<(Vec<u8>, Vec<ConnId>), HandoverError> {
-        let position = self.enrollment.position.filter(|_| self.stage == Stage::Serving);
-        let Position { seq, generation, has_root, .. } =
-            position.ok_or(HandoverError::NotServing)?;
-        if !self.is_at_rest() {
+        if self.stage != Stage::Serving {
+            return Err(HandoverError::NotServing);
+        }
+        if !self.can_be_saved() {
             return Err(HandoverError::Busy);
         }
+        let sent = self.unread_input();
         let own = &mut self.enrollment;
-        let mut sent: BTreeMap<_, Vec<u8>> =
-            own.sessions.conns().map(|conn| (conn, Vec::new())).collect();
-        for input in self.hold.iter().flat_map(|it| &it.inputs) {
-            if let Input::ClientData { conn, bytes } = input {
-                sent.entry(*conn).and_modify(|it| it.extend_from_slice(bytes));
-            }
-        }
+        let Position { seq, generation, has_root, chain, commit_id, proved_from, .. } =
+            own.position.unwrap_or_default();
+        let notices = own.requests.iter().filter_map(|(id, ask)| match ask {
+            Ask::FreeSession { session } => Some((id, Some(*session))),
+            Ask::Pack => Some((id, None)),
+            _ => None,
+        });
+        let (learned, waits, notices) =
+            (self.nodes.learned(), own.sessions.save_waits(), notices.collect());
+        let appendix = Appendix { chain, commit_id, proved_from, learned, waits, notices };
         let ((free, lent), (origin, epoch)) = (own.block.save(), self.nodes.cluster());
         let (id, enrolled, incarnation, sessions) =
             (own.id, own.index, self.incarnation, own.sessions.save());
@@ -97,24 +114,62 @@ impl Proxy {
             sent,
         };
         Ok((
-            postcard::to_extend(&saved, Vec::new()).expect("writing to memory"),
+            postcard::to_extend(&(&saved, appendix), Vec::new()).expect("writing to memory"),
             saved.sent.into_keys().collect(),
         ))
+    }
+
+    /// Fails unless version 0.2.0 can continue what [`Proxy::save`] returns: it knows no waiting clients.
+    pub fn check_at_rest(&self) -> Result<(), HandoverError> {
+        self.enrollment.position.ok_or(HandoverError::NotServing)?;
+        self.is_at_rest().then_some(()).ok_or(HandoverError::Busy)
+    }
+
+    /// Every client, with what it has sent and no session has got.
+    fn unread_input(&self) -> BTreeMap<ConnId, Vec<u8>> {
+        let mut sent: BTreeMap<_, Vec<u8>> =
+            self.enrollment.sessions.conns().map(|conn| (conn, Vec::new())).collect();
+        let held = self.hold.iter().flat_map(|hold| &hold.inputs);
+        for input in self.startup_queue.iter().chain(held) {
+            match input {
+                Input::ClientOpened { conn, .. } => _ = sent.insert(*conn, Vec::new()),
+                Input::ClientData { conn, bytes } => {
+                    sent.entry(*conn).and_modify(|sent| sent.extend_from_slice(bytes));
+                }
+                _ => {}
+            }
+        }
+        sent
     }
 
     /// Each saved connection must be announced by `ClientOpened` or `ClientClosed`, and new ones need greater numbers than any before.
     /// The proxy that has saved the state must not do another step.
     pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
-        let saved: Saved = postcard::from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
+        let (saved, rest): (Saved, _) =
+            postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
+        let appendix =
+            if rest.is_empty() { Ok(Appendix::default()) } else { postcard::from_bytes(rest) };
+        let Appendix { chain, commit_id, proved_from, learned, waits, notices } =
+            appendix.map_err(|_| HandoverError::Invalid)?;
         let Saved { id, seq, generation, has_root, .. } = saved;
         let mut proxy = Proxy::new(Setup { id, ..setup });
         (proxy.incarnation, proxy.inherited) = (saved.incarnation, saved.sent);
+        if !saved.origin.is_empty() {
+            proxy.nodes.add_learned(learned);
+        }
         proxy.nodes.stay_in(saved.origin, saved.epoch);
         let own = &mut proxy.enrollment;
+        let acknowledged = Seq(0);
+        let position =
+            Position { seq, generation, acknowledged, has_root, chain, commit_id, proved_from };
         (own.index, own.position) =
-            (saved.enrolled, Some(Position { seq, generation, has_root, acknowledged: Seq(0) }));
+            (saved.enrolled, (generation > Generation(0)).then_some(position));
         own.block.restore(saved.free, saved.lent);
         own.sessions.restore(saved.sessions);
+        for (id, ended) in notices {
+            own.requests.add(id, ended.map_or(Ask::Pack, |session| Ask::FreeSession { session }));
+        }
+        proxy.with_view(None, |sessions, _, _, actions| sessions.restore_waits(waits, actions));
         Ok(proxy)
     }
 
@@ -157,6 +212,13 @@ impl Proxy {
 
     fn reopen(&mut self, conn: ConnId, access: Access) {
         let sent = self.inherited.remove(&conn).unwrap_or_default();
+        if self.enrollment.position.is_none() {
+            self.on_client(Input::ClientOpened { conn, access });
+            if !sent.is_empty() {
+                self.on_client(Input::ClientData { conn, bytes: sent.into() });
+            }
+            return;
+        }
         match self.enrollment.sessions.is_open(conn) {
             true => self.with_view(None, |sessions, now, view, actions| {
                 sessions.reopened(conn, access, &sent, now, view, actions)
@@ -170,6 +232,10 @@ impl Proxy {
         }
     }
 
+    fn can_be_saved(&self) -> bool {
+        self.inherited.is_empty() && self.enrollment.sessions.can_be_saved()
+    }
+
     fn is_at_rest(&self) -> bool {
         self.inherited.is_empty()
             && self.enrollment.requests.is_empty()
@@ -181,6 +247,7 @@ impl Proxy {
             it.bytes > HELD_BYTES_MAX
                 || self.now.since_ms(it.since) >= HANDOVER_PATIENCE_MS
                 || self.is_at_rest()
+                || !self.nodes.is_fit(self.now) && self.can_be_saved()
         };
         self.hold.as_ref().is_some_and(|it| !it.is_answered && is_over(it))
     }

@@ -12,6 +12,10 @@
 //! the cache is emptied, and each client is told of all that it may have. If the cluster has forgotten the proxy (`control::proxies`),
 //! all sessions end, and it begins again with another id.
 //!
+//! Only a reset of all disks takes committed transactions back. So each node that the proxy comes to proves its position by the chain
+//! (`node::core::proxies::proof`). Without proof there is a gap, and commits from before it are refused. If the position is not in
+//! the history, the cluster forgets the proxy. `reset` notices that epochs were taken back.
+//!
 //! Nothing here decides whether a commit is stored, and safety depends on no timeout.
 
 mod block;
@@ -20,10 +24,12 @@ mod following;
 mod handover;
 mod loads;
 mod nodes;
+mod reset;
 mod status;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use slog::Logger;
 
 use self::block::Block;
@@ -37,6 +43,8 @@ use crate::admin::data_reply;
 use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, Retry, STOP_PATIENCE_MS};
 use crate::durus::{CloseReason, Limits, SessionAction, Sessions};
 use crate::node::core::{Action, Input, StartupQueue};
+use crate::proto::control::Member;
+use crate::replication::requests::Reply;
 use crate::replication::unanswered::Unanswered;
 use crate::types::{BootId, ConnId, Generation, Now, Seq};
 
@@ -46,7 +54,7 @@ pub struct Setup {
     pub id: BootId,
     /// For `ctl status`.
     pub name: String,
-    /// The addresses that `Input::LinkOpened` names.
+    /// The addresses that `Input::LinkOpened` names, beside those of `Action::Connect`.
     pub nodes: Vec<String>,
     /// For its clients. `allow_quit` stops the proxy.
     pub limits: Limits,
@@ -70,6 +78,9 @@ pub struct Proxy {
     nodes: Nodes,
     incarnation: u64,
     enrollment: Enrollment,
+    trial: Option<reset::Trial>,
+    /// A node refuses this proxy because their clusters have different names.
+    is_refused: bool,
     cache: Cache,
     /// Clients wait here until the proxy has a position.
     startup_queue: StartupQueue,
@@ -77,7 +88,7 @@ pub struct Proxy {
     check_due_us: u64,
     stage: Stage,
     hold: Option<handover::Hold>,
-    /// Restored sessions whose connections are not announced yet, with what their clients have sent.
+    /// Clients of the previous process whose connections are not announced yet, with what they have sent. No node is followed before.
     inherited: BTreeMap<ConnId, Vec<u8>>,
 }
 
@@ -89,6 +100,8 @@ struct Enrollment {
     position: Option<Position>,
     sessions: Sessions,
     requests: Unanswered,
+    /// Answers that name a transaction after the position, by request. They count when the feed has it, since only that can be proved.
+    early: BTreeMap<u64, (Seq, Reply)>,
     loads: Loads,
     block: Block,
 }
@@ -111,9 +124,14 @@ impl Enrollment {
             position: None,
             sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0)),
             requests: Unanswered::default(),
+            early: BTreeMap::new(),
             loads: Loads::default(),
             block: Block::new(setup.block_oids),
         }
+    }
+
+    fn next_id(&self) -> BootId {
+        BootId(self.id.0.wrapping_add(2))
     }
 }
 
@@ -126,6 +144,8 @@ impl Proxy {
             nodes: Nodes::new(&setup.nodes, setup.id.0),
             incarnation: 0,
             enrollment: Enrollment::new(setup.id.for_proxy(), &setup),
+            trial: None,
+            is_refused: false,
             cache: Cache::new(setup.cache_bytes_max),
             startup_queue: StartupQueue::default(),
             pinged: Retry::default(),
@@ -135,6 +155,16 @@ impl Proxy {
             inherited: BTreeMap::new(),
             setup,
         }
+    }
+
+    /// Before the first step: an earlier process has learned these nodes of the cluster with this origin (`Action::Connect`).
+    pub fn remember(&mut self, origin: Bytes, addresses: Vec<String>) {
+        self.nodes.remember(origin, addresses);
+    }
+
+    /// Whether a node refuses this proxy because their clusters have different names. No link is opened then.
+    pub fn set_refused_by_other_cluster(&mut self, is_refused: bool) {
+        self.is_refused = is_refused;
     }
 
     /// Handles one input, and ignores those that are only for nodes. Every `Input::Admin` is answered with the [`Status`].
@@ -148,8 +178,11 @@ impl Proxy {
         match input {
             Input::Tick => self.on_tick(),
             Input::LinkOpened { link, peer, is_local } => {
-                self.nodes.on_opened(link, &peer, is_local, now);
-                self.ping(link);
+                if self.nodes.on_opened(link, &peer, is_local, now) {
+                    self.ping(link);
+                } else {
+                    self.close_unwanted(link);
+                }
             }
             Input::Link { link, message } => self.on_message(link, *message),
             Input::LinkClosed { link } => {
@@ -172,6 +205,10 @@ impl Proxy {
         self.poll_stop();
         self.give_oids();
         self.send_due();
+        if let Some((origin, learned)) = self.nodes.take_news() {
+            let members = learned.into_iter().map(|peer| Member { peer, ..Member::default() });
+            self.out.push(Action::Connect { members: members.collect(), origin, last_node: 0 });
+        }
         if is_tick {
             self.poll_hold();
         }
@@ -200,14 +237,36 @@ impl Proxy {
             self.startup_queue.tick(&self.setup.limits, self.now, &mut self.out);
             self.enrollment.loads.ask_again();
             self.check_nodes();
+            self.check_stray();
         }
         if self.pinged.take(PING_EVERY_MS, self.now) {
             self.nodes.links().into_iter().for_each(|link| self.ping(link));
         }
     }
 
+    /// The Durus protocol has no other way to tell clients of an error than to disconnect them.
+    fn check_stray(&mut self) {
+        self.nodes.check_stray(self.is_refused, self.now);
+        if !self.nodes.is_stray(self.now) || !self.inherited.is_empty() {
+            return;
+        }
+        self.with_view(None, |sessions, _, _, actions| {
+            sessions.end_all(&CloseReason::ProxyInOtherCluster, actions)
+        });
+        self.startup_queue.take().for_each(|input| self.on_client(input));
+    }
+
     fn on_client(&mut self, input: Input) {
         let Some(input) = self.unless_handed_over(input) else { return };
+        if let Input::ClientOpened { conn, .. } = input
+            && self.nodes.is_stray(self.now)
+        {
+            let reason = CloseReason::ProxyInOtherCluster.to_string();
+            return self.out.push(Action::ClientClose { conn, reason, limit: None });
+        }
+        if self.nodes.is_stray(self.now) && self.enrollment.position.is_none() {
+            return;
+        }
         if self.enrollment.position.is_none() || matches!(self.stage, Stage::Leaving(_)) {
             return self.startup_queue.put(input, 0, &self.setup.limits, self.now, &mut self.out);
         }

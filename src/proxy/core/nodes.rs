@@ -3,13 +3,16 @@
 //! It keeps a link to every node, so a change costs no connection and no handshake. Among the nodes that work it prefers one on its own
 //! host, then the nearest ones, and among those a slave. Any choice is safe; a bad one is only slow.
 
+mod members;
+
 use bytes::Bytes;
 
 use super::NodeStatus;
 use crate::delays::{
     LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
+    OLDER_EPOCH_MS,
 };
-use crate::proto::proxy::{NodeState, Pong};
+use crate::proto::proxy::{Member, NodeState, Pong};
 use crate::types::{Epoch, LinkId, Now, Seq};
 
 /// A node is near if its round trip takes at most twice the shortest one plus this, in microseconds.
@@ -28,8 +31,18 @@ pub struct Nodes {
     followed: Option<usize>,
     /// That of the first node that was followed. Clients must never end up in another database.
     origin: Bytes,
+    /// The origin is that of an earlier process, and no node has shown it yet.
+    is_remembered: bool,
+    /// Since when a node of the list has answered, while the cluster was not chosen.
+    other_since: Option<Now>,
+    /// Since when only nodes of another cluster are reached.
+    stray_since: Option<Now>,
+    /// The learned nodes have changed.
+    has_news: bool,
     /// The newest epoch that a node has reported.
     epoch: Epoch,
+    /// Since when the followed node has the master of an older one.
+    older_since: Option<Now>,
     /// Since when another node is better, and for how many milliseconds that must last.
     worse: Option<(Now, u64)>,
     pub progress: Progress,
@@ -39,6 +52,10 @@ pub struct Nodes {
 #[derive(Default)]
 struct Node {
     address: String,
+    /// It is not in the list.
+    is_learned: bool,
+    /// As it has last told them.
+    members: Vec<Member>,
     link: Option<Link>,
     /// The newest one, also of an earlier link.
     pong: Pong,
@@ -160,21 +177,41 @@ impl Nodes {
         Nodes { all: all.collect(), spread, ..Nodes::default() }
     }
 
-    /// The origin and the newest epoch.
+    /// The origin, which is empty before the first contact, and the newest epoch.
     pub fn cluster(&self) -> (Bytes, Epoch) {
-        (self.origin.clone(), self.epoch)
+        (if self.is_remembered { Bytes::new() } else { self.origin.clone() }, self.epoch)
     }
 
     pub fn stay_in(&mut self, origin: Bytes, epoch: Epoch) {
         (self.origin, self.epoch) = (origin, epoch);
     }
 
-    /// The earlier link to that address must be closed.
-    pub fn on_opened(&mut self, id: LinkId, address: &str, is_local: bool, now: Now) {
-        let node =
-            self.all.iter_mut().find(|it| it.address == address).expect("links go to listed nodes");
-        assert!(node.link.is_none(), "two links to {address}");
+    /// The later epochs are lost. So is what nodes have said of them on links whose end is not noticed yet.
+    pub fn go_back_to(&mut self, epoch: Epoch) {
+        self.epoch = epoch;
+        for node in &mut self.all {
+            node.pong.state.take_if(|state| state.epoch > epoch.0);
+        }
+    }
+
+    /// The epoch of the followed node's master, if that has been older than the newest one for a while.
+    pub fn older_epoch(&mut self, now: Now) -> Option<Epoch> {
+        let followed = self.followed.map(|at| &self.all[at]);
+        let state =
+            followed.filter(|node| self.health(node, now) == Health::NoMaster).map(Node::state);
+        let older = state.filter(|state| state.hears_master).map(|state| Epoch(state.epoch));
+        self.older_since = older.and(self.older_since.or(Some(now)));
+        older
+            .filter(|_| self.older_since.is_some_and(|since| now.since_ms(since) >= OLDER_EPOCH_MS))
+    }
+
+    /// False if the link is not wanted: its node has ceased to be a member while it was made.
+    pub fn on_opened(&mut self, id: LinkId, address: &str, is_local: bool, now: Now) -> bool {
+        let node = self.all.iter_mut().find(|node| node.address == address && node.link.is_none());
+        let Some(node) = node else { return false };
         node.link = Some(Link { id, is_local, heard: now, round_trip_us: None });
+        node.members.clear();
+        true
     }
 
     /// `choose` must be called next.
@@ -190,8 +227,11 @@ impl Nodes {
         }
     }
 
-    pub fn on_pong(&mut self, link: LinkId, new: Pong, now: Now) {
-        let Some(Node { link: Some(link), pong, .. }) = self.at(link) else { return };
+    pub fn on_pong(&mut self, link: LinkId, mut new: Pong, now: Now) {
+        let Some(Node { link: Some(link), pong, members, .. }) = self.at(link) else { return };
+        if !new.members.is_empty() {
+            *members = std::mem::take(&mut new.members);
+        }
         if new.sent_us > 0 {
             // It rises slowly: a node is not far away because it is busy.
             let most = link.round_trip_us.map_or(u64::MAX, |it| it + it / 16 + 1);
@@ -220,7 +260,7 @@ impl Nodes {
         Some(self.all[self.followed?].link.as_ref()?.id)
     }
 
-    /// The epoch whose master can be asked through the followed node. It never decreases.
+    /// The epoch whose master can be asked through the followed node. Only `go_back_to` lowers it.
     pub fn epoch(&self) -> Option<Epoch> {
         Some(Epoch(self.all[self.followed?].state().epoch))
             .filter(|it| *it == self.epoch && it.0 > 0)
@@ -284,10 +324,7 @@ impl Nodes {
 
     /// Some: the proxy follows another link from now on.
     pub fn choose(&mut self, now: Now) -> Option<Choice> {
-        if self.origin.is_empty() {
-            let origins = self.all.iter().map(|it| &it.pong.origin);
-            self.origin = Bytes::copy_from_slice(origins.max()?);
-        }
+        self.choose_cluster(now);
         let ours = self.all.iter().filter(|it| self.health(it, now) < Health::OtherCluster);
         self.epoch = ours.map(|it| Epoch(it.state().epoch)).fold(self.epoch, Epoch::max);
         let fit = self.all.iter().filter(|it| self.health(it, now) == Health::Fit);
@@ -297,6 +334,7 @@ impl Nodes {
             let is_remote = node.link.as_ref().is_none_or(|it| !it.is_local);
             (
                 self.health(node, now),
+                !node.state().hears_master,
                 is_remote,
                 is_remote && node.round_trip_us() > near_us,
                 node.state().is_master,
@@ -342,6 +380,7 @@ impl Nodes {
     pub fn status(&self, now: Now) -> Vec<NodeStatus> {
         let status = |(at, node): (usize, &Node)| NodeStatus {
             address: node.address.clone(),
+            learned: node.is_learned,
             name: Some(node.pong.name.clone()).filter(|it| !it.is_empty()),
             state: self.health(node, now).text().to_owned(),
             followed: self.followed == Some(at),

@@ -23,7 +23,9 @@ impl Setting {
     fn new(says: [(NodeState, u64); 3], local: Option<u64>) -> Setting {
         let now = Now { mono_us: 1_000_000, wall_us: 0 };
         let mut nodes = Nodes::new(&["0", "1", "2"].map(String::from), 0);
-        (0..3).for_each(|at| nodes.on_opened(LinkId(at), &at.to_string(), local == Some(at), now));
+        (0..3).for_each(|at| {
+            _ = nodes.on_opened(LinkId(at), &at.to_string(), local == Some(at), now)
+        });
         Setting {
             nodes,
             now,

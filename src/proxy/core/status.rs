@@ -15,6 +15,9 @@ pub struct Status {
     pub ready: bool,
     /// It was asked to stop, and accepts no more clients.
     pub draining: bool,
+    /// It reaches only nodes of another cluster, and disconnects all clients.
+    #[serde(default)]
+    pub other_cluster: bool,
     /// Number of sessions.
     pub clients: u64,
     /// The newest transaction that it knows; `null` before its first contact with a master.
@@ -23,7 +26,7 @@ pub struct Status {
     pub node_changes: u64,
     /// The cache of records.
     pub cache: CacheStatus,
-    /// In the order of its list.
+    /// In the order of its list, then those that it has learned.
     pub nodes: Vec<NodeStatus>,
 }
 
@@ -47,6 +50,9 @@ pub struct CacheStatus {
 pub struct NodeStatus {
     /// Its peer address.
     pub address: String,
+    /// It is not in the proxy's list: the cluster has named it.
+    #[serde(default)]
+    pub learned: bool,
     /// `null` if it has never answered.
     pub name: Option<String>,
     /// "ready", or why another node is preferred.
@@ -72,6 +78,7 @@ impl Proxy {
             origin: format!("{:x}", self.nodes.cluster().0),
             ready: is_registered && own.position.is_some() && self.nodes.is_fit(self.now),
             draining: self.stage != Stage::Serving,
+            other_cluster: self.nodes.is_stray(self.now),
             clients: own.sessions.len() as u64,
             seq: own.position.map(|it| it.seq.0),
             node_changes: self.nodes.changes,

@@ -38,7 +38,7 @@ pub(super) struct Proxies {
 struct Running {
     core: Proxy,
     life: u64,
-    /// From its last Follow.
+    /// From its last Follow with an enrollment.
     id: u64,
     followed: usize,
     inbox: Vec<Input>,
@@ -115,6 +115,15 @@ impl World {
     fn supervise(&mut self, proxy: usize) {
         let after = self.rng.between(10_000, 250_000);
         self.at(after, Event::Proxy(ProxyEvent::Supervise(proxy)));
+        // A rescue without a Raft log makes another cluster. An administrator restarts a proxy whose status asks for that.
+        if self.proxies.all[proxy].as_ref().is_some_and(|it| it.core.status().other_cluster) {
+            assert!(
+                self.options.rescue,
+                "violated ClientsStay: p{proxy} takes its cluster for another one"
+            );
+            self.count("proxy restarted for another cluster");
+            self.proxy_dies(proxy);
+        }
         if self.proxies.all[proxy].is_none() {
             self.start_proxy(proxy);
         }
@@ -139,7 +148,10 @@ impl World {
             // The first proxy shares a host with the first node, so it also follows masters.
             let is_local = (proxy, node) == (0, 0);
             self.put(node, Input::LinkOpened { link, peer: format!("p{proxy}"), is_local });
-            self.put_proxy(proxy, Input::LinkOpened { link, peer: node.to_string(), is_local });
+            self.put_proxy(
+                proxy,
+                Input::LinkOpened { link, peer: self.member(node).peer, is_local },
+            );
         }
     }
 
@@ -147,7 +159,7 @@ impl World {
         Setup {
             id: BootId(self.rng.number()),
             name: format!("p{proxy}"),
-            nodes: (0..self.hosts.len()).map(|node| node.to_string()).collect(),
+            nodes: (0..self.hosts.len()).map(|node| self.member(node).peer).collect(),
             // No timeout may end a session that hangs.
             limits: Limits {
                 wait_max_ms: 3_600_000,
@@ -171,6 +183,9 @@ impl World {
             return self.put_proxy(proxy, Input::Hold(false));
         };
         self.trace.line(format_args!("p{proxy} hands over"));
+        if self.running(proxy).core.check_at_rest().is_err() {
+            self.count("handover while clients wait");
+        }
         self.running(proxy).core =
             Proxy::restore(self.proxy_setup(proxy), &saved).expect("it was just saved");
         std::mem::take(&mut self.running(proxy).links)
@@ -238,8 +253,8 @@ impl World {
                 "proxy asked to reload"
             }
             20 | 21 => {
-                it.away_until = self.now + self.rng.below(4_000_000);
-                it.links.clone().into_values().for_each(|link| self.break_link(link, 3000));
+                let away_us = self.rng.below(4_000_000);
+                self.keep_proxy_away(proxy, away_us);
                 // After two packs, no node can continue its feed.
                 for after in [0, 500_000, 1_000_000, 1_500_000] {
                     let (by, verb) = (
@@ -263,6 +278,23 @@ impl World {
         };
         self.trace.line(format_args!("FAULT {what}: p{proxy}, until {until}"));
         World::add(&mut self.faults, what, 1);
+    }
+
+    /// The proxy reaches no node for this time.
+    pub(super) fn keep_proxy_away(&mut self, proxy: usize, us: u64) {
+        let Some(running) = &mut self.proxies.all[proxy] else { return };
+        running.away_until = self.now + us;
+        running.links.clone().into_values().for_each(|link| self.break_link(link, 3000));
+    }
+
+    /// All proxies process what has arrived, so that none passes on an acknowledgement later.
+    pub(super) fn let_proxies_finish(&mut self) {
+        for proxy in 0..self.options.proxies {
+            if let Some(running) = &mut self.proxies.all[proxy] {
+                (running.stalled_until, running.wake_at) = (0, self.now);
+                self.wake_proxy(proxy);
+            }
+        }
     }
 
     fn put_proxy(&mut self, proxy: usize, input: Input) {
@@ -325,11 +357,13 @@ impl World {
             }
             Action::LinkSend { link, message } => {
                 if let Some(Kind::Follow(follow)) = &message.kind {
-                    self.note_follow(proxy, link, follow.proxy);
+                    self.note_follow(proxy, link, (follow.enrolled != 0).then_some(follow.proxy));
                 }
                 self.send_on_link(link, Way::ToNode, message);
             }
             Action::LinkClose { link, reason } => self.close_link(link, &reason),
+            // Its list has all hosts.
+            Action::Connect { .. } => {}
             Action::StartAgain { .. } => self.hand_over(proxy),
             Action::Exit { .. } => self.proxy_dies(proxy),
             _ => panic!("a proxy has neither peers nor a disk"),
@@ -338,8 +372,11 @@ impl World {
 
     fn check_close(&mut self, proxy: usize, client: usize, reason: &str) {
         let is = |it: CloseReason| it.to_string() == reason;
-        let may_be_forgotten =
-            self.options.forgets_proxies || self.options.gives_up || self.options.rescue;
+        let may_be_forgotten = self.options.forgets_proxies
+            || self.options.gives_up
+            || self.options.rescue
+            || self.has_rolled_back
+            || self.trace.said("forgetting a silent proxy that holds the oid") > 0;
         let what = match () {
             () if is(CloseReason::Goodbye) || is(CloseReason::Finished) => return,
             () if is(CloseReason::ProxyStops) && self.running(proxy).stops => {
@@ -347,6 +384,12 @@ impl World {
             }
             () if is(CloseReason::ProxyForgotten) && may_be_forgotten => {
                 "client of a forgotten proxy"
+            }
+            () if is(CloseReason::Revoked) && self.has_rolled_back => {
+                "proxy's client has an oid of a lost history"
+            }
+            () if is(CloseReason::ProxyInOtherCluster) && self.options.rescue => {
+                "client of a proxy in another cluster"
             }
             // As on a node: only one client can create the root, and nothing is guessed.
             () if is(CloseReason::Revoked) && self.clients[client].got_root_oid
@@ -365,10 +408,10 @@ impl World {
         self.count(what);
     }
 
-    fn note_follow(&mut self, proxy: usize, link: LinkId, id: u64) {
+    fn note_follow(&mut self, proxy: usize, link: LinkId, id: Option<u64>) {
         let (node, _) = self.proxies.wires[&link].node;
         let it = self.running(proxy);
-        (it.id, it.followed) = (id, node);
+        (it.id, it.followed) = (id.unwrap_or(it.id), node);
         for client in Vec::from_iter(it.conns.values().copied()) {
             self.count(match self.clients[client].waits_for().split('(').next() {
                 Some("Oids") => "proxy moves in a request for oids",
@@ -492,6 +535,7 @@ impl World {
             |it: &Running| it.conns.contains_key(&conn) && !self.proxies.forgotten.contains(&it.id);
         !self.options.gives_up
             && !self.options.rescue
+            && !self.has_rolled_back
             && self.proxies.all[proxy].as_ref().is_some_and(lives)
     }
 }

@@ -107,6 +107,11 @@ impl StartupQueue {
         });
     }
 
+    /// All inputs, in the order in which they arrived.
+    pub fn iter(&self) -> impl Iterator<Item = &Input> {
+        self.inputs.iter().map(|(_, input)| input)
+    }
+
     /// Removes and returns all inputs, in the order in which they arrived.
     pub fn take(&mut self) -> impl Iterator<Item = Input> + use<> {
         self.asked.clear();

@@ -2,16 +2,18 @@
 //!
 //! Every node keeps the times, so that they do not begin again with each master. Safety does not depend on them: a proxy that was
 //! forgotten by mistake disconnects its clients.
+//!
+//! A proxy that holds the oid of a missing root is forgotten much sooner: nobody else can use the database before.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::delays::Retry;
+use crate::delays::{ROOT_HOLDER_SILENT_MS, Retry};
 use crate::node::core::context::Context;
 use crate::proto::control::command::Kind;
 use crate::proto::control::{ProxyForgotten, ProxyReport};
-use crate::types::BootId;
+use crate::types::{BootId, Now};
 
 /// A proxy is forgotten after this many checks in a row that have not found it. Checks are counted instead of time, so that it does
 /// not count while this node is suspended or has no master.
@@ -21,11 +23,38 @@ const CHECKS: u64 = 20;
 pub struct Expiry {
     missed: BTreeMap<BootId, u64>,
     checked: Retry,
+    /// The proxy that blocks the root, and since when no node hears it.
+    blocker: Option<(BootId, Now)>,
 }
 
 impl Expiry {
     pub fn is_due(&mut self, cx: &Context) -> bool {
         self.checked.take(cx.setup.timing.proxy_forgotten_ms / CHECKS, cx.now)
+    }
+
+    /// `own`: the proxies that use this node.
+    pub fn poll_root(&mut self, blocker: Option<BootId>, own: &[ProxyReport], cx: &mut Context) {
+        let is_silent = |proxy: &BootId| {
+            let others = cx.control.members().map(|member| member.id);
+            let heard = others.filter(|id| *id != cx.setup.id && cx.is_heard(*id));
+            let beats = heard.filter_map(|id| cx.peers.health.beat(id));
+            beats
+                .flat_map(|beat| &beat.report().proxies)
+                .chain(own)
+                .all(|report| report.id != proxy.0)
+        };
+        self.blocker = blocker.filter(is_silent).map(|proxy| {
+            self.blocker.filter(|(before, _)| *before == proxy).unwrap_or((proxy, cx.now))
+        });
+        let is_over =
+            |(_, since): &mut (BootId, Now)| cx.now.since_ms(*since) >= ROOT_HOLDER_SILENT_MS;
+        if let Some((proxy, _)) = self.blocker.take_if(is_over)
+            && let Some(enrolled) = cx.control.enrolled(proxy)
+        {
+            slog::info!(cx.log, "forgetting a silent proxy that holds the oid of the missing root";
+                "id" => format!("{:016x}", proxy.0));
+            cx.propose(Kind::ProxyForgotten(ProxyForgotten { proxy: proxy.0, enrolled }));
+        }
     }
 
     /// `own`: the proxies that use this node.

@@ -2,7 +2,7 @@
 //!
 //! All of it is one ordered stream. So the node knows the proxy's position at the moment when a record arrives, and can say whether the
 //! record is still current there. Changes come from the memory of the commit checker, which every node has. If that does not reach back
-//! to the proxy's position, the feed has a gap.
+//! to the proxy's position, or the position is not proved, the feed has a gap.
 
 use std::collections::VecDeque;
 
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::proof::chain_at;
 use crate::durus::{OIDS_AT_ONCE, Unread};
 use crate::mutants::{self, Mutant};
 use crate::node::core::Action;
@@ -18,6 +19,7 @@ use crate::proto::proxy as pb;
 use crate::proto::proxy::link_message::Kind;
 use crate::proxy::core::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::replication::requests::put_oid_set;
+use crate::replication::wire::put_chain;
 use crate::types::{ConnId, Generation, LinkId, Oid, Seq};
 
 /// Reads of the disk are numbered like clients' connections. Those for proxies begin here.
@@ -60,6 +62,10 @@ pub struct Feed {
     seq: Seq,
     generation: Generation,
     oldest: Seq,
+    /// The next message is a gap with this `proved_from`.
+    unproved: Option<Seq>,
+    /// The proxy has come without a chain, and gets one even if nothing changes.
+    lacks_chain: bool,
     loads: VecDeque<pb::Load>,
     /// Loads that wait for the disk, with the number of the read.
     reading: Vec<(ConnId, pb::Load)>,
@@ -76,6 +82,8 @@ impl Feed {
             seq: Seq(follow.seq),
             generation: Generation(follow.generation),
             oldest: Seq(follow.seq),
+            unproved: None,
+            lacks_chain: follow.chain.is_empty(),
             loads: VecDeque::new(),
             reading: Vec::new(),
             sent_bytes: 0,
@@ -86,6 +94,15 @@ impl Feed {
     /// The oldest state that the proxy may still read. None if it has no position.
     pub fn oldest(&self) -> Option<Seq> {
         (self.generation > Generation(0)).then_some(self.oldest)
+    }
+
+    pub fn begin_with_gap(&mut self, proved_from: Seq) {
+        self.unproved = Some(proved_from);
+    }
+
+    /// Whether the proxy knows all that this node has committed.
+    pub fn is_at_end(&self, cx: &Context) -> bool {
+        (self.seq, self.generation) == (newest(cx), cx.file.shelf.generation())
     }
 
     pub fn on_ping(&mut self, ping: &pb::Ping) {
@@ -116,10 +133,13 @@ impl Feed {
         if self.seq > end.0 || self.generation > end.1 || end.0 < cx.file.shelf.cut() {
             return false;
         }
-        if (self.seq, self.generation) != end {
-            let feed = self.next(flip, cx).unwrap_or_else(|| self.gap(cx));
+        let lacks_chain = std::mem::take(&mut self.lacks_chain);
+        if (self.seq, self.generation) != end || self.unproved.is_some() || lacks_chain {
+            let next = if self.unproved.is_some() { None } else { self.next(flip, cx) };
+            let feed = next.unwrap_or_else(|| self.gap(cx));
             let acknowledged_seq = cx.acknowledged().min(self.seq).0;
-            self.send(Kind::Feed(pb::Feed { acknowledged_seq, ..feed }), cx);
+            let chain = chain_at(self.generation, self.seq, cx).map(put_chain).unwrap_or_default();
+            self.send(Kind::Feed(pb::Feed { acknowledged_seq, chain, ..feed }), cx);
         }
         if (self.seq, self.generation) != end {
             return true;
@@ -164,7 +184,8 @@ impl Feed {
     fn gap(&mut self, cx: &Context) -> pb::Feed {
         (self.seq, self.generation) = (newest(cx), cx.file.shelf.generation());
         let has_root = cx.file.shelf.contains(Oid::ROOT);
-        let gap = pb::Gap { seq: self.seq.0, generation: self.generation.0, has_root };
+        let proved_from = self.unproved.take().unwrap_or_default().0;
+        let gap = pb::Gap { seq: self.seq.0, generation: self.generation.0, has_root, proved_from };
         pb::Feed { gap: Some(gap), ..pb::Feed::default() }
     }
 

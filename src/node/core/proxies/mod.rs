@@ -1,34 +1,38 @@
 //! The proxies that are connected to this node.
 //!
-//! Every proxy is told this node's state, so that it can choose. For one that *follows* this node, requests are passed on to the master
-//! and answers back, and `feed` sends changes and answers loads. Nothing here belongs to a session, and nothing is repeated: the
-//! proxy does that.
+//! Every proxy is told this node's state and the members, so that it can choose. For one that *follows* this node, `follower` passes
+//! requests on to the master and answers back, and `feed` sends changes and answers loads. Nothing here belongs to a session, and
+//! nothing is repeated: the proxy does that.
 
 mod expiry;
 mod feed;
+mod follower;
+mod proof;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use self::expiry::Expiry;
-use self::feed::{Feed, Flip};
+use self::feed::Flip;
+use self::follower::Follower;
 use crate::admin::shell::printable;
-use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS};
-use crate::durus::{Answer, Ask, Limits};
+use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, Retry};
 use crate::node::core::Action;
 use crate::node::core::context::{Context, Handled, bad};
-use crate::proto::control::{ProxyReport, peer_message};
+use crate::proto::control::ProxyReport;
 use crate::proto::proxy::link_message::Kind;
-use crate::proto::proxy::{LinkMessage, NodeState, Ping, Pong};
+use crate::proto::proxy::{LinkMessage, Member, NodeState, Ping, Pong};
 use crate::proto::replication as pb;
-use crate::replication::requests::{self, Reply, Request};
+use crate::replication::requests::{self, Reply};
 use crate::shelf::Prefetched;
-use crate::types::{BootId, CommitId, ConnId, Generation, LinkId, NodeId, Now, Seq};
+use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
 
 /// Characters of the name that a proxy gives itself.
 const NAME_MAX: usize = 64;
+/// So many proxies of other clusters are named in a report.
+const STRAYS_MAX: usize = 16;
 const PONG_EVERY_US: u64 = PING_EVERY_MS * 1500;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -41,6 +45,12 @@ pub struct Proxies {
     /// Number of reads of the disk so far.
     reads: u64,
     expiry: Expiry,
+    /// The proxies that this process has seen with a position in its history (`proof`).
+    known: BTreeSet<BootId>,
+    /// Those with data, as proxies are told.
+    members: Vec<Member>,
+    /// When `known` and `members` were last brought up to date.
+    learned: Retry,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -49,23 +59,18 @@ struct Link {
     heard: Now,
     pong_due_us: u64,
     follower: Option<Follower>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Follower {
-    proxy: BootId,
-    incarnation: u64,
-    enrolled: u64,
-    name: String,
-    clients: u64,
-    /// Recent commits and conflicts.
-    outcomes: (u64, u64),
-    feed: Feed,
+    knows_members: bool,
+    /// The proxy's name, if it is of another cluster and reaches no node of its own.
+    stray: Option<String>,
 }
 
 impl Proxies {
     pub fn on_opened(&mut self, link: LinkId, peer: String, cx: &Context) {
-        self.links.insert(link, Link { peer, heard: cx.now, pong_due_us: 0, follower: None });
+        let (follower, stray) = (None, None);
+        let opened =
+            Link { peer, heard: cx.now, pong_due_us: 0, follower, knows_members: false, stray };
+        self.links.insert(link, opened);
+        self.learn_members(cx);
         self.due_us = 0;
     }
 
@@ -89,77 +94,66 @@ impl Proxies {
             (Kind::Ping(ping), follower) => {
                 follower.take_if(|_| !ping.follows);
                 if let Some(follower) = follower {
-                    follower.clients = ping.clients;
-                    follower.outcomes = (ping.recent_commits, ping.recent_conflicts);
-                    follower.feed.on_ping(&ping);
+                    follower.on_ping(&ping);
                 }
-                link.pong(id, ping.sent_us, state, cx);
+                link.stray = (!ping.stray.is_empty()).then(|| link.name(&ping.stray));
+                link.pong(id, ping.sent_us, state, &self.members, cx);
             }
-            (Kind::Follow(it), follower)
-                if incarnation > 0 && BootId(it.proxy).for_proxy().0 == it.proxy =>
+            (Kind::Follow(follow), _)
+                if incarnation > 0 && BootId(follow.proxy).for_proxy().0 == follow.proxy =>
             {
-                let name: String = it.name.chars().take(NAME_MAX).collect();
-                *follower = Some(Follower {
-                    proxy: BootId(it.proxy),
-                    incarnation,
-                    enrolled: it.enrolled,
-                    name: format!("{} ({})", printable(&name), link.peer),
-                    clients: 0,
-                    outcomes: (0, 0),
-                    feed: Feed::new(id, incarnation, &it),
-                });
+                let name = link.name(&follow.name);
+                link.follower = Some(Follower::new(id, incarnation, name, &follow));
             }
-            (Kind::Load(load), Some(follower)) => follower.feed.on_load(load)?,
+            (Kind::Load(load), Some(follower)) => follower.on_load(load)?,
             (Kind::Register(it), Some(follower)) => return follower.pass_register(it, cx),
-            (Kind::Request(it), Some(follower)) => return follower.pass_request(id, it, cx),
+            (Kind::Request(it), Some(follower)) => return follower.pass_request(it, cx),
             _ => return bad("it has sent a message that no proxy sends here"),
         }
-        if link.serve(state, self.flip.as_ref(), &mut self.reads, cx) {
+        if link.serve(state, &mut self.known, self.flip.as_ref(), &mut self.reads, cx) {
             self.due_us = 0;
         }
         Ok(())
     }
 
-    pub fn on_reply(&self, from: NodeId, reply: Reply, cx: &mut Context) {
-        if let Some((link, incarnation)) = self.link_of(reply.boot)
+    pub fn on_reply(&mut self, from: NodeId, reply: Reply, cx: &mut Context) {
+        if let Some(follower) = self.follower(reply.boot)
             && cx.believes_answer(from, &reply.answer)
         {
-            cx.out.push(Action::on_link(
-                link,
-                incarnation,
-                Kind::Reply(requests::put_reply(reply)),
-            ));
+            follower.send(Kind::Reply(requests::put_reply(reply)), cx);
         }
     }
 
-    pub fn on_register_reply(&self, reply: pb::RegisterReply, cx: &mut Context) -> Handled {
-        if let Some((link, incarnation)) = self.link_of(BootId(reply.boot)) {
-            cx.out.push(Action::on_link(link, incarnation, Kind::RegisterReply(reply)));
+    pub fn on_register_reply(&mut self, reply: pb::RegisterReply, cx: &mut Context) -> Handled {
+        if let Some(follower) = self.follower(BootId(reply.boot)) {
+            follower.on_register_reply(reply, cx);
+            self.due_us = 0;
         }
         Ok(())
     }
 
-    /// With its incarnation. This node may not have noticed yet that an earlier link of the proxy is gone.
-    fn link_of(&self, proxy: BootId) -> Option<(LinkId, u64)> {
-        let its = self.followers().filter(|(.., it)| it.proxy == proxy);
-        its.map(|(id, _, it)| (id, it.incarnation)).max_by_key(|(_, incarnation)| *incarnation)
+    /// Its newest incarnation. This node may not have noticed yet that an earlier link of the proxy is gone.
+    fn follower(&mut self, proxy: BootId) -> Option<&mut Follower> {
+        let all = self.links.values_mut().filter_map(|link| link.follower.as_mut());
+        all.filter(|follower| follower.proxy() == proxy)
+            .max_by_key(|follower| follower.incarnation())
     }
 
-    fn followers(&self) -> impl Iterator<Item = (LinkId, &Link, &Follower)> {
-        self.links.iter().filter_map(|(id, link)| Some((*id, link, link.follower.as_ref()?)))
+    fn followers(&self) -> impl Iterator<Item = &Follower> {
+        self.links.values().filter_map(|link| link.follower.as_ref())
     }
 
     /// The sender's name, if this is a ping of a proxy that follows this node.
     pub fn as_ping<'a>(&self, link: LinkId, message: &'a LinkMessage) -> Option<(&str, &'a Ping)> {
         let Some(Kind::Ping(ping)) = &message.kind else { return None };
-        Some((&self.links.get(&link)?.follower.as_ref()?.name, ping))
+        Some((self.links.get(&link)?.follower.as_ref()?.name(), ping))
     }
 
     /// Adds the proxies' recent commits and conflicts to those of this node's own clients.
     pub fn add_outcomes(&self, own: (u64, u64)) -> (u64, u64) {
         let add = |sum: u64, said: u64| sum + said.min(u32::MAX.into());
-        self.followers()
-            .fold(own, |sum, (.., it)| (add(sum.0, it.outcomes.0), add(sum.1, it.outcomes.1)))
+        let said = self.followers().map(Follower::outcomes);
+        said.fold(own, |sum, said| (add(sum.0, said.0), add(sum.1, said.1)))
     }
 
     /// Whether this read of the disk was made for a proxy.
@@ -170,7 +164,7 @@ impl Proxies {
     pub fn on_prefetched(&mut self, number: ConnId, read: Prefetched, cx: &mut Context) {
         cx.file.shelf.give(read);
         let followers = self.links.values_mut().filter_map(|link| link.follower.as_mut());
-        followers.for_each(|it| it.feed.on_read(number));
+        followers.for_each(|follower| follower.on_read(number));
         self.due_us = 0;
     }
 
@@ -183,10 +177,13 @@ impl Proxies {
 
     /// The oldest state that a proxy may still read.
     pub fn reads_before(&self) -> Option<Seq> {
-        self.followers().filter_map(|(.., it)| it.feed.oldest()).min()
+        self.followers().filter_map(Follower::oldest).min()
     }
 
-    pub fn poll_expiry(&mut self, cx: &mut Context) {
+    /// `blocker`: the proxy that holds the oid of a missing root, for which another client waits at this master.
+    pub fn poll_expiry(&mut self, blocker: Option<BootId>, cx: &mut Context) {
+        let own = blocker.map(|_| self.report(cx)).unwrap_or_default();
+        self.expiry.poll_root(blocker, &own, cx);
         if self.expiry.is_due(cx) {
             self.expiry.poll(&self.report(cx), cx);
         }
@@ -203,6 +200,10 @@ impl Proxies {
         if before == self.polled && cx.now.mono_us < self.due_us {
             return;
         }
+        if self.learned.take(PING_EVERY_MS, cx.now) {
+            self.learn_known(cx);
+            self.learn_members(cx);
+        }
         self.due_us = u64::MAX;
         self.links.retain(|id, link| {
             if cx.now.since_ms(link.heard) >= LINK_SILENT_MS {
@@ -210,9 +211,10 @@ impl Proxies {
                 return false;
             }
             if state != before.0 || cx.now.mono_us >= link.pong_due_us {
-                link.pong(*id, 0, state, cx);
+                link.pong(*id, 0, state, &self.members, cx);
             }
-            let has_more = link.serve(state, self.flip.as_ref(), &mut self.reads, cx);
+            let has_more =
+                link.serve(state, &mut self.known, self.flip.as_ref(), &mut self.reads, cx);
             self.due_us = self.due_us.min(if has_more { 0 } else { link.pong_due_us });
             true
         });
@@ -224,15 +226,34 @@ impl Proxies {
     }
 
     pub fn report(&self, cx: &Context) -> Vec<ProxyReport> {
-        let heard =
-            self.followers().filter(|(_, link, _)| cx.now.since_ms(link.heard) < NODE_SILENT_MS);
-        let report = |it: &Follower| ProxyReport {
-            id: it.proxy.0,
-            incarnation: it.incarnation,
-            name: it.name.clone(),
-            clients: it.clients,
-        };
-        heard.map(|(.., it)| report(it)).collect()
+        let heard = self.links.values().filter(|link| link.is_heard(cx));
+        heard.flat_map(|link| &link.follower).map(Follower::report).collect()
+    }
+
+    /// The names of proxies of another cluster that reach only this one.
+    pub fn strays(&self, cx: &Context) -> Vec<String> {
+        let heard = self.links.values().filter(|link| link.is_heard(cx));
+        heard.filter_map(|link| link.stray.clone()).take(STRAYS_MAX).collect()
+    }
+
+    /// Notes the proxies whose positions other nodes have proved.
+    fn learn_known(&mut self, cx: &Context) {
+        let beats = cx.control.members().filter_map(|member| cx.peers.health.beat(member.id));
+        let reports = beats.flat_map(|beat| &beat.report().proxies);
+        self.known
+            .extend(reports.filter(|report| !report.unproved).map(|report| BootId(report.id)));
+        self.known.retain(|proxy| cx.control.enrolled(*proxy).is_some());
+    }
+
+    fn learn_members(&mut self, cx: &Context) {
+        let members = cx.control.data_members().filter(|member| !member.peer.is_empty());
+        let members =
+            members.map(|member| Member { name: member.name.clone(), peer: member.peer.clone() });
+        let members: Vec<Member> = members.collect();
+        if members != self.members {
+            self.members = members;
+            self.links.values_mut().for_each(|link| link.knows_members = false);
+        }
     }
 }
 
@@ -249,8 +270,16 @@ fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
 }
 
 impl Link {
-    fn pong(&mut self, id: LinkId, sent_us: u64, state: NodeState, cx: &mut Context) {
+    fn pong(
+        &mut self,
+        id: LinkId,
+        sent_us: u64,
+        state: NodeState,
+        members: &[Member],
+        cx: &mut Context,
+    ) {
         self.pong_due_us = cx.now.mono_us + PONG_EVERY_US;
+        let knows_members = std::mem::replace(&mut self.knows_members, true);
         let pong = Pong {
             sent_us,
             unheard_ms: cx.now.since_ms(self.heard),
@@ -258,6 +287,7 @@ impl Link {
             origin: cx.control.origin().map(|it| it.to_vec().into()).unwrap_or_default(),
             seq: feed::newest(cx).0,
             state: Some(state),
+            members: if knows_members { Vec::new() } else { members.to_vec() },
         };
         cx.out.push(Action::on_link(id, 0, Kind::Pong(pong)));
     }
@@ -266,66 +296,26 @@ impl Link {
     fn serve(
         &mut self,
         state: NodeState,
+        known: &mut BTreeSet<BootId>,
         flip: Option<&Flip>,
         reads: &mut u64,
         cx: &mut Context,
     ) -> bool {
-        let Some(it) = &mut self.follower else { return false };
-        // Without this enrollment, the proxy's position may be one of another history.
-        let is_ours = cx.control.enrolled(it.proxy) == Some(it.enrolled);
-        is_ours && state.serves && it.feed.serve(flip, reads, cx)
-    }
-}
-
-impl Follower {
-    fn pass_register(&self, register: pb::Register, cx: &mut Context) -> Handled {
-        if register.boot != self.proxy.0
-            || register.proxy.is_none_or(|it| it.incarnation != self.incarnation)
-        {
-            return bad("it registers in the name of another");
+        let Some(follower) = self.follower.as_mut().filter(|_| state.serves) else { return false };
+        let has_more = follower.serve(known.contains(&follower.proxy()), flip, reads, cx);
+        if follower.is_proved() {
+            known.insert(follower.proxy());
         }
-        if let Some((_, master)) =
-            cx.followed_master().filter(|(epoch, _)| epoch.0 == register.epoch)
-        {
-            cx.send(master, peer_message::Kind::Register(register));
-        }
-        Ok(())
+        has_more
     }
 
-    fn pass_request(&self, link: LinkId, request: pb::ClientRequest, cx: &mut Context) -> Handled {
-        let request = requests::request(request)?;
-        let Request { epoch, boot, incarnation, id, .. } = request;
-        let is_own_commit = match &request.ask {
-            Ask::Commit(commit) => commit.commit_id == CommitId::new(boot, id),
-            Ask::CommitAgain { commit_id, .. } => *commit_id == CommitId::new(boot, id),
-            _ => true,
-        };
-        if (boot, incarnation) != (self.proxy, self.incarnation) || !is_own_commit {
-            return bad("it asks in the name of another");
-        }
-        if let Some(key) = exceeded(&request.ask, &cx.setup.limits) {
-            let answer = Answer::Refused(format!(
-                "the commit exceeds limits.{key} of node {}",
-                cx.setup.me.name
-            ));
-            let reply = requests::put_reply(Reply { epoch, boot, id, answer });
-            cx.out.push(Action::on_link(link, incarnation, Kind::Reply(reply)));
-        } else if let Some((_, master)) = cx.followed_master().filter(|(of, _)| *of == epoch) {
-            cx.ask(master, request);
-        }
-        Ok(())
+    fn is_heard(&self, cx: &Context) -> bool {
+        cx.now.since_ms(self.heard) < NODE_SILENT_MS
     }
-}
 
-/// A proxy has limits of its own, which may be higher.
-fn exceeded(ask: &Ask, limits: &Limits) -> Option<&'static str> {
-    let Ask::Commit(commit) = ask else { return None };
-    let longest = commit.records.iter().map(|(_, record)| record.len() as u64).max();
-    [
-        (commit.bytes() > limits.transaction_bytes_max, "transaction_bytes_max"),
-        (commit.records.len() > limits.objects_per_transaction_max, "objects_per_transaction_max"),
-        (longest > Some(limits.record_bytes_max), "record_bytes_max"),
-    ]
-    .into_iter()
-    .find_map(|(is_exceeded, key)| is_exceeded.then_some(key))
+    /// The name that a proxy gives itself, and what its connection proves.
+    fn name(&self, said: &str) -> String {
+        let said: String = said.chars().take(NAME_MAX).collect();
+        format!("{} ({})", printable(&said), self.peer)
+    }
 }

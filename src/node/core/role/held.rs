@@ -56,6 +56,7 @@ impl Role {
         if has_root {
             told.extend(master.first_root.all().map(|asker| (asker, committed)));
         }
+        master.first_root.set_holder(master.oids.owner(Oid::ROOT));
         while let Some(asker) = master.first_root.next(now) {
             told.push((asker, Seq(0)));
         }

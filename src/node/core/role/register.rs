@@ -3,11 +3,16 @@
 //! A proxy registers through its node, and again as a new *incarnation* whenever it changes that node. From then on the master
 //! refuses requests of older incarnations, which may still be on their way through another node. Its first registration is answered
 //! only when Raft has enrolled it (`control::proxies`).
+//!
+//! A proxy that has a position or oids which this history never gave it has outlived a reset of all disks, and is forgotten. To a
+//! master that was replaced every proxy may look like that, but Raft refuses the commands of an ended epoch.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::control::PROXIES_MAX;
-use crate::durus::{Answer, Holder};
+use crate::durus::{Answer, BLOCK_SESSION, Holder, OidUse, SessionKey};
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::{Context, Handled, bad};
 use crate::node::core::role::Role;
@@ -18,7 +23,7 @@ use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{ProxyEnrolled, ProxyForgotten};
 use crate::proto::replication as pb;
 use crate::replication::wire;
-use crate::types::{BootId, Generation, NodeId};
+use crate::types::{BootId, Generation, NodeId, Oid};
 
 #[derive(Serialize, Deserialize)]
 pub struct Registered {
@@ -37,6 +42,34 @@ impl Master {
     /// Whether the process that has sent the request has registered its sessions.
     pub fn has_registered(&self, asker: &Asker) -> bool {
         self.registered.get(&asker.holder()).is_some_and(|known| known.has_sent(asker))
+    }
+
+    /// What shows that a proxy comes from another history, if anything does.
+    fn sign_of_lost_history(&self, register: &pb::Register, cx: &Context) -> Option<&'static str> {
+        if mutants::broken(Mutant::PositionNotProved) {
+            return None;
+        }
+        let (said, shelf) = (register.proxy?, &cx.file.shelf);
+        let (generation, tip) = (shelf.generation().0, shelf.tip().seq.0);
+        // The election of a generation follows all positions in earlier ones.
+        let is_beyond = if said.generation < generation { said.seq >= tip } else { said.seq > tip };
+        if said.generation > generation || said.generation > 0 && is_beyond {
+            return Some("it has seen transactions that the master does not have");
+        }
+        let limit = cx.control.oid_limit().max(shelf.next_free()).0;
+        if register.pools.iter().flat_map(|pool| &pool.oids).any(|oid| *oid > limit) {
+            return Some("it has oids that were never given out");
+        }
+        // A later registration may be overtaken by the commits that use its oids.
+        let holder = Holder::Proxy(BootId(register.boot));
+        let is_first = !self.registered.contains_key(&holder);
+        let block = register.pools.iter().filter(|pool| is_first && pool.session == BLOCK_SESSION);
+        let key = SessionKey { holder, session: BLOCK_SESSION };
+        let exists = |oid| shelf.contains(oid);
+        let mut uses =
+            block.flat_map(|pool| &pool.oids).map(|oid| self.oids.check(key, Oid(*oid), &exists));
+        let is_taken = uses.any(|used| matches!(used, OidUse::Existing | OidUse::Foreign));
+        is_taken.then_some("it has oids that were given to others")
     }
 }
 
@@ -62,6 +95,12 @@ impl Role {
             keep(from, register, cx);
         }
         Ok(())
+    }
+
+    /// The proxy that holds the oid of a missing root, if another client waits for that.
+    pub fn root_blocker(&self) -> Option<BootId> {
+        let Role::Master(master) = self else { return None };
+        master.first_root.blocker()
     }
 
     /// This master has opened.
@@ -92,7 +131,10 @@ impl Role {
             self.take_registration(from, register, 0, cx);
             return Ok(());
         };
-        let limit = cx.control.oid_limit().max(cx.file.shelf.next_free()).0;
+        // A command counts in the epoch of the state, and must not outlive this mastership.
+        if cx.control.epoch().0 != register.epoch {
+            return Ok(());
+        }
         let proxy = register.boot;
         let command = match cx.control.enrolled(BootId(proxy)) {
             None if said.enrolled == 0 && cx.control.proxies().len() >= PROXIES_MAX => {
@@ -103,11 +145,15 @@ impl Role {
                 CommandKind::ProxyForgotten(ProxyForgotten { proxy, enrolled })
             }
             Some(enrolled) if [0, enrolled].contains(&said.enrolled) => {
-                if register.pools.iter().flat_map(|pool| &pool.oids).any(|oid| *oid > limit) {
-                    return bad("a proxy registers an oid that was never given out");
-                }
-                self.take_registration(from, register, enrolled, cx);
-                return Ok(());
+                let sign =
+                    self.master().and_then(|master| master.sign_of_lost_history(&register, cx));
+                let Some(why) = sign else {
+                    self.take_registration(from, register, enrolled, cx);
+                    return Ok(());
+                };
+                slog::warn!(cx.log, "forgetting a proxy of another history, if this node is still master. Were the disks put \
+                    back to an earlier state?"; "id" => format!("{proxy:016x}"), "why" => why);
+                CommandKind::ProxyForgotten(ProxyForgotten { proxy, enrolled })
             }
             _ => {
                 let forgotten =
@@ -137,7 +183,10 @@ impl Role {
         }
         let pools: Vec<_> = register.pools.into_iter().map(wire::pool).collect();
         let shelf = &cx.file.shelf;
-        let revoked = master.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
+        let mut revoked = master.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
+        if let Holder::Proxy(_) = holder {
+            revoked = with_stored(revoked, &pools, |oid| shelf.contains(oid));
+        }
         // No client can have been told of a generation that the master does not have. Such a number counts as 0.
         let told = Some(Generation(register.told_generation));
         let told = told.filter(|told| *told <= shelf.generation()).unwrap_or_default();
@@ -184,6 +233,21 @@ impl Role {
             self.grant_wanted(cx);
         }
     }
+}
+
+/// Adds the oids that have objects. Only the proxy knows whether its session has stored them, or a lost history gave them out.
+fn with_stored(
+    revoked: Vec<(u64, Vec<Oid>)>,
+    pools: &[(u64, Vec<Oid>)],
+    exists: impl Fn(Oid) -> bool,
+) -> Vec<(u64, Vec<Oid>)> {
+    let mut revoked = BTreeMap::from_iter(revoked);
+    for (session, oids) in pools.iter().filter(|(session, _)| *session != BLOCK_SESSION) {
+        for oid in oids.iter().filter(|oid| **oid != Oid::ROOT && exists(**oid)) {
+            revoked.entry(*session).or_default().push(*oid);
+        }
+    }
+    revoked.into_iter().collect()
 }
 
 fn holder(from: NodeId, register: &pb::Register) -> Holder {

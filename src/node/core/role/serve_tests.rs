@@ -546,7 +546,8 @@ fn what_a_proxy_has_sent_through_its_former_node_is_refused() {
     let enroll = Command::ProxyEnrolled(crate::proto::control::ProxyEnrolled { proxy: 77 });
     core.cx.control.apply(5, &crate::control::command(Epoch(0), 0, NodeId(1), enroll));
     let registers = |incarnation| {
-        let proxy = Some(pb::Enrollment { incarnation, enrolled: 5, leaves: false });
+        let proxy =
+            Some(pb::Enrollment { incarnation, enrolled: 5, leaves: false, ..Default::default() });
         Message::Register(pb::Register { boot: 77, proxy, ..Default::default() })
     };
     let is_served = |core: &mut Core, node, incarnation| {

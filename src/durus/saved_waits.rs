@@ -1,0 +1,146 @@
+//! Commands that wait for the cluster, in the form in which another process continues them. See `saved`.
+//!
+//! A command that has had no effect goes back into its session's input, and is executed again. The others keep the id of their request,
+//! so that the master recognises it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::commands::TOUCHED_ALONG_BYTES_MAX;
+use super::node::SessionAction;
+use super::requests::Ask;
+use super::session::{Bulk, Commit, Reading, Waiting};
+use super::sessions::Sessions;
+use crate::types::{ConnId, Generation, Now, Oid, Seq};
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct SavedWaits(Vec<(ConnId, SavedWait)>);
+
+#[derive(Serialize, Deserialize)]
+enum SavedWait {
+    /// The fields of `Bulk`.
+    Load {
+        oids: Vec<Oid>,
+        done: u64,
+        as_of: Seq,
+        generation: Generation,
+        invalid: RoaringTreemap,
+    },
+    NewOids {
+        id: u64,
+        count: u32,
+    },
+    /// `closed`: the client is gone, but the session's oids are not free before the outcome is known.
+    Commit {
+        id: u64,
+        base: Seq,
+        records: Vec<(Oid, Bytes)>,
+        closed: bool,
+    },
+}
+
+/// The bytes of the waiting command if it must be executed again; otherwise none.
+pub(super) fn unexecuted(waiting: Option<&Waiting>) -> Vec<u8> {
+    let reading = match waiting {
+        Some(Waiting::Sync(reading) | Waiting::Visible(_, reading)) => reading,
+        Some(Waiting::FirstRoot { .. }) => &Reading::FirstRoot,
+        _ => return Vec::new(),
+    };
+    let load = |oid: Oid| [&b"L"[..], &oid.0.to_be_bytes()].concat();
+    match reading {
+        Reading::Load(oid) => load(*oid),
+        Reading::FirstRoot => load(Oid::ROOT),
+        Reading::Bulk(oids) => {
+            let head = b"B".iter().copied().chain((oids.len() as u32).to_be_bytes());
+            head.chain(oids.iter().flat_map(|oid| oid.0.to_be_bytes())).collect()
+        }
+        Reading::Sync => b"S".to_vec(),
+        Reading::Commit => b"C".to_vec(),
+    }
+}
+
+impl Sessions {
+    /// Whether each session waits only for its client or for the cluster. Other waits end by themselves.
+    pub fn can_be_saved(&self) -> bool {
+        self.sessions.values().flat_map(|session| &session.waiting).all(|waiting| {
+            matches!(
+                waiting,
+                Waiting::Sync(_)
+                    | Waiting::Visible(..)
+                    | Waiting::FirstRoot { .. }
+                    | Waiting::Prefetch(_)
+                    | Waiting::NewOids { .. }
+                    | Waiting::Commit(_)
+            )
+        })
+    }
+
+    /// What [`Sessions::save`] leaves out.
+    pub fn save_waits(&self) -> SavedWaits {
+        let waits = self.sessions.iter().filter_map(|(conn, session)| {
+            let wait = match session.waiting.as_ref()? {
+                Waiting::Prefetch(bulk) => SavedWait::Load {
+                    oids: bulk.oids.clone(),
+                    done: bulk.done as u64,
+                    as_of: bulk.as_of,
+                    generation: bulk.generation,
+                    invalid: bulk.invalid.clone(),
+                },
+                Waiting::NewOids { id, count } => SavedWait::NewOids { id: *id, count: *count },
+                Waiting::Commit(commit) => SavedWait::Commit {
+                    id: commit.id,
+                    base: commit.base,
+                    records: commit.records.to_vec(),
+                    closed: session.closed,
+                },
+                _ => return None,
+            };
+            Some((*conn, wait))
+        });
+        SavedWaits(waits.collect())
+    }
+
+    /// Follows [`Sessions::restore`]. The answers must not arrive before [`Sessions::reopened`].
+    pub fn restore_waits(&mut self, saved: SavedWaits, out: &mut Vec<SessionAction>) {
+        let now = Now::default();
+        for (conn, wait) in saved.0 {
+            match wait {
+                SavedWait::Load { oids, done, as_of, generation, invalid } => {
+                    let bulk = Bulk { oids, done: done as usize, as_of, generation, invalid };
+                    self.wait(conn, Waiting::Bulk(bulk), now);
+                }
+                SavedWait::NewOids { id, count } => {
+                    self.requests.insert(id, conn);
+                    self.wait(conn, Waiting::NewOids { id, count }, now);
+                    out.push(SessionAction::Ask {
+                        id,
+                        ask: Ask::NewOids { session: conn.0, count },
+                    });
+                }
+                SavedWait::Commit { id, base, records, closed } => {
+                    let bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
+                    let commit = Commit {
+                        id,
+                        base,
+                        ahead: None,
+                        records: Arc::new(records),
+                        bytes,
+                        reserved: false,
+                        seq: None,
+                        said: false,
+                    };
+                    self.commit_bytes += bytes;
+                    self.requests.insert(id, conn);
+                    self.wait(conn, Waiting::Commit(commit), now);
+                    self.ask_commit(conn, TOUCHED_ALONG_BYTES_MAX, out);
+                    if closed {
+                        self.closed(conn, out);
+                    }
+                }
+            }
+        }
+    }
+}
