@@ -60,7 +60,7 @@ pub use end_tip::end_tip;
 pub use moment::Moment;
 pub use offset_map::MAP_HEAD;
 pub use offset_map::{MapShape, OffsetMap, Stitch};
-pub(crate) use oid_map::OidMap;
+pub use oid_map::OidMap;
 pub(crate) use open::Opening;
 pub use prefetch::{Prefetch, Prefetched};
 pub use reader::Reader;

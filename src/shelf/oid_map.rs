@@ -49,6 +49,7 @@ impl Page {
 }
 
 impl OidMap {
+    /// An empty map.
     pub fn new() -> OidMap {
         OidMap::default()
     }
@@ -58,10 +59,12 @@ impl OidMap {
         self.len
     }
 
+    /// Whether it has no oid.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
+    /// The offset of this oid.
     pub fn get(&self, oid: Oid) -> Option<u64> {
         let number = oid.0 >> 8;
         match self.near.get(number as usize).or_else(|| self.far.get(&number))? {
@@ -73,6 +76,7 @@ impl OidMap {
         }
     }
 
+    /// Whether it has this oid.
     pub fn contains(&self, oid: Oid) -> bool {
         self.get(oid).is_some()
     }

@@ -162,6 +162,11 @@ pub(super) fn read(disk: &dyn Disk, data: &str) -> Result<Option<Saved>, DiskErr
     Ok(decode(&bytes))
 }
 
+/// The saved checksums of a data file, by block: None where the table is damaged. Empty if there is no table.
+pub fn sums(disk: &dyn Disk, data: &str) -> Result<Vec<Option<u32>>, DiskError> {
+    Ok(read(disk, data)?.map(|saved| saved.sums).unwrap_or_default())
+}
+
 impl Saved {
     /// The checksum of a block; None if the table does not have it.
     pub fn sum(&self, block: u64) -> Option<u32> {

@@ -10,6 +10,7 @@ pub mod manual;
 pub mod playground;
 pub mod replay;
 pub mod replicate;
+pub(crate) mod salvage;
 pub mod shelf;
 
 use std::path::Path;

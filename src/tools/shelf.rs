@@ -27,9 +27,10 @@ pub mod import;
 mod log;
 mod pack;
 pub(crate) mod past;
-mod pickle;
+pub(super) mod pickle;
 mod proof;
 mod repair;
+mod salvage;
 pub(crate) mod serve;
 mod verify;
 mod versions;
@@ -63,6 +64,12 @@ Examples: packmaster shelf log --limit 20 site.durus
     /// Repair a damaged file from a copy or by its own hashes; the old bytes are kept
     #[command(after_help = "Example: packmaster shelf repair site.durus --from backup.durus")]
     Repair(repair::Args),
+    /// List what is lost in a damaged file that no copy can repair, and write everything else to a new file
+    #[command(after_help = "\
+With only FILE, it lists the objects that are or may be affected, and prints the command that writes the new file.
+Examples: packmaster shelf salvage site.durus
+          packmaster shelf salvage site.durus new.durus --accept-loss 2-or-more")]
+    Salvage(salvage::Args),
     /// Add the hash chain to a plain Durus file, in place, by appending a seal
     #[command(after_help = "Example: packmaster shelf adopt site.durus")]
     Adopt {
@@ -119,6 +126,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Verify(args) => verify::verify(&args),
         Verb::Log(args) => log::log(&args).map(|()| 0),
         Verb::Repair(args) => repair::repair(&args).map(|()| 0),
+        Verb::Salvage(args) => salvage::salvage(&args).map(|()| 0),
         Verb::Adopt { file, cut_torn } => adopt::adopt(&file, cut_torn).map(|()| 0),
         Verb::Pack { file } => pack::pack(&file).map(|()| 0),
         Verb::Show(args) => versions::show(&args).map(|()| 0),

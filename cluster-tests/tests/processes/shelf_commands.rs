@@ -13,7 +13,7 @@ use cluster_tests::{bigfile, stock};
 use tempfile::TempDir;
 
 /// Commands with their arguments. FILE stands for the file, NEW for a name that is free.
-const COMMANDS: [(&str, &[&str]); 13] = [
+const COMMANDS: [(&str, &[&str]); 14] = [
     ("verify", &["shelf", "verify", "FILE"]),
     ("restore", &["shelf", "verify", "--restore-check", "FILE"]),
     ("log", &["shelf", "log", "FILE"]),
@@ -25,28 +25,29 @@ const COMMANDS: [(&str, &[&str]); 13] = [
     ("import", &["shelf", "import", "FILE", "NEW"]),
     ("adopt", &["shelf", "adopt", "FILE"]),
     ("repair", &["shelf", "repair", "FILE"]),
+    ("salvage", &["shelf", "salvage", "FILE", "NEW"]),
     ("pack", &["shelf", "pack", "FILE"]),
     ("replicate", &["replicate", "-s", "FILE", "-d", "NEW"]),
 ];
 
 /// Exit statuses: 0 means done, 1 refused; `shelf verify` has more.
 const WANTED: &str = "
-                              verify   restore       log      show   history     blame      diff    export    import     adopt    repair      pack replicate
-Durus 3.8                          5         5         0         0         0         0         0         0         1         0         0         0         0
-Durus 3.9                          5         5         0         0         0         0         0         0         1         0         0         0         0
-Durus 4.3                          5         5         0         0         0         0         0         0         1         0         0         0         0
-chained                            0         0         0         0         0         0         0         0         1         1         0         0         0
-chained, stock appended            4         4         0         0         0         0         0         1         1         0         0         1         0
-empty                              1         1         1         1         1         1         1         1         1         1         1         1         1
-plain, torn                        3         3         1         0         0         0         0         0         1         1         0         1         0
-plain, a length flipped            6         6         1         1         1         1         1         1         1         1         1         1         1
-plain, half of it                  6         6         1         1         1         1         1         1         1         1         1         1         1
-chained, torn                      3         3         1         0         0         0         0         0         1         1         0         1         0
-chained, a bit flipped             6         6         1         1         1         1         1         1         1         1         1         1         1
-chained, half of it                6         6         1         1         1         1         1         1         1         1         1         1         1
-text                               1         1         1         1         1         1         1         1         1         1         1         1         1
-zeros                              1         1         1         1         1         1         1         1         1         1         1         1         1
-foreign SQLite database            1         1         1         1         1         1         1         1         1         1         1         1         1
+                              verify   restore       log      show   history     blame      diff    export    import     adopt    repair   salvage      pack replicate
+Durus 3.8                          5         5         0         0         0         0         0         0         1         0         0         0         0         0
+Durus 3.9                          5         5         0         0         0         0         0         0         1         0         0         0         0         0
+Durus 4.3                          5         5         0         0         0         0         0         0         1         0         0         0         0         0
+chained                            0         0         0         0         0         0         0         0         1         1         0         0         0         0
+chained, stock appended            4         4         0         0         0         0         0         1         1         0         0         0         1         0
+empty                              1         1         1         1         1         1         1         1         1         1         1         1         1         1
+plain, torn                        3         3         1         0         0         0         0         0         1         1         0         1         1         0
+plain, a length flipped            6         6         1         1         1         1         1         1         1         1         1         0         1         1
+plain, half of it                  6         6         1         1         1         1         1         1         1         1         1         1         1         1
+chained, torn                      3         3         1         0         0         0         0         0         1         1         0         1         1         0
+chained, a bit flipped             6         6         1         1         1         1         1         1         1         1         1         1         1         1
+chained, half of it                6         6         1         1         1         1         1         1         1         1         1         1         1         1
+text                               1         1         1         1         1         1         1         1         1         1         1         1         1         1
+zeros                              1         1         1         1         1         1         1         1         1         1         1         1         1         1
+foreign SQLite database            1         1         1         1         1         1         1         1         1         1         1         1         1         1
 ";
 
 const APPEND: &str = "

@@ -48,6 +48,7 @@ pub struct Reader {
     memo: BTreeMap<u64, Id>,
     /// None stands for a mark.
     stack: Vec<Option<Id>>,
+    has_bad_text: bool,
 }
 
 /// The remaining bytes, which are read from the front.
@@ -120,9 +121,11 @@ impl Reader {
                 let bits = input.take(8)?.iter().fold(0, |n, byte| n << 8 | u64::from(*byte));
                 Value::Plain(format!("{:?}", f64::from_bits(bits)))
             }
-            b'X' | b'T' => Value::Text(input.sized(4)?.to_vec()),
-            0x8c | b'U' => Value::Text(input.sized(1)?.to_vec()),
-            0x8d => Value::Text(input.sized(8)?.to_vec()),
+            b'T' => Value::Text(input.sized(4)?.to_vec()),
+            b'U' => Value::Text(input.sized(1)?.to_vec()),
+            b'X' => self.unicode(input.sized(4)?),
+            0x8c => self.unicode(input.sized(1)?),
+            0x8d => self.unicode(input.sized(8)?),
             b'V' => Value::Text(input.line()?.into_bytes()),
             b'S' => Value::Plain(input.line()?),
             b'C' => Value::Bytes(input.sized(1)?.to_vec()),
@@ -221,6 +224,26 @@ impl Reader {
         };
         let id = self.keep(value);
         self.push(id)
+    }
+
+    fn unicode(&mut self, text: &[u8]) -> Value {
+        // Python also writes surrogates, which begin with this byte.
+        let error = std::str::from_utf8(text).err();
+        self.has_bad_text |= error.is_some_and(|error| text[error.valid_up_to()] != 0xed);
+        Value::Text(text.to_vec())
+    }
+
+    /// Whether a text was read that Python would refuse.
+    pub fn has_bad_text(&self) -> bool {
+        self.has_bad_text
+    }
+
+    /// The oids and classes of all references that were read.
+    pub fn references(&self) -> impl Iterator<Item = (u64, Id)> {
+        self.values.iter().filter_map(|value| match value {
+            Value::Reference { oid, class } => Some((*oid, *class)),
+            _ => None,
+        })
     }
 
     fn keep(&mut self, value: Value) -> Id {

@@ -31,7 +31,7 @@ pub fn repair(args: &Args) -> Result<()> {
     if is_of_node && args.from.is_none() {
         bail!(
             "{shown} is in the data directory of a node, which repairs it from the other nodes: start the node. If all nodes \
-             have the same damage, stop this one, and add --from BACKUP"
+             have the same damage, stop this one, and add --from BACKUP. Without a backup: packmaster ctl salvage"
         );
     }
     let _lock = is_of_node.then(|| disk.lock()).transpose().context("stop the node first")?;
@@ -52,11 +52,13 @@ pub fn repair(args: &Args) -> Result<()> {
     let repaired = repair(&disk, name, copy.as_ref());
     let Repaired { written, cut, kept } = repaired.map_err(|error| match (&error, &args.from) {
         (ShelfError::Corrupt { .. }, None) => anyhow!(
-            "{error}\nnext: packmaster shelf repair {} --from COPY  # another copy of this file, such as a backup",
+            "{error}\nnext: packmaster shelf repair {0} --from COPY  # another copy of this file, such as a backup\n\
+             next: packmaster shelf salvage {0}  # without a copy: lists what is lost",
             quoted(&shown.to_string())
         ),
         (ShelfError::Corrupt { .. }, Some(copy)) => anyhow!(
-            "{error}\n{} has no bytes that match the hashes there: try another copy",
+            "{error}\n{} has no bytes that match the hashes there: try another copy. Without one, `packmaster shelf salvage` \
+             lists what is lost",
             copy.display()
         ),
         _ => error.into(),

@@ -255,7 +255,7 @@ fn tell_damage(
         false => writeln!(
             out,
             "next: packmaster shelf repair {name} --from COPY  # a copy from another node, a replica or a backup. (A \
-             file without a hash chain cannot be repaired: use the copy itself.)"
+             file without a hash chain cannot be repaired: use the copy itself.) Without a copy: packmaster shelf salvage {name}"
         )?,
     }
     Ok(())
