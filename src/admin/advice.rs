@@ -395,7 +395,7 @@ impl Advice {
             ),
             Advice::RepairFromBackup { at } => format!(
                 "{at} must be stopped for this, and no other node: `{}`. BACKUP is a backup or replica made since the last pack \
-                 (without one, see \"Damaged files\" in guides/trouble.md). Then start the node, and the others repair themselves: `{}`",
+                 (without one, salvage the file: see \"Damaged files\" in guides/trouble.md). Then start the node, and the others repair themselves: `{}`",
                 at.stop(),
                 at.start()
             ),

@@ -68,7 +68,7 @@ pub use member_set::check_name;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub(crate) use proxies::PROXIES_MAX;
 pub use refusal::Refusal;
-pub use rescue::is_successor;
+pub use rescue::{disk_of, is_successor};
 pub(crate) use settings::Settings;
 pub(crate) use state::{BuiltBase, Fencing, Pack, Rested, Seal};
 pub use state::{

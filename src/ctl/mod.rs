@@ -21,6 +21,7 @@ mod probe;
 mod promote;
 mod record;
 pub mod rescue;
+mod salvage;
 mod schedule;
 mod status;
 mod support;
@@ -124,6 +125,8 @@ enum Verb {
     /// Begin a new cluster when a majority of the disks is lost for good
     #[command(subcommand)]
     Rescue(rescue::Verb),
+    /// Go on when the same bytes are damaged on every node and there is no backup: list what is lost, and keep the rest
+    Salvage(salvage::Args),
     /// Check whether the version of this program may replace that of the nodes
     #[command(subcommand)]
     Upgrade(upgrade::Verb),
@@ -231,6 +234,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Orphans(verb) => check_export(&verb).and_then(|()| orphans::run(&client, &verb)),
         Verb::Member(verb) => member::run(&client, &verb),
         Verb::Rescue(verb) => rescue::run(&client, &verb),
+        Verb::Salvage(args) => salvage::run(&client, &args),
         Verb::Upgrade(verb) => upgrade::run(&client, &verb),
         Verb::Drain(args) => drain::run(&client, &args),
         Verb::Pause(args) => pause::pause(&client, args),

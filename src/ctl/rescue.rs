@@ -20,6 +20,7 @@ use crate::disk::posix::PosixDisk;
 use crate::node::{identity, rescue};
 use crate::types::Seq;
 pub use remains::{Consent, MissingData, OIDS_AHEAD, Remains};
+pub(super) use remains::{IDS_AHEAD, next_epoch};
 use search::Unread;
 pub use survivor::{Directory, Is, Known, Survivor};
 

@@ -114,7 +114,8 @@ pub(super) fn blocked(
         voters.iter().map(|id| reported_by(state, *id, reports.get(id), counted)).collect();
     Some(format!(
         "{missing}: {}. Start every member: the nodes restore damaged files from each other, if every byte is intact \
-         on one of them. Otherwise a backup is needed. What a node has put aside of its file is in orphans/",
+         on one of them. Otherwise a backup is needed, or `packmaster ctl salvage`. What a node has put aside \
+         of its file is in orphans/",
         each.join("; ")
     ))
 }

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::client_names::ClientNames;
 use super::core::io::Input;
 use super::reactor::InputSender;
+use super::salvage::Desk;
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{AdminReply, AdminRequest, Outcome};
 use crate::telemetry::monitor::Monitor;
@@ -24,6 +25,7 @@ pub struct AdminGateway(Arc<Inner>);
 struct Inner {
     to_core: InputSender,
     monitor: OnceLock<Arc<Monitor>>,
+    salvage: OnceLock<Arc<Desk>>,
     next: AtomicU64,
     names: ClientNames,
     waiting: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
@@ -49,8 +51,15 @@ impl Inner {
 
 impl AdminGateway {
     pub fn new(to_core: InputSender) -> AdminGateway {
-        let (monitor, names, waiting) = Default::default();
-        AdminGateway(Arc::new(Inner { to_core, monitor, names, next: AtomicU64::new(1), waiting }))
+        let (monitor, salvage, names, waiting) = Default::default();
+        AdminGateway(Arc::new(Inner {
+            to_core,
+            monitor,
+            salvage,
+            names,
+            next: AtomicU64::new(1),
+            waiting,
+        }))
     }
 
     /// From now on, `monitor` answers requests for the log and the metrics.
@@ -58,8 +67,16 @@ impl AdminGateway {
         self.0.monitor.get_or_init(|| monitor);
     }
 
+    /// From now on, `desk` answers the requests of `ctl salvage`.
+    pub(super) fn set_salvage(&self, desk: Arc<Desk>) {
+        self.0.salvage.get_or_init(|| desk);
+    }
+
     /// Sends a request to the core and waits for the answer.
     pub async fn ask(&self, message: AdminRequest) -> AdminReply {
+        if let (Some(Verb::Salvage(salvage)), Some(desk)) = (&message.verb, self.0.salvage.get()) {
+            return desk.answer(&message, salvage).await;
+        }
         let ask_core = |message| self.ask_within(message, ANSWER_WITHIN);
         if let Some(monitor) = self.0.monitor.get()
             && let Some(reply) = monitor.answer(&message, ask_core).await

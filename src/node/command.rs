@@ -30,6 +30,7 @@ use super::limits::{self, Limits};
 use super::prepare::{PrepareError, Prepared, prepare, prepare_locked};
 use super::recording::{self, RecordedCore, end_on_panic};
 use super::run_loop::Clock;
+use super::salvage::{Checksums, Desk};
 use super::server::{
     Exit, Inlet, Parts, RaftStore, STOP_WITHIN, ServeError, mind_signals, runtime, serve,
     stop_on_signals, stop_with_stdin,
@@ -38,6 +39,7 @@ use super::sockets::{Stop, StopSeen};
 use super::systemd;
 use super::threads;
 use super::whereabouts;
+use crate::admin::shell::quoted;
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
 use crate::delays::FOUND_AFTER_MS;
 use crate::durus::INVALIDATIONS_AT_ONCE;
@@ -48,7 +50,7 @@ use crate::raft::{RaftLog, RaftLogError};
 use crate::recorder::recorded;
 use crate::replication::transfer::Pacing;
 use crate::security::{Guard, SecurityError};
-use crate::shelf::Shelf;
+use crate::shelf::{Shelf, ShelfError};
 use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskError, synced};
 use crate::telemetry::metrics::{self, Exposition};
@@ -96,6 +98,10 @@ pub(super) enum NodeError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Start(#[from] StartError),
+    #[error(
+        "{error}. If no backup has these bytes, this lists what is lost, and keeps the rest: packmaster ctl salvage {dir}"
+    )]
+    Damaged { error: StartError, dir: String },
     #[error(transparent)]
     Serve(#[from] ServeError),
 }
@@ -197,11 +203,25 @@ pub(super) fn begin(
     };
     let boot = new_boot()?;
     let setup = setup(config, process, &prepared, boot, forming, log);
+    let checksums = Checksums::read(&*prepared.disk);
     let (core, raft_log) = start_with(setup, verified, HashBehind::start(), clock.now())
-        .map_err(|error| error.in_directory(&config.data))?;
+        .map_err(|error| with_remedy(error, &config.data))?;
+    if let Some(checksums) = checksums {
+        checksums.keep(&*prepared.disk, log);
+    }
     mark_born(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
     join::forget_announced(&*prepared.disk).map_err(IdentityError::from)?;
     Ok(Begun { prepared, boot, core, raft_log })
+}
+
+fn with_remedy(error: StartError, data: &Path) -> NodeError {
+    match error.in_directory(data) {
+        error @ StartError::Shelf {
+            error: ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. },
+            ..
+        } => NodeError::Damaged { error, dir: quoted(&data.to_string_lossy()) },
+        other => other.into(),
+    }
 }
 
 pub(super) fn guard(tls: &Tls) -> Result<(Guard, Option<CertificateWatch>), SecurityError> {
@@ -320,6 +340,9 @@ fn run_core(
 
     let me = Me::new(&config, boot, prepared.known.disk_uuid)?;
     let (_samples, sampling_ends) = tokio::sync::oneshot::channel();
+    let inlet = Inlet::new()?;
+    let salvage = Desk::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
+    let desk = salvage.clone();
     let parts = Parts {
         config: Arc::new(config),
         limits: limits.clone(),
@@ -331,6 +354,7 @@ fn run_core(
         raft_log: Box::new(raft_log),
         pages: Box::new(|gateway| {
             gateway.set_monitor(monitor.clone());
+            gateway.set_salvage(desk);
             let ask = move |request| {
                 let gateway = gateway.clone();
                 async move { gateway.ask(request).await }
@@ -342,7 +366,6 @@ fn run_core(
         observer,
         log: log.clone(),
     };
-    let inlet = Inlet::new()?;
     if let Some((peer, what)) = open {
         inlet.to_core.put(Input::PeerOdd { peer, kind: OddityKind::Unprotected, what });
     }
@@ -376,6 +399,9 @@ fn run_core(
     let core = recorded_core.core;
     if exit.is_durable {
         end_cleanly(&*prepared.disk, core.generation(), log);
+    }
+    if salvage.is_decided() && !exit.failed {
+        return Ok(Exit { again: true, ..exit });
     }
     if exit.again && exit.is_durable {
         *kept = untouched_file(core).map(|shelf| (prepared, shelf));

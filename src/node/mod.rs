@@ -52,6 +52,7 @@ pub(crate) mod recording;
 pub mod rescue;
 pub(crate) mod route;
 pub mod run_loop;
+pub(crate) mod salvage;
 pub mod server;
 pub mod sockets;
 mod strangers;

@@ -105,6 +105,7 @@ pub fn prepare_locked(
     log: &Logger,
 ) -> Result<Prepared, PrepareError> {
     let all_files: Arc<dyn Disk> = disk.clone();
+    super::salvage::carry_out(&all_files, &Rescued::of(config), log)?;
     rescue::carry_out(&all_files, &Rescued::of(config), log)?;
     let known = identity::read_or_make(&*disk, &config.cluster, config.node, || Ok(new_disk))?;
     if known.mended {

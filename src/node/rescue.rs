@@ -132,7 +132,7 @@ pub(super) fn known_state(disk: &dyn Disk) -> Result<Option<State>, RescueError>
 }
 
 /// The beginning of the names under which the old cluster's files are kept.
-fn prefix(rescue: &Rescue) -> String {
+pub(super) fn prefix(rescue: &Rescue) -> String {
     let first: [u8; 4] = rescue.id[..4].try_into().expect("checked by `decided`");
     format!("orphans/rescue-{:08x}-", u32::from_be_bytes(first))
 }
@@ -216,22 +216,36 @@ fn put_aside(
     rescue: &Rescue,
     me: &Rescued,
 ) -> Result<(), RescueError> {
-    if let Some((cluster, node)) = identity::look(disk)?
-        && (&cluster, node) != (&me.cluster, me.node)
-    {
-        return Err(IdentityError::Other { cluster, node: node.0 }.into());
-    }
+    check_identity(disk, me)?;
     // A node removes files of later generations than its own, as leftovers of a pack.
     let own = generation_of(&rescue.file);
     let is_later = |name: &String| *name != rescue.file && generation_of(name) >= own;
     let files = disk.list()?.into_iter().filter(|it| generation_of(it).is_some() && is_later(it));
-    for name in OF_THE_OLD.into_iter().map(str::to_owned).chain(files) {
-        if disk.exists(&name)? {
-            disk.rename(&name, &format!("{prefix}{name}"))?;
+    for name in files {
+        disk.rename(&name, &format!("{prefix}{name}"))?;
+    }
+    put_memory_aside(disk, rescue)?;
+    Ok(decide(disk, &Rescue { is_aside: true, ..rescue.clone() })?)
+}
+
+/// Refuses the directory of another node.
+pub(super) fn check_identity(disk: &dyn Disk, me: &Rescued) -> Result<(), RescueError> {
+    match identity::look(disk)? {
+        Some((cluster, node)) if (&cluster, node) != (&me.cluster, me.node) => {
+            Err(IdentityError::Other { cluster, node: node.0 }.into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Durably puts aside all that the directory remembers of the old cluster, except for its data.
+pub(super) fn put_memory_aside(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
+    for name in OF_THE_OLD {
+        if disk.exists(name)? {
+            disk.rename(name, &format!("{}{name}", prefix(rescue)))?;
         }
     }
-    disk.sync_dir()?;
-    Ok(decide(disk, &Rescue { is_aside: true, ..rescue.clone() })?)
+    disk.sync_dir()
 }
 
 /// Makes the file current, and cuts off what does not verify, which is kept.

@@ -29,6 +29,8 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
         Verb::Record(_) => (Role::Operator, "record"),
         Verb::NodeConfig(_) => (Role::Operator, "support and what-if"),
         Verb::Verify(_) => (Role::Operator, "verify"),
+        Verb::Salvage(salvage) if salvage.decision.is_some() => (Role::Admin, "salvage"),
+        Verb::Salvage(_) => (Role::Operator, "the list of salvage"),
         Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
             (Role::Operator, "copying the database")
         }

@@ -34,6 +34,7 @@ mod replicate;
 mod rescue;
 mod restored;
 mod s3;
+mod salvage;
 mod shelf_commands;
 mod shelf_interop;
 mod sqlite_import;

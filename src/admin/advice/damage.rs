@@ -25,5 +25,10 @@ pub(super) fn add_advice(view: &ClusterView, given: &mut Vec<Advice>) {
     if let Some(at) = garbage {
         given.insert(0, Advice::PackPastDamage { at });
     }
-    given.extend(needed.map(|at| Advice::Salvage { at }));
+    // Nodes that have started with the damage cannot examine it, and elect no master.
+    let after_start = given.iter().find_map(|advice| match advice {
+        Advice::RepairFromBackup { at } if view.open_master().is_none() => Some(at.clone()),
+        _ => None,
+    });
+    given.extend(needed.or(after_start).map(|at| Advice::Salvage { at }));
 }

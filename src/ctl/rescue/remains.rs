@@ -20,7 +20,7 @@ use crate::types::{Epoch, Seq, Tip};
 /// The old cluster may have gone on without the survivors. So epochs begin at the next multiple of this.
 const EPOCHS: u64 = 1000;
 /// For the same reason, this many member ids stay unused.
-const IDS_AHEAD: u64 = 100;
+pub(in crate::ctl) const IDS_AHEAD: u64 = 100;
 /// So do this many oids.
 pub const OIDS_AHEAD: u64 = 1 << 20;
 /// Only this many lost transactions are listed for people.
@@ -301,6 +301,6 @@ fn lacking(ours: &Shelf, theirs: &Shelf, at: &str) -> Result<Vec<Lost>, ShelfErr
     Ok(lost)
 }
 
-fn next_epoch(greatest: Epoch) -> Epoch {
+pub(in crate::ctl) fn next_epoch(greatest: Epoch) -> Epoch {
     Epoch((greatest.0 / EPOCHS + 1) * EPOCHS)
 }

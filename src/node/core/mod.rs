@@ -61,6 +61,7 @@ use crate::types::{BootId, NodeId};
 
 pub(crate) use clients::startup_queue::StartupQueue;
 pub use generations::base_fetch::partial_name;
+pub use generations::file_name;
 pub use io::{Action, Input, Poll, lane};
 pub use local_file::FIRST;
 pub use local_file::follow::FOLLOW_BYTES;
