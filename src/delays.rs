@@ -117,12 +117,15 @@ pub const REGISTER_MS: u64 = 20;
 /// A master asks Raft for oids only when it has been open for this long, unless a client needs some. The syncs of that command
 /// would delay the commits that have waited for the master.
 pub const OID_BLOCK_AFTER_MS: u64 = 10;
-/// A commit reservation ends after this long: a client that is fast and near has sent its data by then.
+/// The shortest commit reservation: a client that is fast and near has sent its data by then. That of a starving client grows
+/// (`durus::attempts`).
 pub const RESERVATION_MS: u64 = 30;
-/// A session that has no reservation after this long commits without one.
+/// A session that has no reservation after this long commits without one, unless its client starves.
 pub const RESERVATION_WAIT_MS: u64 = 100;
-/// A client that sends its commit's data later than this after the answer to `C` gets no reservations: others would wait for
-/// nothing.
+/// A client whose attempts have failed for this long starves, even if they were few.
+pub const STARVING_MS: u64 = 500;
+/// A client that sends its commit's data later than this after the answer to `C` gets no short reservations: others would wait
+/// for nothing.
 pub const PROMPT_MS: u64 = 10;
 /// After a conflict a session waits this long for the other transaction to become visible; then it reads what is there.
 pub const CONFLICT_SHOWN_MS: u64 = 10_000;

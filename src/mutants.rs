@@ -151,6 +151,9 @@ mutants! {
         "packmaster: design";
     BaseMoved: "a commit is checked against the state that its client knew, not that in which its data arrived",
         "packmaster: design";
+    StarvingNotReserved: "a client that fails again and again gets a reservation from its sync to its commit",
+        "packmaster 0.2.0";
+    ReservationNeverGrows: "a reservation lasts as long as the client's attempts need", "packmaster 0.2.0";
     OidsBeforeRaft: "oids are given out only from blocks that Raft has committed", "packmaster: design";
     HolesTooEarly: "an oid is reused only when no session can hold it", "packmaster: design";
     // Administrators.

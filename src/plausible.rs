@@ -34,6 +34,7 @@
 //! | `ClientReply.copy` | that of the last question, or 0; the question is repeated |
 //! | `ClientReply.oids` | at most [`OID_AHEAD_MAX`] above the applied limit |
 //! | `Register.told_generation`, `Told.generation` | at most the master's own |
+//! | `Reserve.hold_ms` | up to half of the master's `limits.wait_max` |
 //! | `Propose.command.at_wall_us` | never: the leader uses its own time |
 //! | `Propose`: `OidBlock.below` | from the epoch's master, at most [`OID_AHEAD_MAX`] above the limit and the leader's file |
 //! | `Propose`: seqs of `PackSeal` | from the epoch's master, at most [`SEQ_AHEAD_MAX`] after what it and the leader have |

@@ -280,6 +280,7 @@ impl Hunt {
                 ..usual
             },
             M::LevelNotAwaited => Options::with_older_version(),
+            M::StarvingNotReserved | M::ReservationNeverGrows => Options::with_starving(),
             M::SilenceNeverWidens => Options::with_stalls(),
             // Machines with a speed. The situations for these rules occur at the end of a run.
             M::ToldWhatItNeverHad | M::ToldAllAtOnce => {

@@ -141,6 +141,7 @@ impl Sessions {
             }
             Some(Waiting::Commit(commit)) => {
                 session.pool.stored(&commit.records);
+                session.attempts.on_stored(&self.limits, now);
                 self.latency.add(session.waiting_since, now);
                 self.outcomes.at(now).commits += 1;
                 if let Some(activity) = &mut self.activity {
@@ -259,6 +260,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         if dead.is_empty() {
             session.overtaken();
+            session.attempts.on_failed(&self.limits, now);
         }
         session.retry_after = session.retry_after.max(changed_by);
         session.invalid.forget_ahead(conn, &self.log);

@@ -67,6 +67,11 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// The longest commit reservation, and the longest wait for one. Other clients must not be disconnected meanwhile.
+    pub(crate) fn reservation_ms_max(&self) -> u64 {
+        self.wait_max_ms / 2
+    }
+
     /// All limits by key, as counts, bytes or seconds.
     pub fn by_key(&self) -> [(&'static str, f64); 13] {
         [

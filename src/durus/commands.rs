@@ -192,11 +192,8 @@ impl Sessions {
             Command::NewOids(count) => self.ask_oids(conn, count.into(), now, out)?,
             Command::Load(oid) => self.read(conn, Reading::Load(oid), now, view, out)?,
             Command::Bulk(oids) => self.read(conn, Reading::Bulk(oids), now, view, out)?,
-            Command::Sync => self.sync(conn, Reading::Sync, now, out),
-            Command::Commit if self.sessions[&conn].reservations > 0 => {
-                self.reserve(conn, now, out)
-            }
-            Command::Commit => self.read(conn, Reading::Commit, now, view, out)?,
+            Command::Sync => self.on_sync(conn, now, out),
+            Command::Commit => self.on_commit(conn, now, view, out)?,
             Command::Pack => {
                 let id = self.new_id();
                 out.push(SessionAction::Ask { id, ask: Ask::Pack });
@@ -214,7 +211,7 @@ impl Sessions {
     }
 
     /// Answers from the state that this node shows. A session's first such command is preceded by a sync.
-    fn read(
+    pub(super) fn read(
         &mut self,
         conn: ConnId,
         reading: Reading,
@@ -230,7 +227,13 @@ impl Sessions {
         }
     }
 
-    fn sync(&mut self, conn: ConnId, then: Reading, now: Now, out: &mut Vec<SessionAction>) {
+    pub(super) fn sync(
+        &mut self,
+        conn: ConnId,
+        then: Reading,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
         self.wait(conn, Waiting::Sync(then), now);
         self.ask_position(Waiter::Command(conn), out);
     }
@@ -432,6 +435,7 @@ impl Sessions {
                 session.retry_after = session.retry_after.max(seq);
             }
             session.invalid.forget_ahead(conn, &self.log);
+            session.attempts.on_aborted(&self.limits, now);
             self.release(conn, out);
             milestones::conflict(CommitId::NONE, Conflict::Aborted);
             self.outcomes.at(now).conflicts += 1;
@@ -451,6 +455,7 @@ impl Sessions {
         }
         records.iter().for_each(|(oid, _)| session.touch(*oid));
         session.pool.tried(&records);
+        session.attempts.on_data(bytes);
         // The master ends the reservation when it gets the commit.
         let reserved = session.reservation.take().is_some();
         self.commit_bytes += bytes;

@@ -140,6 +140,7 @@ impl Sessions {
         if let Some(activity) = &mut self.activity {
             activity.on_told(conn, &told, &session.touched);
         }
+        session.attempts.on_told(&told, &session.touched, session.commit_base.is_some());
         // The client drops these objects from its cache, or aborts its transaction if it has used one of them in it. So
         // they count as read only when it loads them again.
         if !told.is_empty() {

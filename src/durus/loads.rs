@@ -247,7 +247,9 @@ fn load_with(
             Err(Unread::NotCached) => return Ok(Loaded::NotCached),
             Err(Unread::Failed(why)) => return Err(CloseReason::Read(why)),
         };
-        if found != Err(wire::INVALID) {
+        if found == Err(wire::INVALID) {
+            session.attempts.on_invalid_load(*oid, limits, session.last_input);
+        } else {
             session.touch(*oid);
         }
         let len = match found {

@@ -12,13 +12,15 @@
 //!
 //! Three things prevent needless conflicts. A client that begins a commit is also told of transactions that this node
 //! has in its file but that are not committed yet. After a conflict, a session reserves its next commits
-//! (`reservations`). Only one client creates the first root of an empty database (`first_root`).
+//! (`reservations`), and after many of them whole transactions, so that none starves (`attempts`). Only one client
+//! creates the first root of an empty database (`first_root`).
 //!
 //! Nothing here waits, reads a clock, opens a file or a socket, or draws a random number. Nothing iterates in an order
 //! that could differ between runs.
 
 pub(crate) mod activity;
 mod answers;
+mod attempts;
 mod close;
 mod commands;
 mod commit;
@@ -40,6 +42,8 @@ mod unused_ranges;
 pub mod wire;
 
 #[cfg(test)]
+mod attempts_tests;
+#[cfg(test)]
 mod close_tests;
 #[cfg(test)]
 mod commit_tests;
@@ -60,7 +64,7 @@ pub(crate) use node::{Ahead, SessionAction, Unread, View};
 pub use oids::BLOCK_OIDS_MAX;
 pub(crate) use oids::{Allocation, BLOCK_SESSION, BaseOids, Holder, OidPool, OidUse, SessionKey};
 pub(crate) use requests::{Answer, Ask, CommitAsk};
-pub(crate) use reservations::{Reservation, Reservations};
+pub(crate) use reservations::{Requested, Reservation, Reservations};
 pub(crate) use saved::SavedSessions;
 pub(crate) use saved_waits::SavedWaits;
 pub(crate) use session::OIDS_AT_ONCE;

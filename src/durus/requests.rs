@@ -21,9 +21,9 @@ pub enum Ask {
     CommitAgain { commit_id: CommitId, copy: u32 },
     /// Answer: `Oids` or `Refused`.
     NewOids { session: u64, count: u32 },
-    /// Asks for a commit reservation. `touched` is the same as in a commit; None if it is too large. Answer:
-    /// `Reserved`.
-    Reserve { session: u64, touched: Option<RoaringTreemap> },
+    /// Asks for a commit reservation. `touched` is the same as in a commit; None if it is too large. `hold_ms`:
+    /// how long it must last; 0 for the shortest time. Answer: `Reserved`.
+    Reserve { session: u64, touched: Option<RoaringTreemap>, hold_ms: u64 },
     /// The session does not need its reservation any more.
     Release { session: u64 },
     /// The client has found no root and may create one. Answer: `Root`.

@@ -9,8 +9,10 @@
 //! told what has changed. Until the client's data arrives, the master delays commits of others that store anything this
 //! client may have read.
 //!
-//! Reservations affect only speed. A reservation ends after `RESERVATION_MS`, and the commit is then checked like any
-//! other.
+//! A session whose client starves reserves from its sync on, and says for how long (`attempts`).
+//!
+//! Safety does not depend on reservations. Each one ends after its time, and the commit is then checked like any other.
+//! Requests are repeated and may be late, so none of them affects a reservation that was requested after it.
 
 use std::collections::VecDeque;
 
@@ -18,7 +20,6 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::oids::SessionKey;
-use crate::delays::RESERVATION_MS;
 use crate::types::{Now, Oid};
 
 /// Greatest number of sessions that wait for a reservation. Further ones get none, and commit without it.
@@ -28,9 +29,23 @@ const WAITING_MAX: usize = 16_384;
 #[derive(Serialize, Deserialize)]
 pub struct Reservation<A> {
     pub asker: A,
+    /// The number of the request. Those of one session increase.
+    pub request: u64,
     pub session: SessionKey,
+    /// How long it lasts once it is granted.
+    pub hold_ms: u64,
     /// All objects that the client may have read; None if not known.
     pub touched: Option<RoaringTreemap>,
+}
+
+/// What became of a request for a reservation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requested {
+    New,
+    /// It is a copy of one that waits, or of an older one.
+    Waiting,
+    /// It is a copy of the one that has the reservation. The answer may have been lost.
+    Granted,
 }
 
 /// Grants one reservation at a time, in the order of the requests.
@@ -47,17 +62,26 @@ impl<A> Default for Reservations<A> {
 }
 
 impl<A: Copy> Reservations<A> {
-    /// Adds a request. It replaces an earlier one of the same session.
-    pub fn ask(&mut self, reservation: Reservation<A>) {
-        self.end(reservation.session);
-        if self.waiting.len() < WAITING_MAX {
-            self.waiting.push_back(reservation);
+    /// Adds a request. It replaces an earlier one of the same session. A repeated one keeps its place.
+    pub fn ask(&mut self, new: Reservation<A>, now: Now) -> Requested {
+        let covers =
+            |known: &Reservation<A>| known.session == new.session && known.request >= new.request;
+        if self.holder(now).is_some_and(covers) {
+            return Requested::Granted;
         }
+        if self.waiting.iter().any(covers) {
+            return Requested::Waiting;
+        }
+        self.end(new.session, new.request);
+        if self.waiting.len() < WAITING_MAX {
+            self.waiting.push_back(new);
+        }
+        Requested::New
     }
 
-    /// Removes the session's reservation or its request for one.
-    pub fn end(&mut self, session: SessionKey) {
-        self.retain(|reservation| reservation.session != session);
+    /// Removes the session's reservation or its request for one, unless that is newer than `request`.
+    pub fn end(&mut self, session: SessionKey, request: u64) {
+        self.retain(|known| known.session != session || known.request > request);
     }
 
     /// Ends the reservation, and drops the requests for one, that `keep` rejects.
@@ -68,7 +92,17 @@ impl<A: Copy> Reservations<A> {
 
     /// Whether a session has the reservation now.
     pub fn is_taken(&self, now: Now) -> bool {
-        self.current.as_ref().is_some_and(|(_, since)| now.since_ms(*since) < RESERVATION_MS)
+        self.holder(now).is_some()
+    }
+
+    fn holder(&self, now: Now) -> Option<&Reservation<A>> {
+        let (reservation, since) = self.current.as_ref()?;
+        (now.since_ms(*since) < reservation.hold_ms).then_some(reservation)
+    }
+
+    /// The session that has the reservation, or whose time is over and that has no successor yet.
+    pub fn last_session(&self) -> Option<SessionKey> {
+        self.current.as_ref().map(|(reservation, _)| reservation.session)
     }
 
     /// Gives the reservation to the next waiting session, unless another one has it. Returns whom to answer.
@@ -88,17 +122,15 @@ impl<A: Copy> Reservations<A> {
         mut stores: impl Iterator<Item = Oid>,
         now: Now,
     ) -> bool {
-        let Some((reservation, _)) = self.current.as_ref().filter(|_| self.is_taken(now)) else {
-            return false;
-        };
+        let Some(reservation) = self.holder(now) else { return false };
         let touched = reservation.touched.as_ref();
         reservation.session != session
-            && touched.is_none_or(|it| stores.any(|oid| it.contains(oid.0)))
+            && touched.is_none_or(|touched| stores.any(|oid| touched.contains(oid.0)))
     }
 
     /// When the present reservation ends, in microseconds of the monotonic clock.
     pub fn lapses_us(&self) -> Option<u64> {
-        self.current.as_ref().map(|(_, since)| since.mono_us + RESERVATION_MS * 1000)
+        self.current.as_ref().map(|(reservation, since)| since.mono_us + reservation.hold_ms * 1000)
     }
 
     pub fn anybody_waits(&self) -> bool {
@@ -109,6 +141,7 @@ impl<A: Copy> Reservations<A> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::delays::RESERVATION_MS;
     use crate::types::NodeId;
 
     fn session(session: u64) -> SessionKey {
@@ -117,7 +150,13 @@ mod tests {
 
     fn turn(of: u64, touched: Option<&[u64]>) -> Reservation<u64> {
         let touched = touched.map(|oids| oids.iter().copied().collect());
-        Reservation { asker: of, session: session(of), touched }
+        Reservation {
+            asker: of,
+            request: 1,
+            session: session(of),
+            hold_ms: RESERVATION_MS,
+            touched,
+        }
     }
 
     fn at(ms: u64) -> Now {
@@ -132,22 +171,22 @@ mod tests {
     fn reservations_are_granted_one_by_one_in_the_order_of_requests() {
         let mut turns = Reservations::default();
         assert_eq!(turns.begin(at(0)), None);
-        (1..=3).for_each(|of| turns.ask(turn(of, None)));
+        (1..=3).for_each(|of| _ = turns.ask(turn(of, None), at(0)));
         assert_eq!((turns.begin(at(1)), turns.begin(at(2))), (Some(1), None));
         assert!(turns.is_taken(at(2)) && turns.anybody_waits());
         // A waiting session can give up, too.
-        turns.end(session(2));
-        turns.end(session(1));
+        turns.end(session(2), 2);
+        turns.end(session(1), 2);
         assert!(!turns.is_taken(at(3)));
         assert_eq!(turns.begin(at(3)), Some(3));
-        turns.end(session(3));
+        turns.end(session(3), 2);
         assert_eq!((turns.begin(at(4)), turns.anybody_waits()), (None, false));
         // A second request of the same session replaces the first.
-        turns.ask(turn(4, None));
-        turns.ask(Reservation { asker: 40, ..turn(4, None) });
+        turns.ask(turn(4, None), at(0));
+        turns.ask(Reservation { asker: 40, request: 2, ..turn(4, None) }, at(4));
         assert_eq!((turns.begin(at(5)), turns.anybody_waits()), (Some(40), false));
         // The process that sent request 5 is gone: the request is dropped.
-        turns.ask(turn(5, None));
+        turns.ask(turn(5, None), at(0));
         turns.retain(|turn| turn.asker == 5);
         assert_eq!(turns.begin(at(5)), Some(5));
     }
@@ -155,13 +194,13 @@ mod tests {
     #[test]
     fn only_commits_that_store_touched_objects_wait() {
         let mut turns = Reservations::default();
-        turns.ask(turn(1, Some(&[7, 8])));
+        turns.ask(turn(1, Some(&[7, 8])), at(0));
         assert!(!held(&turns, 2, &[7], 0));
         turns.begin(at(0));
         assert!(held(&turns, 2, &[6, 7], 1) && !held(&turns, 2, &[6, 9], 1));
         assert!(!held(&turns, 1, &[7], 1));
-        turns.ask(turn(3, None));
-        turns.end(session(1));
+        turns.ask(turn(3, None), at(0));
+        turns.end(session(1), 2);
         turns.begin(at(2));
         assert!(held(&turns, 2, &[9], 3));
     }
@@ -169,8 +208,8 @@ mod tests {
     #[test]
     fn a_reservation_ends_after_a_time() {
         let mut turns = Reservations::default();
-        turns.ask(turn(1, None));
-        turns.ask(turn(2, None));
+        turns.ask(turn(1, None), at(0));
+        turns.ask(turn(2, None), at(0));
         turns.begin(at(5));
         assert_eq!(turns.lapses_us(), Some((5 + RESERVATION_MS) * 1000));
         let last = 5 + RESERVATION_MS - 1;
@@ -178,8 +217,22 @@ mod tests {
         assert!(!held(&turns, 3, &[1], last + 1) && !turns.is_taken(at(last + 1)));
         assert_eq!(turns.begin(at(last + 1)), Some(2));
         // This session's reservation has ended already: the present one, of session 2, stays.
-        turns.end(session(1));
+        turns.end(session(1), 2);
         assert!(turns.is_taken(at(last + 2)));
+    }
+
+    /// A node repeats a request that waits, and a long reservation makes others wait.
+    #[test]
+    fn repeated_and_late_requests_cost_no_place_and_no_reservation() {
+        let mut turns = Reservations::default();
+        let long = |of| Reservation { request: 7, hold_ms: 1000, ..turn(of, None) };
+        (1..=3).for_each(|of| assert_eq!(turns.ask(long(of), at(0)), Requested::New));
+        assert_eq!(turns.begin(at(0)), Some(1));
+        assert_eq!(turns.ask(long(2), at(300)), Requested::Waiting);
+        assert_eq!(turns.ask(long(1), at(300)), Requested::Granted);
+        turns.end(session(1), 6);
+        assert!(held(&turns, 4, &[1], 999) && !held(&turns, 4, &[1], 1000));
+        assert_eq!(turns.begin(at(1000)), Some(2));
     }
 
     #[test]
@@ -187,7 +240,7 @@ mod tests {
         let mut turns = Reservations::default();
         (0..2 * WAITING_MAX as u64).for_each(|of| turns.waiting.push_back(turn(of, None)));
         let before = turns.waiting.len();
-        turns.ask(turn(u64::MAX, None));
+        turns.ask(turn(u64::MAX, None), at(0));
         assert_eq!(turns.waiting.len(), before);
     }
 }

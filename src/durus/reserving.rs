@@ -1,7 +1,8 @@
 //! The session's side of commit reservations (`reservations` is the master's). The session asks for a reservation
-//! before it answers `C`, tells its client of all changes up to the reservation, and releases it if the client aborts
-//! the commit.
+//! before it answers `C`, or before it syncs if its client starves (`attempts`). It tells its client of all changes up
+//! to the reservation, and releases it if the client aborts the commit or syncs again.
 
+use super::close::CloseReason;
 use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::node::{SessionAction, View};
 use super::requests::Ask;
@@ -10,17 +11,52 @@ use super::sessions::Sessions;
 use crate::types::{ConnId, Now, Seq};
 
 impl Sessions {
-    /// Asks for a reservation, since an earlier commit was refused because of changes that its client had not been told
-    /// of.
-    pub(super) fn reserve(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
+    /// The client has sent `S`, which ends one attempt and begins the next.
+    pub(super) fn on_sync(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
+        self.release(conn, out);
+        let session = self.sessions.get_mut(&conn).expect("an open session");
+        session.attempts.on_sync(now);
+        if session.attempts.is_starving() {
+            self.reserve(conn, true, now, out);
+        } else {
+            self.sync(conn, Reading::Sync, now, out);
+        }
+    }
+
+    /// The client has sent `C`.
+    pub(super) fn on_commit(
+        &mut self,
+        conn: ConnId,
+        now: Now,
+        view: &dyn View,
+        out: &mut Vec<SessionAction>,
+    ) -> Result<(), CloseReason> {
+        let session = self.sessions.get_mut(&conn).expect("an open session");
+        session.attempts.on_commit();
+        let needs_one = session.reservations > 0 || session.attempts.is_starving();
+        if !needs_one || session.reservation.is_some() {
+            return self.read(conn, Reading::Commit, now, view, out);
+        }
+        session.reservations = session.reservations.saturating_sub(1);
+        self.reserve(conn, false, now, out);
+        Ok(())
+    }
+
+    fn reserve(&mut self, conn: ConnId, then_syncs: bool, now: Now, out: &mut Vec<SessionAction>) {
         let id = self.new_id();
         self.requests.insert(id, conn);
-        self.wait(conn, Waiting::Reservation { id }, now);
+        self.wait(conn, Waiting::Reservation { id, then_syncs }, now);
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.reservations -= 1;
         session.reservation = Some(id);
-        let touched = session.touched_along(TOUCHED_ALONG_BYTES_MAX);
-        out.push(SessionAction::Ask { id, ask: Ask::Reserve { session: conn.0, touched } });
+        let (mut touched, mut hold_ms) = (session.touched_along(TOUCHED_ALONG_BYTES_MAX), 0);
+        if session.attempts.is_starving() {
+            session.attempts.set_reserved(true, now);
+            (touched, hold_ms) = (session.attempts.needs(touched), session.attempts.hold_ms());
+        }
+        out.push(SessionAction::Ask {
+            id,
+            ask: Ask::Reserve { session: conn.0, touched, hold_ms },
+        });
     }
 
     /// Answer to a Reserve: the session has the reservation. Its client must be told of all changes up to `seq`,
@@ -35,12 +71,21 @@ impl Sessions {
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        if !matches!(session.waiting, Some(Waiting::Reservation { .. })) {
-            return;
-        }
+        let Some(Waiting::Reservation { then_syncs, .. }) = session.waiting else { return };
         self.requests.remove(&id);
+        if session.attempts.is_reserved() {
+            session.attempts.set_reserved(true, now);
+            session.waiting_since = now;
+        }
+        if then_syncs {
+            // The client will load objects, so the changes must be visible.
+            session.retry_after = session.retry_after.max(seq);
+            self.sync(conn, Reading::Sync, now, out);
+            return self.retime(conn);
+        }
         session.waiting = Some(Waiting::InFile(seq));
         self.in_file.insert((seq, conn));
+        self.retime(conn);
         self.wake_file(now, view, out);
     }
 
@@ -71,7 +116,7 @@ impl Sessions {
     }
 
     /// The reservation, or the transactions that the client must be told of, did not arrive in time: the session
-    /// answers `C` without them at the next [`Sessions::wake`].
+    /// syncs without them, or answers `C` at the next [`Sessions::wake`].
     pub(super) fn go_without_reservation(
         &mut self,
         conn: ConnId,
@@ -79,15 +124,26 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("a timer has a session");
-        let then = Waiting::Visible(Seq(0), Reading::Commit);
-        match session.waiting.replace(then) {
-            Some(Waiting::Reservation { id }) => _ = self.requests.remove(&id),
-            Some(Waiting::InFile(seq)) => _ = self.in_file.remove(&(seq, conn)),
+        let then_syncs = match session.waiting.take() {
+            Some(Waiting::Reservation { id, then_syncs }) => {
+                self.requests.remove(&id);
+                session.attempts.set_reserved(false, now);
+                then_syncs
+            }
+            // The attempt still counts as reserved, so that the next reservation is longer.
+            Some(Waiting::InFile(seq)) => {
+                self.in_file.remove(&(seq, conn));
+                false
+            }
             other => unreachable!("session {conn} waited for its reservation, now for {other:?}"),
-        }
-        session.waiting_since = now;
-        self.visible.insert((Seq(0), conn));
+        };
         self.release(conn, out);
+        if then_syncs {
+            self.sync(conn, Reading::Sync, now, out);
+        } else {
+            self.wait(conn, Waiting::Visible(Seq(0), Reading::Commit), now);
+            self.visible.insert((Seq(0), conn));
+        }
         self.retime(conn);
     }
 

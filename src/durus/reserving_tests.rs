@@ -7,7 +7,10 @@ use crate::types::Oid;
 /// The id of the only request, for a reservation.
 fn reservation_id(node: &mut Node) -> u64 {
     match node.asked_one() {
-        SessionAction::Ask { id, ask: Ask::Reserve { session: 1, touched: Some(touched) } } => {
+        SessionAction::Ask {
+            id,
+            ask: Ask::Reserve { session: 1, touched: Some(touched), hold_ms: 0 },
+        } => {
             assert!(touched.contains(1), "what A may have read");
             id
         }

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::attempts::Attempts;
 use super::close::{Access, CloseReason, Limits};
 use super::invalidations::{ChangeLog, Invalidations};
 use super::node::SessionAction;
@@ -49,9 +50,10 @@ pub(super) enum Waiting {
     Sync(Reading),
     /// This node must show that seq.
     Visible(Seq, Reading),
-    /// The reservation; then `C` is answered.
+    /// The reservation; then the session syncs, or answers `C`.
     Reservation {
         id: u64,
+        then_syncs: bool,
     },
     /// This node's file must contain that seq; then `C` is answered.
     InFile(Seq),
@@ -168,6 +170,7 @@ pub(super) struct Session {
     pub reservation: Option<u64>,
     /// The last time, the client sent its data soon after the answer to `C`.
     pub prompt: bool,
+    pub attempts: Attempts,
     /// The first sync is done.
     pub fresh: bool,
     pub invalid: Invalidations,
@@ -233,6 +236,7 @@ impl Session {
             reservations_next: RESERVATIONS_MIN,
             reservation: None,
             prompt: false,
+            attempts: Attempts::default(),
             fresh: false,
             invalid: Invalidations::new(log),
             touched: RoaringTreemap::new(),

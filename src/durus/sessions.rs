@@ -323,6 +323,12 @@ impl Sessions {
         let inside = session.commit_base.is_some() || !session.buffer.is_empty();
         let at = match (&session.waiting, inside) {
             _ if session.closed => None,
+            (Some(Waiting::Reservation { .. }), _) if session.attempts.is_reserved() => {
+                Some((session.waiting_since, self.limits.reservation_ms_max()))
+            }
+            (Some(Waiting::InFile(_)), _) if session.attempts.is_reserved() => {
+                Some((session.waiting_since, session.attempts.hold_ms().max(RESERVATION_WAIT_MS)))
+            }
             (Some(Waiting::Reservation { .. } | Waiting::InFile(_)), _) => {
                 Some((session.waiting_since, RESERVATION_WAIT_MS))
             }
@@ -424,7 +430,7 @@ impl Sessions {
             Some(Waiting::Commit(_)) => true,
             Some(
                 Waiting::NewOids { id, .. }
-                | Waiting::Reservation { id }
+                | Waiting::Reservation { id, .. }
                 | Waiting::FirstRoot { id },
             ) => {
                 self.requests.remove(id);

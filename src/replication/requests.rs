@@ -47,12 +47,13 @@ pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
             PbAsk::Commit(pb::Commit { commit_id, again: true, copy, ..pb::Commit::default() })
         }
         Ask::NewOids { session, count } => PbAsk::NewOids(pb::NewOids { session, count }),
-        Ask::Reserve { session, touched } => {
+        Ask::Reserve { session, touched, hold_ms } => {
             let has_touched = touched.is_some();
             PbAsk::Reserve(pb::Reserve {
                 session,
                 touched: put_touched(touched.as_ref()),
                 has_touched,
+                hold_ms,
             })
         }
         Ask::Release { session } => PbAsk::Release(pb::Release { session }),
@@ -111,6 +112,7 @@ pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
         PbAsk::Reserve(turn) => Ask::Reserve {
             session: turn.session,
             touched: touched(turn.has_touched, &turn.touched)?,
+            hold_ms: turn.hold_ms,
         },
         PbAsk::Release(turn) => Ask::Release { session: turn.session },
         PbAsk::FirstRoot(wanted) => Ask::FirstRoot { session: wanted.session },
@@ -207,8 +209,8 @@ mod tests {
             Ask::Commit(Arc::new(commit)),
             Ask::CommitAgain { commit_id: CommitId([9; 16]), copy: 2 },
             Ask::NewOids { session: 1, count: 2 },
-            Ask::Reserve { session: 1, touched },
-            Ask::Reserve { session: 1, touched: None },
+            Ask::Reserve { session: 1, touched, hold_ms: 0 },
+            Ask::Reserve { session: 1, touched: None, hold_ms: 240 },
             Ask::Release { session: 1 },
             Ask::FirstRoot { session: 1 },
             Ask::FreeSession { session: 1 },
@@ -246,7 +248,8 @@ mod tests {
         let short = pb::Commit { commit_id: vec![1; 15].into(), ..pb::Commit::default() };
         let short = pb::ClientRequest { ask: Some(PbAsk::Commit(short)), ..Default::default() };
         assert!(matches!(request(short), Err(WireError::Length { len: 15, .. })));
-        let turn = pb::Reserve { session: 1, touched: vec![7; 5].into(), has_touched: true };
+        let turn =
+            pb::Reserve { touched: vec![7; 5].into(), has_touched: true, ..Default::default() };
         let garbage = pb::ClientRequest { ask: Some(PbAsk::Reserve(turn)), ..Default::default() };
         assert!(matches!(request(garbage), Err(WireError::Oids(_))));
     }

@@ -439,6 +439,7 @@ impl Node {
                 session,
                 touched: Bytes::copy_from_slice(script.piece()),
                 has_touched: script.byte() & 1 != 0,
+                hold_ms: session,
             }),
             7 => Ask::Release(pb::Release { session }),
             _ => Ask::Commit(pb::Commit {

@@ -225,6 +225,11 @@ impl Client {
         self.pool.iter().copied().find(|oid| *oid != 0 && other.pool.contains(oid))
     }
 
+    /// How often it has begun a commit.
+    pub fn commits_begun(&self) -> u64 {
+        self.count
+    }
+
     pub fn is_idle(&self) -> bool {
         self.wait == Wait::Nothing
     }

@@ -1,7 +1,7 @@
 //! What a run consists of.
 
 use super::faults::weight;
-use super::physics::Physics;
+use super::physics::{Physics, mb};
 use super::rng::Rng;
 
 /// In this many of 1,000 seeds, lines, disks and processors have a speed.
@@ -72,6 +72,8 @@ pub struct Options {
     pub common_rot: bool,
     /// In this many of 1,000 runs, a pack is requested at the end.
     pub last_pack_permille: u64,
+    /// At the end, a client of each node and proxy stores a large commit beside fast writers of the same object.
+    pub starving: bool,
     /// The speeds of lines, disks and processors. `None`: everything is unlimited and takes no time by its size.
     pub physics: Option<Physics>,
 }
@@ -111,6 +113,7 @@ impl Default for Options {
             damages_sole_voter: false,
             common_rot: false,
             last_pack_permille: 250,
+            starving: false,
             physics: None,
         }
     }
@@ -162,6 +165,14 @@ impl Options {
         let favour = vec![(weight::ROT_MOST, 60), (weight::CUT, 20), (weight::PACK, 20)];
         let every_us = Some(400_000);
         Options { rot_all: true, favour, every_us, siege_permille: 0, ..Options::default() }
+    }
+
+    /// A proxy and slow lines, and no faults except that slow clients contend with fast ones at the end.
+    pub fn with_starving() -> Options {
+        let physics = Some(Physics { line: mb(50), large_permille: 0, ..Physics::FAST });
+        let calm =
+            Options { faults: false, faults_ms: 500, last_pack_permille: 0, ..Options::default() };
+        Options { starving: true, proxies: 1, physics, ..calm }
     }
 
     /// Two data nodes and a witness.

@@ -33,6 +33,7 @@ pub mod script;
 mod siege;
 mod sound;
 mod stalls;
+mod starving;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -372,6 +373,7 @@ impl World {
         // The next checks count elections, so no fault may still be at work.
         self.drop_outdated_beats();
         self.rot_everywhere();
+        self.last_starving();
         self.last_large();
         self.last_pack();
         self.check_told();

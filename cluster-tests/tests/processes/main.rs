@@ -39,5 +39,6 @@ mod shelf_commands;
 mod shelf_interop;
 mod sqlite_import;
 mod standby;
+mod starving;
 mod telemetry;
 mod terminal;

@@ -33,6 +33,7 @@
 mod away;
 mod common_rot;
 mod damaged_everywhere;
+mod limits;
 mod rollbacks;
 
 use std::sync::Mutex;

@@ -1,22 +1,44 @@
 //! Commits that the master must delay before it checks them: until another session's reservation ends
 //! (`durus::Reservations`), until it is known which node answers them (`handover`), or until a large commit before them
-//! is built (`large_commits`). None of these takes long. Also here: clients that wait for the first root of an empty
+//! is built (`large_commits`). Each of these has a limit. Also here: clients that wait for the first root of an empty
 //! database.
 
 use std::sync::Arc;
 
-use crate::durus::{Answer, CommitAsk, SessionKey};
+use roaring::RoaringTreemap;
+
+use crate::delays::RESERVATION_MS;
+use crate::durus::{Answer, CommitAsk, Requested, Reservation};
 use crate::node::core::context::Context;
 use crate::node::core::role::Role;
-use crate::node::core::role::master::Master;
-use crate::node::core::role::serve::{Asker, send_answer};
+use crate::node::core::role::serve::{Asker, send_answer, send_sign_of_life};
 use crate::types::{Oid, Seq};
 
 impl Role {
-    /// The session does not need its reservation any more.
-    pub fn release(&mut self, session: SessionKey) {
+    /// A session asks for a reservation. `poll_held` grants it.
+    pub(super) fn on_reserve(
+        &mut self,
+        asker: Asker,
+        session: u64,
+        touched: Option<RoaringTreemap>,
+        hold_ms: u64,
+        cx: &mut Context,
+    ) {
+        let Some(master) = self.master() else { return };
+        let hold_ms = hold_ms.min(cx.setup.limits.reservation_ms_max()).max(RESERVATION_MS);
+        let (request, session) = (asker.id, asker.session(session));
+        let reservation = Reservation { asker, request, session, hold_ms, touched };
+        match master.reservations.ask(reservation, cx.now) {
+            Requested::New => {}
+            Requested::Waiting => send_sign_of_life(asker, cx),
+            Requested::Granted => send_answer(asker, Answer::Reserved(cx.file.shelf.tip().seq), cx),
+        }
+    }
+
+    /// The session does not need the reservation any more that it has asked for before this request.
+    pub fn release(&mut self, asker: &Asker, session: u64) {
         if let Some(master) = self.master() {
-            master.reservations.end(session);
+            master.reservations.end(asker.session(session), asker.id);
         }
     }
 
@@ -35,6 +57,7 @@ impl Role {
         if is_free && !master.reservations.holds_back(session, stores, now) {
             return Some(commit);
         }
+        master.held_for_other_reason |= !is_free;
         master.held.push((asker, commit));
         None
     }
@@ -89,12 +112,19 @@ impl Role {
             return;
         }
         let now = cx.now;
-        let is_free =
-            |master: &&mut Master| !master.reservations.is_taken(now) && master.preparing.is_none();
-        let Some(master) = self.master().filter(is_free) else { return };
+        let Some(master) = self.master().filter(|master| master.preparing.is_none()) else {
+            return;
+        };
+        let may_continue = std::mem::take(&mut master.held_for_other_reason);
+        if master.reservations.is_taken(now) && !may_continue {
+            return;
+        }
         let mut held = std::mem::take(&mut master.held);
         // The next process of the node may have given the same oids to other sessions.
         held.retain(|(asker, _)| master.has_registered(asker));
+        // The commit for which the others have waited goes first.
+        let reserved = master.reservations.last_session();
+        held.sort_by_key(|(asker, commit)| Some(asker.session(commit.session)) != reserved);
         for (asker, commit) in held {
             if let Err(why) = self.on_commit(asker, commit, cx) {
                 slog::warn!(cx.log, "can't check a delayed commit"; "why" => why.why());

@@ -83,6 +83,8 @@ pub struct Master {
     pub(super) first_root: FirstRoot<Asker>,
     /// Commits that are checked later: see `held`.
     pub(super) held: Vec<(Asker, Arc<CommitAsk>)>,
+    /// Some of them were delayed for another reason than the reservation, and need not wait for its end.
+    pub(super) held_for_other_reason: bool,
     /// The large commit that is being built. Other commits wait for it.
     pub(super) preparing: Option<Preparing>,
 }
@@ -123,6 +125,7 @@ impl Master {
             reservations: Reservations::default(),
             first_root: FirstRoot::default(),
             held: Vec::new(),
+            held_for_other_reason: false,
             preparing: None,
         }
     }

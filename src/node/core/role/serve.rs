@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, Retry};
 use crate::durus::{
     Allocation, Answer, Ask, BLOCK_OIDS_MAX, CommitAsk, CommitCheck, CommitRequest, Ground, Holder,
-    Reservation, SessionKey,
+    SessionKey,
 };
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
@@ -45,7 +45,7 @@ pub struct Asker {
     node: NodeId,
     pub(super) boot: BootId,
     pub(super) incarnation: u64,
-    id: u64,
+    pub(super) id: u64,
 }
 
 /// A request for oids, which waits if the master has too few left.
@@ -82,6 +82,14 @@ pub(super) fn send_answer(to: Asker, answer: Answer, cx: &mut Context) {
     let awaited = cx.peers.awaited.entry(node).or_default();
     *awaited = seq.max(*awaited);
     cx.reply(node, Reply { epoch, boot, id, answer });
+}
+
+/// Answers a repeated request that must still wait. A proxy that gets no answers leaves its node, and its sessions lose
+/// their reservations. No request has the number 0, so nothing else happens.
+pub(super) fn send_sign_of_life(to: Asker, cx: &mut Context) {
+    if matches!(to.holder(), Holder::Proxy(_)) {
+        send_answer(Asker { id: 0, ..to }, Answer::Done, cx);
+    }
 }
 
 /// Checks what the client was told in advance: its node's file up to `seq`, the last transaction of which is of
@@ -128,7 +136,7 @@ impl Role {
                     master.in_flight.insert(seq, asker);
                 }
             }
-            None if self.is_held(&asker) => {}
+            None if self.is_held(&asker) => send_sign_of_life(asker, cx),
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
             None => send_answer(asker, Answer::SendRecords { copy }, cx),
         }
@@ -331,7 +339,7 @@ impl Role {
         };
         let verdict = self.judge_commit(&asker, &request, cx)?;
         if verdict != CommitCheck::SendTouched {
-            self.release(session);
+            self.release(&asker, commit.session);
         }
         let answer = match verdict {
             CommitCheck::Accept => {
@@ -410,6 +418,7 @@ impl Role {
             return Ok(());
         }
         match ask {
+            Ask::Commit(_) if self.is_held(&asker) => send_sign_of_life(asker, cx),
             Ask::Commit(commit) => {
                 // No client was told of transactions that the master does not have. With a base after the master's tip,
                 // the commit could overwrite changes that its client has not seen.
@@ -460,22 +469,18 @@ impl Role {
             Ask::FirstRoot { session } => {
                 master.first_root.ask(asker, asker.session(session), now);
             }
-            Ask::Reserve { session, touched } => {
-                master.reservations.ask(Reservation {
-                    asker,
-                    session: asker.session(session),
-                    touched,
-                });
+            Ask::Reserve { session, touched, hold_ms } => {
+                self.on_reserve(asker, session, touched, hold_ms, cx);
             }
             Ask::Release { session } => {
-                master.reservations.end(asker.session(session));
+                self.release(&asker, session);
                 send_answer(asker, Answer::Done, cx);
             }
             Ask::FreeSession { session } => {
                 let session = asker.session(session);
                 master.oids.free(session);
                 master.first_root.end(session);
-                master.reservations.end(session);
+                master.reservations.end(session, asker.id);
                 send_answer(asker, Answer::Done, cx);
             }
             _ => unreachable!("only requests that concern a session come here"),

@@ -214,7 +214,15 @@ fn turn(id: u64, session: u64, touched: Option<u64>) -> Message {
     let mut bytes = Vec::new();
     RoaringTreemap::from_iter(touched).serialize_into(&mut bytes).unwrap();
     let has_touched = touched.is_some();
-    asks(21, id, Ask::Reserve(pb::Reserve { session, touched: bytes.into(), has_touched }))
+    let touched = bytes.into();
+    asks(21, id, Ask::Reserve(pb::Reserve { session, touched, has_touched, hold_ms: 0 }))
+}
+
+fn long_turn(id: u64, session: u64, touched: Option<u64>, hold_ms: u64) -> Message {
+    let Message::ClientRequest(mut request) = turn(id, session, touched) else { panic!() };
+    let Some(Ask::Reserve(reserve)) = &mut request.ask else { panic!() };
+    reserve.hold_ms = hold_ms;
+    Message::ClientRequest(request)
 }
 
 /// The answers to node 2, with the numbers of their requests.
@@ -284,6 +292,43 @@ fn an_unused_reservation_expires() {
     assert_eq!(tick(31), (vec![], base));
     let (said, tip) = tick(32);
     assert_eq!((said, tip), (vec![(5, Answer::ReservedSeq(tip.0))], base.next()));
+}
+
+/// The node of the session may have died, so only the master can end the reservation.
+#[test]
+fn a_reservation_lasts_as_long_as_requested_up_to_a_limit() {
+    for (asked_ms, lasts_ms) in [(700, 700), (u64::MAX, 30_000)] {
+        let mut core = two_sessions();
+        let base = core.cx.file.shelf.tip().seq;
+        hears(&mut core, at(2), 2, long_turn(3, 3, None, asked_ms));
+        // The node repeats the delayed commit.
+        for ms in [3, 303, 603] {
+            hears(&mut core, at(ms), 2, stores(4, 4, &[1], base));
+        }
+        assert_eq!(core.role.master().unwrap().held.len(), 1);
+        let mut tip_at = |ms| {
+            core.cx.now = at(ms);
+            core.role.poll_held(&mut core.cx);
+            core.cx.file.shelf.tip().seq
+        };
+        assert_eq!([tip_at(1 + lasts_ms), tip_at(2 + lasts_ms)], [base, base.next()]);
+    }
+}
+
+/// Otherwise it would wait for the end of its own reservation, and then lose against the commits that have waited for it.
+#[test]
+fn a_reserved_commit_that_was_delayed_for_another_reason_goes_first() {
+    let mut core = two_sessions();
+    let base = core.cx.file.shelf.tip().seq;
+    hears(&mut core, at(2), 2, long_turn(3, 3, Some(1), 5000));
+    hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
+    core.role.hold_commits(NodeId(2), &mut core.cx);
+    hears(&mut core, at(4), 2, stores(5, 3, &[1], base));
+    assert_eq!(core.cx.file.shelf.tip().seq, base);
+    core.role.end_hold();
+    core.role.poll_held(&mut core.cx);
+    let [(4, Answer::Conflict(_))] = answers(asked_for(&mut core))[..] else { panic!() };
+    assert_eq!(core.cx.file.shelf.tip().seq, base.next());
 }
 
 /// Regression: a commit was delayed while its node was restarted, and its oids were given to another session.

@@ -1,0 +1,12 @@
+//! What must stay bounded: the attempts of a commit, and the effects of late heartbeats.
+
+use cluster_tests::sim::Options;
+
+use super::all_happen;
+
+#[test]
+fn a_large_commit_gets_through_beside_fast_writers_of_the_same_object() {
+    let wanted =
+        ["large commit stored after conflicts", "commits have waited for a client that hangs"];
+    all_happen(&Options::with_starving(), 6, &wanted);
+}

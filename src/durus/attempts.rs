@@ -1,0 +1,202 @@
+//! Decides when a client starves, and for how long it needs a reservation.
+//!
+//! An *attempt* lasts from a sync to the outcome of the commit. It fails if a load is invalid, if the client aborts
+//! because of changes that `C` tells it of, or if the master refuses the commit. A client that is slower than others
+//! that change the same objects can fail for ever. So after some failures in a row its session reserves whole attempts,
+//! beginning at the sync.
+//!
+//! No fixed time is long enough for every client on every machine. A reservation lasts twice as long as the client's
+//! last reserved attempt took. So it grows until it is long enough, and a client that then idles or hangs delays others
+//! only in proportion to the time that it really needs. A client that needs longer than the limits allow gets no long
+//! reservation, since others would wait for nothing. A client that has never begun a commit gets none at all.
+
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::close::Limits;
+use super::commands::TOUCHED_ALONG_BYTES_MAX;
+use crate::delays::{RESERVATION_MS, STARVING_MS};
+use crate::mutants::{self, Mutant};
+use crate::types::{Now, Oid};
+
+/// A client starves after this many failures in a row. Fewer are common among equally fast clients, for which
+/// reserved attempts would only lower the throughput.
+pub(super) const FAILURES_MAX: u32 = 8;
+/// A client whose last commit had this many bytes starves after one failure, since each attempt costs much.
+pub(super) const LARGE_BYTES: u64 = 1 << 20;
+/// Applications sync more than once between two attempts. A client that syncs more often than this has given up.
+pub(super) const SYNCS_MAX: u32 = 4;
+/// A reservation is at most this many times as long as the one before. An attempt may be slow only because it has
+/// waited for an election, or for the reservation of another session.
+const GROWTH_MAX: u64 = 8;
+/// The same after a large commit, which should not be sent in vain several times.
+const LARGE_GROWTH_MAX: u64 = 64;
+
+/// The attempts of one session.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Attempts {
+    /// The client has begun a commit at some time.
+    writes: bool,
+    is_large: bool,
+    /// How long the next reservation lasts, if that is longer than `RESERVATION_MS`.
+    hold_ms: u64,
+    present: Attempt,
+    streak: Streak,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Attempt {
+    began: Now,
+    is_reserved: bool,
+    /// The answer to `C` has named objects that the client may have read.
+    is_outdated: bool,
+    has_failed: bool,
+}
+
+/// The failures since the last stored commit.
+#[derive(Default, Serialize, Deserialize)]
+struct Streak {
+    failures: u32,
+    first: Now,
+    last: Now,
+    /// Syncs since the last failure.
+    syncs: u32,
+    /// Objects that others have changed, and that the client will load again.
+    contested: RoaringTreemap,
+    /// It is not known which objects the client needs, so all commits must wait.
+    needs_all: bool,
+}
+
+impl Attempts {
+    /// Whether the next attempt must be reserved.
+    pub fn is_starving(&self) -> bool {
+        if mutants::broken(Mutant::StarvingNotReserved) {
+            return false;
+        }
+        let Streak { failures, first, last, .. } = self.streak;
+        failures >= FAILURES_MAX
+            || failures > 0 && (self.is_large || last.since_ms(first) >= STARVING_MS)
+    }
+
+    pub fn is_reserved(&self) -> bool {
+        self.present.is_reserved
+    }
+
+    /// How long the reservation must last.
+    pub fn hold_ms(&self) -> u64 {
+        if mutants::broken(Mutant::ReservationNeverGrows) {
+            return RESERVATION_MS;
+        }
+        self.hold_ms.max(RESERVATION_MS)
+    }
+
+    /// The objects that others must not change during the attempt; None: all. `touched`: what the client may have read.
+    pub fn needs(&self, touched: Option<RoaringTreemap>) -> Option<RoaringTreemap> {
+        touched.filter(|_| !self.streak.needs_all).map(|touched| touched | &self.streak.contested)
+    }
+
+    /// The client has sent `S`.
+    pub fn on_sync(&mut self, now: Now) {
+        self.present = Attempt { began: now, ..Attempt::default() };
+        self.streak.syncs += 1;
+        if self.streak.syncs > SYNCS_MAX {
+            self.streak = Streak::default();
+        }
+    }
+
+    /// The client has sent `C`. After a failure it may do so without a sync.
+    pub fn on_commit(&mut self) {
+        self.writes = true;
+        (self.present.is_outdated, self.present.has_failed) = (false, false);
+    }
+
+    /// The session asks for a reservation, gets it, or continues without it. Waiting is no part of the attempt.
+    pub fn set_reserved(&mut self, is_reserved: bool, now: Now) {
+        (self.present.is_reserved, self.present.began) = (is_reserved, now);
+    }
+
+    /// The client is told of changes, at a sync or as the answer to `C`.
+    pub fn on_told(&mut self, told: &RoaringTreemap, touched: &RoaringTreemap, commits: bool) {
+        if (commits || self.streak.failures > 0) && !told.is_disjoint(touched) {
+            self.present.is_outdated = commits;
+            self.streak.contested |= told & touched;
+            self.bound_contested();
+        }
+    }
+
+    pub fn on_invalid_load(&mut self, oid: Oid, limits: &Limits, now: Now) {
+        if self.writes {
+            self.streak.contested.insert(oid.0);
+            self.bound_contested();
+            self.on_failed(limits, now);
+        }
+    }
+
+    fn bound_contested(&mut self) {
+        if self.streak.contested.serialized_size() > TOUCHED_ALONG_BYTES_MAX {
+            self.streak.contested.clear();
+            self.streak.needs_all = true;
+        }
+    }
+
+    /// The client has sent no data after `C`.
+    pub fn on_aborted(&mut self, limits: &Limits, now: Now) {
+        if self.present.is_outdated {
+            self.on_failed(limits, now);
+        } else {
+            self.streak = Streak::default();
+        }
+        self.present.is_reserved = false;
+    }
+
+    pub fn on_data(&mut self, bytes: u64) {
+        self.is_large = bytes >= LARGE_BYTES;
+    }
+
+    /// Others have changed something that the attempt has read, or wants to read.
+    pub fn on_failed(&mut self, limits: &Limits, now: Now) {
+        if self.present.has_failed {
+            return;
+        }
+        let next = Attempt { began: now, has_failed: true, ..Attempt::default() };
+        let Attempt { began, is_reserved, .. } = std::mem::replace(&mut self.present, next);
+        if self.streak.failures == 0 {
+            self.streak.first = now;
+        }
+        self.streak.failures = self.streak.failures.saturating_add(1);
+        (self.streak.last, self.streak.syncs) = (now, 0);
+        if !is_reserved && !self.is_large {
+            return;
+        }
+        let took_ms = now.since_ms(began);
+        if took_ms > self.hold_ms_max(limits) {
+            (self.hold_ms, self.streak) = (0, Streak::default());
+            return;
+        }
+        // The reservation was long enough, so it did not cover the right objects.
+        self.streak.needs_all |= is_reserved && took_ms < self.hold_ms();
+        self.hold_ms = self.hold_ms.max(self.enough_ms(took_ms, limits));
+    }
+
+    pub fn on_stored(&mut self, limits: &Limits, now: Now) {
+        self.hold_ms = if self.present.is_reserved {
+            self.enough_ms(now.since_ms(self.present.began), limits)
+        } else {
+            self.hold_ms / 2
+        };
+        self.present = Attempt { began: now, ..Attempt::default() };
+        self.streak = Streak::default();
+    }
+
+    fn enough_ms(&self, took_ms: u64, limits: &Limits) -> u64 {
+        let growth = if self.is_large { LARGE_GROWTH_MAX } else { GROWTH_MAX };
+        (2 * took_ms).min(growth * self.hold_ms()).min(self.hold_ms_max(limits))
+    }
+
+    /// `command_max_ms` is also the time for which a client of stock Durus can stop all others. A large commit needs
+    /// time on its way to the master in addition.
+    fn hold_ms_max(&self, limits: &Limits) -> u64 {
+        let most_ms = limits.reservation_ms_max();
+        if self.is_large { most_ms } else { most_ms.min(limits.command_max_ms) }
+    }
+}

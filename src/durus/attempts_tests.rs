@@ -1,0 +1,166 @@
+//! When a session reserves whole attempts, and for how long.
+
+use roaring::RoaringTreemap;
+
+use super::attempts::{FAILURES_MAX, LARGE_BYTES, SYNCS_MAX};
+use super::testing::*;
+use super::*;
+
+/// What a session has asked for.
+#[derive(Debug, PartialEq)]
+struct Reserved {
+    hold_ms: u64,
+    oids: Option<RoaringTreemap>,
+}
+
+/// A sends this command, and gets at once what its session asks the master for.
+fn served(node: &mut Node, command: &[u8]) -> Option<Reserved> {
+    node.send(A, command);
+    node.sync_all();
+    let reserved = node.asked().into_iter().find_map(|action| match action {
+        SessionAction::Ask { id, ask: Ask::Reserve { touched, hold_ms, .. } } => {
+            Some((id, Reserved { hold_ms, oids: touched }))
+        }
+        _ => None,
+    });
+    if let Some((id, _)) = reserved {
+        node.turn(id, node.store.applied.0);
+        node.sync_all();
+    }
+    node.sent(A);
+    reserved.map(|(_, reserved)| reserved)
+}
+
+/// A tries to change object 1, and needs `takes_ms` for that. Others change it as soon as no reservation prevents that.
+/// Returns the length of the reservation, and whether the commit is stored.
+fn attempt(node: &mut Node, takes_ms: u64) -> (u64, bool) {
+    let hold_ms = served(node, b"S").map_or(0, |reserved| reserved.hold_ms);
+    served(node, &load(1));
+    node.later(takes_ms);
+    let is_stored = takes_ms < hold_ms;
+    if !is_stored {
+        node.others_change(&[1]);
+    }
+    served(node, b"C");
+    if is_stored {
+        let mine = [(1, record(1, b"mine"))];
+        node.send(A, &commit_data(&mine));
+        let (id, commit_id) = node.commit_id();
+        node.apply(&mine, commit_id);
+        node.committed(id, node.store.applied.0);
+        assert_eq!(node.sent(A), b"O");
+    } else {
+        served(node, &[0; 4]);
+    }
+    (hold_ms, is_stored)
+}
+
+fn starving() -> Node {
+    let mut node = Node::with_two();
+    (0..FAILURES_MAX).for_each(|_| assert_eq!(attempt(&mut node, 1), (0, false)));
+    node
+}
+
+#[test]
+fn a_client_of_any_speed_gets_through_and_delays_others_in_proportion() {
+    for takes_ms in [0, 1, 29, 30, 55, 300, 2500, 9999] {
+        let mut node = Node::with_two();
+        for _ in 0..3 {
+            let is_stored = |_| {
+                let (hold_ms, is_stored) = attempt(&mut node, takes_ms);
+                assert!(
+                    hold_ms <= (2 * takes_ms).clamp(30, 10_000),
+                    "{hold_ms} ms for {takes_ms} ms"
+                );
+                is_stored
+            };
+            assert!((0..FAILURES_MAX + 4).any(is_stored), "{takes_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn a_client_that_no_reservation_can_help_gets_no_long_one() {
+    let mut node = Node::with_two();
+    let longest_ms = (0..50).map(|_| attempt(&mut node, 10_001).0).max();
+    assert_eq!(longest_ms, Some(30));
+}
+
+#[test]
+fn a_reserved_sync_waits_for_its_turn_and_for_the_changes_before_it() {
+    let mut node = starving();
+    node.send(A, b"S");
+    let SessionAction::Ask { id, ask: Ask::Reserve { touched, .. } } = node.asked_one() else {
+        panic!()
+    };
+    assert_eq!(touched, Some([1].into()), "the client has dropped it, and will load it again");
+    node.later(5000);
+    node.turn(id, node.store.applied.0 + 1);
+    node.sync_all();
+    assert_eq!(node.sent(A), b"");
+    node.others_change(&[1]);
+    assert_eq!(node.sent(A), told(&[1]));
+    node.send(A, b"C");
+    assert_eq!((node.sent(A), node.asked()), (told(&[]), vec![]), "it has a reservation already");
+}
+
+#[test]
+fn a_sync_whose_turn_does_not_come_is_answered_before_the_client_is_disconnected() {
+    let mut node = starving();
+    node.send(A, b"S");
+    node.asked_one();
+    node.later(Limits::default().wait_max_ms / 2);
+    node.sync_all();
+    assert_eq!(node.sent(A), told(&[]));
+    assert!(matches!(node.asked_one(), SessionAction::Release { .. }));
+}
+
+#[test]
+fn a_client_that_gives_up_loses_its_reservations() {
+    let mut node = starving();
+    (0..SYNCS_MAX).for_each(|_| assert!(served(&mut node, b"S").is_some()));
+    node.send(A, b"S");
+    node.sync_all();
+    assert!(matches!(node.asked_one(), SessionAction::Release { .. }));
+    assert_eq!(served(&mut node, b"S"), None);
+}
+
+#[test]
+fn invalid_loads_count_only_for_a_client_that_writes() {
+    for writes in [false, true] {
+        let mut node = Node::with_two();
+        if writes {
+            served(&mut node, b"C\0\0\0\0");
+        }
+        for _ in 0..FAILURES_MAX {
+            assert_eq!(served(&mut node, b"S"), None);
+            node.others_change(&[2]);
+            served(&mut node, &[load(2), load(2)].concat());
+        }
+        let expected = Reserved { hold_ms: 30, oids: Some([2].into()) };
+        assert_eq!(served(&mut node, b"S"), writes.then_some(expected));
+    }
+}
+
+#[test]
+fn all_commits_wait_after_a_reservation_has_missed_an_object() {
+    let mut node = starving();
+    assert!(served(&mut node, b"S").is_some_and(|reserved| reserved.oids.is_some()));
+    node.others_change(&[3]);
+    served(&mut node, &load(3));
+    assert_eq!(served(&mut node, b"S"), Some(Reserved { hold_ms: 30, oids: None }));
+}
+
+/// A client of the storage interface may send the same commit again without a sync.
+#[test]
+fn a_large_commit_is_reserved_after_one_refusal() {
+    let mut node = Node::with_two();
+    let data = commit_data(&[(1, record(1, &vec![7; LARGE_BYTES as usize]))]);
+    for expected_ms in [None, Some(1920), Some(2000), Some(2000)] {
+        assert_eq!(served(&mut node, b"C").map(|reserved| reserved.hold_ms), expected_ms);
+        node.send(A, &data);
+        let (id, _) = node.commit_id();
+        node.later(1000);
+        node.conflict(id, &[]);
+    }
+}
