@@ -315,6 +315,36 @@ fn a_cancelled_pack_leaves_no_files() {
     cluster.finish();
 }
 
+/// Regression: the nodes kept every generation for a dead member, whatever the limit.
+#[test]
+fn a_member_that_is_down_does_not_lift_the_limit_for_old_generations() {
+    let mut cluster = Cluster::start();
+    let away = (cluster.master() + 1) % 3;
+    let at_work = (away + 1) % 3;
+    cluster.ctl(&["config", "set", "keep.bytes", "1"]).done();
+    cluster.kill(away);
+    for number in 2..4 {
+        load_some(&cluster, at_work);
+        cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
+        cluster.wait_for("the new generation on the other nodes", PACK_S, |cluster| {
+            (generation(&cluster.try_status().ok()?) == number).then_some(())
+        });
+    }
+    cluster.wait_for("only the current file on the running nodes", 30, |cluster| {
+        let told = cluster.ctl(&["generations"]).json();
+        let has_one = |i: &usize| {
+            told["nodes"][*i]["generations"].as_array().is_some_and(|all| all.len() == 1)
+        };
+        let is_over =
+            cluster.running().iter().all(has_one) && told["held_back_by"] == serde_json::json!([]);
+        (is_over && files(cluster, "g00000002").is_empty()).then_some(())
+    });
+    assert_eq!(cluster.ctl(&["status"]).json()["held_back"], Value::Null);
+    cluster.launch(away);
+    wait_generation(&cluster, 3);
+    cluster.finish();
+}
+
 /// Old files are removed once the settings allow it and every member has the new generation. The status names the
 /// member that an old file is kept for.
 #[test]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::view::ClusterView;
 use super::{hex, rfc3339};
 use crate::control::Settings;
-use crate::policy::keep::{Old, Rules, why_kept};
+use crate::policy::keep::{Old, Other, Rules, Why, why_kept};
 use crate::proto::control::{Beat, Member};
 use crate::types::NodeId;
 
@@ -20,7 +20,8 @@ pub struct Generations {
     pub cluster: String,
     /// The files of each member.
     pub nodes: Vec<NodeGenerations>,
-    /// Members that do not have the current generation, or were not seen yet. The others keep what these may need.
+    /// Members that do not have the current generation, or were not seen yet. Only those are listed for which
+    /// an answering node keeps a file.
     pub held_back_by: Vec<String>,
 }
 
@@ -85,8 +86,7 @@ pub fn held_back(view: &ClusterView) -> Option<HeldBack> {
     let needed = |member: &Member| {
         let beat = view.fresh_beat(NodeId(member.id))?;
         let settings = Settings::from_texts(&view.state.settings);
-        let everybody_moved: Vec<(String, Option<u64>)> = Vec::new();
-        let free = why(view, beat, &settings, &everybody_moved);
+        let free = why(view, beat, &settings, &[]);
         let held = why(view, beat, &settings, &others(view, member));
         let only_needed = old(beat).into_iter().zip(held.iter().zip(free));
         let bytes: Vec<u64> = only_needed
@@ -100,21 +100,31 @@ pub fn held_back(view: &ClusterView) -> Option<HeldBack> {
     (generations > 0 && !by.is_empty()).then_some(HeldBack { by, generations, bytes })
 }
 
-/// Members that do not have the current generation, or were not seen yet.
+/// The members for which an answering node keeps a file.
 fn behind(view: &ClusterView) -> Vec<String> {
-    let current = view.state.generations.last().map_or(0, |it| it.number);
-    let is_behind = |member: &&Member| generation_of(view, member).is_none_or(|it| it < current);
-    let members = view.data_members().filter(is_behind);
-    members.map(|member| member.name.clone()).collect()
+    let settings = Settings::from_texts(&view.state.settings);
+    let reasons = |member: &Member| {
+        let beat = view.fresh_beat(NodeId(member.id))?;
+        Some(why(view, beat, &settings, &others(view, member)))
+    };
+    let reasons: Vec<Why> = view.data_members().filter_map(reasons).flatten().flatten().collect();
+    let is_named = |name: &String| {
+        reasons.iter().any(|why| matches!(why, Why::Needed(by) if by.contains(name)))
+    };
+    view.data_members().map(|member| member.name.clone()).filter(is_named).collect()
 }
 
 fn generation_of(view: &ClusterView, member: &Member) -> Option<u64> {
     view.beat(NodeId(member.id))?.position.as_ref().map(|position| position.generation)
 }
 
-fn others(view: &ClusterView, member: &Member) -> Vec<(String, Option<u64>)> {
-    let others = view.data_members().filter(|other| other.id != member.id);
-    others.map(|other| (other.name.clone(), generation_of(view, other))).collect()
+fn others(view: &ClusterView, member: &Member) -> Vec<Other> {
+    let other = |other: &Member| Other {
+        name: other.name.clone(),
+        generation: generation_of(view, other),
+        answers: view.fresh_beat(NodeId(other.id)).is_some(),
+    };
+    view.data_members().filter(|other| other.id != member.id).map(other).collect()
 }
 
 fn old(beat: &Beat) -> Vec<Old> {
@@ -126,8 +136,8 @@ fn why(
     view: &ClusterView,
     beat: &Beat,
     settings: &Settings,
-    members: &[(String, Option<u64>)],
-) -> Vec<Option<crate::policy::keep::Why>> {
+    members: &[Other],
+) -> Vec<Option<Why>> {
     let since: BTreeMap<u64, u64> =
         view.state.generations.iter().map(|it| (it.number, it.since_wall_us)).collect();
     let rules = Rules {
@@ -225,5 +235,19 @@ mod tests {
         late.heard.remove(&NodeId(3));
         assert_eq!(generations(&late).nodes[2].generations, []);
         assert_eq!(held_back(&late).unwrap().by, ["n3"], "never heard of: it may need everything");
+    }
+
+    #[test]
+    fn the_list_and_the_status_agree_on_what_is_kept_for_a_dead_member() {
+        let mut view = view();
+        view.heard.remove(&NodeId(3));
+        view.state.settings.insert("keep.bytes".into(), "250".into());
+        let told = generations(&view);
+        let why: Vec<&str> =
+            told.nodes[0].generations.iter().map(|kept| kept.why.as_str()).collect();
+        assert_eq!(why, ["about to be removed", "needed by n3", "current"]);
+        assert_eq!(held_back(&view), None, "that file would be kept anyway");
+        view.state.settings.insert("keep.bytes".into(), "1".into());
+        assert!(generations(&view).held_back_by.is_empty() && held_back(&view).is_none());
     }
 }

@@ -1,9 +1,12 @@
 //! Which files of older generations a node keeps, and why.
 //!
 //! A member with an older generation needs that generation and all later ones: it fetches from them what its own file
-//! lacks, and then builds. These files stay, whatever the settings say. The settings decide about the rest by number
-//! and by age, newest first, as long as all kept files fit into the allowed space. The first file that does not fit is
-//! removed with all older ones, since a member that needs an older one would need this one as well.
+//! lacks, and then builds. These files stay, and so do others by number and by age, newest first, as long as all kept
+//! files fit into the allowed space. The first file that does not fit is removed with all older ones, since a member
+//! that needs an older one would need this one as well. Such a member fetches the packed file instead.
+//!
+//! Only one file can exceed the space: the newest, while a member that answers is still in its generation. That member
+//! is usually about to follow, and need not fetch the whole database because it is a little slower than the others.
 //!
 //! The node that removes files uses these rules, and so do `ctl generations` and the status, which show the reasons.
 
@@ -18,13 +21,20 @@ pub struct Old {
     pub bytes: u64,
 }
 
+/// Another member that has data.
+pub struct Other {
+    pub name: String,
+    /// As it has last reported; None if it was not seen since this node started.
+    pub generation: Option<u64>,
+    pub answers: bool,
+}
+
 /// What decides which files a node keeps. Times are in microseconds since 1970.
 pub struct Rules<'a> {
     pub settings: &'a Settings,
     /// From this node's configuration.
     pub keep_generations: u64,
-    /// The generation of each member, by name; None if it was not seen since this node started.
-    pub members: &'a [(String, Option<u64>)],
+    pub members: &'a [Other],
     /// When each generation became current.
     pub since_wall_us: &'a BTreeMap<u64, u64>,
     pub now_wall_us: u64,
@@ -63,9 +73,17 @@ pub fn why_kept(files: &[Old], rules: &Rules<'_>) -> Vec<Option<Why>> {
         if last != Some(file.generation) {
             (generations, last) = (generations + 1, Some(file.generation));
         }
-        let needed_by = rules.needing(file.generation);
         let with_it = bytes.saturating_add(file.bytes);
         is_full |= rules.settings.keep_bytes != 0 && with_it > rules.settings.keep_bytes;
+        let needs = |member: &&Other| {
+            if is_full {
+                generations == 1 && member.answers && member.generation == Some(file.generation)
+            } else {
+                member.generation.is_none_or(|of| of <= file.generation)
+            }
+        };
+        let needed_by: Vec<String> =
+            rules.members.iter().filter(needs).map(|member| member.name.clone()).collect();
         why[nth] = match () {
             () if !needed_by.is_empty() => Some(Why::Needed(needed_by)),
             () if is_full => None,
@@ -81,12 +99,6 @@ pub fn why_kept(files: &[Old], rules: &Rules<'_>) -> Vec<Option<Why>> {
 }
 
 impl Rules<'_> {
-    fn needing(&self, generation: u64) -> Vec<String> {
-        let behind = |of: &Option<u64>| of.is_none_or(|of| of <= generation);
-        let members = self.members.iter().filter(|(_, of)| behind(of));
-        members.map(|(name, _)| name.clone()).collect()
-    }
-
     fn count(&self) -> u64 {
         self.settings.keep_generations.unwrap_or(self.keep_generations)
     }
@@ -108,10 +120,15 @@ mod tests {
     const DAY_US: u64 = 86_400_000_000;
 
     /// Generations 1 to 5, where generation n became current on day n, with 10 bytes each. It is day 6.
-    fn kept(settings: &[(&str, &str)], members: &[(&str, Option<u64>)]) -> Vec<Option<Why>> {
+    fn kept(settings: &[(&str, &str)], members: &[(&str, Option<u64>, bool)]) -> Vec<Option<Why>> {
         let texts = settings.iter().map(|(name, text)| (name.to_string(), text.to_string()));
         let settings = Settings::from_texts(&texts.collect());
-        let members: Vec<_> = members.iter().map(|(name, of)| (name.to_string(), *of)).collect();
+        let other = |&(name, generation, answers): &(&str, _, _)| Other {
+            name: name.to_owned(),
+            generation,
+            answers,
+        };
+        let members: Vec<_> = members.iter().map(other).collect();
         let rules = Rules {
             settings: &settings,
             keep_generations: 1,
@@ -123,7 +140,7 @@ mod tests {
         why_kept(&files, &rules)
     }
 
-    const ALL_MOVED: &[(&str, Option<u64>)] = &[("n1", Some(5)), ("n2", Some(5))];
+    const ALL_MOVED: &[(&str, Option<u64>, bool)] = &[("n1", Some(5), true), ("n2", Some(5), true)];
 
     #[test]
     fn by_number_age_and_space() {
@@ -143,10 +160,24 @@ mod tests {
     #[test]
     fn files_that_a_member_needs_stay_and_the_member_is_named() {
         let needed = || Some(Why::Needed(vec!["n3".to_owned()]));
-        let behind = [("n1", Some(5)), ("n3", Some(3))];
-        assert_eq!(kept(&[("keep.bytes", "5")], &behind), [None, None, needed(), needed()]);
-        let unheard = [("n1", Some(5)), ("n3", None)];
+        let behind = [("n1", Some(5), true), ("n3", Some(3), false)];
+        assert_eq!(kept(&[], &behind), [None, None, needed(), needed()]);
+        let unheard = [("n1", Some(5), true), ("n3", None, false)];
         assert_eq!(kept(&[], &unheard), [needed(), needed(), needed(), needed()]);
+    }
+
+    /// Regression: a dead member made the others keep every generation, until their disks were full.
+    #[test]
+    fn no_member_makes_a_node_keep_more_than_one_file_beyond_the_limit() {
+        let needed = || Some(Why::Needed(vec!["n3".to_owned()]));
+        // A dead member, one that has never run, and one that runs but does not catch up.
+        for member in [("n3", Some(1), false), ("n3", None, false), ("n3", Some(1), true)] {
+            assert_eq!(kept(&[("keep.bytes", "25")], &[member]), [None, None, needed(), needed()]);
+            assert_eq!(kept(&[("keep.bytes", "5")], &[member]), [None, None, None, None]);
+        }
+        let follows = |answers| kept(&[("keep.bytes", "5")], &[("n3", Some(4), answers)]);
+        assert_eq!(follows(true), [None, None, None, needed()]);
+        assert_eq!(follows(false), [None, None, None, None]);
     }
 
     /// Regression: the newest file was too large and was removed, but the one before it stayed. That was useless,
@@ -156,11 +187,10 @@ mod tests {
         let texts = [("keep.generations", "3"), ("keep.bytes", "25")];
         let texts = texts.map(|(name, text)| (name.to_owned(), text.to_owned()));
         let settings = Settings::from_texts(&texts.into_iter().collect());
-        let members = [("n1".to_owned(), Some(5))];
         let rules = Rules {
             settings: &settings,
             keep_generations: 1,
-            members: &members,
+            members: &[],
             since_wall_us: &BTreeMap::new(),
             now_wall_us: 6 * DAY_US,
         };

@@ -30,7 +30,7 @@ use crate::node::core::jobs::{GenerationJob, JobDone};
 use crate::node::core::local_file::FIRST;
 use crate::node::core::local_file::follow::Next;
 use crate::pack::JobOutcome;
-use crate::policy::keep::{Old, Rules, why_kept};
+use crate::policy::keep::{Old, Other, Rules, why_kept};
 use crate::proto::control::{Beat, NodeReport, OldFile};
 use crate::replication::wire;
 use crate::storage::task::generation_of;
@@ -282,11 +282,12 @@ impl Generations {
 
     fn remove_old(&mut self, cx: &mut Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
-        let members: Vec<(String, Option<u64>)> = others
+        let members: Vec<Other> = others
             .map(|member| {
                 let beat = cx.peers.health.beat(member.id);
                 let position = beat.and_then(|beat| beat.position.as_ref());
-                (member.name.clone(), position.map(|position| position.generation))
+                let generation = position.map(|position| position.generation);
+                Other { name: member.name.clone(), generation, answers: cx.is_heard(member.id) }
             })
             .collect();
         let since = cx.control.generations().map(|it| (it.number.0, it.since_wall_us)).collect();
