@@ -114,6 +114,9 @@ pub const ASK_AGAIN_MS: u64 = 300;
 /// After a master has opened, every living node registers its sessions within this time; oids of the master before are given out
 /// only then.
 pub const REGISTER_MS: u64 = 20;
+/// On a busy machine that takes longer. While all nodes work and a registration is missing, the master waits this long before it
+/// takes new oids.
+pub const REGISTER_MS_MAX: u64 = 200;
 /// A master asks Raft for oids only when it has been open for this long, unless a client needs some. The syncs of that command
 /// would delay the commits that have waited for the master.
 pub const OID_BLOCK_AFTER_MS: u64 = 10;

@@ -224,7 +224,7 @@ mutants! {
     OwnedOidGiven: "an oid that a session holds is given to no other session", "packmaster: design";
     UsedOidGiven: "an oid that is committed but not visible yet is not given out", "packmaster: design";
     StoredOidGiven: "the oid of an existing object is not given out", "packmaster: design";
-    HolesBeforeTold: "oids of removed objects are reused only when every node was told of the removal",
+    HolesBeforeTold: "the oid of a removed object is reused only when no client can have that object in its cache",
         "packmaster: design";
     UncommittedPacked: "a pack contains only committed transactions", "packmaster: design";
     BuiltBeforeCut: "a node builds a base only when it has everything up to the cut", "packmaster: design";

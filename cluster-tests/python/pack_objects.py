@@ -317,9 +317,37 @@ def reused_oid(servers):
     }
 
 
+def idle_clients(servers: Servers) -> dict[str, object]:
+    """A client of each server loads an object and never syncs again. Others make and drop objects between packs."""
+    maker = family(servers, *('x%d' % port for port in servers.ports))
+    idle = [servers.connect() for _ in servers.ports]
+    held = [client.get_root()['x%d' % port] for client, port in zip(idle, servers.ports)]
+    names = [each.name for each in held]
+    unlink(maker, *names)
+    servers.pack(held[0]._p_oid)
+    used: list[int] = []
+    for _ in range(4):
+        maker.get_storage().close()
+        maker = servers.connect()
+        made = maker.get_root()['made'] = [leaf('made') for _ in range(300)]
+        maker.commit()
+        used += [number(each._p_oid) for each in made]
+        unlink(maker, 'made')
+        servers.pack(made[0]._p_oid)
+    result: dict[str, object] = {
+        'greatest oid': max(used),
+        'reused': len(used) - len(set(used)),
+        'reused while cached': sorted(set(used) & {number(each._p_oid) for each in held}),
+        'before the sync': [each.name for each in held] == names,
+    }
+    for client in idle:
+        client.abort()
+    return dict(result, told=all(each._p_is_ghost() for each in held))
+
+
 CASES = [dead_object_loads, invalidations, invalidations_above_the_highest, holes, no_reuse_before_told,
          resurrection_of_a_read_object, resurrection_of_an_unread_object, resurrection_after_being_told,
-         change_of_a_dead_object, reused_oid]
+         change_of_a_dead_object, reused_oid, idle_clients]
 
 
 def main():

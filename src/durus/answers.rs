@@ -303,6 +303,7 @@ impl Sessions {
         session.restart_clock(now);
         let done = if oids.len() == count as usize {
             session.pool.given(oids);
+            session.invalid.given(conn, oids, &self.log);
             session.send(conn, wire::new_oids(oids), out);
             Ok(())
         } else {

@@ -3,7 +3,7 @@
 //! Each node has one log of what became visible (`invalidations`), and each session a position in it. A client is told
 //! of the changes since the last time when it syncs or commits. The objects that a pack removed are reported in the
 //! same way. When all clients of this node have been told of them, the master is informed, because it may then reuse
-//! their oids.
+//! their oids. Until then it reuses those that no client has in its cache (`still_cached`).
 
 use std::ops::Bound;
 
@@ -14,6 +14,7 @@ use super::node::{Ahead, SessionAction};
 use super::requests::Ask;
 use super::session::Waiting;
 use super::sessions::Sessions;
+use super::still_cached::Survey;
 use super::wire;
 use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Generation, Now, Oid, Seq};
@@ -103,6 +104,8 @@ impl Sessions {
     ) {
         self.log.remove(generation, oids);
         self.announce(out);
+        self.survey = Some(Survey::default());
+        self.survey_on(out);
     }
 
     /// All sessions of this node have been told what the packs up to this generation removed.

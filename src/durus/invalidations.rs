@@ -323,6 +323,23 @@ impl Invalidations {
         self.oids.extend(oids.iter().map(|oid| oid.0));
     }
 
+    /// The client is given these oids for new objects. Changes of the removed objects that had them do not concern it.
+    pub fn given(&mut self, conn: ConnId, oids: &[Oid], log: &ChangeLog) {
+        if self.generation < log.generation {
+            self.read(conn, log);
+            oids.iter().for_each(|oid| _ = self.oids.remove(oid.0));
+        }
+    }
+
+    /// Those of `touched` that a pack may have removed since the client was last told.
+    pub fn removed_among(&self, touched: &RoaringTreemap, log: &ChangeLog) -> RoaringTreemap {
+        if self.all && self.generation < log.generation {
+            return touched.clone();
+        }
+        let add = |found, removal: &Removal| found | (touched & &removal.oids);
+        self.removals(log).fold(RoaringTreemap::new(), add)
+    }
+
     /// Changes are missing in the log: everything that the client knows may be out of date.
     pub fn jumped(&mut self, to: Seq) {
         self.all = true;

@@ -10,7 +10,9 @@
 //! The caller says when holes may be used. They may not while a session that is not known yet, on a node that has not
 //! registered, could hold the oid or still know the old object. The rest of earlier blocks may be used when all nodes
 //! have registered. If it was reserved before the last pack, it may include oids of dropped objects, and has to wait
-//! like holes.
+//! like holes. Oids of objects that an idle client still has in its cache are left out until it has synced.
+//! It may also have references to others that it has never loaded. So while any client has not synced since the last
+//! pack, holes are used only if they are many.
 //!
 //! The oids that sessions hold survive a change of the master, because their nodes register them with the new one
 //! before any other request. A proxy counts like a node in all of this.
@@ -29,6 +31,9 @@ use crate::types::{BootId, NodeId, Oid};
 
 /// How many holes are tried for one oid.
 const HOLES_AT_ONCE: usize = 1000;
+
+/// This many holes stay unused while a client has not synced since the last pack.
+const HOLES_KEPT: u64 = 4096;
 
 /// Where sessions live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -135,6 +140,10 @@ pub struct OidPool {
     recent: Ranges,
     is_everybody_known: bool,
     holes_usable: bool,
+    /// Removed objects that clients may still have in their caches, if some client has not synced since the last pack.
+    cached: Option<RoaringTreemap>,
+    /// Those of them whose turn has passed.
+    skipped: RoaringTreemap,
     origin: Origin,
     /// Taken for a request that could not be granted completely. They are given out next.
     ready: VecDeque<Oid>,
@@ -177,10 +186,21 @@ impl OidPool {
         left(self.is_everybody_known, &self.recent) + left(self.holes_usable, &self.earlier)
     }
 
-    /// `is_everybody_known`: the oids of all sessions in the cluster are registered. `holes`: all their clients have
-    /// also been told of what packs removed.
+    /// `is_everybody_known`: the oids of all sessions in the cluster are registered. `holes`: it is also known which
+    /// removed objects their clients may still have.
     pub fn set_usable(&mut self, is_everybody_known: bool, holes: bool) {
         (self.is_everybody_known, self.holes_usable) = (is_everybody_known, holes);
+    }
+
+    /// Clients may still have these removed objects, and no others. None: all were told of the last pack.
+    pub fn set_cached(&mut self, cached: Option<RoaringTreemap>) {
+        let still = cached.as_ref().map(|cached| &self.skipped & cached).unwrap_or_default();
+        self.holes.give_back(&self.skipped - &still);
+        (self.skipped, self.cached) = (still, cached);
+    }
+
+    pub fn is_everybody_known(&self) -> bool {
+        self.is_everybody_known
     }
 
     pub fn are_holes_usable(&self) -> bool {
@@ -326,7 +346,7 @@ impl OidPool {
         }
         // Many holes may have been used under earlier masters. The next request continues after these.
         for _ in 0..HOLES_AT_ONCE {
-            let Some(oid) = self.holes_usable.then(|| self.holes.take()).flatten() else { break };
+            let Some(oid) = self.take_removed(OidPool::take_hole) else { break };
             if self.is_nobodys(oid, exists) {
                 self.freed.remove(oid.0);
                 return Some(oid);
@@ -359,8 +379,29 @@ impl OidPool {
         None
     }
 
+    /// The next oid of a source that has those of removed objects.
+    fn take_removed(&mut self, source: fn(&mut OidPool) -> Option<Oid>) -> Option<Oid> {
+        if !self.holes_usable {
+            return None;
+        }
+        loop {
+            let oid = source(self)?;
+            if self.cached.as_ref().is_none_or(|cached| !cached.contains(oid.0)) {
+                return Some(oid);
+            }
+            self.skipped.insert(oid.0);
+        }
+    }
+
+    fn take_hole(&mut self) -> Option<Oid> {
+        if self.cached.is_some() && self.holes.count() <= HOLES_KEPT {
+            return None;
+        }
+        self.holes.take()
+    }
+
     fn take_earlier(&mut self) -> Option<Oid> {
-        let earlier = self.holes_usable.then(|| self.earlier.take()).flatten();
+        let earlier = self.take_removed(|pool| pool.earlier.take());
         earlier.or_else(|| self.is_everybody_known.then(|| self.recent.take()).flatten())
     }
 

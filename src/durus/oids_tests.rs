@@ -162,3 +162,28 @@ fn a_registration_adds_to_that_of_the_same_process_and_replaces_another() {
     assert_eq!(pool.owner(Oid(51)), None);
     assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &rooted), [50, 51]);
 }
+
+#[test]
+fn oids_of_objects_that_a_client_still_has_are_left_out_until_it_has_synced() {
+    // The pack has removed the objects 3 to 5, and 7 to 4999, which were above the greatest one that is left.
+    let (unused, map_end) = (Some([3, 4, 5].into()), Oid(7));
+    let base = BaseOids { unused, map_end, objects_end: map_end, packed_below: Oid(6000) };
+    let mut pool = OidPool::new(base, Oid(6000));
+    pool.register(N1, BOOT, &[], &none);
+    pool.set_usable(true, true);
+    pool.set_cached(Some((7..4000).chain([4]).collect()));
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &rooted), [4000, 4001]);
+    pool.set_cached(None);
+    assert_eq!(take(&mut pool, key(N1, 1), 2, 2, &rooted), [3999, 3998]);
+}
+
+#[test]
+fn beside_an_idle_client_only_a_bounded_number_of_holes_stays_unused() {
+    let holes: Vec<u64> = (100..104 + HOLES_KEPT).collect();
+    let mut pool = pool(&holes, (5000, 6000));
+    pool.set_usable(true, true);
+    pool.set_cached(Some([4197].into()));
+    assert_eq!(take(&mut pool, key(N1, 1), 1, 4, &rooted), [4198, 4196, 4195, 5000]);
+    pool.set_cached(None);
+    assert_eq!(take(&mut pool, key(N1, 1), 2, 2, &rooted), [4197, 4194]);
+}

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::still_cached::StillCached;
 use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 
 /// A request to the master. `session` is the connection's number on the asking node.
@@ -34,6 +35,8 @@ pub enum Ask {
     Pack,
     /// Every session of this node has been told which objects the packs up to this generation removed.
     Told(Generation),
+    /// Some have not, but their clients have only these of the removed objects.
+    StillCached(StillCached),
 }
 
 /// A client's commit, as its node sends it to the master.

@@ -103,6 +103,7 @@ impl Sessions {
             self.sessions.insert(it.conn, session);
         }
         (self.live, self.announced) = (self.sessions.len(), self.told_generation());
+        self.survey = Some(Default::default());
     }
 
     /// The connection of a restored session can be used. `sent` is what its client has sent since it came to rest.

@@ -377,6 +377,7 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     node.store.records.remove(&Oid(3));
     node.store.records.remove(&Oid(4));
     node.sessions.removed(Generation(2), &removed, &mut node.out);
+    assert!(matches!(node.asked_one(), SessionAction::Ask { ask: Ask::StillCached(_), .. }));
     node.send(A, &[load(3), b"S".to_vec(), load(3)].concat());
     node.sync_all();
     assert_eq!(node.sent(A), [b"I".to_vec(), told(&[3, 4]), b"K".to_vec()].concat());
@@ -393,6 +394,7 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     assert_eq!((generation, node.sessions.told_generation()), (Generation(2), Generation(2)));
     // Clients that leave need not be told.
     node.sessions.removed(Generation(3), &removed, &mut node.out);
+    assert!(matches!(node.asked_one(), SessionAction::Ask { ask: Ask::StillCached(_), .. }));
     node.send(A, b"C\0\0\0\0");
     for conn in [B, late] {
         assert_eq!(node.asked(), []);

@@ -45,6 +45,7 @@ use super::invalidations::ChangeLog;
 use super::node::SessionAction;
 use super::requests::Ask;
 use super::session::{Commit, Session, Waiting};
+use super::still_cached::{StillCached, Survey};
 use crate::delays::{CONFLICT_SHOWN_MS, RESERVATION_WAIT_MS};
 use crate::mutants::{self, Mutant};
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
@@ -71,6 +72,9 @@ pub struct Sessions {
     /// Number of open sessions by the generation up to which their clients know the removed objects.
     pub(super) generations: BTreeMap<Generation, usize>,
     pub(super) announced: Generation,
+    /// The search for removed objects that clients still have, and the result of the last one.
+    pub(super) survey: Option<Survey>,
+    pub(super) still_cached: Option<StillCached>,
     pub(super) last_id: u64,
     /// The sessions whose requests are not answered yet, by request id. Syncs are in `round`.
     pub(super) requests: BTreeMap<u64, ConnId>,
@@ -116,6 +120,8 @@ impl Sessions {
             log: ChangeLog::new(applied, generation),
             generations: BTreeMap::new(),
             announced: generation,
+            survey: None,
+            still_cached: None,
             last_id: 0,
             requests: BTreeMap::new(),
             round: None,
@@ -237,7 +243,7 @@ impl Sessions {
 
     /// When [`Sessions::tick`] has something to do, in microseconds of the monotonic clock.
     pub fn deadline(&self) -> Option<u64> {
-        self.timers.first().map(|(at, _)| *at)
+        self.survey.as_ref().map(|_| 0).or(self.timers.first().map(|(at, _)| *at))
     }
 
     /// The oldest state that a load in progress still reads ([`View::load_before`](super::View::load_before)).
@@ -256,8 +262,9 @@ impl Sessions {
         self.visible.first().is_some_and(|(seq, _)| *seq == Seq(0))
     }
 
-    /// Closes clients that stalled and sessions that waited too long.
+    /// Closes clients that stalled and sessions that waited too long, and continues the survey after a pack.
     pub fn tick(&mut self, now: Now, out: &mut Vec<SessionAction>) {
+        self.survey_on(out);
         while let Some((at, conn)) = self.timers.first().copied() {
             if at > now.mono_us {
                 break;
@@ -507,6 +514,7 @@ impl Sessions {
         assert!(self.sessions.is_empty(), "there are sessions from before");
         self.log = ChangeLog::new(applied, generation);
         self.announced = generation;
+        (self.survey, self.still_cached) = (None, None);
     }
 
     /// Removes a closed session that has no request outstanding.

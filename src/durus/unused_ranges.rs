@@ -21,6 +21,14 @@ impl Holes {
         Holes { descending: unused, last }
     }
 
+    pub fn count(&self) -> u64 {
+        self.descending.len() + u64::from(self.last.is_some())
+    }
+
+    pub fn give_back(&mut self, oids: RoaringTreemap) {
+        self.descending |= oids;
+    }
+
     pub fn take(&mut self) -> Option<Oid> {
         let next = self.descending.max();
         if let Some(oid) = next {

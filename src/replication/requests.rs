@@ -7,7 +7,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::wire::{self, WireError};
-use crate::durus::{Answer, Ask, CommitAsk};
+use crate::durus::{Answer, Ask, CommitAsk, StillCached};
 use crate::proto::replication as pb;
 use crate::proto::replication::client_reply::Answer as PbAnswer;
 use crate::proto::replication::client_request::Ask as PbAsk;
@@ -60,7 +60,13 @@ pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
         Ask::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
         Ask::FreeSession { session } => PbAsk::FreeSession(pb::FreeSession { session }),
         Ask::Pack => PbAsk::Pack(pb::Pack {}),
-        Ask::Told(generation) => PbAsk::Told(pb::Told { generation: generation.0 }),
+        Ask::Told(generation) => {
+            PbAsk::Told(pb::Told { generation: generation.0, still_cached: None })
+        }
+        // A master of version 0.2.0 takes this for a report without news.
+        Ask::StillCached(cached) => {
+            PbAsk::Told(pb::Told { generation: 0, still_cached: Some(put_still_cached(&cached)) })
+        }
     };
     pb::ClientRequest { epoch: epoch.0, boot: boot.0, incarnation, id, ask: Some(ask) }
 }
@@ -101,6 +107,14 @@ pub(crate) fn oid_set(bytes: &[u8]) -> Result<RoaringTreemap, WireError> {
     RoaringTreemap::deserialize_from(bytes).map_err(|error| WireError::Oids(error.to_string()))
 }
 
+pub(crate) fn put_still_cached(cached: &StillCached) -> pb::StillCached {
+    pb::StillCached { generation: cached.generation.0, oids: put_oid_set(&cached.oids) }
+}
+
+pub(crate) fn still_cached(cached: &pb::StillCached) -> Result<StillCached, WireError> {
+    Ok(StillCached { generation: Generation(cached.generation), oids: oid_set(&cached.oids)? })
+}
+
 pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
     let ask = match request.ask.ok_or(WireError::Missing("the content of a request"))? {
         PbAsk::Sync(_) => Ask::Sync,
@@ -118,6 +132,9 @@ pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
         PbAsk::FirstRoot(wanted) => Ask::FirstRoot { session: wanted.session },
         PbAsk::FreeSession(gone) => Ask::FreeSession { session: gone.session },
         PbAsk::Pack(_) => Ask::Pack,
+        PbAsk::Told(pb::Told { still_cached: Some(cached), .. }) => {
+            Ask::StillCached(still_cached(&cached)?)
+        }
         PbAsk::Told(told) => Ask::Told(Generation(told.generation)),
     };
     Ok(Request {
@@ -216,6 +233,7 @@ mod tests {
             Ask::FreeSession { session: 1 },
             Ask::Pack,
             Ask::Told(Generation(3)),
+            Ask::StillCached(StillCached { generation: Generation(3), oids: [4, 5].into() }),
         ];
         let (epoch, boot) = (Epoch(1), BootId(2));
         for (id, ask) in (0..).zip(asks) {

@@ -225,6 +225,10 @@ fn is_wanted(id: u64, ask: &Ask, sessions: &Sessions) -> bool {
         | Ask::NewOids { .. }
         | Ask::Reserve { .. }
         | Ask::FirstRoot { .. } => sessions.outstanding(id),
-        Ask::FreeSession { .. } | Ask::Told(_) | Ask::Release { .. } | Ask::Pack => true,
+        Ask::FreeSession { .. }
+        | Ask::Told(_)
+        | Ask::StillCached(_)
+        | Ask::Release { .. }
+        | Ask::Pack => true,
     }
 }

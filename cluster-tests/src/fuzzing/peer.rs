@@ -426,6 +426,7 @@ impl Node {
                     boot,
                     pools,
                     told_generation: script.number(),
+                    still_cached: None,
                     proxy: None,
                 };
                 return self.says(from, Kind::Register(register));
@@ -434,7 +435,7 @@ impl Node {
             2 => Ask::NewOids(pb::NewOids { session, count: script.number() as u32 }),
             3 => Ask::FreeSession(pb::FreeSession { session }),
             4 => Ask::Pack(pb::Pack {}),
-            5 => Ask::Told(pb::Told { generation: script.number() }),
+            5 => Ask::Told(pb::Told { generation: script.number(), still_cached: None }),
             6 => Ask::Reserve(pb::Reserve {
                 session,
                 touched: Bytes::copy_from_slice(script.piece()),

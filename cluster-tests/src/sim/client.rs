@@ -291,6 +291,12 @@ impl Client {
             Wait::Oids => {
                 let oids = answer.chunks_exact(8).map(|oid| be64(oid, 0).expect("8"));
                 self.got_root_oid |= oids.clone().any(|oid| oid == 0);
+                let cached = oids.clone().find(|oid| *oid != 0 && self.cache.contains_key(oid));
+                assert!(
+                    cached.is_none(),
+                    "violated OidUnique: c{} is given oid {cached:?}, but has an object with it in its cache",
+                    self.id
+                );
                 // The oid of the root is for a new root only, which another client may have created meanwhile.
                 self.pool.extend(oids.filter(|oid| *oid != 0));
             }

@@ -6,6 +6,7 @@
 
 use cluster_tests::cluster::Cluster;
 use cluster_tests::ports::Ports;
+use cluster_tests::proxy::Proxy;
 use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 
@@ -78,6 +79,21 @@ fn no_removed_oid_is_reused_before_every_client_was_told() {
     let (theirs, ours) = both("no_reuse_before_told");
     assert_eq!(theirs, json!({"reused before the sync": [], "reused after the sync": false}));
     assert_eq!(ours, json!({"reused before the sync": [], "reused after the sync": true}));
+}
+
+/// Regression: the greatest oid grew by a block of 16,384 with each pack.
+#[test]
+fn oids_stay_small_beside_idle_clients_of_nodes_and_a_proxy() {
+    let cluster = Cluster::start();
+    let proxy = Proxy::start(&cluster, &[]);
+    let ports = format!("{},{}", cluster.durus_ports(&[0, 1, 2]), proxy.address.port());
+    let saw = play("idle_clients", &ports);
+    let count = |key: &str| saw[key].as_u64().expect("the result has this count");
+    assert!(count("greatest oid") < 16_384 && count("reused") > 0, "{saw}");
+    assert_eq!(saw["reused while cached"], json!([]));
+    assert_eq!([&saw["before the sync"], &saw["told"]], [true, true]);
+    drop(proxy);
+    cluster.finish();
 }
 
 #[test]

@@ -205,6 +205,7 @@ impl Proxy {
             boot: id.0,
             pools: pools.map(|(session, oids)| wire::put_pool(session, oids)).collect(),
             told_generation: sessions.told_generation().0,
+            still_cached: sessions.still_cached().map(requests::put_still_cached),
             proxy: Some(replication::Enrollment {
                 incarnation: self.incarnation,
                 enrolled: *index,

@@ -20,7 +20,7 @@ use crate::node::core::local_file::damage::Damage;
 use crate::node::core::{Action, Input};
 use crate::proto::control::peer_message::Kind;
 use crate::proto::replication as pb;
-use crate::replication::requests::{Reply, Request};
+use crate::replication::requests::{Reply, Request, put_still_cached};
 use crate::replication::wire;
 use crate::shelf::{Prefetched, Shelf};
 use crate::types::{ConnId, Epoch, NodeId, Now, Oid, Seq};
@@ -179,6 +179,7 @@ impl Clients {
             pools: pools.collect(),
             told_generation: self.sessions.told_generation().0,
             proxy: None,
+            still_cached: self.sessions.still_cached().map(put_still_cached),
         };
         cx.send(master, Kind::Register(register));
     }

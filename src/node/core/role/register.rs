@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 
+use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::control::PROXIES_MAX;
-use crate::durus::{Answer, BLOCK_SESSION, Holder, OidUse, SessionKey};
+use crate::durus::{Answer, BLOCK_SESSION, Holder, OidUse, SessionKey, StillCached};
 use crate::mutants::{self, Mutant};
 use crate::node::core::context::{Context, Handled, bad};
 use crate::node::core::role::Role;
@@ -22,7 +23,7 @@ use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{ProxyEnrolled, ProxyForgotten};
 use crate::proto::replication as pb;
-use crate::replication::wire;
+use crate::replication::{requests, wire};
 use crate::types::{BootId, Generation, NodeId, Oid};
 
 #[derive(Serialize, Deserialize)]
@@ -30,11 +31,18 @@ pub struct Registered {
     pub(super) boot: BootId,
     incarnation: u64,
     told: Generation,
+    still_cached: Option<StillCached>,
 }
 
 impl Registered {
     fn has_sent(&self, asker: &Asker) -> bool {
         self.boot == asker.boot && self.incarnation == asker.incarnation
+    }
+
+    /// The removed objects that its clients may have, if not all of them were told of this generation and that is known.
+    fn cached(&self, generation: Generation) -> Option<&RoaringTreemap> {
+        let cached = self.still_cached.as_ref().filter(|_| self.told < generation)?;
+        (cached.generation == generation).then_some(&cached.oids)
     }
 }
 
@@ -190,7 +198,10 @@ impl Role {
         // No client can have been told of a generation that the master does not have. Such a number counts as 0.
         let told = Some(Generation(register.told_generation));
         let told = told.filter(|told| *told <= shelf.generation()).unwrap_or_default();
-        let registered = Registered { boot, incarnation, told };
+        // Without a readable set, the master waits until all clients were told.
+        let still_cached =
+            register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
+        let registered = Registered { boot, incarnation, told, still_cached };
         // Reservations of an earlier process or incarnation have ended.
         master
             .reservations
@@ -214,8 +225,17 @@ impl Role {
         send_answer(asker, Answer::Done, cx);
     }
 
-    /// Holes may be given out when all nodes and proxies have registered, so that every session is known, and have told their
-    /// clients which objects the last pack has removed.
+    pub(super) fn on_still_cached(&mut self, asker: Asker, cached: StillCached, cx: &mut Context) {
+        let known = self.master().and_then(|master| master.registered.get_mut(&asker.holder()));
+        if let Some(known) = known.filter(|_| cached.generation == cx.file.shelf.generation()) {
+            known.still_cached = Some(cached);
+        }
+        self.judge_holes(cx);
+        send_answer(asker, Answer::Done, cx);
+    }
+
+    /// Holes may be given out when all nodes and proxies have registered, so that every session is known. Each of them must have
+    /// told its clients which objects the last pack has removed, or have said which of these its clients may still have.
     fn judge_holes(&mut self, cx: &mut Context) {
         let generation = cx.file.shelf.generation();
         let nodes = cx.control.data_members().map(|member| Holder::Node(member.id));
@@ -223,12 +243,17 @@ impl Role {
         let everybody: Vec<Holder> =
             nodes.chain(proxies.map(|(id, _)| Holder::Proxy(id))).collect();
         let Role::Master(master) = self else { return };
-        let was_told =
-            |it: &Registered| it.told >= generation || mutants::broken(Mutant::HolesBeforeTold);
+        let never_waits = mutants::broken(Mutant::HolesBeforeTold);
+        let was_told = |known: &Registered| {
+            known.told >= generation || known.cached(generation).is_some() || never_waits
+        };
         let known = everybody.iter().all(|id| master.registered.contains_key(id));
         let told = everybody.iter().all(|id| master.registered.get(id).is_some_and(was_told));
         let too_early = mutants::broken(Mutant::HolesTooEarly);
         master.oids.set_usable(known || too_early, told || too_early);
+        let cached = master.registered.values().filter_map(|known| known.cached(generation));
+        let cached = cached.filter(|_| !never_waits).cloned().reduce(|all, oids| all | oids);
+        master.oids.set_cached(cached);
         if known && !master.oids_wanted.is_empty() {
             self.grant_wanted(cx);
         }

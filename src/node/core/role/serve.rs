@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, Retry};
+use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, REGISTER_MS_MAX, Retry};
 use crate::durus::{
     Allocation, Answer, Ask, BLOCK_OIDS_MAX, CommitAsk, CommitCheck, CommitRequest, Ground, Holder,
     SessionKey,
@@ -27,7 +27,7 @@ use crate::proto::control::{OidBlock, PackStart};
 use crate::proto::replication as pb;
 use crate::replication::requests::{Reply, Request};
 use crate::shelf::{self, Building, TxMeta};
-use crate::types::{BootId, CommitId, Epoch, NodeId, Oid, Seq};
+use crate::types::{BootId, CommitId, Epoch, Generation, NodeId, Oid, Seq};
 
 /// Number of oids that are taken through Raft at a time.
 const OID_BLOCK: u64 = 16_384;
@@ -102,6 +102,18 @@ fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> Handled<Option<Seq>> {
     let ours = cx.file.shelf.tip_at(seq)?;
     let known = ours.is_some_and(|ours| ours.epoch == epoch);
     Ok((known || mutants::broken(Mutant::AheadBelieved)).then_some(seq))
+}
+
+/// Whether this node has the generation of which a request speaks. If not, the request is repeated.
+fn has_generation(asker: &Asker, generation: Generation, cx: &mut Context) -> bool {
+    let checked = within("told generation", generation.0, cx.file.shelf.generation().0, 0);
+    // A proxy may be ahead of the master that it asks, and its node is not to blame.
+    if let Err(number) = &checked
+        && asker.is_of(asker.node)
+    {
+        cx.disbelieve(asker.node, &number.to_string());
+    }
+    checked.is_ok()
 }
 
 /// A master asks whether it still is one. This node says so if it has promised no later epoch.
@@ -243,11 +255,15 @@ impl Role {
             return (now, false);
         }
         let me = cx.setup.id;
-        let mut others = cx.control.data_members().filter(|member| member.id != me);
-        let all_heard = others.all(|member| cx.is_heard(member.id));
+        let others = || cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
+        let all_heard = others().all(|id| cx.is_heard(id));
+        let takes_part = |id| cx.peers.health.beat(id).is_some_and(|beat| beat.takes_part);
+        let will_register = !master.oids.is_everybody_known() && others().all(takes_part);
+        let wait_ms = if will_register { REGISTER_MS_MAX } else { REGISTER_MS };
+        let needs_none = master.oid_left() == 0 && master.oids_wanted.is_empty();
         let left = match master.opened_at {
             None if all_heard => limit.0.saturating_sub(cx.file.shelf.next_free().0),
-            Some(at) if all_heard && cx.now.since_ms(at) < REGISTER_MS => {
+            Some(at) if all_heard && (cx.now.since_ms(at) < wait_ms || needs_none) => {
                 master.oids.earlier_left(true)
             }
             _ => now,
@@ -446,15 +462,11 @@ impl Role {
                 self.propose_pack(from, cx);
                 send_answer(asker, Answer::Done, cx);
             }
-            Ask::Told(told) => {
-                let ours = cx.file.shelf.generation();
-                match within("told generation", told.0, ours.0, 0) {
-                    Ok(()) => self.on_told(asker, told, cx),
-                    // A proxy may be ahead of the master that it asks, and its node is not to blame.
-                    Err(_) if !asker.is_of(from) => {}
-                    Err(number) => cx.disbelieve(from, &number.to_string()),
-                }
+            Ask::Told(told) if has_generation(&asker, told, cx) => self.on_told(asker, told, cx),
+            Ask::StillCached(cached) if has_generation(&asker, cached.generation, cx) => {
+                self.on_still_cached(asker, cached, cx);
             }
+            Ask::Told(_) | Ask::StillCached(_) => {}
             ask => self.on_session_ask(asker, ask, cx),
         }
         Ok(())

@@ -1,0 +1,72 @@
+//! Finds out which removed objects may still be in the caches of clients that have not synced since a pack.
+//!
+//! The master reuses no oid that a client may take for the old object. If it waited until every client has synced, one
+//! idle client would keep all free oids out of use, and each pack would add a block of new ones. So after a pack a node
+//! looks at its sessions, a few in each step, and tells the master which oids to leave out. A client has to be told of
+//! no others (`invalidations`).
+//!
+//! The set cannot grow afterwards: until a client has synced, its loads of removed objects are answered as invalid.
+
+use std::ops::Bound;
+
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::node::SessionAction;
+use super::requests::Ask;
+use super::sessions::Sessions;
+use crate::types::{ConnId, Generation};
+
+/// Sessions that are looked at in one step.
+pub(super) const SESSIONS_AT_ONCE: usize = 32;
+/// A larger set is not sent, and the master waits until all clients have synced. It holds a million oids or more.
+const BYTES_MAX: usize = 2 << 20;
+
+/// Of all objects that the packs up to `generation` have removed, the clients of one node or proxy can have only these
+/// in their caches.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StillCached {
+    pub generation: Generation,
+    pub oids: RoaringTreemap,
+}
+
+/// A pass over all sessions, in the order of their numbers.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Survey {
+    after: Option<ConnId>,
+    oids: RoaringTreemap,
+}
+
+impl Sessions {
+    /// For a registration. None if all clients were told of the last pack, or if the result is not known yet.
+    pub fn still_cached(&self) -> Option<&StillCached> {
+        self.still_cached.as_ref().filter(|cached| cached.generation > self.told_generation())
+    }
+
+    /// Looks at the next sessions. After the last one, the master is informed.
+    pub(super) fn survey_on(&mut self, out: &mut Vec<SessionAction>) {
+        let Some(mut survey) = self.survey.take() else { return };
+        let generation = self.log.generation();
+        if self.told_generation() >= generation {
+            return;
+        }
+        let from = survey.after.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut rest = self.sessions.range((from, Bound::Unbounded));
+        for (conn, session) in rest.by_ref().take(SESSIONS_AT_ONCE) {
+            survey.after = Some(*conn);
+            survey.oids |= session.invalid.removed_among(&session.touched, &self.log);
+        }
+        if rest.next().is_some() {
+            self.survey = Some(survey);
+        } else if survey.oids.serialized_size() <= BYTES_MAX {
+            let cached = StillCached { generation, oids: survey.oids };
+            self.still_cached = Some(cached.clone());
+            let id = self.new_id();
+            out.push(SessionAction::Ask { id, ask: Ask::StillCached(cached) });
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "still_cached_tests.rs"]
+mod tests;
