@@ -115,6 +115,7 @@ mutants! {
     HiddenVersionSkipped: "a pack past damage takes from the index which versions the damaged transactions hold", "packmaster: design";
     // Failure detection.
     LevelNotAwaited: "a command is proposed only if the versions of all members know it", "packmaster: design";
+    LateBeatBelieved: "a late heartbeat of an ended process is not taken for a restart", "packmaster 0.2.0";
     SilenceNeverWidens: "a node whose pulses were late is given more time", "packmaster: design";
     // Raft.
     RaftUnsynced: "Raft records are durable before their messages are sent", "tikv #8381";

@@ -18,6 +18,7 @@
 //! | `RaftSnapshot.index`, `.term` | the snapshot's data has the same numbers; this node's log does not limit them |
 //! | `FenceRequest.epoch`, `Append.epoch`, `Beat.promised` | fenced in this node's state, or at most [`EPOCH_AHEAD_MAX`] ahead |
 //! | `Beat.promise_durable`, `PeerView.promised` | fenced in this node's state: no node promises earlier |
+//! | `Beat.boot` of another process than before | unless it may be an ended one; then when it keeps sending |
 //! | `Beat`: seqs | base, durable and committed are at most the written one |
 //! | `Beat.position` of an open master, as what it had | its chain is in this node's own file |
 //! | `PeerView.acked_seq`, `.promised`, `.disk_uuid` about this node | see "claims"; the sender must have that seq itself |

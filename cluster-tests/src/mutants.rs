@@ -281,6 +281,7 @@ impl Hunt {
             },
             M::LevelNotAwaited => Options::with_older_version(),
             M::StarvingNotReserved | M::ReservationNeverGrows => Options::with_starving(),
+            M::LateBeatBelieved => Options::with_late_beats(),
             M::SilenceNeverWidens => Options::with_stalls(),
             // Machines with a speed. The situations for these rules occur at the end of a run.
             M::ToldWhatItNeverHad | M::ToldAllAtOnce => {

@@ -27,7 +27,7 @@ use crate::policy::eligible::{eligible, undrained};
 use crate::policy::quorums::reports_needed;
 use crate::proto::control::command::Kind;
 use crate::proto::control::{Beat, ControlState, FenceCommand, Opened, PromoteProgress, Reason};
-use crate::types::{Epoch, Generation, NodeId, Now, PackId};
+use crate::types::{BootId, Epoch, Generation, NodeId, Now, PackId};
 
 /// What the caller must do.
 #[derive(Debug, PartialEq)]
@@ -242,7 +242,7 @@ impl Controller {
         if self.drop_absent(view, master, out) {
             return;
         }
-        let restarted = beat.is_some_and(|beat| beat.boot != boot.0);
+        let restarted = restarted_master(view).is_some();
         let opinions = self.failure_votes(view, master);
         let dead =
             opinions.refused >= reports_needed(view.state.voters().len(), view.state.may_shrink());
@@ -267,9 +267,9 @@ impl Controller {
             self.outage = None;
         }
         let (master, boot) = view.state.master().expect("a master is open");
-        let beat = view.beat(master);
+        let beat = view.beat(master).filter(|beat| beat.boot == boot.0);
         let is_master_paused = view.state.maintenance().is_paused(master);
-        if let Some(beat) = beat.filter(|beat| beat.boot != boot.0) {
+        if let Some(beat) = restarted_master(view) {
             let why = format!("{} runs as a new process ({:016x})", name(view, master), beat.boot);
             let target = (view.state.paused() || is_master_paused).then_some(master);
             self.outage = Some(view.now);
@@ -428,7 +428,10 @@ impl Controller {
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let Some(beat) = view.beat(master).filter(|beat| !beat.failing.is_empty()) else {
+        let is_elected = |beat: &&Beat| view.state.master() == Some((master, BootId(beat.boot)));
+        let Some(beat) =
+            view.beat(master).filter(is_elected).filter(|beat| !beat.failing.is_empty())
+        else {
             return false;
         };
         let why = format!("{} reports: {}", name(view, master), beat.failing);
@@ -508,6 +511,16 @@ impl Controller {
             out.push(ControllerAction::Alarm(why));
         }
     }
+}
+
+/// The heartbeat of the process that has replaced the elected one. One of an earlier process may arrive late.
+fn restarted_master<'a>(view: &'a View<'_>) -> Option<&'a Beat> {
+    let (master, boot) = view.state.master()?;
+    let is_later = |beat: &&Beat| {
+        master == view.me
+            || view.health.shows_restart(master, beat, view.state.epoch(), view.timing)
+    };
+    view.beat(master).filter(|beat| beat.boot != boot.0).filter(is_later)
 }
 
 pub(super) fn name(view: &View<'_>, id: NodeId) -> String {

@@ -9,11 +9,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::processes::{Processes, succeeds_master};
 use super::silence::{Delays, Pulses};
 use super::timing::Timing;
+use crate::control::State;
 use crate::delays::VIEW_VALID_MS;
+use crate::mutants::{self, Mutant};
 use crate::proto::control::{Beat, PeerView};
-use crate::types::{NodeId, Now};
+use crate::types::{BootId, Epoch, NodeId, Now};
 
 /// What this node has seen of one other member.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -30,6 +33,7 @@ pub struct Peer {
     pub promised: u64,
     /// (epoch, seq): the greatest seq that it has durably, in the history of that epoch's master.
     pub acked: (u64, u64),
+    processes: Processes,
     pulses: Option<Pulses>,
     /// At the last tick it had been silent for longer than its pulses allow, and nothing has arrived since.
     overdue: bool,
@@ -111,8 +115,42 @@ impl Health {
         self.peers.get(&id).is_some_and(|peer| peer.overdue)
     }
 
+    /// A heartbeat has arrived. Returns false if it may be a late one of an ended process, and must not replace that of
+    /// the running process.
+    pub fn admits(
+        &mut self,
+        id: NodeId,
+        beat: &Beat,
+        state: &State,
+        timing: &Timing,
+        now: Now,
+    ) -> bool {
+        let Some(peer) = self.peers.get_mut(&id) else { return true };
+        peer.processes.on_arrived(beat.boot, now);
+        let is_other =
+            |(known, _): &&(Beat, Now)| known.boot != beat.boot && peer.refused.is_none();
+        let Some((known, _)) = peer.beat.as_ref().filter(is_other) else { return true };
+        let may_be_older = if state.master() == Some((id, BootId(known.boot))) {
+            !succeeds_master(beat, state.epoch())
+        } else {
+            beat.promised < known.promise_durable || peer.processes.was_replaced(beat.boot)
+        };
+        !may_be_older
+            || peer.processes.keeps_sending(beat.boot, timing)
+            || mutants::broken(Mutant::LateBeatBelieved)
+    }
+
+    /// Whether this heartbeat shows that the master of `epoch`, which had another boot, runs as a new process.
+    pub fn shows_restart(&self, id: NodeId, beat: &Beat, epoch: Epoch, timing: &Timing) -> bool {
+        let keeps_sending = |peer: &Peer| peer.processes.keeps_sending(beat.boot, timing);
+        succeeds_master(beat, epoch)
+            || self.peers.get(&id).is_some_and(keeps_sending)
+            || mutants::broken(Mutant::LateBeatBelieved)
+    }
+
     pub fn on_beat(&mut self, id: NodeId, beat: Beat, now: Now) {
         if let Some(peer) = self.peers.get_mut(&id) {
+            peer.processes.on_believed(beat.boot);
             peer.beat = Some((beat, now));
         }
     }
@@ -336,6 +374,48 @@ mod tests {
         health.on_down(NodeId(3), false, at(30));
         health.on_up(NodeId(3));
         assert!(health.beat(NodeId(3)).is_some());
+    }
+
+    /// Whether a heartbeat of node 2 is believed.
+    fn arrives(health: &mut Health, state: &State, beat: &Beat, ms: u64) -> bool {
+        let is_believed = health.admits(NodeId(2), beat, state, &Timing::default(), at(ms));
+        if is_believed {
+            health.on_beat(NodeId(2), beat.clone(), at(ms));
+        }
+        is_believed
+    }
+
+    #[test]
+    fn a_process_that_may_have_ended_is_believed_only_if_it_keeps_sending() {
+        let (mut health, state) = (Health::new([NodeId(2)], at(0)), State::new([]));
+        let of =
+            |boot, promised| Beat { boot, promised, promise_durable: promised, ..Beat::default() };
+        let mut arrives =
+            |boot, promised, ms| arrives(&mut health, &state, &of(boot, promised), ms);
+        assert!(arrives(9, 5, 0) && arrives(3, 5, 10), "a restart");
+        for ms in [20, 400, 800] {
+            assert!(!arrives(9, 5, ms), "it was replaced");
+            assert!(!arrives(7, 4, ms + 1), "it has promised less");
+            assert!(arrives(3, 5, ms + 2));
+        }
+        // The node was started on an older disk.
+        assert_eq!([1000, 1249, 1250].map(|ms| arrives(8, 4, ms)), [false, false, true]);
+    }
+
+    #[test]
+    fn a_restart_of_the_master_is_proved_by_its_file_or_by_time() {
+        let (mut health, state) = (Health::new([NodeId(2)], at(0)), State::new([]));
+        let ends_in = |epoch| {
+            let tip = Some(crate::proto::replication::Tip { epoch, ..Default::default() });
+            let position = Some(crate::proto::replication::Position { tip, ..Default::default() });
+            Beat { boot: 3, promised: 5, position, ..Beat::default() }
+        };
+        let mut shows = |beat: Beat, ms| {
+            arrives(&mut health, &state, &beat, ms);
+            health.shows_restart(NodeId(2), &beat, Epoch(5), &Timing::default())
+        };
+        assert!(shows(ends_in(5), 0));
+        assert_eq!([1, 249, 250].map(|ms| shows(ends_in(4), ms)), [false, false, true]);
     }
 
     #[test]

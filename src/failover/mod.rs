@@ -18,6 +18,7 @@ mod hold_down;
 mod maintenance;
 mod members;
 mod packs;
+mod processes;
 mod progress;
 mod recovered;
 mod silence;

@@ -74,6 +74,8 @@ pub struct Options {
     pub last_pack_permille: u64,
     /// At the end, a client of each node and proxy stores a large commit beside fast writers of the same object.
     pub starving: bool,
+    /// At the end, all nodes restart, and heartbeats of the ended processes arrive late.
+    pub late_beats: bool,
     /// The speeds of lines, disks and processors. `None`: everything is unlimited and takes no time by its size.
     pub physics: Option<Physics>,
 }
@@ -114,6 +116,7 @@ impl Default for Options {
             common_rot: false,
             last_pack_permille: 250,
             starving: false,
+            late_beats: false,
             physics: None,
         }
     }
@@ -165,6 +168,17 @@ impl Options {
         let favour = vec![(weight::ROT_MOST, 60), (weight::CUT, 20), (weight::PACK, 20)];
         let every_us = Some(400_000);
         Options { rot_all: true, favour, every_us, siege_permille: 0, ..Options::default() }
+    }
+
+    /// No faults except restarts and late heartbeats at the end.
+    pub fn with_late_beats() -> Options {
+        Options {
+            late_beats: true,
+            faults: false,
+            faults_ms: 500,
+            last_pack_permille: 0,
+            ..Options::default()
+        }
     }
 
     /// A proxy and slow lines, and no faults except that slow clients contend with fast ones at the end.

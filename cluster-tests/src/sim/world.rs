@@ -15,6 +15,7 @@ mod disks;
 mod events;
 mod host;
 mod inject;
+mod late_beats;
 mod liveness;
 mod machines;
 mod maintenance;
@@ -140,6 +141,8 @@ pub struct World {
     elections: Vec<u64>,
     /// When each election began, and whether an administrator had asked for it.
     fences: Vec<(u64, bool)>,
+    /// With `late_beats`: the last heartbeat of each process, by node and boot.
+    last_beats: BTreeMap<(usize, u64), PeerMessage>,
     /// When the commits were sent that are not answered yet.
     sent_at: BTreeMap<Tag, u64>,
     /// Since when durability is `all` on every running node.
@@ -273,6 +276,7 @@ impl World {
             raft_leaders: BTreeMap::new(),
             elections: Vec::new(),
             fences: Vec::new(),
+            last_beats: BTreeMap::new(),
             sent_at: BTreeMap::new(),
             all_since: None,
             all_ever: false,
@@ -370,9 +374,8 @@ impl World {
         self.check_liveness();
         self.check_answered();
         self.check_recovers_as_said();
-        // The next checks count elections, so no fault may still be at work.
-        self.drop_outdated_beats();
         self.rot_everywhere();
+        self.last_late_beats();
         self.last_starving();
         self.last_large();
         self.last_pack();

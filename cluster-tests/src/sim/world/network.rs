@@ -34,6 +34,7 @@ impl World {
             let promises = beat.views.iter().map(|view| (view.node, view.promised));
             self.hosts[from].remembers = promises.collect();
         }
+        self.keep_beat(from, &message);
         self.ledger.is_sent_when_missing(from, &message, self.sent_again_bytes_max());
         if !self.all_ever {
             self.ledger.is_sent_once(from, &message);
@@ -210,17 +211,6 @@ impl World {
                 link.last[number] = link.last[number].min(when(link.last[number]));
             }
         }
-    }
-
-    /// Drops the heartbeats of ended processes that are still on their way. A late copy of one looks like a restart, and
-    /// causes an election (soak, seed 900679).
-    pub(super) fn drop_outdated_beats(&mut self) {
-        let ledger = &self.ledger;
-        self.queue.retain(|_, event| {
-            let Event::Deliver(flight) = event else { return true };
-            let Some(Kind::Beat(beat)) = &flight.message.kind else { return true };
-            beat.boot == ledger.says(flight.from).boot
-        });
     }
 
     pub(super) fn deliver(&mut self, flight: Flight) {

@@ -123,6 +123,9 @@ pub fn on_beat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
     }
     cx.on_view_of_me(from, &beat);
     note_what_it_had(from, &beat, cx);
+    if !cx.peers.health.admits(from, &beat, &cx.control, &cx.setup.timing, cx.now) {
+        return Ok(());
+    }
     if let Some(report) = &mut beat.report {
         report.received_wall_us = cx.now.wall_us;
     }
