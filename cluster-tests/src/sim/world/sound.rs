@@ -198,12 +198,13 @@ impl World {
             return;
         }
         let down_us = self.rng.between(1000, ALONE_US);
-        self.inject(&match self.rng.below(8) {
+        let fault = match self.rng.below(8) {
             0 => Fault::Lose { node, what: Gone::Data, down_us },
             1 => Fault::Lose { node, what: Gone::Promise, down_us },
             2 => Fault::AstrayWrite { node, down_us },
             _ => Fault::Rot { node, part: Part::Data, down_us },
-        });
+        };
+        self.inject(&fault);
     }
 
     /// A bit has flipped on the disk of a node that may be the only voter. `before`: the data files until then.
