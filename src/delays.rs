@@ -76,6 +76,13 @@ pub const STOP_PATIENCE_MS: u64 = 5000;
 
 // ---- heartbeats, status and administrators' requests ----
 
+/// A node is not ready when its master and a majority have not heard each other for this long, or its core gives no status within
+/// this time. Load balancers and systemd must know it after two seconds, and a short stall must not send clients away.
+pub const CUT_OFF_MS: u64 = 1200;
+/// For this long after the election of a new generation, nodes may still be changing their files.
+pub const SWITCH_MS: u64 = 2000;
+/// A question for readiness waits this long for such a switch to end.
+pub const SWITCH_PATIENCE_MS: u64 = 1000;
 /// A process sends each other node a pulse this often (`failover::silence`).
 pub const PULSE_EVERY_MS: u64 = 50;
 /// Heartbeats that carry news are sent without waiting for the interval, but at least this far apart: on a line that loses much,

@@ -117,6 +117,7 @@ mutants! {
     LevelNotAwaited: "a command is proposed only if the versions of all members know it", "packmaster: design";
     LateBeatBelieved: "a late heartbeat of an ended process is not taken for a restart", "packmaster 0.2.0";
     SilenceNeverWidens: "a node whose pulses were late is given more time", "packmaster: design";
+    CutOffStaysReady: "a node is ready only while its master and a majority hear each other", "packmaster: design";
     // Raft.
     RaftUnsynced: "Raft records are durable before their messages are sent", "tikv #8381";
     RaftSendsEarly: "Raft messages wait for their records", "tikv #8381";

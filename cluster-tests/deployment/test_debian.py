@@ -122,9 +122,9 @@ def install(site):
     sh(site.app, '''sed -i 's/^peer = "10.0.0./peer = "db/' packmaster.toml''')
     for number in 3, 4, 5:
         sh(site.app, advised('install.md', f'**{number}.'))
-    for host in site.nodes:
-        assert show(host, 'StatusText').startswith('running')
     site.wait_healthy()
+    for host in site.nodes:
+        wait_for(f'{host.name} to be ready', lambda: show(host, 'StatusText').startswith('running, serves clients'))
     site.admin(advised('install.md', '**6.'))
     sh(db1, 'packmaster ctl pause && packmaster ctl resume')
     assert 'root@db1' in sh(db1, 'packmaster ctl history'), 'the unit hides the name of the host'

@@ -283,6 +283,7 @@ impl Hunt {
             M::StarvingNotReserved | M::ReservationNeverGrows => Options::with_starving(),
             M::LateBeatBelieved => Options::with_late_beats(),
             M::SilenceNeverWidens => Options::with_stalls(),
+            M::CutOffStaysReady => Options::with_cuts(),
             // Machines with a speed. The situations for these rules occur at the end of a run.
             M::ToldWhatItNeverHad | M::ToldAllAtOnce => {
                 Options { faults: false, last_pack_permille: 1000, ..with_speed(Physics::FAST) }

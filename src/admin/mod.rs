@@ -22,6 +22,7 @@ mod lag;
 pub mod maintenance;
 pub mod model;
 pub mod proxies;
+pub mod readiness;
 pub mod render;
 mod safety;
 pub mod shell;

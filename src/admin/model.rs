@@ -59,6 +59,9 @@ pub struct Status {
     pub next: Vec<String>,
     /// The node that answered.
     pub answered_by: String,
+    /// Whether that node is cut off.
+    #[serde(default)]
+    pub readiness: super::readiness::Readiness,
     /// How far the newest election has come.
     pub phase: Phase,
     /// Number of decisions ever made, which is the number of the newest one in the history.

@@ -27,6 +27,7 @@ fn three() -> Status {
         GenerationStatus { number: 3, base_hash: "ab".repeat(20), cut_seq: 10, since: None };
     Status {
         cluster_id: None,
+        readiness: Default::default(),
         broken_links: Vec::new(),
         command_level: 0,
         version: 1,

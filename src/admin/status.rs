@@ -48,6 +48,7 @@ pub fn status(view: &ClusterView) -> Status {
         nodes: state.members.iter().map(|member| node(view, member)).collect(),
         next: Vec::new(),
         answered_by: view.name(view.own),
+        readiness: super::readiness::readiness(view),
         phase: phase(view),
         cluster_id: non_empty(&hex(state.rescues.last().unwrap_or(&state.origin))),
         broken_links: view

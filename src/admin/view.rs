@@ -33,6 +33,8 @@ pub struct ClusterView {
     pub raft_leader: Option<NodeId>,
     /// A member that was not heard from for longer than this does not count, in milliseconds.
     pub silence_ms: u64,
+    /// Time between two heartbeats of a node, in milliseconds.
+    pub beat_ms: u64,
     /// This node's wall clock.
     pub now_wall_us: u64,
 }

@@ -137,6 +137,11 @@ impl Client {
         Client { nodes: vec![node.to_owned()], ..self.clone() }
     }
 
+    /// A client that waits no longer than this.
+    pub(super) fn within(&self, limit: Duration) -> Client {
+        Client { timeout: self.timeout.min(limit), ..self.clone() }
+    }
+
     pub(super) fn has_one_node(&self) -> bool {
         self.nodes.len() == 1
     }

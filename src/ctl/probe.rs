@@ -1,12 +1,19 @@
 //! `ctl probe`: the answers of the HTTP pages for load balancers, where there is no HTTP client, as in the container image.
 
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
 use super::client::Client;
 use super::{Answer, Failure, refused};
-use crate::telemetry::http;
+use crate::admin::model::Status;
+use crate::admin::readiness::{Judgement, is_master, is_ready, is_slave, is_sound};
+use crate::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};
+use crate::telemetry::http::{ASK_AGAIN, NoStatus};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Exit status: 0 yes; 1 no, with the reason; 3 the node could not be reached; 4 it did not answer in time.
+For ready and master, a node that greets but gives no status within 1.2 s counts as a no.
 Example: packmaster ctl probe ready --node db1:3972 --timeout 2s")]
 pub struct Args {
     #[arg(value_enum)]
@@ -19,7 +26,7 @@ enum Question {
     Health,
     /// It serves clients now
     Ready,
-    /// It is the master
+    /// It is the master, and has a majority
     Master,
     /// It is a slave that follows the master
     Slave,
@@ -33,28 +40,56 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
              has opened its socket",
         ));
     }
-    let status = client.status()?;
-    let judgement = match args.question {
-        Question::Health => http::is_sound(&status),
-        Question::Ready => http::is_ready(&status),
-        Question::Master => http::is_master(&status),
-        Question::Slave => http::is_slave(&status, None),
+    let judge = |question: fn(&Status) -> Judgement| {
+        let status = client.status()?;
+        Ok(answer(&status, question(&status)))
     };
+    match args.question {
+        Question::Health => judge(is_sound),
+        Question::Ready => for_balancers(client, is_ready),
+        Question::Master => for_balancers(client, is_master),
+        Question::Slave => judge(|status| is_slave(status, None)),
+    }
+}
+
+/// Like `http::for_balancers`.
+fn for_balancers(client: &Client, question: fn(&Status) -> Judgement) -> Result<Answer, Failure> {
+    let (began, limit) = (Instant::now(), Duration::from_millis(CUT_OFF_MS));
+    let may_wait = Duration::from_millis(SWITCH_PATIENCE_MS).min(client.timeout() / 2);
+    loop {
+        let status = match client.within(limit.saturating_sub(began.elapsed())).status() {
+            // The node has greeted, so its process runs.
+            Err(Failure::Unknown(_)) if client.timeout() >= limit => {
+                return Ok(yes_or_no(None, false, NoStatus::NoAnswer.to_string()));
+            }
+            status => status?,
+        };
+        match question(&status) {
+            Err(why) if began.elapsed() < may_wait && why.is_passing(&status) => sleep(ASK_AGAIN),
+            judgement => return Ok(answer(&status, judgement)),
+        }
+    }
+}
+
+fn answer(status: &Status, judgement: Judgement) -> Answer {
     let yes = judgement.is_ok();
     let text = judgement.map_or_else(|why| why.to_string(), str::to_owned);
-    let json = serde_json::json!({"node": status.answered_by, "yes": yes, "message": text});
-    Ok(Answer { text, json, code: u8::from(!yes) })
+    yes_or_no(Some(&status.answered_by), yes, text)
+}
+
+fn yes_or_no(node: Option<&str>, yes: bool, text: String) -> Answer {
+    let json = serde_json::json!({"node": node, "yes": yes, "message": text});
+    Answer { text, json, code: u8::from(!yes) }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::admin::status_reply;
     use crate::admin::view::ClusterView;
     use crate::ctl::fake_node::FakeNode;
     use crate::telemetry::testing::view;
+    use crate::types::NodeId;
 
     fn codes(view: ClusterView) -> [u8; 4] {
         let node = FakeNode::start(move |request| Some(status_reply(request.id, &view)));
@@ -70,6 +105,22 @@ mod tests {
         let mut without_master = view(2);
         without_master.state.mastership = None;
         assert_eq!(codes(without_master), [0, 1, 1, 1]);
+    }
+
+    #[test]
+    fn a_master_that_is_cut_off_is_only_healthy() {
+        let mut cut_off = view(1);
+        cut_off.heard.get_mut(&NodeId(2)).unwrap().age_ms = CUT_OFF_MS;
+        assert_eq!(codes(cut_off), [0, 1, 1, 1]);
+    }
+
+    #[test]
+    fn a_node_whose_core_is_stuck_is_not_ready() {
+        let (_held, stuck) = std::sync::mpsc::channel::<()>();
+        let node = FakeNode::start(move |_| stuck.recv().ok().and(None));
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(3600));
+        let answer = run(&client, &Args { question: Question::Ready }).unwrap();
+        assert_eq!((answer.code, answer.text), (1, NoStatus::NoAnswer.to_string()));
     }
 
     #[test]

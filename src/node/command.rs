@@ -340,6 +340,7 @@ fn run_core(
 
     let me = Me::new(&config, boot, prepared.known.disk_uuid)?;
     let (_samples, sampling_ends) = tokio::sync::oneshot::channel();
+    let (_readiness, readiness_ends) = tokio::sync::oneshot::channel();
     let inlet = Inlet::new()?;
     let salvage = Desk::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
     let desk = salvage.clone();
@@ -360,6 +361,7 @@ fn run_core(
                 async move { gateway.ask(request).await }
             };
             tokio::spawn(monitor.clone().sample(ask.clone(), sampling_ends));
+            tokio::spawn(systemd::show_readiness(ask.clone(), readiness_ends));
             telemetry::http::router(ask, monitor)
         }),
         clock,

@@ -4,19 +4,66 @@
 //! something that only others can provide. It does not mean that the cluster works. If it did, `systemctl start` would not return
 //! on the first host before the others had started, nor on a new host before `ctl member add`.
 //!
+//! Whether the node serves clients is in the status text, which `show_readiness` keeps current.
+//!
 //! The watchdog runs only while the run loop does, and only that loop feeds it. So reading a large file may take any time.
 
 use std::io;
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sd_notify::NotifyState::{self, Custom, Ready, Status, Stopping, WatchdogUsec};
+use tokio::sync::oneshot;
+
+use crate::admin::readiness::{Unavailable, is_ready};
+use crate::delays::CUT_OFF_MS;
+use crate::proto::admin::{AdminReply, AdminRequest};
+use crate::telemetry::http;
 
 /// So often the watchdog is fed within its time limit.
 const FEEDS: u32 = 4;
+/// So often a node's readiness is read. With `CUT_OFF_MS`, that stays below two seconds.
+const READINESS_EVERY: Duration = Duration::from_millis(400);
+const _: () = assert!(READINESS_EVERY.as_millis() + (CUT_OFF_MS as u128) < 2000);
 
-/// Sets the line that `systemctl status` shows.
+/// The status text while the run loop runs. None before and after, when readiness must not replace it.
+static RUNNING: Mutex<Option<String>> = Mutex::new(None);
+
+fn running() -> MutexGuard<'static, Option<String>> {
+    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Shows the answer of the page `/ready` in the status text, until the sender of `ends` is dropped. `ask` sends a request to the core.
+pub(super) async fn show_readiness<F: Future<Output = AdminReply>>(
+    ask: impl Fn(AdminRequest) -> F,
+    mut ends: oneshot::Receiver<()>,
+) {
+    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+        return;
+    }
+    while tokio::time::timeout(READINESS_EVERY, &mut ends).await.is_err() {
+        let state = match http::for_balancers(&ask, is_ready).await {
+            Ok(Ok(_)) => "running, serves clients".to_owned(),
+            Ok(Err(Unavailable::Witness)) => "running as a witness".to_owned(),
+            Ok(Err(why)) => format!("not ready: {why}"),
+            Err(why) => format!("not ready: {why}"),
+        };
+        let text = format!("{state}; `packmaster ctl status` shows the cluster").replace('\n', " ");
+        // This blocks while systemd does not read. It fails only when the runtime ends.
+        let _ = tokio::task::spawn_blocking(move || {
+            if let Some(shown) = running().as_mut().filter(|shown| **shown != text) {
+                tell(&[Status(&text)]);
+                *shown = text;
+            }
+        })
+        .await;
+    }
+}
+
+/// Sets the line that `systemctl status` shows while the run loop does not run.
 pub fn status(text: &str) {
+    *running() = None;
     // Each line would be a message of its own.
     tell(&[Status(&text.replace('\n', " "))]);
 }
@@ -60,6 +107,7 @@ impl Watchdog {
             tell(&[Custom(&format!("WATCHDOG_USEC={}", limit.as_micros()))]);
         }
         tell(&[Ready, Status(text)]);
+        *running() = Some(text.to_owned());
         Ok(watchdog)
     }
 

@@ -4,6 +4,7 @@
 //! All pages are made from the node's status, which is requested in the same way as by ctl, so they always agree. If a
 //! node does not provide its status in time, all pages report that. No page changes anything.
 
+use std::fmt::Display;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +16,20 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::MethodRouter;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::monitor::Monitor;
 use super::page::{self as html, Page};
-use crate::admin::model::{NodeStatus, Status};
+use crate::admin::model::Status;
+use crate::admin::readiness::{Judgement, is_master, is_ready, is_slave, is_sound};
+use crate::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};
 use crate::proto::admin::admin_request::Verb;
 use crate::proto::admin::{self, AdminReply, AdminRequest};
 
 /// Load balancers ask often and give up early, so a core that needs longer counts as failed.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// The pause between two requests for the status while a switch of generations is waited for.
+pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(20);
 /// Not inside the page, so that browsers can be told to run nothing that is inside it.
 const SCRIPT: &str = include_str!("page.js");
 const STYLE: &str = include_str!("page.css");
@@ -51,8 +57,8 @@ where
         .route("/page.css", page(async || ([(header::CONTENT_TYPE, "text/css")], STYLE)))
         .route("/status", page(async |State(ask): State<A>| raw_status(ask).await))
         .route("/metrics", page(metrics))
-        .route("/master", page(async |State(ask): State<A>| judge(ask, is_master).await))
-        .route("/ready", page(async |State(ask): State<A>| judge(ask, is_ready).await))
+        .route("/master", page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_master).await)))
+        .route("/ready", page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_ready).await)))
         .route("/health", page(async |State(ask): State<A>| judge(ask, is_sound).await))
         .route(
             "/slave",
@@ -85,14 +91,9 @@ struct Shown {
     minutes: Option<u64>,
 }
 
-/// `Ok` gives status 200 and `Err` 503. The text is for people.
-pub(crate) type Judgement = Result<&'static str, Unavailable>;
-
-/// Why a page has status 503.
+/// Why there is no status. Then every page has status 503.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unavailable {
-    #[error("this node is a witness, and serves no clients")]
-    Witness,
+pub(crate) enum NoStatus {
     #[error("the core of this node does not answer")]
     NoAnswer,
     /// The core has sent this message instead of a status.
@@ -100,23 +101,27 @@ pub(crate) enum Unavailable {
     Refused(String),
     #[error("cannot read the status: {0}")]
     Unreadable(serde_json::Error),
-    #[error("{0} is not a member")]
-    NotMember(String),
-    #[error("no master is open")]
-    NoMaster,
-    #[error("{0} is master")]
-    OtherMaster(String),
-    #[error("this node is drained")]
-    Drained,
-    #[error("this is the master")]
-    IsMaster,
-    #[error("not in step: {0}")]
-    NotInStep(String),
-    #[error("{0} bytes behind")]
-    Behind(u64),
-    /// The node is quarantined or failing, and has this state.
-    #[error("{0}")]
-    Unsound(String),
+}
+
+/// The answer to a question that sends clients to this node or away from it. It takes `CUT_OFF_MS` at most.
+pub(crate) async fn for_balancers<A, F>(
+    ask: A,
+    question: fn(&Status) -> Judgement,
+) -> Result<Judgement, NoStatus>
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    let began = Instant::now();
+    loop {
+        let in_time = timeout_at(began + Duration::from_millis(CUT_OFF_MS), status(&ask)).await;
+        let status = in_time.map_err(|_| NoStatus::NoAnswer)??;
+        let may_wait = began.elapsed() < Duration::from_millis(SWITCH_PATIENCE_MS);
+        match question(&status) {
+            Err(why) if may_wait && why.is_passing(&status) => sleep(ASK_AGAIN).await,
+            judgement => return Ok(judgement),
+        }
+    }
 }
 
 async fn judge<A, F>(ask: A, judge: impl FnOnce(&Status) -> Judgement) -> Response
@@ -124,76 +129,19 @@ where
     A: Fn(AdminRequest) -> F,
     F: Future<Output = AdminReply>,
 {
-    let judgement = match status(ask).await {
-        Ok(status) => judge(&status),
-        Err(why) => Err(why),
-    };
-    match judgement {
-        Ok(word) => (StatusCode::OK, format!("{word}\n")).into_response(),
+    yes_or_no(status(ask).await.map(|status| judge(&status)))
+}
+
+fn yes_or_no(answer: Result<Judgement, NoStatus>) -> Response {
+    match answer {
+        Ok(Ok(word)) => (StatusCode::OK, format!("{word}\n")).into_response(),
+        Ok(Err(why)) => unavailable(why),
         Err(why) => unavailable(why),
     }
 }
 
-fn unavailable(why: Unavailable) -> Response {
+fn unavailable(why: impl Display) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response()
-}
-
-fn own(status: &Status) -> Result<&NodeStatus, Unavailable> {
-    status.own().ok_or_else(|| Unavailable::NotMember(status.answered_by.clone()))
-}
-
-pub(crate) fn is_master(status: &Status) -> Judgement {
-    match &status.master {
-        Some(master) if *master == status.answered_by => Ok("open master"),
-        Some(master) => Err(Unavailable::OtherMaster(master.clone())),
-        None => Err(Unavailable::NoMaster),
-    }
-}
-
-pub(crate) fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
-    let own = own(status)?;
-    if is_master(status).is_ok() {
-        return Err(Unavailable::IsMaster);
-    }
-    if own.role == "witness" {
-        return Err(Unavailable::Witness);
-    }
-    if is_drained(status) {
-        return Err(Unavailable::Drained);
-    }
-    if !own.in_step {
-        return Err(Unavailable::NotInStep(own.state.clone()));
-    }
-    match lag_bytes {
-        Some(most) if own.lag.bytes > most => Err(Unavailable::Behind(own.lag.bytes)),
-        _ => Ok("slave in step"),
-    }
-}
-
-/// A drained master serves until it has handed over.
-fn is_drained(status: &Status) -> bool {
-    status.maintenance.drained.contains(&status.answered_by) && is_master(status).is_err()
-}
-
-/// Whether this node serves its clients at present.
-pub(crate) fn is_ready(status: &Status) -> Judgement {
-    let own = own(status)?;
-    match (own.in_step, &status.master) {
-        _ if own.role == "witness" => Err(Unavailable::Witness),
-        _ if is_drained(status) => Err(Unavailable::Drained),
-        (true, Some(_)) => Ok("ready"),
-        (_, None) => Err(Unavailable::NoMaster),
-        (false, _) => Err(Unavailable::NotInStep(own.state.clone())),
-    }
-}
-
-/// Whether this node itself works, whatever the state of the cluster.
-pub(crate) fn is_sound(status: &Status) -> Judgement {
-    let own = own(status)?;
-    match own.quarantined.as_ref().or(own.failing.as_ref()) {
-        Some(_) => Err(Unavailable::Unsound(own.state.clone())),
-        None => Ok("sound"),
-    }
 }
 
 async fn raw_status<A, F>(ask: A) -> Response
@@ -240,7 +188,7 @@ where
     }
 }
 
-pub(super) async fn status<A, F>(ask: A) -> Result<Status, Unavailable>
+pub(super) async fn status<A, F>(ask: A) -> Result<Status, NoStatus>
 where
     A: Fn(AdminRequest) -> F,
     F: Future<Output = AdminReply>,
@@ -248,25 +196,25 @@ where
     read(ask, Verb::Status(admin::Status {})).await
 }
 
-async fn read<T: DeserializeOwned, A, F>(ask: A, verb: Verb) -> Result<T, Unavailable>
+async fn read<T: DeserializeOwned, A, F>(ask: A, verb: Verb) -> Result<T, NoStatus>
 where
     A: Fn(AdminRequest) -> F,
     F: Future<Output = AdminReply>,
 {
     let json = reply(ask, verb).await?.json;
-    serde_json::from_slice(&json).map_err(Unavailable::Unreadable)
+    serde_json::from_slice(&json).map_err(NoStatus::Unreadable)
 }
 
-async fn reply<A, F>(ask: A, verb: Verb) -> Result<AdminReply, Unavailable>
+async fn reply<A, F>(ask: A, verb: Verb) -> Result<AdminReply, NoStatus>
 where
     A: Fn(AdminRequest) -> F,
     F: Future<Output = AdminReply>,
 {
     let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb: Some(verb) };
     let in_time = tokio::time::timeout(ANSWER_MAX, ask(request)).await;
-    let reply = in_time.map_err(|_| Unavailable::NoAnswer)?;
+    let reply = in_time.map_err(|_| NoStatus::NoAnswer)?;
     match reply.json.is_empty() {
-        true => Err(Unavailable::Refused(reply.message)),
+        true => Err(NoStatus::Refused(reply.message)),
         false => Ok(reply),
     }
 }

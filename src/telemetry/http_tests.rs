@@ -6,6 +6,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::*;
 use crate::admin::status_reply;
 use crate::admin::view::ClusterView;
+use crate::proto::control::GenerationRecord;
 use crate::telemetry::testing::{answer, monitor, view};
 use crate::types::NodeId;
 
@@ -64,6 +65,37 @@ async fn without_a_master_no_node_is_ready_but_all_are_healthy() {
         assert_eq!(code(&view, path).await, 503, "{path}");
     }
     assert_eq!(code(&view, "/health").await, 200);
+}
+
+#[tokio::test]
+async fn a_master_that_is_cut_off_is_healthy_but_takes_no_clients() {
+    let mut view = view(1);
+    view.heard.get_mut(&NodeId(2)).unwrap().age_ms = CUT_OFF_MS;
+    for path in ["/master", "/ready"] {
+        let (code_, _, why) = get(&view, path).await;
+        assert!(code_ == 503 && why.contains("cut off from a majority"), "{path}: {why}");
+    }
+    assert_eq!(code(&view, "/health").await, 200);
+}
+
+#[tokio::test]
+async fn balancers_learn_of_a_stuck_core() {
+    let stuck = |_: AdminRequest| std::future::pending::<AdminReply>();
+    assert!(matches!(for_balancers(stuck, is_ready).await, Err(NoStatus::NoAnswer)));
+}
+
+#[tokio::test]
+async fn balancers_wait_for_a_switch_of_generations_but_not_for_ever() {
+    for (closed_answers, is_yes) in [(1, true), (u32::MAX, false)] {
+        let asked = std::cell::Cell::new(0);
+        let ask = |request: AdminRequest| {
+            let mut view = view(1);
+            view.state.generations.push(GenerationRecord { cut_seq: 9, ..Default::default() });
+            view.state.opened = asked.replace(asked.get() + 1) >= closed_answers;
+            std::future::ready(status_reply(request.id, &view))
+        };
+        assert_eq!(for_balancers(ask, is_master).await.unwrap().is_ok(), is_yes);
+    }
 }
 
 #[tokio::test]

@@ -28,6 +28,8 @@ pub struct Options {
     pub records: bool,
     /// Processes send pulses, so that the limit for silence adapts, and does so after a second.
     pub pulses: bool,
+    /// A load balancer asks the nodes during a pack, and while some are cut off.
+    pub cuts: bool,
     /// The second node runs a version that does not know the newest level of commands.
     pub older_version: bool,
     pub clients: usize,
@@ -93,6 +95,7 @@ impl Default for Options {
             gives_up: false,
             records: false,
             pulses: false,
+            cuts: false,
             older_version: false,
             clients: 4,
             proxies: 0,
@@ -187,6 +190,12 @@ impl Options {
         let calm =
             Options { faults: false, faults_ms: 500, last_pack_permille: 0, ..Options::default() };
         Options { starving: true, proxies: 1, physics, ..calm }
+    }
+
+    /// No faults but the cuts that a load balancer has to notice.
+    pub fn with_cuts() -> Options {
+        let usual = Options::default();
+        Options { cuts: true, faults: false, faults_ms: 1000, last_pack_permille: 0, ..usual }
     }
 
     /// Two data nodes and a witness.

@@ -10,6 +10,7 @@ mod away;
 mod clients;
 mod common_rot;
 mod copies;
+mod cuts;
 mod decisions;
 mod disks;
 mod events;
@@ -158,6 +159,8 @@ pub struct World {
     /// The last request for a status, and the members that it has shown.
     status_asked: Option<u64>,
     members: Option<BTreeSet<String>>,
+    /// The replies since a load balancer has asked, while it waits.
+    balancer: Option<Vec<packmaster::proto::admin::AdminReply>>,
     /// The client whose slowest commit is measured in `slowest_us`.
     watched: Option<usize>,
     slowest_us: u64,
@@ -285,6 +288,7 @@ impl World {
             sometimes: Counts::new(),
             events: 0,
             script: None,
+            balancer: None,
             watched: None,
             slowest_us: 0,
             rng,
@@ -358,6 +362,7 @@ impl World {
         if self.until(faults_until, |world| world.unprovable) && !self.says_it_heals() {
             return self.check_recovers_as_said();
         }
+        self.ask_as_balancer();
         self.come_to_rest();
     }
 

@@ -34,6 +34,7 @@ mod away;
 mod common_rot;
 mod damaged_everywhere;
 mod limits;
+mod readiness;
 mod rollbacks;
 
 use std::sync::Mutex;

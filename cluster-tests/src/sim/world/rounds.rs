@@ -188,6 +188,7 @@ impl World {
                     Outcome::Unknown => "an administrator told that it is not known",
                     Outcome::Elsewhere => "an administrator sent to another node",
                 });
+                self.on_balancer_reply(&reply);
                 self.on_status(&reply);
                 self.note_promise(&reply);
                 self.on_soundness_status(&reply);

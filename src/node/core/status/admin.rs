@@ -290,6 +290,7 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         state: cx.control_message(),
         raft_leader: cx.raft.driver.leader(),
         silence_ms: cx.setup.timing.silence_ms,
+        beat_ms: cx.setup.timing.beat_ms,
         now_wall_us: cx.now.wall_us,
         ..ClusterView::default()
     };
