@@ -103,7 +103,8 @@ fn isolation(view: &ClusterView) -> Option<Isolation> {
             // A slave need not hear the other slaves. Then it takes the master's word.
             let is_recent = view.heard.get(id).is_some_and(|heard| heard.age_ms < limit_ms / 2);
             let confirms = hears(*id, master) && view.beat(*id).is_some_and(follows);
-            *id == master || (hears(master, *id) && (confirms || (view.own != master && !is_recent)))
+            *id == master
+                || (hears(master, *id) && (confirms || (view.own != master && !is_recent)))
         };
         view.voters().into_iter().filter(counts).count() >= view.majority()
     };

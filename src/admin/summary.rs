@@ -7,6 +7,7 @@ use super::model::{NodeStatus, Status, Verdict};
 use super::render;
 use super::safety::{self, Shortfall};
 use super::view::ClusterView;
+use crate::proto::control::Imported;
 use crate::proto::first_clause;
 use crate::types::NodeId;
 
@@ -36,7 +37,24 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
         line.push_str(&format!(" The disk of {} is slow.", member.name));
     }
     line.push_str(&different(status));
+    line.extend(imported(view));
     line
+}
+
+/// A single node cannot always know whether its data directory was new or only missing, so whoever looks must be told.
+fn imported(view: &ClusterView) -> Option<String> {
+    /// For how long an import is mentioned of which no earlier one is known.
+    const RECENT_US: u64 = 3_600_000_000;
+    let Imported { file, wall_us, doubt } =
+        view.beat(view.own)?.report().process.as_ref()?.imported.as_ref()?;
+    let name = view.name(view.own);
+    let what = format!(" {name} found its data directory empty at its start, and imported {file}");
+    if doubt.is_empty() {
+        return (view.now_wall_us.saturating_sub(*wall_us) < RECENT_US).then(|| what + ".");
+    }
+    Some(format!(
+        "{what}: {doubt}. If {name} had data before, it serves OLD data now: stop it, and mount its disk or put its directory back."
+    ))
 }
 
 /// Nodes whose configurations differ, while they are connected. Both report it, but each pair is shown once.

@@ -20,7 +20,8 @@ Example, instead of `durus -s --file /srv/site.durus --port 2972`:
   packmaster config single --file /srv/site.durus --port 2972 >packmaster.toml
   packmaster node --config packmaster.toml
 
-The first start copies the file into --data. The original is never changed.";
+The first start copies the file into --data. The original is never changed. A small mark beside it, FILE.imported-*,
+keeps the node from copying it again if --data is missing later.";
 
 #[derive(Debug, clap::Args)]
 pub struct Single {

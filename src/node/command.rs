@@ -198,7 +198,9 @@ pub(super) fn begin(
     systemd::status("reading and verifying the data file");
     let (before, verified) = kept.unzip();
     let prepared = match before {
-        Some(Prepared { disk, lock, .. }) => prepare_locked((disk, lock), config, new_disk, log)?,
+        Some(Prepared { disk, lock, imported, .. }) => {
+            Prepared { imported, ..prepare_locked((disk, lock), config, new_disk, log)? }
+        }
         None => prepare(config, new_disk, log)?,
     };
     let boot = new_boot()?;
@@ -437,7 +439,7 @@ fn end_cleanly(disk: &dyn Disk, generation: Generation, log: &Logger) {
 fn setup(
     config: &Config,
     process: &control::Process,
-    Prepared { disk, known, founders, .. }: &Prepared,
+    Prepared { disk, known, founders, imported, .. }: &Prepared,
     boot: BootId,
     forming: Forming,
     log: &Logger,
@@ -460,7 +462,7 @@ fn setup(
         cluster: config.cluster.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
         command_level: crate::control::COMMAND_LEVEL,
-        process: process.clone(),
+        process: control::Process { imported: imported.clone(), ..process.clone() },
         members: founders.iter().map(member).collect(),
         me: book::message(config.me()),
         timing: timing(&config.timing),

@@ -37,6 +37,7 @@ mod hooks;
 mod host_socket;
 pub(crate) mod http_port;
 pub mod identity;
+mod import_mark;
 pub mod init;
 mod join;
 mod last_signals;
@@ -67,7 +68,7 @@ mod whereabouts;
 pub use command::{Args, run};
 
 pub use packmaster_pure::node::core;
-pub(crate) use whereabouts::PLAYGROUND_RESTARTS;
+pub(crate) use whereabouts::{IN_PLAYGROUND, PLAYGROUND_RESTARTS};
 
 #[cfg(test)]
 mod tests;

@@ -14,10 +14,12 @@ use slog::{Logger, info, warn};
 
 pub use super::core::FIRST;
 use super::identity::{self, IdentityError, Known};
+use super::import_mark::Mark;
 use super::rescue::{self, RescueError, Rescued};
 use crate::config::Config;
 use crate::control::Role;
 use crate::disk::posix::{DirLock, PosixDisk};
+use crate::proto::control::Imported;
 use crate::raft::{RaftLog, RaftLogError};
 use crate::shelf::{self, Shelf, ShelfError};
 use crate::storage::checked::{CheckedDisk, IMPORTED};
@@ -53,6 +55,11 @@ pub enum PrepareError {
          commits", path.display()
     )]
     ImportInUse { path: PathBuf },
+    #[error(
+        "the data directory {} is missing or empty, although {} was imported into it before. That file lacks all commits since. \
+         Mount the disk, or put the directory back. To import the file again on purpose: rm {mark}", data.display(), path.display()
+    )]
+    ImportedBefore { path: PathBuf, data: PathBuf, mark: String },
 }
 
 impl PrepareError {
@@ -81,6 +88,8 @@ pub struct Prepared {
     pub founders: Vec<NodeId>,
     /// Keeps other processes out.
     pub lock: DirLock,
+    /// If this is a single node, and has imported a file just now.
+    pub imported: Option<Imported>,
 }
 
 /// `new_disk` is the uuid for a directory that has none yet.
@@ -89,6 +98,9 @@ pub fn prepare(
     new_disk: [u8; 16],
     log: &Logger,
 ) -> Result<Prepared, PrepareError> {
+    if let Some(mark) = Mark::of(config) {
+        mark.check()?;
+    }
     make_private(&config.data)
         .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
     let disk = PosixDisk::new(&config.data).private();
@@ -115,6 +127,7 @@ pub fn prepare_locked(
         );
     }
     let founders = founders(&*disk, config, log)?;
+    let mut imported = None;
     if config.import.is_some() && config.me().role != Role::Voter {
         warn!(
             log,
@@ -124,7 +137,9 @@ pub fn prepare_locked(
         // If there is or was a Raft log, there were data before it. Missing data are lost then, and must not be
         // imported again.
         let new = !known.born && !RaftLog::exists(&*disk)?;
-        match if new { import(&*disk, path)? } else { None } {
+        let copied = if new { import(&*disk, path)? } else { None };
+        imported = Mark::of(config).and_then(|mark| mark.leave(copied.is_some(), log));
+        match copied {
             None => {
                 info!(log, "nothing is imported: the data directory already has data"; "import" => path.display());
             }
@@ -138,7 +153,7 @@ pub fn prepare_locked(
             }
         }
     }
-    Ok(Prepared { disk, known, founders, lock })
+    Ok(Prepared { disk, known, founders, lock, imported })
 }
 
 /// Returns the first members of the cluster, on which all later changes build. The configuration counts only until the node takes part
@@ -331,7 +346,7 @@ mod tests {
             names
         };
         // The tools and ctl work on files that no node has open, or read one from another process, and verify what they
-        // read. The code that waits for free space or looks for the cluster reads no data file.
+        // read. The code that waits for free space, marks an import or looks for the cluster reads no data file.
         let mut disks = users("PosixDisk");
         disks.retain(|name| !name.starts_with("tools/") && !name.starts_with("ctl/"));
         assert_eq!(
@@ -339,6 +354,7 @@ mod tests {
             [
                 "disk/posix.rs",
                 "node/disk_space.rs",
+                "node/import_mark.rs",
                 "node/init.rs",
                 "node/join.rs",
                 "node/prepare.rs"

@@ -4,6 +4,8 @@ use std::path::Path;
 
 use crate::proto::control::Process;
 
+/// The variable that a playground sets for all its nodes.
+pub(crate) const IN_PLAYGROUND: &str = "PACKMASTER_IN_PLAYGROUND";
 /// The variable that a playground sets for a node that it starts again after its end.
 pub(crate) const PLAYGROUND_RESTARTS: &str = "PACKMASTER_PLAYGROUND_RESTARTS";
 
@@ -23,6 +25,7 @@ pub(super) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> P
         data_dir: absolute(data_dir),
         formats: Some(super::versions::formats()),
         playground_restarts: std::env::var_os(PLAYGROUND_RESTARTS).is_some(),
+        imported: None,
     }
 }
 

@@ -57,8 +57,14 @@ where
         .route("/page.css", page(async || ([(header::CONTENT_TYPE, "text/css")], STYLE)))
         .route("/status", page(async |State(ask): State<A>| raw_status(ask).await))
         .route("/metrics", page(metrics))
-        .route("/master", page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_master).await)))
-        .route("/ready", page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_ready).await)))
+        .route(
+            "/master",
+            page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_master).await)),
+        )
+        .route(
+            "/ready",
+            page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_ready).await)),
+        )
         .route("/health", page(async |State(ask): State<A>| judge(ask, is_sound).await))
         .route(
             "/slave",

@@ -14,8 +14,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::relay;
 use crate::config::{RawConfig, RawMember, RawTls};
-use crate::node::PLAYGROUND_RESTARTS;
 use crate::node::core::REMOVED;
+use crate::node::{IN_PLAYGROUND, PLAYGROUND_RESTARTS};
 use crate::security::{Authority, DAY, Files, Role, SecurityError, certificate_of};
 
 pub const CLUSTER: &str = "playground";
@@ -275,6 +275,7 @@ fn spawn(plan: &NodePlan) -> anyhow::Result<Child> {
     let log = open().with_context(|| format!("cannot open {}", plan.log.display()))?;
     let mut command = Command::new(program);
     command.arg("node").arg("--config").arg(&plan.config).arg("--exit-with-stdin");
+    command.env(IN_PLAYGROUND, "1");
     if plan.is_restarted {
         command.env(PLAYGROUND_RESTARTS, "1");
     }

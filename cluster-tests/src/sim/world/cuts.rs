@@ -82,7 +82,11 @@ impl World {
             self.until(self.now + 5 * ASK_EVERY_US, |_| false);
         }
         self.count(if cut_off == [slave] { "a slave said no" } else { "a master said no" });
-        self.count(if sends || receives { "cut in one direction" } else { "cut in both directions" });
+        self.count(if sends || receives {
+            "cut in one direction"
+        } else {
+            "cut in both directions"
+        });
         if cut_off == [slave] && self.options.witness && self.ledger.is_alone(master) {
             let ways = vec![(master, nodes - 1), (nodes - 1, master)];
             self.inject(&Fault::Cut { ways, us: CUT_US });
