@@ -4,17 +4,19 @@ The manifest is checked against the schemas of the API. Then Docker runs its pod
 mounts, file modes, names in DNS and probes, all taken from the manifest. Needs a running Docker Engine and readelf.
 """
 import copy
+import itertools
 import os
 
 import kubernetes_validate
 import yaml
 
 import image
-from common import BINARY, DEPLOY, Scene, http, run, step, wait_for
+from common import BINARY, DEPLOY, Scene, attempt, http, run, step, wait_for
 
 # The oldest and the newest one that cluster-tests/TESTING.md names.
 VERSIONS = ['1.25', '1.37']
 DOMAIN = 'shop.svc.cluster.local'
+CRL_SECRET = 'packmaster-crl'
 OBJECTS = list(yaml.safe_load_all((DEPLOY / 'kubernetes/packmaster.yaml').read_text()))
 KUSTOMIZATION = yaml.safe_load((DEPLOY / 'kubernetes/kustomization.yaml').read_text())
 
@@ -64,6 +66,37 @@ def check_references():
     assert [it['name'] for it in KUSTOMIZATION['images']] == [CONTAINER['image']]
 
 
+def deleted_by_update(spec: dict, ready: list[bool]) -> set[int]:
+    """The pods that the controller deletes when the template changes, without the feature gate MaxUnavailableStatefulSet."""
+    if spec['updateStrategy']['type'] == 'OnDelete':
+        return set()
+    # Only OrderedReady waits for pods with lower numbers.
+    return {len(ready) - 1} if spec['podManagementPolicy'] == 'Parallel' or all(ready) else set()
+
+
+def may_evict(ready: list[bool], pod: int) -> bool:
+    """The answer of the eviction API."""
+    needed = SET['replicas'] - find('PodDisruptionBudget', 'packmaster')['spec']['maxUnavailable']
+    return sum(ready) - ready[pod] >= needed
+
+
+def update_keeps_majority(spec: dict) -> bool:
+    for ready in itertools.product([True, False], repeat=len(NAMES)):
+        taken = deleted_by_update(spec, list(ready)) | {pod for pod in range(len(NAMES)) if may_evict(list(ready), pod)}
+        if any(ready[pod] and 2 * (sum(ready) - 1) <= len(NAMES) for pod in taken):
+            return False
+    return True
+
+
+def check_updates() -> None:
+    assert update_keeps_majority(SET)
+    assert not update_keeps_majority(dict(SET, updateStrategy={'type': 'RollingUpdate'})), 'the check accepts anything'
+    assert not list(values_of(POD, 'subPath')), 'such a mount never gets changed files'
+    guide = (DEPLOY / 'guides/install.md').read_text()
+    assert 'rollout status' not in guide, 'it fails with OnDelete'
+    assert f'kubectl create secret generic {CRL_SECRET} --from-file=certs/crl.pem' in guide
+
+
 def make_directory(path):
     """A volume as the kubelet hands it over: it belongs to root, and is open to `fsGroup`."""
     path.mkdir(exist_ok=True)
@@ -100,14 +133,22 @@ class Pods:
     def cert(self, *words):
         run(BINARY, 'cert', *words, cwd=self.scene.home)
 
+    def secret(self, source: dict) -> dict[str, str]:
+        """The files of a secret, as kustomize or the command of the guide makes it."""
+        lists = {secret['name']: secret['files'] for secret in KUSTOMIZATION['secretGenerator']}
+        if (self.scene.home / 'certs/crl.pem').exists():
+            lists[CRL_SECRET] = ['crl.pem=certs/crl.pem']
+        assert source['name'] in lists or source.get('optional'), 'the pod would wait for this secret'
+        pairs = (line.split('=') for line in lists.get(source['name'], []))
+        return {key: (self.scene.home / file).read_text() for key, file in pairs}
+
     def apply(self):
         for volume in POD['volumes']:
             if source := volume.get('configMap'):
                 files = find('ConfigMap', source['name'])['data']
             else:
-                source = volume['secret']
-                [secret] = [it for it in KUSTOMIZATION['secretGenerator'] if it['name'] == source['secretName']]
-                files = {key: (self.scene.home / file).read_text() for key, file in (it.split('=') for it in secret['files'])}
+                source = volume['projected']
+                files = {key: text for part in source['sources'] for key, text in self.secret(part['secret']).items()}
             project(self.scene.home / volume['name'], files, source.get('defaultMode', 0o644))
 
     def mount(self, name, mount):
@@ -142,6 +183,13 @@ class Pods:
         get = CONTAINER[probe]['httpGet']
         return http(f'http://{self.address(name, get["port"])}{get["path"]}')[0] == 200
 
+    def may_evict(self, name: str, down: str = '') -> bool:
+        return may_evict([pod != down and self.probe(pod, 'readinessProbe') for pod in NAMES], NAMES.index(name))
+
+    def admits(self, name: str, administrator: str) -> bool:
+        certificate = self.scene.home / f'certs/admin-{administrator}'
+        return attempt(BINARY, 'ctl', 'status', '--node', self.address(name, 'peer'), '--tls', certificate).returncode == 0
+
     def wait_ready(self, *names):
         wait_for('ready pods', lambda: all(self.probe(name, 'readinessProbe') for name in names))
 
@@ -149,6 +197,7 @@ class Pods:
 def main():
     check_schemas()
     check_references()
+    check_updates()
     step('the manifest fits the schemas')
     with Scene('kubernetes') as scene:
         pods = Pods(scene)
@@ -162,9 +211,11 @@ def main():
         run('docker', 'exec', pods.containers[NAMES[0]], 'packmaster', 'ctl', 'status')
         writers = scene.writers([pods.address(name, 'durus') for name in NAMES])
 
-        step('a rolling update')
+        step('an update by evictions')
         for name in reversed(NAMES):
+            wait_for('the eviction', lambda: pods.may_evict(name))
             pods.delete(name)
+            assert not any(pods.may_evict(other, down=name) for other in NAMES if other != name)
             pods.start(name)
             pods.wait_ready(name)
             writers.wait_for_progress()
@@ -177,6 +228,24 @@ def main():
         words = [word.replace('$(POD)', NAMES[0]).removeprefix('--config=') for word in CONTAINER['args'][1:]]
         image.check_configuration(pods.containers[NAMES[0]], *words)
         step(writers.check(*(pods.address(name, 'durus') for name in NAMES)))
+
+        step('the first revocation list, and a changed one')
+        for administrator in 'ann', 'bob':
+            pods.cert('admin', administrator, '--role', 'admin')
+            wait_for(f'all pods to admit {administrator}', lambda: all(pods.admits(name, administrator) for name in NAMES))
+            pods.cert('revoke', administrator)
+            pods.apply()
+            wait_for(f'all pods to refuse {administrator}', lambda: not any(pods.admits(name, administrator) for name in NAMES))
+
+        step('all pods stop, and start again')
+        for name in NAMES[1:]:
+            pods.delete(name)
+        wait_for('the last pod to be unready', lambda: not pods.probe(NAMES[0], 'readinessProbe'))
+        assert pods.probe(NAMES[0], 'livenessProbe')
+        pods.delete(NAMES[0])
+        for name in NAMES:
+            pods.start(name)
+        pods.wait_ready(*NAMES)
 
 
 main()

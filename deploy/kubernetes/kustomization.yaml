@@ -6,10 +6,11 @@ images:
     newName: registry.example.com/packmaster
     newTag: 0.3.0
 
-# The files that `packmaster cert` makes in this directory.
+# The files that `packmaster cert` makes in this directory. certs/crl.pem need not exist, so it has a secret of its own,
+# packmaster-crl; see guides/install.md.
 secretGenerator:
   - name: packmaster-tls
-    # Running nodes take renewed certificates. Under a new name, the secret would restart them.
+    # Running nodes take renewed certificates. Under a new name, the secret would reach only new pods.
     options: {disableNameSuffixHash: true}
     files:
       - ca.pem=certs/ca.pem

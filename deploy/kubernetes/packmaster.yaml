@@ -70,6 +70,7 @@ spec:
   ports:
     - {name: durus, port: 2972, targetPort: durus}
 ---
+# For updates and `kubectl drain`: a ready pod is evicted only while both others are ready.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -111,10 +112,11 @@ metadata:
 spec:
   serviceName: packmaster-peers
   replicas: 3
-  # No node is ready alone, so none may wait for another. Updates still replace one pod at a time.
+  # No node is ready alone, so none may wait for another: not at the first start, nor after all have stopped.
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
-  minReadySeconds: 10
+  # With Parallel, a rolling update deletes a pod although one with a lower number is not ready, and so can stop the
+  # majority. It also ignores the PodDisruptionBudget. Evictions obey that, so guides/install.md updates by them.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app.kubernetes.io/name: packmaster}
   template:
@@ -200,8 +202,13 @@ spec:
         - name: config
           configMap: {name: packmaster}
         - name: tls
-          # 0440. A node refuses a key that every user can read, as with the default mode.
-          secret: {secretName: packmaster-tls, defaultMode: 288}
+          projected:
+            # 0440. A node refuses a key that every user can read, as with the default mode.
+            defaultMode: 288
+            sources:
+              - secret: {name: packmaster-tls}
+              # crl.pem, which nodes read beside ca.pem. It exists only after the first `packmaster cert revoke`.
+              - secret: {name: packmaster-crl, optional: true}
   volumeClaimTemplates:
     - metadata:
         name: data
