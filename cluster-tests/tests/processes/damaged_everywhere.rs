@@ -68,8 +68,11 @@ fn spoil(file: &Path, offset: u64) {
     file.write_all_at(&[!byte[0]], offset).expect("write a byte");
 }
 
+/// Finds the offsets to damage in a file.
+type Places<'a> = &'a dyn Fn(&Path) -> Vec<u64>;
+
 /// Stops all nodes, damages these places of their files, and starts those that have any.
-fn restart_damaged(cluster: &mut Cluster, kills: bool, places: [&dyn Fn(&Path) -> Vec<u64>; 3]) {
+fn restart_damaged(cluster: &mut Cluster, kills: bool, places: [Places<'_>; 3]) {
     for i in 0..3 {
         if kills {
             cluster.kill(i);

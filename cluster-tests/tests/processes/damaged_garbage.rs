@@ -7,7 +7,7 @@ use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage;
 
 /// The version of object 1 that is damaged.
-const LARGE: [u8; 50_000] = [0xa7; 50_000];
+static LARGE: [u8; 50_000] = [0xa7; 50_000];
 
 fn store(cluster: &Cluster, oid: u64, data: &[u8]) {
     let mut client = Client::connect(cluster.nodes[cluster.master()].durus).unwrap();
