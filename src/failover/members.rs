@@ -8,7 +8,7 @@ use super::progress::lacks_little;
 use crate::control::{Member, Role};
 use crate::delays::VOTER_AGAIN_MS;
 use crate::policy::eligible;
-use crate::policy::quorums::reports_needed;
+use crate::policy::quorums::{have_stored, reports_needed};
 use crate::proto::control::command::Kind;
 use crate::proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
 use crate::replication::quorum::majority;
@@ -138,10 +138,12 @@ impl Controller {
                 voters.filter(|id| view.is_alive(*id)).map(ControllerAction::LeadRaft).next(),
             );
         } else if state.is_leaving(id) {
-            // It ends when it has learned that it is removed, and that a voter has stored this.
+            // It ends when it has learned that it is removed, and that the voters have stored this.
             let knows =
                 view.beat(id).is_none_or(|beat| beat.raft_applied >= state.members_changed());
-            if knows && !view.own_beat.raft_commit_unstored || !view.is_alive(id) {
+            let alive = state.raft_voters().into_iter().filter(|voter| view.is_alive(*voter));
+            let beats = alive.filter_map(|voter| view.beat(voter));
+            if knows && have_stored(beats, state.members_changed()) || !view.is_alive(id) {
                 self.step(view, id, MemberRole::NoMember, out);
             }
         }

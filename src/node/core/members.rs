@@ -6,6 +6,7 @@ use crate::mutants::{self, Mutant};
 use crate::node::core::Action;
 use crate::node::core::context::Context;
 use crate::node::core::peers::{Moved, NEWCOMERS_MAX, OtherDisk};
+use crate::policy::quorums;
 use crate::proto::control::command::Kind;
 use crate::proto::control::peer_message::Kind as MessageKind;
 use crate::proto::control::{Beat, ControlState, DiskReplaced, LossAccepted};
@@ -280,13 +281,11 @@ impl Context {
         self.connect();
     }
 
-    /// Whether a remaining voter knows that this node no longer counts, also after a crash. Until then, it may need this node's vote
-    /// to learn that.
+    /// Whether the remaining voters know that this node no longer counts. Until then, they may need its vote to learn that.
     fn is_removal_known(&self) -> bool {
-        let changed = self.control.members_changed();
-        let beats = self.control.raft_voters().into_iter();
-        let mut beats = beats.filter_map(|id| self.peers.health.beat(id));
-        beats.any(|beat| beat.raft_applied >= changed && !beat.raft_commit_unstored)
+        let heard = self.control.raft_voters().into_iter().filter(|id| self.is_heard(*id));
+        let beats = heard.filter_map(|id| self.peers.health.beat(id));
+        quorums::have_stored(beats, self.control.members_changed())
     }
 
     /// Ends the process if this node was removed from the cluster.
@@ -363,6 +362,7 @@ mod tests {
             [(step - 1, false, false), (step, true, false), (step, false, true)]
         {
             let beat = Beat { raft_applied, raft_commit_unstored, ..Beat::default() };
+            core.cx.peers.health.on_heard(NodeId(2), now);
             core.cx.peers.health.on_beat(NodeId(2), beat, now);
             core.cx.poll_removed();
             assert_eq!(core.cx.is_exited(), ends);
