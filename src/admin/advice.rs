@@ -517,7 +517,8 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
             }
         });
     }
-    if beat.is_some_and(|beat| beat.rejoins) && has_successor(view) {
+    let is_strange = member.id == view.own.0 && view.own_disk_is_strange;
+    if beat.is_some_and(|beat| beat.rejoins) && (is_strange || has_successor(view)) {
         return Some(Advice::ReplaceDisk { at });
     }
     if beat.is_some_and(|beat| beat.rejoins) {

@@ -25,6 +25,8 @@ pub struct ClusterView {
     pub accepting: BTreeSet<NodeId>,
     /// Members that run on another disk than the cluster knows, and whether that can replace the known one.
     pub other_disks: BTreeMap<NodeId, bool>,
+    /// A member that has a Raft leader knows another disk of the node that answers.
+    pub own_disk_is_strange: bool,
     /// Nodes that ask to join, as they describe themselves.
     pub newcomers: Vec<Member>,
     /// Members that report from this other address that they have moved there, and wait for an administrator.

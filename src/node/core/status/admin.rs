@@ -26,8 +26,8 @@ use crate::proto::admin::{AdminReply, AdminRequest, ConfigSet, Outcome, PackVerb
 use crate::proto::control::command::Kind as CommandKind;
 use crate::proto::control::peer_message::Kind;
 use crate::proto::control::{
-    AdminForward, AdminForwardReply, Asked, Beat, Command, HookRan, PackCancel, PackStart, Seen,
-    Setting,
+    AdminForward, AdminForwardReply, Asked, Beat, Command, HookRan, PackCancel, PackStart,
+    PeerView, Seen, Setting,
 };
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now};
@@ -312,6 +312,13 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         .members()
         .filter_map(|member| Some((member.id, cx.other_disk(member.id)?.can_replace)));
     view.other_disks = with_other_disks.collect();
+    let is_strange = |known: &PeerView| {
+        known.node == me.0
+            && !known.disk_uuid.is_empty()
+            && known.disk_uuid[..] != cx.setup.disk_uuid
+    };
+    let mut led = heard.values().filter(|last| last.beat.raft_leader != 0);
+    view.own_disk_is_strange = led.any(|last| last.beat.views.iter().any(is_strange));
     let asking = cx.peers.newcomers.values().filter(|it| cx.now.since_ms(it.1) < NEWCOMER_MS);
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();
     let moved = cx.waiting_elsewhere().filter(|(_, moved)| !moved.certified);
