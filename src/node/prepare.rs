@@ -364,7 +364,7 @@ mod tests {
         assert_eq!(here.matches("PosixDisk::").count(), 1);
         assert!(here.contains("CheckedDisk::new(Arc::new(disk))"));
         // No other code can open a file of a data directory: the remaining places open a configuration, a log, a
-        // socket, an imported file, a certificate, a proxy's sessions in memory, or the source of random numbers.
+        // socket, an imported file, a certificate, a proxy's sessions and members, or the source of random numbers.
         // `release` only closes files, and `private` creates copies outside of data directories.
         for word in ["fs::File", "File::open", "OpenOptions"] {
             for user in users(word) {
@@ -375,6 +375,7 @@ mod tests {
                     "node/identity.rs",
                     "node/prepare.rs",
                     "proxy/handover.rs",
+                    "proxy/members.rs",
                     "security/authority.rs",
                     "telemetry/log.rs",
                 ];

@@ -19,8 +19,8 @@ use crate::types::{Chain, CommitId, Generation, Seq};
 /// A proxy's position when it began to follow this node.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Claim {
-    pub seq: Seq,
-    pub generation: Generation,
+    pub(super) seq: Seq,
+    pub(super) generation: Generation,
     chain: Option<Chain>,
     commit_id: Option<CommitId>,
 }
