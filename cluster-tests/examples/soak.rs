@@ -79,7 +79,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
 
 /// Runs one seed, and prints every event as it happens.
 fn one(seed: u64) -> ExitCode {
-    let options = Options { echo: true, ..Options::of_seed(seed) };
+    let options = Options { echo: true, ..Options::of_long_run(seed) };
     let report = run(seed, &options);
     println!("{}", report.story(0));
     println!("faults {:#?}\nsometimes {:#?}", report.faults, report.sometimes);
@@ -188,7 +188,7 @@ fn work(
         if seed >= end {
             return;
         }
-        let options = Options::of_seed(seed);
+        let options = Options::of_long_run(seed);
         let report = run(seed, &options);
         let mut total = lock(total);
         total.seeds += 1;

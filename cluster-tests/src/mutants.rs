@@ -96,11 +96,7 @@ impl Hunt {
             M::FirstBaseForGood => {
                 Options { every_us: Some(400_000), favour: vec![(weight::ROT, 0)], ..usual }
             }
-            M::AckBySeqOnly
-            | M::LateCutTaken
-            | M::CutLeftOut
-            | M::CutStillDurable
-            | M::AgainIsTold => Options {
+            M::AckBySeqOnly | M::CutLeftOut | M::CutStillDurable | M::AgainIsTold => Options {
                 clients: 10,
                 every_us: Some(200_000),
                 favour: vec![(weight::CUT, 40), (weight::LOSSY, 20), (weight::STALL, 20)],
@@ -132,7 +128,7 @@ impl Hunt {
                 favour: vec![(weight::ROT, 60), (weight::PROMOTE, 30), (weight::CUT, 20)],
                 ..usual
             },
-            M::UnknownBoundCounts | M::FloorNotHeld => Options {
+            M::FloorNotHeld => Options {
                 clients: 8,
                 every_us: Some(200_000),
                 favour: vec![(weight::ROT_MOST, 60), (weight::CUT, 40), (weight::SLOW_DISK, 20)],
@@ -231,9 +227,6 @@ impl Hunt {
                     ..usual
                 }
             }
-            M::RaftLogMadeAnew => {
-                Options { every_us: Some(150_000), favour: vec![(weight::LOSE, 60)], ..usual }
-            }
             M::FarTermBelieved | M::FarEpochBelieved | M::ViewBelieved => {
                 Options { every_us: Some(60_000), favour: vec![(weight::FORGE, 100)], ..usual }
             }
@@ -304,7 +297,11 @@ impl Hunt {
             M::PackSurvivesElection => Some(&script::ELECTION_IN_PACK),
             M::RemovedNotRefused => Some(&script::REMOVED_LINKED),
             M::ConflictForgotten => Some(&script::REFUSED_AGAIN),
-            M::GreatestSeqOnly => Some(&script::LONGER_FORK),
+            M::GreatestSeqOnly | M::ChainNotCompared => Some(&script::LONGER_FORK),
+            M::FloorNotFetched => Some(&script::ELECTED_BEHIND),
+            M::UnknownBoundCounts => Some(&script::FILE_IS_LOST),
+            M::RaftLogMadeAnew => Some(&script::LOG_IS_LOST),
+            M::RaftSendsEarly => Some(&script::POWER_FAILS_IN_RAFT),
             M::AheadBelieved => Some(&script::TOLD_AHEAD),
             M::FarSeqBelieved => Some(&script::FAR_COMMIT),
             M::AmnesiaForgotten => Some(&script::OUTDATED_RESTARTS),
@@ -314,7 +311,7 @@ impl Hunt {
             M::CutIdsKept => Some(&CUT_ID),
             M::OldEpochReply => Some(&LATE_ACK),
             M::GoneStillReported => Some(&STOPPED),
-            M::LateMismatchTaken => Some(&LATE_CUT),
+            M::LateMismatchTaken | M::LateCutTaken => Some(&LATE_CUT),
             M::AppendWhileCutting => Some(&APPEND_AT_CUT),
             M::HeldGoOnEarly | M::HeldStillAsks | M::LocalNeverCut => Some(&SHOWN_ALONE),
             M::CutRecordKept => Some(&script::LOADED_ALONE),

@@ -148,9 +148,10 @@ impl Options {
         Options { proxies: 2, clients: 6, siege_permille: 0, favour, ..Options::default() }
     }
 
-    /// Two proxies, under which all disks are put back twice. Packs are rare, since they remove what proves a position.
+    /// Two proxies, under which all disks are put back twice. Packs are rare, since they remove what proves a position, and
+    /// elections frequent, so that epochs are taken back too.
     pub fn with_rollbacks() -> Options {
-        let favour = vec![(weight::PACK, 2), (weight::PACK_AGAIN, 0)];
+        let favour = vec![(weight::PACK, 2), (weight::PACK_AGAIN, 0), (weight::PROMOTE, 40)];
         Options { rollbacks: 2, favour, durability: Some("majority"), ..Options::with_proxies() }
     }
 
@@ -235,6 +236,31 @@ impl Options {
     /// How many of the first members keep the data.
     pub fn data_nodes(&self) -> usize {
         self.nodes - usize::from(self.witness)
+    }
+
+    /// One of the scenarios that the usual faults hardly ever reach, as the seed determines: with or without a witness, under any
+    /// durability that it allows, and often under proxies.
+    pub fn of_scenario(seed: u64) -> Options {
+        let mut rng = Rng::new(seed ^ 0x7363_656e_6172_696f);
+        let durability = ["all", "majority", "local"][rng.index(3)];
+        let witness = rng.chance(400);
+        let options = match rng.below(8) {
+            0 => Options::with_member_away(3, rng.between(1, 3) as usize),
+            1 => Options { witness, ..Options::with_member_away(5, 0) },
+            2 => Options::with_disk_lost_beside_witness(durability),
+            3 | 4 => {
+                Options { witness, durability: Some(durability), ..Options::with_all_damaged() }
+            }
+            5 => Options { damages_sole_voter: true, faults_ms: 4000, ..Options::with_witness() },
+            6 => Options { durability: Some(durability), ..Options::with_witness() },
+            _ => return Options::with_rollbacks(),
+        };
+        Options { proxies: rng.index(2), ..options }
+    }
+
+    /// For the soak: a scenario for every fourth seed.
+    pub fn of_long_run(seed: u64) -> Options {
+        if seed % 4 == 3 { Options::of_scenario(seed) } else { Options::of_seed(seed) }
     }
 
     /// The options that a seed determines, so that the number of a failing seed is all one needs to repeat it.

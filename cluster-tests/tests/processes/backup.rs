@@ -179,8 +179,8 @@ fn a_damaged_file_gives_no_backup() {
     commit(&cluster, 3, 100_000);
     type_in(&cluster, &dir, "packmaster ctl backup . --keep 1").done();
     let good = names(&dir);
-    // The node could repair a single bit by itself.
-    (150_000..150_020).for_each(|offset| damage::flip(&cluster.nodes[0].file(), offset));
+    // In the newest version: the node would pack garbage away, and repair a single bit by itself.
+    (250_000..250_020).for_each(|offset| damage::flip(&cluster.nodes[0].file(), offset));
     assert_refused(&type_in(&cluster, &dir, "packmaster ctl backup . --keep 1"), 1, "no node");
     assert_eq!(names(&dir), good);
     cluster.finish();

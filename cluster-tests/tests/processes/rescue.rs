@@ -220,8 +220,9 @@ fn nodes_without_tls_and_frozen_ones_are_not_lost() {
     cluster.finish();
 }
 
+/// The name is short, since it is part of the path of a socket.
 #[test]
-fn the_status_suggests_no_rescue_beside_nodes_that_run() {
+fn running_nodes_need_no_rescue() {
     let mut cluster = Cluster::start();
     add(cluster.nodes[0].durus, 1);
     cluster.wait_level();

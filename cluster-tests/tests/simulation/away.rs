@@ -25,7 +25,7 @@ fn a_learner_returns_after_members_were_added_and_removed() {
 #[test]
 fn a_voter_of_five_returns_after_disks_were_replaced() {
     let wanted = ["rejoin behind a member", "all start together after a disk has changed"];
-    all_happen(&Options::with_member_away(5, 0), SEEDS, &wanted);
+    all_happen(&Options::with_member_away(5, 0), 2 * SEEDS, &wanted);
 }
 
 #[test]

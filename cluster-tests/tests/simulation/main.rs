@@ -414,6 +414,14 @@ fn proxies_in_every_kind_of_run() {
     assert!(total.sometimes.contains_key("client of a forgotten proxy"));
 }
 
+/// Members that are away, replaced disks, witnesses, damage on all nodes and rollbacks, under proxies and each durability.
+#[test]
+fn scenarios_in_every_kind_of_run() {
+    let (first, echo) = (number("SIM_FIRST").unwrap_or(0), std::env::var("SIM_ECHO").is_ok());
+    let seeds = first..first + number("SIM_COUNT").unwrap_or(60);
+    println!("{:#?}", run_seeds(seeds, |seed| Options { echo, ..Options::of_scenario(seed) }));
+}
+
 #[test]
 fn planned_work_under_faults() {
     let options = Options { maintenance: true, siege_permille: 0, ..Options::default() };
@@ -717,6 +725,18 @@ fn a_restart_forgets_no_doubt() {
     [script::OUTDATED_RESTARTS, script::BAD_BASE, script::LOG_IS_LATE, script::LAST_BUT_ONE_LEAVES]
         .iter()
         .for_each(holds_in_a_few_seeds);
+}
+
+#[test]
+fn a_node_that_lacks_something_decides_nothing_alone() {
+    [
+        script::ELECTED_BEHIND,
+        script::FILE_IS_LOST,
+        script::LOG_IS_LOST,
+        script::POWER_FAILS_IN_RAFT,
+    ]
+    .iter()
+    .for_each(holds_in_a_few_seeds);
 }
 
 /// For scripts whose mutant has a pinned seed, which shows that they reach their situation.

@@ -105,6 +105,12 @@ impl Ledger {
         self.voters.since(last).all(|voters| *voters == [node].into())
     }
 
+    /// Whether this node has committed as a voter, and no voters without it were proposed since.
+    pub fn is_voter(&self, node: usize) -> bool {
+        let last = self.voters.committed.last().copied().unwrap_or(0);
+        self.voters.since(last).all(|voters| voters.contains(&node))
+    }
+
     /// Whether this node is the only voter, or was proposed as that.
     pub fn may_be_alone(&self, node: usize) -> bool {
         let last = self.voters.committed.last().copied().unwrap_or(0);

@@ -58,6 +58,8 @@ impl World {
         let mut present: Vec<usize> = (0..nodes).filter(|node| *node != member).collect();
         if self.options.spares > 1 {
             self.add_spare(nodes + 1, "voter");
+            // Until then, the two that remain could not lose a disk.
+            self.wait_until("the new member to count", |world| world.ledger.is_voter(nodes + 1));
             let leaves = present.swap_remove(self.rng.index(present.len()));
             self.remove_for_good(leaves);
         }

@@ -100,7 +100,8 @@ impl World {
             fetch_bytes: if self.short_pieces { 400 } else { 1 << 20 },
             // In proportion to the rates of the lines.
             sent_again_bytes_max: self.sent_again_bytes_max(),
-            follow_bytes: self.block_bytes,
+            // A pack must end under the load of a run with cuts, and the smallest steps are slower than that.
+            follow_bytes: if self.options.cuts { 4 << 10 } else { self.block_bytes },
             record_cache_bytes: self.record_cache_bytes,
             invalidations_at_once: INVALIDATIONS_AT_ONCE / SCALE as usize,
             fetch_bytes_per_s_max: None,

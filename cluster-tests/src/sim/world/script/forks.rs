@@ -84,6 +84,12 @@ pub enum Act {
     MembersChange,
     /// See `restarts`.
     ShrinkToOne,
+    /// See `lacking`.
+    LoseSecondCopy,
+    /// See `lacking`.
+    LoseRaftLog,
+    /// See `lacking`.
+    FailDuringRecord,
 }
 
 /// With all rules kept, the node that has cut off the commit stores it a second time.
@@ -293,6 +299,9 @@ impl World {
             Act::LinkUnloaded => self.link_unloaded(),
             Act::DamageBase => self.damage_a_base(),
             Act::StartWithoutLog => self.start_without_log(),
+            Act::LoseSecondCopy => self.lose_second_copy(),
+            Act::LoseRaftLog => self.lose_log_without_leader(),
+            Act::FailDuringRecord => self.fail_during_record(),
             Act::ShrinkToOne => self.shrink_to_one(),
         }
     }
