@@ -29,7 +29,8 @@ pub(super) fn ask_replace_disk(
     let member = member_named(&replace.node, cx)?;
     let (name, id) = (&member.name, member.id);
     let (Some(was), Some(disk)) = (member.disk_uuid, cx.other_disk(id)) else {
-        let runs = cx.is_heard(id) || id == cx.setup.id;
+        // A new process accepts connections before its first heartbeat has shown its disk.
+        let runs = cx.is_heard(id) && cx.peers.health.beat(id).is_some() || id == cx.setup.id;
         let now = if runs { "runs on the disk that the cluster knows" } else { "does not answer" };
         let why = format!(
             "no new disk of {name} waits to be let in: {name} {now}. To replace its disk, start {name} with an empty data \
