@@ -10,9 +10,9 @@ use crate::shelf::{self, Hashing, Opened, Shelf, ShelfError};
 use crate::storage::kept::{self, Kept, Piece};
 use crate::storage::loss::{self, LossBound};
 use crate::storage::mend::as_it_is;
-use crate::storage::synced;
 use crate::storage::task::{CURRENT, RECOVERING, generation_of};
 use crate::storage::{Disk, DiskError, DiskFile};
+use crate::storage::{promise, synced};
 use crate::types::{Epoch, Generation, Now, Tip};
 
 /// The blank file that is current while the data is fetched from other nodes.
@@ -75,9 +75,10 @@ pub(super) fn open_current(
     let opened = Shelf::open_proved_by(&**disk, &name, hashing);
     if let Err(damage @ (ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. })) = &opened
         && others
-        && promised > Epoch(0)
+        && (promised > Epoch(0) || was_used && !matches!(promise::read(&**disk), Ok(Some(_))))
     {
-        // This node has taken part in the cluster, so the others have the file.
+        // This node has taken part in the cluster, or has lost the promise that would show it.
+        // So the others have the file.
         if let Some(shelf) = open_with_bad_base(&**disk, &name, log)? {
             return Ok(shelf);
         }
