@@ -69,11 +69,7 @@ impl Hunt {
                 Options::with_member_away(3, 1)
             }
             M::HalfNeverEnough => Options::with_disk_lost_beside_witness("all"),
-            M::MarkNotRechecked
-            | M::HolesBeforeTold
-            | M::DeadReferredTo
-            | M::UncommittedPacked
-            | M::BuiltBeforeCut => Options {
+            M::HolesBeforeTold | M::UncommittedPacked | M::BuiltBeforeCut => Options {
                 clients: 8,
                 every_us: Some(150_000),
                 favour: vec![(weight::PACK, 60), (weight::PROMOTE, 30)],
@@ -96,7 +92,7 @@ impl Hunt {
             M::FirstBaseForGood => {
                 Options { every_us: Some(400_000), favour: vec![(weight::ROT, 0)], ..usual }
             }
-            M::AckBySeqOnly | M::CutLeftOut | M::CutStillDurable | M::AgainIsTold => Options {
+            M::AckBySeqOnly | M::CutLeftOut | M::CutStillDurable => Options {
                 clients: 10,
                 every_us: Some(200_000),
                 favour: vec![(weight::CUT, 40), (weight::LOSSY, 20), (weight::STALL, 20)],
@@ -165,7 +161,6 @@ impl Hunt {
             M::OldRoundConfirms
             | M::ConfirmOfNewerEpoch
             | M::ReadJoinsRound
-            | M::SentForEachAnswer
             | M::ToldWhenInFlight => Options {
                 clients: 8,
                 every_us: Some(150_000),
@@ -191,16 +186,9 @@ impl Hunt {
                 differing_files: true,
                 ..usual
             },
-            M::FailedSyncIgnored | M::BelievedFromCache | M::PromiseFromCache => {
+            M::FailedSyncIgnored | M::BelievedFromCache => {
                 Options { every_us: Some(150_000), favour: vec![(weight::DISK_ERROR, 80)], ..usual }
             }
-            // Of all administrators' requests, only a pack can be refused once and done once.
-            M::HeardTwice => Options {
-                clients: 1,
-                every_us: Some(150_000),
-                favour: vec![(weight::LOSSY, 40), (weight::PACK, 60)],
-                ..usual
-            },
             // Masters that acknowledge alone and then lose mastership while they are alive.
             M::LostStillServed => Options {
                 clients: 10,
@@ -298,6 +286,11 @@ impl Hunt {
             M::RemovedNotRefused => Some(&script::REMOVED_LINKED),
             M::ConflictForgotten => Some(&script::REFUSED_AGAIN),
             M::GreatestSeqOnly | M::ChainNotCompared => Some(&script::LONGER_FORK),
+            M::DeadReferredTo => Some(&script::SEALED_LINKED),
+            M::MarkNotRechecked => Some(&script::LINKED_IN_MARK),
+            M::AgainIsTold => Some(&script::ASKED_UNDER_ALL),
+            M::SentForEachAnswer => Some(&script::QUESTIONS_PILE_UP),
+            M::HeardTwice => Some(&script::PACK_REQUEST_AGAIN),
             M::FloorNotFetched => Some(&script::ELECTED_BEHIND),
             M::UnknownBoundCounts => Some(&script::FILE_IS_LOST),
             M::RaftLogMadeAnew => Some(&script::LOG_IS_LOST),
@@ -321,6 +314,7 @@ impl Hunt {
         };
         let operation = match mutant {
             M::RaftBelievedFromCache => Some("raft log: a is lost after a start"),
+            M::PromiseFromCache => Some("promise, a second and third"),
             M::FlipInTwoSteps => Some("flip"),
             M::NoteOutlivesCut => Some("cut back below what was noted, then append"),
             _ => None,

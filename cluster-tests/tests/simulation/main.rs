@@ -708,9 +708,15 @@ fn records_of_lost_transactions_are_not_served_from_the_cache() {
 
 #[test]
 fn objects_that_a_pack_removes_are_not_linked_again() {
-    [script::REMOVED_LINKED, script::REFUSED_AGAIN, script::ELECTION_IN_PACK]
-        .iter()
-        .for_each(holds_in_a_few_seeds);
+    [
+        script::REMOVED_LINKED,
+        script::SEALED_LINKED,
+        script::LINKED_IN_MARK,
+        script::REFUSED_AGAIN,
+        script::ELECTION_IN_PACK,
+    ]
+    .iter()
+    .for_each(holds_in_a_few_seeds);
 }
 
 #[test]
@@ -737,6 +743,13 @@ fn a_node_that_lacks_something_decides_nothing_alone() {
     ]
     .iter()
     .for_each(holds_in_a_few_seeds);
+}
+
+#[test]
+fn a_repeated_request_gets_no_other_answer() {
+    [script::ASKED_UNDER_ALL, script::QUESTIONS_PILE_UP, script::PACK_REQUEST_AGAIN]
+        .iter()
+        .for_each(holds_in_a_few_seeds);
 }
 
 /// For scripts whose mutant has a pinned seed, which shows that they reach their situation.

@@ -13,6 +13,7 @@ mod held;
 mod lacking;
 mod outdated;
 mod removed;
+mod repeated;
 mod restarts;
 mod stopped;
 
@@ -36,7 +37,8 @@ pub use forks::{APPEND_AT_CUT, Act, CUT_ID, LATE_CUT, LOADED_ALONE, SHOWN_ALONE}
 pub use held::{Held, LATE_SEAL, LOST_ELSEWHERE};
 pub use lacking::{ELECTED_BEHIND, FILE_IS_LOST, LOG_IS_LOST, POWER_FAILS_IN_RAFT};
 pub use outdated::{OUTDATED, OUTDATED_RESTARTS};
-pub use removed::{ELECTION_IN_PACK, REFUSED_AGAIN, REMOVED_LINKED};
+pub use removed::{ELECTION_IN_PACK, LINKED_IN_MARK, REFUSED_AGAIN, REMOVED_LINKED, SEALED_LINKED};
+pub use repeated::{ASKED_UNDER_ALL, PACK_REQUEST_AGAIN, QUESTIONS_PILE_UP};
 pub use restarts::{BAD_BASE, LAST_BUT_ONE_LEAVES, LOG_IS_LATE};
 pub use stopped::STOPPED;
 

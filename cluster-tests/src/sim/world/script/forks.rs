@@ -90,6 +90,14 @@ pub enum Act {
     LoseRaftLog,
     /// See `lacking`.
     FailDuringRecord,
+    /// See `removed`.
+    LinkInFlight,
+    /// See `repeated`.
+    CommitUnderAll,
+    /// See `repeated`.
+    PileUpQuestions,
+    /// See `repeated`.
+    PackWithoutSpace,
 }
 
 /// With all rules kept, the node that has cut off the commit stores it a second time.
@@ -302,6 +310,10 @@ impl World {
             Act::LoseSecondCopy => self.lose_second_copy(),
             Act::LoseRaftLog => self.lose_log_without_leader(),
             Act::FailDuringRecord => self.fail_during_record(),
+            Act::LinkInFlight => self.link_in_flight(),
+            Act::CommitUnderAll => self.commit_under_all(),
+            Act::PileUpQuestions => self.pile_up_questions(),
+            Act::PackWithoutSpace => self.ask_for_pack_without_space(),
             Act::ShrinkToOne => self.shrink_to_one(),
         }
     }

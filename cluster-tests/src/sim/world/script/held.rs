@@ -89,8 +89,10 @@ pub enum Held {
     Acks,
     /// Positions for an election, sent to the Raft leader.
     Reports,
-    /// Commits of clients, sent to the master.
+    /// Commits of clients and questions about them, sent to the master.
     Commits,
+    /// Requests of administrators, sent to the Raft leader.
+    Forwarded,
     /// Messages that say where a slave's history differs from its master's.
     CommonPoints,
 }
@@ -113,6 +115,7 @@ impl Held {
                 let command = propose.command.as_ref().and_then(|command| command.kind.as_ref());
                 matches!(command, Some(Command::PackBase(_) | Command::PackReady(_)))
             }
+            (Held::Forwarded, Some(Kind::AdminForward(_))) => true,
             (Held::Raft, Some(Kind::Raft(_))) => true,
             _ => false,
         }

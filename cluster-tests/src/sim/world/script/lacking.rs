@@ -110,7 +110,7 @@ impl World {
         self.dies(node, true, DOWN_US);
     }
 
-    fn leader_and_follower(&self) -> (usize, usize) {
+    pub(super) fn leader_and_follower(&self) -> (usize, usize) {
         let leader = (0..self.hosts.len()).find(|node| self.ledger.says(*node).leads).unwrap_or(0);
         (leader, (leader + 1) % self.hosts.len())
     }

@@ -1,7 +1,9 @@
 //! Scripts in which a client links an object again that a pack drops or has dropped.
 //!
 //! * `REMOVED_LINKED`: after the pack has ended.
-//! * `REFUSED_AGAIN`: while the pack is sealed. A copy of the refused commit arrives after the pack was cancelled.
+//! * `LINKED_IN_MARK`: in a transaction that is not committed yet when the pack marks.
+//! * `SEALED_LINKED`: while the pack is sealed.
+//! * `REFUSED_AGAIN`: the same, and a copy of the refused commit arrives after the pack was cancelled.
 //! * `ELECTION_IN_PACK`: under a new master, which does not know what the sealed pack drops.
 
 use packmaster::proto::admin::Promote;
@@ -21,6 +23,27 @@ pub const REMOVED_LINKED: Script = {
     Script {
         name: "a removed object is linked again",
         steps: &[Commits(6), Unlink, Pack, Switched, Fork(Act::LinkUnloaded), Commits(2), Equal],
+        reaches: &[LINK_REFUSED, "generation switch"],
+    }
+};
+
+/// With all rules kept, the commit is refused.
+pub const SEALED_LINKED: Script = {
+    use Step::*;
+    Script {
+        name: "a dead object is linked again",
+        steps: &[
+            Commits(6),
+            Unlink,
+            Hold(Held::Bases),
+            Pack,
+            SomeHeld,
+            Fork(Act::LinkUnloaded),
+            Release,
+            Switched,
+            Commits(2),
+            Equal,
+        ],
         reaches: &[LINK_REFUSED, "generation switch"],
     }
 };
@@ -75,7 +98,38 @@ pub const ELECTION_IN_PACK: Script = {
     }
 };
 
+/// With all rules kept, the mark is extended, and keeps the object.
+pub const LINKED_IN_MARK: Script = {
+    use Step::*;
+    Script {
+        name: "garbage is linked again while a pack marks",
+        steps: &[
+            Commits(6),
+            Unlink,
+            Equal,
+            Hold(Held::Appends),
+            Fork(Act::LinkInFlight),
+            Pack,
+            Fork(Act::Pass(100)),
+            Release,
+            Fork(Act::Pass(3000)),
+            Commits(2),
+            Equal,
+        ],
+        reaches: &["pack started"],
+    }
+};
+
 impl World {
+    /// Waits until a disk has the commit with the link.
+    pub(super) fn link_in_flight(&mut self) {
+        self.clients[HOLDER].link_unloaded();
+        self.wait(|world| {
+            let tag = world.clients[HOLDER].awaits_commit();
+            tag.is_some_and(|tag| world.ledger.tags.contains_key(&tag))
+        });
+    }
+
     /// A commit is a message only if its client is not on the master's node.
     pub(super) fn move_master_from_holder(&mut self) {
         if self.ledger.master() == Some(HOLDER) {
