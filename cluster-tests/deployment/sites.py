@@ -159,4 +159,6 @@ class Sites:
         for name, node in self.nodes.items():
             assert node.poll() is None, f'{name} has ended by itself'
         where, environment = (host, self.environment) if host else ('app2', self.administrator)
+        if 'ctl rescue' in command:
+            environment = {**environment, 'PACKMASTER_TLS': self.administrator['PACKMASTER_TLS']}
         return run(*self.on(where), 'sh', '-c', command, env=environment, timeout=600)
