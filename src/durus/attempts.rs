@@ -51,6 +51,8 @@ struct Attempt {
     /// The answer to `C` has named objects that the client may have read.
     is_outdated: bool,
     has_failed: bool,
+    /// Another session of this node has got a reservation meanwhile.
+    is_overtaken: bool,
 }
 
 /// The failures since the last stored commit.
@@ -65,6 +67,8 @@ struct Streak {
     contested: RoaringTreemap,
     /// It is not known which objects the client needs, so all commits must wait.
     needs_all: bool,
+    /// The reservation is at least twice as long as the last attempt took.
+    is_doubled: bool,
 }
 
 impl Attempts {
@@ -115,6 +119,12 @@ impl Attempts {
         (self.present.is_reserved, self.present.began) = (is_reserved, now);
     }
 
+    /// Another session has got a reservation. One thread may use both, and then this attempt is slow only because the
+    /// other session has waited for it. Longer reservations would make that ever worse, so its time does not count.
+    pub fn on_overtaken(&mut self) {
+        self.present.is_overtaken = !self.is_large;
+    }
+
     /// The client is told of changes, at a sync or as the answer to `C`.
     pub fn on_told(&mut self, told: &RoaringTreemap, touched: &RoaringTreemap, commits: bool) {
         if (commits || self.streak.failures > 0) && !told.is_disjoint(touched) {
@@ -159,27 +169,32 @@ impl Attempts {
             return;
         }
         let next = Attempt { began: now, has_failed: true, ..Attempt::default() };
-        let Attempt { began, is_reserved, .. } = std::mem::replace(&mut self.present, next);
+        let Attempt { began, is_reserved, is_overtaken, .. } =
+            std::mem::replace(&mut self.present, next);
         if self.streak.failures == 0 {
             self.streak.first = now;
         }
         self.streak.failures = self.streak.failures.saturating_add(1);
         (self.streak.last, self.streak.syncs) = (now, 0);
-        if !is_reserved && !self.is_large {
+        if is_overtaken || !is_reserved && !self.is_large {
             return;
         }
         let took_ms = now.since_ms(began);
-        if took_ms > self.hold_ms_max(limits) {
+        // Its time grows with the reservation, so it waits for a commit that it holds up: one thread uses two connections.
+        let waits_for_itself =
+            self.streak.is_doubled && !self.is_large && took_ms >= self.hold_ms();
+        if waits_for_itself || took_ms > self.hold_ms_max(limits) {
             (self.hold_ms, self.streak) = (0, Streak::default());
             return;
         }
         // The reservation was long enough, so it did not cover the right objects.
         self.streak.needs_all |= is_reserved && took_ms < self.hold_ms();
         self.hold_ms = self.hold_ms.max(self.enough_ms(took_ms, limits));
+        self.streak.is_doubled = self.hold_ms >= 2 * took_ms;
     }
 
     pub fn on_stored(&mut self, limits: &Limits, now: Now) {
-        self.hold_ms = if self.present.is_reserved {
+        self.hold_ms = if self.present.is_reserved && !self.present.is_overtaken {
             self.enough_ms(now.since_ms(self.present.began), limits)
         } else {
             self.hold_ms / 2

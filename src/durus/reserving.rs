@@ -76,7 +76,12 @@ impl Sessions {
         if session.attempts.is_reserved() {
             session.attempts.set_reserved(true, now);
             session.waiting_since = now;
+            let before = self.last_reserved.replace(conn).filter(|before| *before != conn);
+            if let Some(before) = before.and_then(|before| self.sessions.get_mut(&before)) {
+                before.attempts.on_overtaken();
+            }
         }
+        let session = self.sessions.get_mut(&conn).expect("each request has a session");
         if then_syncs {
             // The client will load objects, so the changes must be visible.
             session.retry_after = session.retry_after.max(seq);

@@ -66,6 +66,8 @@ pub struct Sessions {
     pub(super) invalidations_at_once: usize,
     boot: BootId,
     pub(super) sessions: BTreeMap<ConnId, Session>,
+    /// The starving session that has got a reservation last.
+    pub(super) last_reserved: Option<ConnId>,
     /// Number of open connections.
     pub(super) live: usize,
     pub(super) log: ChangeLog,
@@ -116,6 +118,7 @@ impl Sessions {
             invalidations_at_once: super::INVALIDATIONS_AT_ONCE,
             boot,
             sessions: BTreeMap::new(),
+            last_reserved: None,
             live: 0,
             log: ChangeLog::new(applied, generation),
             generations: BTreeMap::new(),
