@@ -57,6 +57,9 @@ fn sources(path: &Path, found: &mut Vec<PathBuf>) {
         }
         return;
     }
+    if path.ends_with("tests") {
+        return;
+    }
     for entry in fs::read_dir(path).expect("a directory") {
         sources(&entry.expect("a file").path(), found);
     }

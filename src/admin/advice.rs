@@ -578,5 +578,4 @@ fn better_master(view: &ClusterView, status: &Status) -> Option<Advice> {
 }
 
 #[cfg(test)]
-#[path = "advice_tests.rs"]
 mod tests;

@@ -208,5 +208,4 @@ pub fn is_sound(status: &Status) -> Judgement {
 }
 
 #[cfg(test)]
-#[path = "readiness_tests.rs"]
 mod tests;

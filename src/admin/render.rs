@@ -518,5 +518,4 @@ pub fn check_code(verdict: Verdict) -> u8 {
 }
 
 #[cfg(test)]
-#[path = "render_tests.rs"]
 mod tests;

@@ -271,5 +271,4 @@ fn at_risk(view: &ClusterView, master: Option<NodeId>, winner: Option<&Candidate
 }
 
 #[cfg(test)]
-#[path = "safety_tests.rs"]
 mod tests;

@@ -442,5 +442,4 @@ fn non_empty(text: &str) -> Option<String> {
 }
 
 #[cfg(test)]
-#[path = "status_tests.rs"]
 mod tests;

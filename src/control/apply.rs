@@ -486,5 +486,4 @@ fn shown(value: &Option<String>) -> &str {
 }
 
 #[cfg(test)]
-#[path = "apply_tests.rs"]
 mod tests;

@@ -641,5 +641,4 @@ fn failed(verb: &'static str, name: &str) -> impl FnOnce(io::Error) -> DiskError
 }
 
 #[cfg(test)]
-#[path = "posix_tests.rs"]
 mod tests;

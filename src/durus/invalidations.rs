@@ -433,5 +433,4 @@ impl Invalidations {
 }
 
 #[cfg(test)]
-#[path = "invalidations_tests.rs"]
 mod tests;

@@ -476,5 +476,4 @@ impl OidPool {
 }
 
 #[cfg(test)]
-#[path = "oids_tests.rs"]
 mod tests;

@@ -68,5 +68,4 @@ impl Sessions {
 }
 
 #[cfg(test)]
-#[path = "still_cached_tests.rs"]
 mod tests;

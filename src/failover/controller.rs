@@ -581,5 +581,4 @@ fn epoch_of_file(beat: &Beat) -> u64 {
 }
 
 #[cfg(test)]
-#[path = "controller_tests.rs"]
 mod tests;

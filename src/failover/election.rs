@@ -24,7 +24,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-#[path = "damaged.rs"]
 mod damaged;
 
 use crate::control::{Fencing, State};
@@ -446,5 +445,4 @@ fn name(state: &State, id: NodeId) -> String {
 }
 
 #[cfg(test)]
-#[path = "election_tests.rs"]
 mod tests;

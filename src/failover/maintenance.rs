@@ -149,5 +149,4 @@ fn is_missed(promote: &ScheduledPromote, now: Now) -> bool {
 }
 
 #[cfg(test)]
-#[path = "maintenance_tests.rs"]
 mod tests;

@@ -192,5 +192,4 @@ fn is_before_damage(view: &View<'_>, id: NodeId, master: NodeId) -> bool {
 }
 
 #[cfg(test)]
-#[path = "members_tests.rs"]
 mod tests;

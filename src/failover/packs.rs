@@ -523,5 +523,4 @@ pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
 }
 
 #[cfg(test)]
-#[path = "packs_tests.rs"]
 mod tests;

@@ -228,5 +228,4 @@ pub(super) fn lacks_little(view: &View<'_>, slave: NodeId, master: NodeId) -> bo
 }
 
 #[cfg(test)]
-#[path = "progress_tests.rs"]
 mod tests;

@@ -122,5 +122,4 @@ fn serve_word(config: &Config, word: String, log: &Logger) -> io::Result<Runtime
 }
 
 #[cfg(test)]
-#[path = "disk_space_tests.rs"]
 mod tests;

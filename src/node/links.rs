@@ -511,5 +511,4 @@ fn name(lane: Lane) -> &'static str {
 }
 
 #[cfg(test)]
-#[path = "links_tests.rs"]
 mod tests;

@@ -558,5 +558,4 @@ pub(super) async fn send(
 }
 
 #[cfg(test)]
-#[path = "listener_tests.rs"]
 mod tests;

@@ -302,5 +302,4 @@ fn write_raft_log(
 }
 
 #[cfg(test)]
-#[path = "rescue_tests.rs"]
 mod tests;

@@ -329,5 +329,4 @@ impl View for AsItIs {
 }
 
 #[cfg(test)]
-#[path = "detour_tests.rs"]
 mod tests;

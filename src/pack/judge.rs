@@ -325,5 +325,4 @@ enum Seen {
 }
 
 #[cfg(test)]
-#[path = "judge_tests.rs"]
 mod tests;

@@ -601,5 +601,4 @@ fn config(id: u64, applied: u64, election_ticks: usize) -> Config {
 }
 
 #[cfg(test)]
-#[path = "driver_tests.rs"]
 mod tests;

@@ -368,5 +368,4 @@ fn describe(
 }
 
 #[cfg(test)]
-#[path = "log_tests.rs"]
 mod tests;

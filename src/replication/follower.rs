@@ -432,5 +432,4 @@ impl Follower {
 }
 
 #[cfg(test)]
-#[path = "follower_tests.rs"]
 mod tests;

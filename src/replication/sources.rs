@@ -380,5 +380,4 @@ impl Plan {
 }
 
 #[cfg(test)]
-#[path = "sources_tests.rs"]
 mod tests;

@@ -115,5 +115,4 @@ fn check(
 }
 
 #[cfg(test)]
-#[path = "in_use_tests.rs"]
 mod tests;

@@ -172,5 +172,4 @@ pub fn from_copies(
 }
 
 #[cfg(test)]
-#[path = "restore_tests.rs"]
 mod tests;

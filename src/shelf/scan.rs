@@ -585,5 +585,4 @@ fn ends_in_chain(file: &Arc<dyn DiskFile>, end: u64) -> Result<bool, DiskError> 
 }
 
 #[cfg(test)]
-#[path = "scan_tests.rs"]
 mod tests;

@@ -606,5 +606,4 @@ pub(super) fn corrupt(name: &str, offset: u64, seq: Seq, why: &str) -> ShelfErro
 }
 
 #[cfg(test)]
-#[path = "store_tests.rs"]
 mod tests;

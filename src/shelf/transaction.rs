@@ -562,5 +562,4 @@ impl fmt::Display for Kind {
 }
 
 #[cfg(test)]
-#[path = "transaction_tests.rs"]
 mod tests;

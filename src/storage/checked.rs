@@ -217,5 +217,4 @@ impl Disk for CheckedDisk {
 }
 
 #[cfg(test)]
-#[path = "checked_tests.rs"]
 mod tests;

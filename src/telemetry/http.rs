@@ -226,5 +226,4 @@ where
 }
 
 #[cfg(test)]
-#[path = "http_tests.rs"]
 mod tests;

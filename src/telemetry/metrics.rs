@@ -100,5 +100,4 @@ impl Collector for Exposition {
 }
 
 #[cfg(test)]
-#[path = "metrics_tests.rs"]
 mod tests;

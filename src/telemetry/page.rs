@@ -186,5 +186,4 @@ fn count(number: u64) -> String {
 }
 
 #[cfg(test)]
-#[path = "page_tests.rs"]
 mod tests;

@@ -113,5 +113,4 @@ impl Mending {
 }
 
 #[cfg(test)]
-#[path = "mend_tests.rs"]
 mod tests;

@@ -158,5 +158,4 @@ impl Names {
 }
 
 #[cfg(test)]
-#[path = "names_tests.rs"]
 mod tests;

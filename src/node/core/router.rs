@@ -688,5 +688,4 @@ impl Core {
 }
 
 #[cfg(test)]
-#[path = "router_tests.rs"]
 mod tests;

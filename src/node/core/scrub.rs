@@ -222,5 +222,4 @@ impl Scrub {
 }
 
 #[cfg(test)]
-#[path = "scrub_tests.rs"]
 mod tests;

@@ -537,5 +537,4 @@ fn remember(shelf: &Shelf) -> Result<CommitChecker, ShelfError> {
 }
 
 #[cfg(test)]
-#[path = "start_tests.rs"]
 mod tests;

@@ -393,5 +393,4 @@ impl Nodes {
 }
 
 #[cfg(test)]
-#[path = "nodes_tests.rs"]
 mod tests;

@@ -337,5 +337,4 @@ impl<'a> Order<'a> {
 }
 
 #[cfg(test)]
-#[path = "check_tests.rs"]
 mod tests;

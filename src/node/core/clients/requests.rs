@@ -389,5 +389,4 @@ impl Clients {
 }
 
 #[cfg(test)]
-#[path = "requests_tests.rs"]
 mod tests;

@@ -583,9 +583,7 @@ pub fn check_snapshot(message: &RaftMessage) -> Result<(), Disbelieved> {
 }
 
 #[cfg(test)]
-#[path = "control_tests.rs"]
 mod tests;
 
 #[cfg(test)]
-#[path = "control_numbers_tests.rs"]
 mod number_tests;

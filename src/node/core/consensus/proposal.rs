@@ -101,5 +101,4 @@ fn speaks_for(what: &'static str, node: u64, from: NodeId) -> Result<(), Disbeli
 }
 
 #[cfg(test)]
-#[path = "proposal_tests.rs"]
 mod tests;

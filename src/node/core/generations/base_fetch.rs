@@ -569,5 +569,4 @@ fn take_part(
 }
 
 #[cfg(test)]
-#[path = "base_fetch_tests.rs"]
 mod tests;

@@ -244,5 +244,4 @@ impl Generations {
 }
 
 #[cfg(test)]
-#[path = "fetch_server_tests.rs"]
 mod tests;

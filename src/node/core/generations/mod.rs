@@ -324,5 +324,4 @@ impl Generations {
 }
 
 #[cfg(test)]
-#[path = "generations_tests.rs"]
 mod tests;

@@ -424,5 +424,4 @@ impl Generations {
 }
 
 #[cfg(test)]
-#[path = "packing_tests.rs"]
 mod tests;

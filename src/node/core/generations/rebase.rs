@@ -377,5 +377,4 @@ impl Generations {
 }
 
 #[cfg(test)]
-#[path = "rebase_tests.rs"]
 mod tests;

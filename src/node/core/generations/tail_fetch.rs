@@ -490,5 +490,4 @@ impl Generations {
 }
 
 #[cfg(test)]
-#[path = "tail_fetch_tests.rs"]
 mod tests;

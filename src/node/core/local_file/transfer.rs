@@ -78,5 +78,4 @@ impl Context {
 }
 
 #[cfg(test)]
-#[path = "transfer_tests.rs"]
 mod tests;

@@ -537,5 +537,4 @@ impl Role {
 }
 
 #[cfg(test)]
-#[path = "serve_tests.rs"]
 mod tests;

@@ -616,5 +616,4 @@ fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
 }
 
 #[cfg(test)]
-#[path = "admin_tests.rs"]
 mod tests;

@@ -259,5 +259,4 @@ fn elsewhere(id: u64, why: String) -> AdminReply {
 }
 
 #[cfg(test)]
-#[path = "copies_tests.rs"]
 mod tests;

@@ -282,5 +282,4 @@ impl Context {
 }
 
 #[cfg(test)]
-#[path = "amnesia_check_tests.rs"]
 mod tests;

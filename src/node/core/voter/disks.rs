@@ -115,5 +115,4 @@ fn outdates(replacements: &Replacements, node: NodeId, disk: &[u8], applied: u64
 }
 
 #[cfg(test)]
-#[path = "disks_tests.rs"]
 mod tests;

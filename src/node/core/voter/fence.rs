@@ -157,5 +157,4 @@ impl Context {
 }
 
 #[cfg(test)]
-#[path = "fence_tests.rs"]
 mod tests;

@@ -82,5 +82,4 @@ impl Context {
 }
 
 #[cfg(test)]
-#[path = "new_disk_tests.rs"]
 mod tests;

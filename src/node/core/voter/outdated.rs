@@ -130,5 +130,4 @@ impl Context {
 }
 
 #[cfg(test)]
-#[path = "outdated_tests.rs"]
 mod tests;

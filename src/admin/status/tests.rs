@@ -749,10 +749,8 @@ fn certificates_that_expire_are_named_with_the_remedy() {
     assert!(told.starts_with(wanted), "{told}");
 }
 
-#[path = "events_tests.rs"]
 mod events;
 
-#[path = "signs_tests.rs"]
 mod signs;
 
 /// In the first seconds of a new cluster, the status must not advise to restore every data directory.

@@ -78,6 +78,6 @@ fn only_commits_of_a_period_that_was_given_up_may_be_missing() {
 
 #[test]
 fn the_checker_uses_no_code_of_the_server() {
-    let source = include_str!("check.rs");
+    let source = include_str!("../check.rs");
     assert!(!source.contains("crate::") && !source.contains("super::"));
 }

@@ -147,5 +147,4 @@ fn reported_by(
 }
 
 #[cfg(test)]
-#[path = "damaged_tests.rs"]
 mod tests;

@@ -919,7 +919,5 @@ fn a_replaced_disk_is_named_and_only_the_new_one_counts() {
     trace.no(replaced(9, 1), "belongs to n1");
 }
 
-#[path = "maintenance_tests.rs"]
 mod maintenance;
-#[path = "member_set_tests.rs"]
 mod member_set;
