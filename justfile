@@ -23,7 +23,7 @@ seed number:
 
 # simulate random seeds for some hours; stops at the first failure
 soak hours="1":
-    cargo run --release -p cluster-tests --example soak -- --hours {{hours}}
+    cargo run --release -p packmaster-sim --example soak -- --hours {{hours}}
 
 # a cluster of three nodes on this machine
 playground *options:

@@ -3,8 +3,7 @@
 use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // As seen from the package that is built, src/pure.
-    let here = "../../proto";
+    let here = ".";
     println!("cargo:rerun-if-changed={here}");
     let descriptors = protox::compile(
         ["control.proto", "replication.proto", "admin.proto", "proxy.proto"],

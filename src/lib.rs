@@ -1,18 +1,32 @@
 //! packmaster: a highly available storage server for Durus, the Python object database.
 //!
-//! See `ARCHITECTURE.md` in this directory for the modules and how they work together. Those that only compute are a crate
-//! of their own, `pure.rs`.
+//! The code is in the crates of `proto/`, `src/core/`, `src/server/` and `src/cli/`; see `ARCHITECTURE.md` in this
+//! directory. This library exports it under paths that do not change from one release to the next.
 
-pub use packmaster_pure::{
-    admin, control, delays, durus, milestones, mutants, pack, proto, raft, recorder, replica,
-    replication, shelf, storage, types, work,
+pub use packmaster_cli::{ctl, tools};
+pub use packmaster_core::{
+    admin, control, delays, durus, milestones, mutants, pack, raft, recorder, replica, replication,
+    shelf, storage, types, work,
 };
+pub use packmaster_proto as proto;
+pub use packmaster_server::{config, disk, security, telemetry};
 
-pub mod config;
-pub mod ctl;
-pub mod disk;
-pub mod node;
-pub mod proxy;
-pub mod security;
-pub mod telemetry;
-pub mod tools;
+/// One node: its state machine (`core`), and the process around it.
+pub mod node {
+    pub use packmaster_core::node as core;
+    pub use packmaster_server::net::{activation, bind, frame, sockets, versions};
+    pub use packmaster_server::node::admin::admin_gateway;
+    pub use packmaster_server::node::clients::{
+        client_names, connections as clients, limits, proxy_link,
+    };
+    pub use packmaster_server::node::datadir::{identity, prepare, rescue};
+    pub use packmaster_server::node::peers::{book, hello, links, listener};
+    pub use packmaster_server::node::{Args, init, run, server};
+    pub use packmaster_server::runtime::{reactor, run_loop, systemd, threads};
+}
+
+/// A proxy: its state machine (`core`), and the process around it.
+pub mod proxy {
+    pub use packmaster_core::proxy as core;
+    pub use packmaster_server::proxy::*;
+}

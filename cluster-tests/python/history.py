@@ -1,6 +1,6 @@
 """One stock client that changes the cells until standard input ends, and records all its requests and answers.
 
-cluster-tests/src/history/record.rs reads the records.
+cluster-tests/sim/src/history/record.rs reads the records.
 
 A seed determines the transactions. Each either counts cells up after it has read others, or puts a new cell on a shelf
 and drops an old one, or moves a cell to another shelf (in two transactions), or reads everything, or changes something

@@ -6,13 +6,12 @@
 
 mod shape;
 
-pub use shape::Shape;
-
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
+pub use shape::Shape;
 
 /// Objects in each transaction.
 const TRANSACTION: u64 = 500;

@@ -1,10 +1,9 @@
 //! Builds the packmaster binary under test, in the same profile as the tests, and that of the release before it.
 
-use std::env;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
+use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

@@ -5,8 +5,6 @@
 
 mod builder;
 
-pub use builder::Builder;
-
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
@@ -15,6 +13,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+pub use builder::Builder;
 use packmaster::security::{Authority, DAY, Files, Role};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;

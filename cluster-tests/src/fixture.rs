@@ -9,17 +9,18 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use packmaster_sim::chaincheck::{assert_same_bytes, check_file};
+use packmaster_sim::history;
+use packmaster_sim::history::{
+    Files, History, Judged, Outcome, Recorded, Session, Step, Tag, Time, What,
+};
+use packmaster_sim::rng::Rng;
 use serde_json::Value;
 
-use crate::chaincheck::{assert_same_bytes, check_file};
 use crate::clock::monotonic;
 use crate::cluster::{Builder, Cluster};
-use crate::history::{
-    self, Files, History, Judged, Outcome, Recorded, Session, Step, Tag, Time, What,
-};
 use crate::proxy::Proxy;
 use crate::python::{self, Workload};
-use crate::sim::rng::Rng;
 
 /// Number of commits that must be acknowledged after the last fault before the clients are stopped.
 const AFTER_HEALING: usize = 50;

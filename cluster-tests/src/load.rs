@@ -3,7 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::chaincheck::{assert_same_bytes, check_file};
+use packmaster_sim::chaincheck::{assert_same_bytes, check_file};
+
 use crate::clock::monotonic;
 use crate::cluster::Cluster;
 use crate::journal::{Entry, Told, acknowledged_since, longest_gap, read};

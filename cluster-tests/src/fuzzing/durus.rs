@@ -257,7 +257,7 @@ fn check_files(machine: &Machine, acknowledged: &[Vec<(u64, Vec<u8>)>], given: &
     for (name, bytes) in machine.files() {
         let whole = judge::whole(&bytes).unwrap_or_else(|why| panic!("{name}: {why}"));
         assert!(whole.map_is_right, "{name}: the offset map is wrong");
-        let strict = crate::chaincheck::check(&bytes);
+        let strict = packmaster_sim::chaincheck::check(&bytes);
         strict.unwrap_or_else(|why| panic!("{name}: {why}"));
         for link in &whole.links[1..] {
             let before = history.insert(link.seq, link.clone());

@@ -1,4 +1,4 @@
-//! A reader of data files that was written from `src/shelf/FORMAT.md` alone. It decides whether a file is valid, and
+//! A reader of data files that was written from `src/core/shelf/FORMAT.md` alone. It decides whether a file is valid, and
 //! what it contains.
 //!
 //! `chaincheck` checks files of nodes. This reader gets any bytes, so it checks every rule of the format, but none of

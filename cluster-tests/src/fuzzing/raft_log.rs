@@ -12,14 +12,13 @@ use packmaster::proto::control::{
 };
 use packmaster::raft::{Driver, RaftLog, Recovered};
 use packmaster::storage::mem::MemDisk;
-use packmaster::storage::promise;
-use packmaster::storage::{Disk, DiskFile};
+use packmaster::storage::{Disk, DiskFile, promise};
 use packmaster::types::{Epoch, NodeId};
+use packmaster_sim::parse;
 use prost::Message;
 
 use super::machine::read;
 use super::script::{Script, damage};
-use crate::sim::parse;
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 const NAMES: [&str; 2] = ["raft-a.log", "raft-b.log"];

@@ -14,11 +14,11 @@ use packmaster::shelf::{
 use packmaster::storage::mem::MemDisk;
 use packmaster::tools::shelf::{Next, examine};
 use packmaster::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
+use packmaster_sim::parse::sha;
 
 use super::judge::{self, Whole};
 use super::machine::{disk_with, read};
 use super::script::{Script, damage};
-use crate::sim::parse::sha;
 
 const NAME: &str = "file.durus";
 const KEPT: &str = "kept";

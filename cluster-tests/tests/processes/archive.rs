@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
 use cluster_tests::binary::previous_release;
-use cluster_tests::chaincheck::check_file;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::stock;
+use packmaster_sim::chaincheck::check_file;
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -10,7 +10,8 @@ use cluster_tests::binary::{packmaster, previous_release};
 use cluster_tests::client::{Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster, Ctl};
 use cluster_tests::ports::Ports;
-use cluster_tests::{chaincheck, damage, stock};
+use cluster_tests::{damage, stock};
+use packmaster_sim::chaincheck;
 
 /// Stores a root of `len` bytes, `count` times.
 pub fn commit(cluster: &Cluster, count: usize, len: usize) {

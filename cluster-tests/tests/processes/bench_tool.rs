@@ -8,7 +8,8 @@ use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Client, Loaded};
 use cluster_tests::cluster::Builder;
 use cluster_tests::ports::Ports;
-use cluster_tests::{chaincheck, stock};
+use cluster_tests::stock;
+use packmaster_sim::chaincheck;
 use serde_json::Value;
 
 const SECONDS: f64 = 0.6;

@@ -158,7 +158,7 @@ fn what_was_cut_off_comes_back(cluster: &Cluster, node: usize) {
     assert_eq!(commits[2]["objects"][0][0], 0, "{shown:#}");
     let file = cluster.dir().join("then.durus");
     cluster.ctl(&["orphans", "export", name, file.to_str().expect("a path in UTF-8")]).done();
-    let tip = cluster_tests::chaincheck::check_file(&file).tip().clone();
+    let tip = packmaster_sim::chaincheck::check_file(&file).tip().clone();
     assert_eq!(
         (tip.seq, &tip.oids[..]),
         (commits[2]["seq"].as_u64().expect("a transaction has a seq"), &[0][..])

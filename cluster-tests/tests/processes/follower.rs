@@ -5,10 +5,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster_tests::binary::previous_release;
-use cluster_tests::chaincheck::check_file;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::stock;
+use packmaster_sim::chaincheck::check_file;
 use rustix::process::Signal;
 
 use crate::replicate::python;

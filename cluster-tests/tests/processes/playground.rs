@@ -10,10 +10,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cluster_tests::binary::packmaster;
-use cluster_tests::chaincheck::check_file;
 use cluster_tests::python::{self, Workload};
 use cluster_tests::status::Status;
 use cluster_tests::stock;
+use packmaster_sim::chaincheck::check_file;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 

@@ -135,3 +135,15 @@ fn an_archive_has_no_secrets_of_hooks_and_collectors() {
     assert_eq!(typed(&cluster, "grep -r s3cret packmaster-support || true"), "");
     cluster.finish();
 }
+
+/// Fails while the core panics at the end of the recording, or does something else before.
+#[test]
+#[ignore = "needs a file: RECORDING=/path/panic.rec"]
+fn one_recording() {
+    use packmaster::recorder::Outcome;
+    let file =
+        std::fs::read(std::env::var("RECORDING").expect("RECORDING is set")).expect("read it");
+    let outcome =
+        packmaster::tools::replay::trace(file, false, &mut std::io::stdout()).expect("replay it");
+    assert!(matches!(outcome, Outcome::Same | Outcome::Survived), "{outcome:?}");
+}

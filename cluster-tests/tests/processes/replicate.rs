@@ -13,7 +13,8 @@ use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Busy, Client, Committed, record};
 use cluster_tests::cluster::Builder;
 use cluster_tests::ports::Ports;
-use cluster_tests::{chaincheck, stock};
+use cluster_tests::stock;
+use packmaster_sim::chaincheck;
 use tempfile::TempDir;
 
 /// The replica follows within a second. A busy machine may need longer.

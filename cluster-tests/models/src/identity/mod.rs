@@ -1,0 +1,439 @@
+//! Who is who: founding, identities that are given and given up, and rescues.
+//!
+//! Three members, each with a host and a disk in it, and one more disk on the shelf. What is in the files is left to the
+//! other models: here a disk is blank, or of a cluster, and knows all that its node has said, or not. The rules:
+//!
+//! * The first host founds a cluster when every listed member has said that it is blank. The answer binds: whoever has
+//!   given it takes no earlier founding, which may still be under way.
+//! * Foundings and grants name the disk that they are for. Who was wiped since is not meant.
+//! * A node that has forgotten something gives up its identity durably before it says so. Where its Raft log is gone it would
+//!   find that again after a crash; where the disk went back in time only others could tell, and they may be away.
+//! * An incarnation has a node number that nobody had: what the one before has sent may still arrive.
+//! * A rescue makes another cluster, with an id of its own.
+//!
+//! What is reduced, and why nothing is lost by it:
+//!
+//! * Messages are steps that happen any time later, or never. Who takes no part in a step is down or cut off, so no state says
+//!   who runs or hears whom. Processes remember nothing, but for the founder, who knows whom it has asked.
+//! * Raft is a list of members that changes while a majority of its voters can speak. That a new voter waits for its data, and
+//!   the order of changes, are in `data_voters` and `raft_voters`.
+//! * A node number stands for the disk it was given to. A disk that loses its identity counts as another, and what nobody
+//!   can refer to any more is forgotten.
+//! * An earlier image of a disk is believed unless somebody remembers more: that this can't be known is assumed.
+//!
+//! `nothing_is_for_ever` also shows that from every state there is a way to one cluster with all members on which nothing else
+//! goes wrong. It needs a command besides those to replace a disk and to rescue: after two rescues there may be two clusters,
+//! each with a majority, and only a person can end one.
+//!
+//! One thing goes wrong. Two can be too much: if the only disk of a rescued cluster is on the shelf while another cluster is
+//! founded on blank disks, and comes back later, there are two clusters that no rescue divides. Nobody was there who knew.
+
+mod state;
+
+use std::collections::HashMap;
+
+pub use state::{Broken, CLUSTERS_MAX, Cluster, Disk, GONE, HOSTS, Member, Memory, Step, World};
+use stateright::{Model, Property};
+
+use super::Checked;
+
+/// What can be switched off.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rule {
+    /// A cluster is founded when every listed member has said that it is blank, not a majority of them.
+    AllAreBlank,
+    /// A blank node that has answered takes no earlier founding.
+    AnswerBinds,
+    /// A founding or a grant is for the disk that asked, not for whichever disk is there now.
+    GrantNamesDisk,
+    /// A node that has forgotten something says so after its marker is durable.
+    MarkerFirst,
+    /// An incarnation gets a node number that nobody had.
+    NumbersNeverReused,
+    /// A rescued cluster has an id of its own.
+    RescueNewId,
+}
+
+#[derive(Clone)]
+pub struct Identity {
+    /// How many things go wrong, disks replaced and rescues too many included.
+    pub faults: u8,
+    pub off: Option<Rule>,
+}
+
+impl Identity {
+    pub fn new(faults: u8) -> Identity {
+        Identity { faults, off: None }
+    }
+
+    pub fn without(self, rule: Rule) -> Identity {
+        Identity { off: Some(rule), ..self }
+    }
+
+    pub fn on(&self, rule: Rule) -> bool {
+        self.off != Some(rule)
+    }
+
+    fn add_cluster(&self, w: &mut World, cluster: Cluster) -> u8 {
+        let place = w.clusters.iter().position(|cluster| cluster.id == 0).expect("enabled");
+        w.clusters[place] = cluster;
+        place as u8 + 1
+    }
+
+    fn found(&self, w: &mut World) {
+        let members = w.asked.map(|uuid| Member { uuid, votes: true, ..Member::default() });
+        let cluster = Cluster { id: w.new_id(), members, founded: true, ..Cluster::default() };
+        let number = self.add_cluster(w, cluster);
+        self.take(w, 0, number);
+    }
+
+    fn take(&self, w: &mut World, host: usize, cluster: u8) {
+        let uuid = w.disks[host].uuid;
+        let member = &mut w.clusters[usize::from(cluster) - 1].members[host];
+        if member.taken {
+            w.broken |= Broken::OneIncarnation as u8;
+        }
+        *member = Member { uuid, votes: true, taken: true, ..*member };
+        w.disks[host] = Disk { uuid, cluster, ..Disk::default() };
+    }
+
+    fn grant(&self, w: &mut World, host: usize, cluster: u8) {
+        let disk = &mut w.disks[host];
+        let mut uuid = disk.uuid;
+        if !disk.marker && disk.cluster != 0 {
+            // The word went out before the marker was durable, and the process has died.
+            (disk.told, uuid) = (true, GONE);
+        }
+        let member = &mut w.clusters[usize::from(cluster) - 1].members[host];
+        let reused = !self.on(Rule::NumbersNeverReused) && member.taken;
+        *member = Member { uuid, reused, ..Member::default() };
+    }
+
+    /// A new cluster of one node, from the disk of `host`.
+    fn rescue(&self, w: &mut World, host: usize) {
+        let old = usize::from(w.disks[host].cluster) - 1;
+        let id = if self.on(Rule::RescueNewId) { w.new_id() } else { w.clusters[old].id };
+        w.clusters[old].superseded = true;
+        w.renew(host);
+        let number = self.add_cluster(w, Cluster { id, ..Cluster::default() });
+        self.take(w, host, number);
+    }
+
+    fn perform(&self, w: &mut World, step: Step) {
+        w.faults += u8::from(step.is_fault());
+        match step {
+            Step::Ask(host) => {
+                w.asked[0] = w.disks[0].uuid;
+                let uuid = w.disks[usize::from(host)].uuid;
+                w.asked[usize::from(host)] = uuid;
+                if self.on(Rule::AnswerBinds) {
+                    let members = w
+                        .clusters
+                        .iter_mut()
+                        .map(|cluster| &mut cluster.members[usize::from(host)]);
+                    members
+                        .filter(|member| member.uuid == uuid)
+                        .for_each(|member| member.uuid = GONE);
+                }
+            }
+            Step::Found => self.found(w),
+            Step::Take { host, cluster } => self.take(w, usize::from(host), cluster),
+            Step::Relinquish(host) => {
+                w.renew(usize::from(host));
+                w.disks[usize::from(host)].marker = true;
+            }
+            Step::Grant { host, cluster } => self.grant(w, usize::from(host), cluster),
+            Step::Rescue(host) | Step::Misjudge(host) => self.rescue(w, usize::from(host)),
+            Step::End(cluster) => w.clusters[usize::from(cluster) - 1].superseded = true,
+            Step::Wipe(host) => {
+                w.renew(usize::from(host));
+                let uuid = w.disks[usize::from(host)].uuid;
+                w.disks[usize::from(host)] = Disk { uuid, ..Disk::default() };
+            }
+            Step::LoseLog(host) => w.disks[usize::from(host)].memory = Memory::Lost,
+            Step::RollBack(host) => w.disks[usize::from(host)].memory = Memory::Old,
+            Step::Swap(host) => w.disks.swap(usize::from(host), HOSTS),
+        }
+        self.tidy(w);
+    }
+
+    fn tidy(&self, w: &mut World) {
+        // The founder forgets whom it has asked when it ends, or has an identity.
+        if w.disks[0].uuid != w.asked[0] || w.disks[0].cluster != 0 {
+            w.asked = [0; HOSTS];
+        }
+        for number in 1..=CLUSTERS_MAX as u8 {
+            let cluster = w.clusters[usize::from(number) - 1];
+            if cluster.served || !w.has_majority(number) {
+                continue;
+            }
+            w.clusters[usize::from(number) - 1].served = true;
+            let hosts = &w.disks[..HOSTS];
+            let lives = |other: u8| {
+                let cluster = &w.clusters[usize::from(other) - 1];
+                let is_there = hosts.iter().any(|disk| disk.cluster == other);
+                other != number && cluster.served && !cluster.superseded && is_there
+            };
+            if cluster.founded && !cluster.superseded && (1..=CLUSTERS_MAX as u8).any(lives) {
+                w.broken |= Broken::OneCluster as u8;
+            }
+        }
+    }
+
+    /// Clusters of which nothing is left make no difference.
+    fn forget(&self, w: &mut World) {
+        for place in (0..CLUSTERS_MAX).rev() {
+            let number = place as u8 + 1;
+            let is_there = |member: &Member| member.uuid != 0 && member.uuid != GONE;
+            let is_known = w.disks.iter().any(|disk| disk.cluster == number);
+            if is_known || w.clusters[place].members.iter().any(is_there) {
+                continue;
+            }
+            w.clusters[place..].rotate_left(1);
+            w.clusters[CLUSTERS_MAX - 1] = Cluster::default();
+            let later = w.disks.iter_mut().filter(|disk| disk.cluster > number);
+            later.for_each(|disk| disk.cluster -= 1);
+        }
+        let ids = w.clusters.map(|cluster| cluster.id);
+        for cluster in w.clusters.iter_mut().filter(|cluster| cluster.id != 0) {
+            let first = ids.iter().position(|id| *id == cluster.id).expect("its own");
+            cluster.id = first as u8 + 1;
+        }
+    }
+
+    /// Every state that can be reached has a way to a whole cluster on which nothing else goes wrong. Returns their number.
+    pub fn nothing_is_for_ever(&self) -> usize {
+        let mut numbers: HashMap<World, usize> = HashMap::new();
+        let mut states = self.init_states();
+        numbers.insert(states[0], 0);
+        let mut before: Vec<Vec<usize>> = vec![Vec::new()];
+        let mut place = 0;
+        let mut steps = Vec::new();
+        while place < states.len() {
+            let world = states[place];
+            self.actions(&world, &mut steps);
+            for step in steps.drain(..) {
+                let next = self.next_state(&world, step).expect("possible");
+                let number = *numbers.entry(next).or_insert_with(|| {
+                    states.push(next);
+                    before.push(Vec::new());
+                    states.len() - 1
+                });
+                if !step.is_fault() {
+                    before[number].push(place);
+                }
+            }
+            place += 1;
+        }
+        let mut ends_well: Vec<bool> = states.iter().map(World::is_whole).collect();
+        let mut open: Vec<usize> = (0..states.len()).filter(|place| ends_well[*place]).collect();
+        while let Some(place) = open.pop() {
+            for earlier in &before[place] {
+                if !ends_well[*earlier] {
+                    ends_well[*earlier] = true;
+                    open.push(*earlier);
+                }
+            }
+        }
+        if let Some(stuck) = ends_well.iter().position(|ends_well| !ends_well) {
+            panic!("NothingForever: no way out of {:?}", states[stuck]);
+        }
+        states.len()
+    }
+}
+
+impl World {
+    /// The disk of `host` gets another uuid: what names the one before names nothing any more.
+    fn renew(&mut self, host: usize) {
+        let uuid = self.disks[host].uuid;
+        let members = self.clusters.iter_mut().flat_map(|cluster| &mut cluster.members);
+        let known = members.map(|member| &mut member.uuid).chain(&mut self.asked);
+        known.filter(|known| **known == uuid).for_each(|known| *known = GONE);
+    }
+
+    fn new_id(&self) -> u8 {
+        self.clusters.iter().map(|cluster| cluster.id).max().expect("not empty") + 1
+    }
+
+    fn member(&self, host: usize, cluster: u8) -> Member {
+        match cluster {
+            0 => Member::default(),
+            _ => self.clusters[usize::from(cluster) - 1].members[host],
+        }
+    }
+
+    /// Whether the node of this host takes part, as far as it can know.
+    fn speaks(&self, host: usize) -> bool {
+        let disk = &self.disks[host];
+        disk.cluster != 0 && !disk.marker && disk.memory != Memory::Lost
+    }
+
+    fn is_current(&self, host: usize, cluster: u8) -> bool {
+        let disk = &self.disks[host];
+        disk.cluster == cluster && disk.uuid == self.member(host, cluster).uuid
+    }
+
+    fn has_majority(&self, cluster: u8) -> bool {
+        let voters = (0..HOSTS).filter(|host| self.member(*host, cluster).votes);
+        let there =
+            voters.clone().filter(|host| self.speaks(*host) && self.is_current(*host, cluster));
+        there.count() > voters.count() / 2
+    }
+
+    fn any_majority(&self) -> bool {
+        let clusters = (1..).zip(&self.clusters).filter(|(_, cluster)| !cluster.superseded);
+        clusters.into_iter().any(|(number, _)| self.has_majority(number))
+    }
+
+    /// One cluster has all members.
+    fn is_whole(&self) -> bool {
+        let cluster = self.disks[0].cluster;
+        cluster != 0 && (0..HOSTS).all(|host| self.speaks(host) && self.is_current(host, cluster))
+    }
+}
+
+impl Model for Identity {
+    type State = World;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<World> {
+        let mut world = World::default();
+        for (uuid, disk) in (1..).zip(&mut world.disks) {
+            disk.uuid = uuid;
+        }
+        vec![world]
+    }
+
+    fn actions(&self, w: &World, out: &mut Vec<Step>) {
+        if w.broken != 0 {
+            return;
+        }
+        let has_room = w.clusters[CLUSTERS_MAX - 1].id == 0;
+        let is_blank = |host: usize| w.disks[host].cluster == 0;
+        let hosts = 0..HOSTS;
+        if is_blank(0) {
+            let news = hosts.clone().skip(1).filter(|host| is_blank(*host));
+            let news = news.filter(|host| w.asked[*host] != w.disks[*host].uuid);
+            out.extend(news.map(|host| Step::Ask(host as u8)));
+            let answers = w.asked.iter().filter(|uuid| **uuid != 0).count();
+            if has_room
+                && (answers == HOSTS || (answers > HOSTS / 2 && !self.on(Rule::AllAreBlank)))
+            {
+                out.push(Step::Found);
+            }
+        }
+        let clusters = (1..).zip(&w.clusters).filter(|(_, cluster)| !cluster.superseded);
+        let living: Vec<u8> =
+            clusters.map(|(number, _)| number).filter(|number| w.has_majority(*number)).collect();
+        if living.len() > 1 {
+            out.extend(living.into_iter().map(Step::End));
+        }
+        for host in hosts {
+            self.of_a_host(w, host, out);
+            let disk = &w.disks[host];
+            if !w.any_majority() && disk.cluster != 0 && has_room {
+                out.push(Step::Rescue(host as u8));
+            }
+            if w.faults < self.faults {
+                self.faults_of(w, host, has_room, out);
+            }
+        }
+    }
+
+    fn next_state(&self, w: &World, step: Step) -> Option<World> {
+        let mut next = *w;
+        self.perform(&mut next, step);
+        if self.on(Rule::GrantNamesDisk) {
+            self.forget(&mut next);
+        }
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<Identity>> {
+        vec![
+            Property::always("OneCluster", |_, w: &World| w.broken & Broken::OneCluster as u8 == 0),
+            Property::always("RescueFences", |_, w: &World| {
+                let speaking = (0..HOSTS).filter(|host| w.speaks(*host));
+                let known = speaking.map(|host| w.disks[host].cluster);
+                let known: Vec<(u8, u8)> =
+                    known.map(|number| (w.clusters[usize::from(number) - 1].id, number)).collect();
+                known.iter().all(|(id, number)| {
+                    known.iter().all(|other| other.0 != *id || other.1 == *number)
+                })
+            }),
+            Property::always("OneIncarnation", |_, w: &World| {
+                let members = w.clusters.iter().flat_map(|cluster| &cluster.members);
+                let once = members.into_iter().all(|member| !member.reused);
+                once && w.broken & Broken::OneIncarnation as u8 == 0
+            }),
+            Property::always("SilentBeforeTold", |_, w: &World| {
+                (0..HOSTS).all(|host| !w.speaks(host) || !w.disks[host].told)
+            }),
+            Property::sometimes("a whole cluster", |_, w: &World| w.is_whole()),
+            Property::sometimes(
+                "a whole cluster after every fault",
+                |model: &Identity, w: &World| w.is_whole() && w.faults == model.faults,
+            ),
+            Property::sometimes("two clusters, one of them by a rescue", |_, w: &World| {
+                w.clusters.iter().filter(|cluster| cluster.served).count() > 1
+            }),
+        ]
+    }
+}
+
+impl Identity {
+    fn of_a_host(&self, w: &World, host: usize, out: &mut Vec<Step>) {
+        let disk = &w.disks[host];
+        let number = host as u8;
+        let is_free = disk.cluster == 0 || disk.marker;
+        for cluster in 1..=CLUSTERS_MAX as u8 {
+            let member = w.member(host, cluster);
+            let is_meant = member.uuid == disk.uuid || !self.on(Rule::GrantNamesDisk);
+            if is_free && member.uuid != 0 && is_meant {
+                out.push(Step::Take { host: number, cluster });
+            }
+            let may_ask = is_free
+                || (!self.on(Rule::MarkerFirst) && disk.memory != Memory::Whole && !disk.told);
+            let grants =
+                w.has_majority(cluster) && !w.clusters[usize::from(cluster) - 1].superseded;
+            if may_ask && member.uuid != disk.uuid && grants {
+                out.push(Step::Grant { host: number, cluster });
+            }
+        }
+        // It has forgotten something, is told that it is retired, or that its cluster is no more.
+        if is_free {
+            return;
+        }
+        let is_over = w.clusters[usize::from(disk.cluster) - 1].superseded;
+        let is_elsewhere = (is_over || !w.has_majority(disk.cluster)) && w.any_majority();
+        if disk.memory != Memory::Whole || !w.is_current(host, disk.cluster) || is_elsewhere {
+            out.push(Step::Relinquish(number));
+        }
+    }
+
+    fn faults_of(&self, w: &World, host: usize, has_room: bool, out: &mut Vec<Step>) {
+        let disk = &w.disks[host];
+        let host = host as u8;
+        if disk.cluster != 0 {
+            out.push(Step::Wipe(host));
+            if disk.memory == Memory::Whole && !disk.marker {
+                out.extend([Step::LoseLog(host), Step::RollBack(host)]);
+            }
+            if has_room && w.any_majority() {
+                out.push(Step::Misjudge(host));
+            }
+        }
+        out.push(Step::Swap(host));
+    }
+}
+
+impl Checked for Identity {
+    fn rule(&self) -> String {
+        self.off.map_or("all rules".into(), |rule| format!("{rule:?}"))
+    }
+
+    fn trace(&self, world: &World, step: Option<&Step>) -> String {
+        let step = step.map_or(String::new(), |step| format!("{step:?}"));
+        format!("{step:<32} in {world:?}")
+    }
+}

@@ -1,0 +1,236 @@
+//! Raft's voters: changes that take effect when they are applied, as in raft-rs.
+//!
+//! A change of one voter is an entry of the log. A node counts votes and acknowledgements by the voters of what it
+//! has *applied*, so nodes count by different voters. That is safe as long as no node is behind by more than one
+//! change (`ConfLagOne`): sets that differ by one voter have no majorities without a node in common. The rules that
+//! keep it so:
+//!
+//! * A change is proposed when the one before it is applied (`OnePending`). So whoever has a change in its log was
+//!   told, in the same message, that the one before it is committed.
+//! * It must know that after a crash, too: the record that has the entry has the commit index that came with it
+//!   (`CommitWithEntry`).
+//! * It applies that before it campaigns (`AppliedBeforeCampaign`; raft-rs refuses otherwise).
+//! * All nodes apply the same changes: one that the state machine refuses changes nothing on any node
+//!   (`RefusedNotApplied`).
+//!
+//! What is reduced, and why nothing is lost by it:
+//!
+//! * Messages are sent as early as they can be, and stay, as in `election`. An append brings the least commit index
+//!   that can come with it; more is heard later, or never. Acknowledgements and votes arrive at once, and leaders
+//!   commit at once.
+//! * Entries, terms and votes are durable before anybody is told. What a crash takes is the knowledge of what is
+//!   committed.
+//! * Followers apply at once what they know to be committed: only who campaigns or leads counts by it. Of a
+//!   follower's commit index only the last change below it matters.
+//! * Learners and pre-vote are left out: they decide nothing. Any node receives appends.
+//! * The search begins when the first leader is elected.
+//!
+//! **Looked at, and found not to be needed** for what is committed: that a leader has committed an entry of its own
+//! term before it proposes a change (`OwnTermFirst`). Raft needs that where changes take effect when they are
+//! appended. Nor that only voters campaign (`VoterCampaigns`): others need the votes of a majority like anybody else.
+//! But a removed node would go on to lead.
+
+mod state;
+mod steps;
+
+pub use state::{Broken, Entry, Kind, Log, NODES_MAX, Node, Role, Step, TERMS_MAX, World};
+use stateright::{Model, Property};
+use steps::bit;
+
+use super::Checked;
+
+/// What can be switched off.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rule {
+    /// The record that has an entry has the commit index that came with it.
+    CommitWithEntry,
+    /// What the state machine refuses does not change Raft's voters on any node.
+    RefusedNotApplied,
+    /// A change is proposed when the one before it is applied.
+    OnePending,
+    /// A change is proposed when an entry of the leader's own term is committed. Not needed: see above.
+    OwnTermFirst,
+    /// A node applies what it knows to be committed before it campaigns.
+    AppliedBeforeCampaign,
+    /// Only a voter campaigns.
+    VoterCampaigns,
+}
+
+/// How far the search goes. Every number is a bound on how often something happens.
+#[derive(Clone, Copy, Debug)]
+pub struct Scope {
+    pub nodes: usize,
+    /// Voters at first, a bit each.
+    pub voters: u8,
+    pub terms: u8,
+    pub changes: u8,
+    /// Entries besides changes, and the one that each leader begins with.
+    pub commands: u8,
+    pub crashes: u8,
+}
+
+#[derive(Clone)]
+pub struct RaftVoters {
+    pub scope: Scope,
+    pub off: Option<Rule>,
+}
+
+impl RaftVoters {
+    pub fn new(scope: Scope) -> RaftVoters {
+        RaftVoters { scope, off: None }
+    }
+
+    pub fn without(self, rule: Rule) -> RaftVoters {
+        RaftVoters { off: Some(rule), ..self }
+    }
+
+    pub fn on(&self, rule: Rule) -> bool {
+        self.off != Some(rule)
+    }
+
+    fn of_a_leader(&self, w: &World, leader: u8, out: &mut Vec<Step>) {
+        let it = &w.nodes[usize::from(leader)];
+        if it.applied < it.commit {
+            out.push(Step::Apply(leader));
+        }
+        if w.commands < self.scope.commands {
+            out.push(Step::Propose { leader, kind: Kind::Command });
+        }
+        let own_term = it.commit > 0 && it.log.at(it.commit).term == it.term;
+        let is_clear = it.log.changes_after(it.applied) == 0 || !self.on(Rule::OnePending);
+        let is_settled = own_term || !self.on(Rule::OwnTermFirst);
+        if w.changes >= self.scope.changes || !is_clear || !is_settled {
+            return;
+        }
+        let voters = it.log.voters(self.scope.voters, it.log.len(), it.image);
+        for node in 0..self.scope.nodes as u8 {
+            let kind = match voters & bit(node) {
+                0 => Kind::Add(node),
+                _ => Kind::Remove(node),
+            };
+            if voters != bit(node) {
+                out.push(Step::Propose { leader, kind });
+            }
+            if voters & bit(node) == 0 && !self.on(Rule::RefusedNotApplied) {
+                out.push(Step::Propose { leader, kind: Kind::Refused(node) });
+            }
+        }
+    }
+
+    fn of_a_node(&self, w: &World, node: u8, out: &mut Vec<Step>) {
+        let it = &w.nodes[usize::from(node)];
+        let voters = self.voters(it);
+        let may_lead = voters & bit(node) != 0 || !self.on(Rule::VoterCampaigns);
+        if it.role != Role::Leader && it.term < self.scope.terms && may_lead {
+            out.push(Step::Campaign(node));
+        }
+        if let Role::Candidate(votes) = it.role {
+            let asked =
+                (0..self.scope.nodes as u8).filter(|voter| voters & !votes & bit(*voter) != 0);
+            let grants = asked.filter(|voter| {
+                let voter = &w.nodes[usize::from(*voter)];
+                let has_vote = voter.term < it.term || (voter.term == it.term && !voter.voted);
+                let newer =
+                    (it.log.last().term, it.log.len()) >= (voter.log.last().term, voter.log.len());
+                has_vote && newer
+            });
+            out.extend(grants.map(|voter| Step::Vote { voter, candidate: node }));
+        }
+        for term in it.term.max(1)..=self.scope.terms {
+            let sent = w.sent[usize::from(term)].0;
+            let leads = it.role == Role::Leader && it.term == term;
+            if !leads && it.log.common(sent) < sent.len() {
+                out.push(Step::Follow { node, term });
+            }
+        }
+        if it.role == Role::Follower && self.told(w, node) > it.commit {
+            out.push(Step::Learn(node));
+        }
+        let loses = self.kept(it) < it.commit || !self.on(Rule::RefusedNotApplied);
+        if w.crashes < self.scope.crashes && loses {
+            out.push(Step::Crash(node));
+        }
+    }
+}
+
+impl Model for RaftVoters {
+    type State = World;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<World> {
+        let mut world = World::default();
+        let log = Log::default().push(Entry { term: 1, ..Entry::default() });
+        for node in &mut world.nodes[..self.scope.nodes] {
+            (node.term, node.voted) = (1, true);
+        }
+        let first = &mut world.nodes[0];
+        (first.log, first.role) = (log, Role::Leader);
+        first.acked[1] = 1;
+        world.sent[1].0 = log;
+        vec![world]
+    }
+
+    fn actions(&self, w: &World, out: &mut Vec<Step>) {
+        // A leader that is no voter is no reason to stop: does it do harm?
+        if w.broken & !(Broken::OnlyVotersLead as u8) != 0 {
+            return;
+        }
+        for node in 0..self.scope.nodes as u8 {
+            if w.nodes[usize::from(node)].role == Role::Leader {
+                self.of_a_leader(w, node, out);
+            }
+            self.of_a_node(w, node, out);
+        }
+    }
+
+    fn next_state(&self, w: &World, step: Step) -> Option<World> {
+        let mut next = *w;
+        self.perform(&mut next, step);
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<RaftVoters>> {
+        vec![
+            Property::always("OneLeaderATerm", |_, w: &World| held(w, Broken::OneLeaderATerm)),
+            Property::always("LeaderCompleteness", |_, w: &World| {
+                held(w, Broken::LeaderCompleteness)
+            }),
+            Property::always("CommittedNeverDiffers", |_, w: &World| {
+                held(w, Broken::CommittedNeverDiffers)
+            }),
+            Property::always("OnlyVotersLead", |_, w: &World| held(w, Broken::OnlyVotersLead)),
+            Property::always("ConfLagOne", |model: &RaftVoters, w: &World| {
+                w.nodes[..model.scope.nodes].iter().all(|it| it.log.changes_after(it.commit) <= 1)
+            }),
+            Property::sometimes("all changes are committed", |model: &RaftVoters, w: &World| {
+                w.committed.changes_after(0) == usize::from(model.scope.changes)
+            }),
+            Property::sometimes(
+                "leaders count by different voters",
+                |model: &RaftVoters, w: &World| {
+                    let leaders = w.nodes.iter().filter(|it| it.role == Role::Leader);
+                    let sets: Vec<u8> = leaders.map(|it| model.voters(it)).collect();
+                    sets.windows(2).any(|sets| sets[0] != sets[1])
+                },
+            ),
+            Property::sometimes("a commit in the last term", |model: &RaftVoters, w: &World| {
+                w.committed.last().term == model.scope.terms
+            }),
+        ]
+    }
+}
+
+fn held(w: &World, what: Broken) -> bool {
+    w.broken & what as u8 == 0
+}
+
+impl Checked for RaftVoters {
+    fn rule(&self) -> String {
+        self.off.map_or("all rules".into(), |rule| format!("{rule:?}"))
+    }
+
+    fn trace(&self, world: &World, step: Option<&Step>) -> String {
+        let step = step.map_or(String::new(), |step| step.to_string());
+        format!("{step:<45} in {world:?}")
+    }
+}

@@ -1,0 +1,280 @@
+//! Models of live membership, searched: with all rules everything holds; with any rule off there is a counterexample.
+//!
+//! `cargo test -p cluster-tests --test membership_models -- --nocapture` prints the tables. One search at a time: each takes
+//! both cores. `--ignored` runs the larger scopes. `PACKMASTER_MODEL_TRACES=1` prints each counterexample.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use packmaster_models::data_voters::DataVoters;
+use packmaster_models::identity::Identity;
+use packmaster_models::raft_rejoin::RaftRejoin;
+use packmaster_models::raft_voters::RaftVoters;
+use packmaster_models::{data_voters, fall, hold, identity, print_head, raft_rejoin, raft_voters};
+
+fn one_at_a_time() -> MutexGuard<'static, ()> {
+    static SEARCHING: Mutex<()> = Mutex::new(());
+    let guard = SEARCHING.lock().unwrap_or_else(PoisonError::into_inner);
+    println!();
+    print_head();
+    guard
+}
+
+fn hold_voters(name: &str, scope: data_voters::Scope, points: &[data_voters::Point]) {
+    let searched = hold(name, DataVoters::new(scope));
+    for point in points {
+        assert!(searched.has_seen(*point), "{name}: never: {point:?}");
+    }
+}
+
+// ---- data voters ----
+
+/// Three voters and a learner, two changes to any set.
+const VOTERS: data_voters::Scope = data_voters::Scope { writes: 1, ..data_voters::Scope::NONE };
+/// Two data nodes; a witness votes in Raft only.
+const WITNESS: data_voters::Scope = data_voters::Scope {
+    nodes: 2,
+    voters: 2,
+    epochs: 5,
+    writes: 2,
+    changes: 4,
+    ..data_voters::Scope::NONE
+};
+const GIVEN_UP: data_voters::Scope =
+    data_voters::Scope { losses: 1, accepts_loss: true, writes: 1, ..WITNESS };
+const ONE_CHANGE: data_voters::Scope =
+    data_voters::Scope { changes: 1, ..data_voters::Scope::NONE };
+const DATA_LOST: data_voters::Scope =
+    data_voters::Scope { losses: 1, loses_data: true, ..ONE_CHANGE };
+const MEMORY_LOST: data_voters::Scope =
+    data_voters::Scope { losses: 1, loses_memory: true, ..data_voters::Scope::NONE };
+const PROMISE_LOST: data_voters::Scope =
+    data_voters::Scope { losses: 1, loses_promise: true, ..data_voters::Scope::NONE };
+/// Three nodes, two of which lose something.
+const TWO_LOST: data_voters::Scope = data_voters::Scope {
+    nodes: 3,
+    losses: 2,
+    loses_memory: true,
+    loses_promise: true,
+    ..DATA_LOST
+};
+
+#[test]
+fn any_voters_may_follow_the_settled_ones() {
+    use data_voters::Point::*;
+    let _guard = one_at_a_time();
+    hold_voters("voters", VOTERS, &[AllReplaced, UnopenedIgnored, ElectedAlone]);
+    hold_voters("two and a witness", WITNESS, &[Shrunk, Grown, UnopenedIgnored]);
+    hold_voters("a loss is accepted", GIVEN_UP, &[GivenUp, Grown]);
+}
+
+#[test]
+fn lost_disks_take_nothing_acknowledged_with_them() {
+    use data_voters::Point::*;
+    let _guard = one_at_a_time();
+    hold_voters("data lost", DATA_LOST, &[BoundCounted, FloorMissing, Recovered]);
+    hold_voters("Raft log lost", MEMORY_LOST, &[RetiredReplaced]);
+    hold_voters("promise lost", PROMISE_LOST, &[AllReplaced]);
+    hold_voters("any two of these", TWO_LOST, &[BoundCounted, FloorMissing, Recovered]);
+}
+
+#[test]
+fn every_rule_of_data_voters_is_needed() {
+    use data_voters::Rule::*;
+    let _guard = one_at_a_time();
+    let grown = data_voters::Scope { voters: 2, writes: 1, ..ONE_CHANGE };
+    let written = data_voters::Scope { writes: 1, ..DATA_LOST };
+    let crash = data_voters::Scope { crashes: 1, writes: 1, changes: 0, ..ONE_CHANGE };
+    let rules = [
+        (NothingBeforeOpened, ONE_CHANGE, "AckedIsDurable"),
+        (NothingBeforeOpened, WITNESS, "AckedIsDurable"),
+        (SettledReads, ONE_CHANGE, "LeaderCompleteness"),
+        (SettledReport, WITNESS, "LeaderCompleteness"),
+        (ReadQuorum, ONE_CHANGE, "LeaderCompleteness"),
+        (OwnWriteQuorum, grown, "AckedIsDurable"),
+        (AloneOnlyByRaft, WITNESS, "LeaderCompleteness"),
+        (LateOpenedRefused, VOTERS, "LeaderCompleteness"),
+        (RetiredStaysInSize, MEMORY_LOST, "LeaderCompleteness"),
+        (RetiredSilent, MEMORY_LOST, "LeaderCompleteness"),
+        (PromiseByBarrier, PROMISE_LOST, "LeaderCompleteness"),
+        (UnknownNotCounted, DATA_LOST, "LeaderCompleteness"),
+        (BoundIsEnd, DATA_LOST, "LeaderCompleteness"),
+        (FloorHeld, DATA_LOST, "LeaderCompleteness"),
+        (RecoveredLater, written, "AckedIsDurable"),
+        (BootCounts, crash, "LeaderCompleteness"),
+        (GivenUpHasStopped, GIVEN_UP, "AckedIsDurable"),
+    ];
+    for (rule, scope, property) in rules {
+        fall("data voters", DataVoters::new(scope).without(rule), property);
+    }
+}
+
+// ---- Raft's voters ----
+
+/// Three voters become two, and one of them another.
+const RAFT: raft_voters::Scope =
+    raft_voters::Scope { nodes: 3, voters: 0b111, terms: 3, changes: 2, commands: 0, crashes: 0 };
+/// One voter becomes two, and then the other one.
+const RAFT_ALONE: raft_voters::Scope = raft_voters::Scope { voters: 0b001, crashes: 1, ..RAFT };
+
+#[test]
+fn raft_voters_change_one_by_one() {
+    let _guard = one_at_a_time();
+    hold("Raft's voters", RaftVoters::new(RAFT));
+    hold("from one", RaftVoters::new(raft_voters::Scope { changes: 3, crashes: 0, ..RAFT_ALONE }));
+    hold("from one", RaftVoters::new(RAFT_ALONE));
+}
+
+#[test]
+fn every_rule_of_raft_voters_is_needed() {
+    use raft_voters::Rule::*;
+    let _guard = one_at_a_time();
+    let command = raft_voters::Scope { commands: 1, ..RAFT };
+    let rules = [
+        (CommitWithEntry, RAFT_ALONE, "OneLeaderATerm"),
+        (RefusedNotApplied, RAFT_ALONE, "OneLeaderATerm"),
+        (OnePending, command, "LeaderCompleteness"),
+        (AppliedBeforeCampaign, RAFT_ALONE, "LeaderCompleteness"),
+        (VoterCampaigns, RAFT, "OnlyVotersLead"),
+    ];
+    for (rule, scope, property) in rules {
+        fall("Raft's voters", RaftVoters::new(scope).without(rule), property);
+    }
+}
+
+// ---- a voter that has lost its Raft log ----
+
+/// One loss in three terms, with a leader in the first one.
+const REJOINS: raft_rejoin::Scope = raft_rejoin::Scope {
+    nodes: 3,
+    terms: 3,
+    entries: 3,
+    losses: 1,
+    led: true,
+    marks: false,
+    sorts: true,
+    old_disk: false,
+};
+/// The disk of a node is replaced, and both run.
+const REPLACED: raft_rejoin::Scope =
+    raft_rejoin::Scope { entries: 2, sorts: false, old_disk: true, ..REJOINS };
+const REJOINS_OF_FIVE: raft_rejoin::Scope =
+    raft_rejoin::Scope { nodes: 5, terms: 2, entries: 2, ..REJOINS };
+
+fn hold_rejoin(name: &str, scope: raft_rejoin::Scope, points: &[raft_rejoin::Point]) {
+    let searched = hold(name, RaftRejoin::new(scope));
+    for point in points {
+        assert!(searched.has_seen(*point), "{name}: never: {point:?}");
+    }
+}
+
+#[test]
+fn a_voter_rejoins_after_a_loss() {
+    use raft_rejoin::Point::*;
+    let _guard = one_at_a_time();
+    let marked = raft_rejoin::Scope { marks: true, ..REJOINS };
+    hold_rejoin("three nodes", marked, &[VotedTwice, LateSnapshot, VotedAgain, AckedAgain]);
+    hold_rejoin("five nodes", REJOINS_OF_FIVE, &[VotedTwice, LateSnapshot, LostAckCounted]);
+}
+
+#[test]
+fn a_replaced_disk_that_still_runs_does_no_harm() {
+    let _guard = one_at_a_time();
+    hold_rejoin("old and new disk", REPLACED, &[raft_rejoin::Point::OldDiskHeard]);
+}
+
+#[test]
+fn voters_rejoin_after_two_losses() {
+    use raft_rejoin::Point::*;
+    let _guard = one_at_a_time();
+    let marked = raft_rejoin::Scope { losses: 2, entries: 2, marks: true, ..REJOINS };
+    hold_rejoin("two losses, marked", marked, &[LostAgain]);
+    hold_rejoin(
+        "two losses",
+        raft_rejoin::Scope { losses: 2, ..REJOINS },
+        &[LostWhileRejoining, LateSnapshot],
+    );
+    hold_rejoin(
+        "two losses of five",
+        raft_rejoin::Scope { losses: 2, ..REJOINS_OF_FIVE },
+        &[LostAckCounted],
+    );
+}
+
+#[test]
+fn every_rule_of_rejoining_is_needed() {
+    use raft_rejoin::Rule::*;
+    let _guard = one_at_a_time();
+    // The names in a trace stay the same. That takes longer.
+    let named = raft_rejoin::Scope { sorts: false, ..REJOINS };
+    let twice = raft_rejoin::Scope { losses: 2, entries: 2, ..named };
+    let rules = [
+        (MuteVotes, named, "OneLeaderATerm"),
+        (MuteAcks, named, "LeaderCompleteness"),
+        (EntryAwaited, named, "OneLeaderATerm"),
+        (EntryCommitted, named, "OneLeaderATerm"),
+        (SnapshotHasEntry, REJOINS_OF_FIVE, "OneLeaderATerm"),
+        (EntryAfterLoss, named, "LeaderCompleteness"),
+        (BootCompared, twice, "OneLeaderATerm"),
+        (DurableFirst, named, "OneLeaderATerm"),
+        (SenderTerm, named, "OneLeaderATerm"),
+        (OldDiskStops, REPLACED, "OneLeaderATerm"),
+        (OldDiskRefused, REPLACED, "OneLeaderATerm"),
+    ];
+    for (rule, scope, property) in rules {
+        fall("rejoining", RaftRejoin::new(scope).without(rule), property);
+    }
+}
+
+// ---- identities ----
+
+#[test]
+fn nobody_is_taken_for_another() {
+    use identity::Rule::*;
+    let _guard = one_at_a_time();
+    hold("identity", Identity::new(1));
+    let rules = [
+        (AllAreBlank, "OneCluster"),
+        (AnswerBinds, "OneCluster"),
+        (GrantNamesDisk, "OneIncarnation"),
+        (NumbersNeverReused, "OneIncarnation"),
+        (MarkerFirst, "SilentBeforeTold"),
+        (RescueNewId, "RescueFences"),
+    ];
+    for (rule, property) in rules {
+        fall("identity", Identity::new(1).without(rule), property);
+    }
+}
+
+#[test]
+fn every_state_has_a_way_out() {
+    let _guard = one_at_a_time();
+    assert!(Identity::new(1).nothing_is_for_ever() > 1000);
+}
+
+// ---- larger scopes, for the long run ----
+
+#[test]
+#[ignore = "some minutes, 1 GB"]
+fn larger_scopes_of_voters() {
+    let _guard = one_at_a_time();
+    hold("data voters", DataVoters::new(data_voters::Scope { epochs: 4, ..VOTERS }));
+    hold("Raft's voters", RaftVoters::new(raft_voters::Scope { nodes: 4, ..RAFT }));
+}
+
+#[test]
+#[ignore = "two minutes of processor time, 700 MB"]
+fn a_voter_rejoins_in_larger_scopes() {
+    use raft_rejoin::Point::*;
+    let _guard = one_at_a_time();
+    hold_rejoin("from no leader", raft_rejoin::Scope { led: false, ..REJOINS }, &[LateSnapshot]);
+    hold_rejoin(
+        "four terms",
+        raft_rejoin::Scope { terms: 4, entries: 4, ..REJOINS },
+        &[LateSnapshot],
+    );
+    hold_rejoin(
+        "five, three terms",
+        raft_rejoin::Scope { terms: 3, ..REJOINS_OF_FIVE },
+        &[LostAckCounted],
+    );
+}

@@ -1,0 +1,313 @@
+//! Exhaustive searches of the models: with all rules every property holds; without any single rule there is a
+//! counterexample.
+//!
+//! `cargo test --workspace --test models -- --nocapture` prints the tables. Only one search runs at a time, since each
+//! uses both cores. The searches that take longer need `--ignored`. `PACKMASTER_MODEL_TRACES=1` prints each
+//! counterexample.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use packmaster_models::election::{Election, Step};
+use packmaster_models::packs::Packs;
+use packmaster_models::switch::Switch;
+use packmaster_models::{election, fall, hold, packs, print_head, switch};
+
+/// Three nodes, three epochs, three transactions, two crashes.
+const WHOLE: election::Scope = election::Scope { writes: 3, crashes: 2, ..election::Scope::NONE };
+/// A smaller scope, in which every missing rule of elections shows.
+const MUTANT: election::Scope = election::Scope { writes: 2, crashes: 1, ..election::Scope::NONE };
+
+const PACK: switch::Scope =
+    switch::Scope { epochs: 3, writes: 1, crashes: 1, packs: 2, broken_disks: 1 };
+/// Without a crash or a broken disk: the rules that need neither are searched faster.
+const SOUND_PACK: switch::Scope = switch::Scope { crashes: 0, broken_disks: 0, ..PACK };
+
+fn one_at_a_time() -> MutexGuard<'static, ()> {
+    static SEARCHING: Mutex<()> = Mutex::new(());
+    let guard = SEARCHING.lock().unwrap_or_else(PoisonError::into_inner);
+    println!();
+    print_head();
+    guard
+}
+
+// ---- election and commit ----
+
+#[test]
+fn elections_keep_every_acknowledged_commit() {
+    use election::Point::*;
+    let _guard = one_at_a_time();
+    let searched = hold("election", Election::new(WHOLE));
+    for point in [MasterFenced, ElectedBelowFloor, FloorFetched, TailCut, UnsyncedLost] {
+        assert!(searched.has_seen(point), "the search never reached {point:?}");
+    }
+}
+
+/// Figure 8 of the Raft paper: the first master has a transaction that no other node has, the second wrote a different
+/// one, and the first is elected again. The search finds the rest: a third epoch that commits by counting copies, and a
+/// fourth whose nodes never saw them.
+const FIGURE_8: &[Step] = &[
+    Step::Fence,
+    Step::Promise(0),
+    Step::Promise(1),
+    Step::Promise(2),
+    Step::Elect { winner: 0, holder: 0, floor: 0, voters: 7 },
+    Step::Start(0),
+    Step::Sync(0),
+    Step::Fence,
+    Step::Promise(1),
+    Step::Promise(2),
+    Step::Elect { winner: 1, holder: 1, floor: 0, voters: 7 },
+    Step::Start(1),
+    Step::Sync(1),
+    Step::Fence,
+    Step::Promise(0),
+    Step::Promise(2),
+    Step::Elect { winner: 0, holder: 0, floor: 0x11, voters: 7 },
+];
+
+/// The first master has opened, and has one more transaction that no other node has. The second master was behind and
+/// fetched what it lacked. It has an epoch start that no other node has, and a third election begins.
+const OPENED: &[Step] = &[
+    Step::Fence,
+    Step::Promise(0),
+    Step::Promise(1),
+    Step::Promise(2),
+    Step::Elect { winner: 0, holder: 0, floor: 0, voters: 7 },
+    Step::Start(0),
+    Step::Sync(0),
+    Step::Take { node: 1, epoch: 1 },
+    Step::Sync(1),
+    Step::Commit(0),
+    Step::Write(0),
+    Step::Fence,
+    Step::Promise(1),
+    Step::Promise(2),
+    Step::Elect { winner: 2, holder: 1, floor: 0x11, voters: 7 },
+    Step::Pull(2),
+    Step::Start(2),
+    Step::Fence,
+];
+
+const FOUR_EPOCHS: election::Scope =
+    election::Scope { epochs: 4, writes: 2, crashes: 2, ..election::Scope::NONE };
+
+#[test]
+fn four_epochs_searched_from_late_states() {
+    let _guard = one_at_a_time();
+    hold("election, 4 epochs", Election::new(FOUR_EPOCHS).seeded(&[FIGURE_8, OPENED]));
+    let figure_8 = Election::new(FOUR_EPOCHS).seeded(&[FIGURE_8]);
+    fall("figure 8", figure_8.without(election::Rule::OwnEpochCommits), "LeaderCompleteness");
+}
+
+#[test]
+fn every_rule_of_elections_is_needed() {
+    use election::Rule::*;
+    let _guard = one_at_a_time();
+    let rules = [
+        (AckAfterSync, "AckedIsDurable"),
+        (OwnAckAfterSync, "AckedIsDurable"),
+        (MajorityCommits, "AckedIsDurable"),
+        (AckCarriesEpoch, "AckedIsDurable"),
+        (AckCarriesChain, "AckedIsDurable"),
+        (LateCutRefused, "AckedIsDurable"),
+        (RecheckPromise, "NoAckBelowPromise"),
+        (PromiseStopsAppends, "LeaderCompleteness"),
+        (PositionWithPromise, "LeaderCompleteness"),
+        (PromiseDurable, "LeaderCompleteness"),
+        (FenceStopsMaster, "LeaderCompleteness"),
+        (FenceMajority, "LeaderCompleteness"),
+        (GreatestByEpoch, "LeaderCompleteness"),
+        (FloorFirst, "LeaderCompleteness"),
+        (ServeAfterStart, "LeaderCompleteness"),
+        (CutAtDivergence, "LeaderCompleteness"),
+        (ElectOnce, "EpochUnique"),
+        (BootChecked, "ChainMatch"),
+        (AppendNamesTip, "ChainMatch"),
+        (WatermarkAfterMatch, "ReadIsCommittedPrefix"),
+        (CommittedAnnounced, "ReadIsCommittedPrefix"),
+    ];
+    for (rule, property) in rules {
+        fall("election", Election::new(MUTANT).without(rule), property);
+    }
+}
+
+// ---- disks that lost something ----
+
+#[test]
+fn nodes_that_lost_data_take_no_part_until_recovered() {
+    use election::Rule::*;
+    let _guard = one_at_a_time();
+    let damage = election::Scope { writes: 1, damages: 1, ..election::Scope::NONE };
+    let searched = hold("damaged tail", Election::new(damage));
+    assert!(searched.has_seen(election::Point::Recovered));
+    let damage = || Election::new(election::Scope { writes: 2, ..damage });
+    fall("damaged tail", damage().without(RecoveringNotCounted), "LeaderCompleteness");
+    fall("damaged tail", damage().without(RecoveredWhole), "LeaderCompleteness");
+
+    let wipe = election::Scope { writes: 1, crashes: 1, wipes: 1, ..election::Scope::NONE };
+    hold("empty disk", Election::new(wipe));
+    fall("empty disk", Election::new(wipe).without(WipedNotCounted), "LeaderCompleteness");
+    fall("empty disk", Election::new(wipe).without(WipedNotAcked), "LeaderCompleteness");
+
+    let roll_back = election::Scope { writes: 1, roll_backs: 1, ..election::Scope::NONE };
+    hold("rolled-back disk", Election::new(roll_back));
+    fall(
+        "rolled-back disk",
+        Election::new(roll_back).without(RollBackNoticed),
+        "LeaderCompleteness",
+    );
+}
+
+/// The files of two of the three nodes are damaged or gone.
+const BOUNDS: election::Scope =
+    election::Scope { writes: 1, damages: 2, bounds: true, ..election::Scope::NONE };
+
+/// A node that knows how far its lost file went counts in elections with that position. A node that does not know is
+/// not counted; then the report of the process that was elected last may suffice alone.
+#[test]
+fn the_known_end_of_a_lost_file_counts_in_elections() {
+    use election::Rule::*;
+    let _guard = one_at_a_time();
+    let searched = hold("bounds", Election::new(election::Scope { damages: 1, ..BOUNDS }));
+    for point in [election::Point::BoundCounted, election::Point::FloorMissing] {
+        assert!(searched.has_seen(point), "the search never reached {point:?}");
+    }
+    let one = || Election::new(election::Scope { writes: 2, damages: 1, ..BOUNDS });
+    fall("bounds", one().without(RecoveringNotCounted), "LeaderCompleteness");
+    fall("bounds", one().without(BoundIsEnd), "BoundHonest");
+    fall("bounds", one().without(FloorHeld), "LeaderCompleteness");
+    fall("bounds", one().without(RecoveredWhole), "LeaderCompleteness");
+    let lives = election::Scope { crashes: 1, damages: 1, lives: true, ..BOUNDS };
+    let searched = hold("elected lives", Election::new(election::Scope { crashes: 0, ..lives }));
+    assert!(
+        searched.has_seen(election::Point::ElectedAlone),
+        "the search never reached ElectedAlone"
+    );
+    fall("elected lives", Election::new(lives).without(BootCounts), "LeaderCompleteness");
+}
+
+// ---- voters ----
+
+const VOTERS: election::Scope = election::Scope { nodes: 4, changes: 2, ..election::Scope::NONE };
+
+#[test]
+fn voters_change_by_one_node_at_a_time() {
+    use election::Rule::*;
+    let _guard = one_at_a_time();
+    let searched = hold("voters", Election::new(VOTERS));
+    assert!(searched.has_seen(election::Point::VotersChanged));
+    fall("voters", Election::new(VOTERS).without(DifferByOne), "LeaderCompleteness");
+    fall("voters", Election::new(VOTERS).without(OpenedBeforeChange), "QuorumsOverlap");
+    fall("voters", Election::new(VOTERS).without(NewVotersCommit), "AckedIsDurable");
+}
+
+// ---- pack and switch ----
+
+#[test]
+fn a_switch_to_a_new_generation_loses_nothing() {
+    use switch::Point::*;
+    let _guard = one_at_a_time();
+    let searched = hold("switch", Switch::new(PACK));
+    let points =
+        [Switched, Cancelled, MarkExtended, BasesDiffered, Flipped, Rebased, Fetched, FlipUndone];
+    for point in points {
+        assert!(searched.has_seen(point), "the search never reached {point:?}");
+    }
+}
+
+#[test]
+fn every_rule_of_the_switch_is_needed() {
+    use switch::Rule::*;
+    let _guard = one_at_a_time();
+    let rules = [
+        (DeadRefused, SOUND_PACK, "GenerationEquivalent"),
+        (MarkLooksBehind, SOUND_PACK, "GenerationEquivalent"),
+        (OtherElectionsCancel, SOUND_PACK, "GenerationEquivalent"),
+        (SealNamesEpoch, SOUND_PACK, "GenerationEquivalent"),
+        (CurrentGenerationOnly, SOUND_PACK, "GenerationEquivalent"),
+        (NextFollows, SOUND_PACK, "LeaderCompleteness"),
+        (SwitchTakesGreatest, SOUND_PACK, "LeaderCompleteness"),
+        (RebaseKeepsTail, SOUND_PACK, "AckedIsDurable"),
+        (BaseAgreed, PACK, "ChainMatch"),
+        (FlipAfterData, PACK, "AckedIsDurable"),
+    ];
+    for (rule, scope, property) in rules {
+        fall("switch", Switch::new(scope).without(rule), property);
+    }
+}
+
+// ---- packs in the control log ----
+
+/// Two masterships, and packs that are started, cancelled, cancelled and started again.
+const LOG: packs::Scope =
+    packs::Scope { epochs: 3, starts: 3, cancels: 2, writes: 3, builds: false, broken_disk: false };
+/// Nodes build the base of one pack, and the first one builds wrong bytes.
+const BUILDS: packs::Scope =
+    packs::Scope { epochs: 1, starts: 1, cancels: 0, writes: 0, builds: true, broken_disk: true };
+/// Nodes build for two packs of one epoch.
+const TWO_PACKS: packs::Scope =
+    packs::Scope { starts: 2, cancels: 1, broken_disk: false, ..BUILDS };
+
+#[test]
+fn late_commands_about_packs_do_no_harm() {
+    use packs::Point::*;
+    let _guard = one_at_a_time();
+    let searched = hold("packs", Packs::new(LOG));
+    let points =
+        [CancelledAndStartedAgain, StartedAgainAfterElection, LateSealRefused, RepeatRefused];
+    for point in points {
+        assert!(searched.has_seen(point), "the search never reached {point:?}");
+    }
+    let searched = hold("packs, bases", Packs::new(BUILDS));
+    for point in [FirstBaseOutvoted, SwitchedWithoutTheOdd] {
+        assert!(searched.has_seen(point), "the search never reached {point:?}");
+    }
+    // If the seal of another pack were agreed after all, the master would cancel the pack.
+    let second = Packs::new(LOG).without(packs::Rule::SealNamesPack).judge_the_second_wall();
+    hold("packs, second wall", second);
+}
+
+#[test]
+fn every_rule_of_packs_in_the_log_is_needed() {
+    use packs::Rule::*;
+    let _guard = one_at_a_time();
+    let rules = [
+        (SealNamesPack, LOG, "SealOfItsPack"),
+        (StartNamesLast, LOG, "CancelledStays"),
+        (CancelNamesPack, LOG, "CancelEndsItsPack"),
+        (BaseNamesPack, TWO_PACKS, "BaseOfItsPack"),
+        (TwoOutvote, BUILDS, "PackComesToEnd"),
+        (OneVoteEach, BUILDS, "PackComesToEnd"),
+        (ReadyNamesBase, BUILDS, "SwitchedToMajority"),
+    ];
+    for (rule, scope, property) in rules {
+        fall("packs", Packs::new(scope).without(rule), property);
+    }
+    // Without the first rule, the second one (`ForeignSealCancelled`) is needed.
+    let neither = Packs::new(LOG).without(SealNamesPack).without(ForeignSealCancelled);
+    fall("packs", neither.judge_the_second_wall(), "GenerationEquivalent");
+}
+
+// ---- larger scopes, for the long run ----
+
+#[test]
+#[ignore = "some minutes"]
+fn larger_scopes_of_lost_files() {
+    let _guard = one_at_a_time();
+    hold("bounds", Election::new(BOUNDS));
+    let lives = election::Scope { crashes: 1, damages: 1, lives: true, ..BOUNDS };
+    hold("elected lives", Election::new(lives));
+}
+
+#[test]
+#[ignore = "many minutes"]
+fn larger_scopes() {
+    let _guard = one_at_a_time();
+    let damage = election::Scope { writes: 2, crashes: 1, damages: 1, ..election::Scope::NONE };
+    hold("damaged tail", Election::new(damage));
+    hold("voters", Election::new(election::Scope { writes: 1, ..VOTERS }));
+    hold("voters", Election::new(election::Scope { crashes: 1, ..VOTERS }));
+    hold("switch", Switch::new(switch::Scope { writes: 2, crashes: 2, ..PACK }));
+    hold("switch, 4 epochs", Switch::new(switch::Scope { epochs: 4, ..PACK }));
+    hold("election, 4 epochs", Election::new(election::Scope { epochs: 4, writes: 2, ..MUTANT }));
+}

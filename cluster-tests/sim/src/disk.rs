@@ -1,0 +1,575 @@
+//! A simulated disk that loses what was not synced.
+//!
+//! Every file has two contents: what was written, and what a power failure now would leave. `sync` copies the first to
+//! the second. A power failure keeps any of the unsynced writes, or parts of them in whole sectors. The same applies to
+//! changes of names. Killing a process loses nothing that it wrote.
+//!
+//! In front of the medium is a page cache, which outlives processes. If a sync fails, the data stays in the cache as if
+//! it were durable: every later reader gets it, later syncs succeed without writing any of it, and the next power
+//! failure loses it. Only bytes that are written again become durable with the next sync. Names are all in one block,
+//! so any later change of the directory makes the others durable too. The cache may drop any page, so `read_cached`
+//! sometimes reports that data is not there.
+//!
+//! A handle belongs to the process that opened it, and fails after that process has ended. A *fuse* ends a process in
+//! the middle of an operation: after a number of further changes every call fails.
+//!
+//! Other faults have modules of their own: `loss` (what a power failure leaves), `trouble` (errors, no space), `damage`
+//! (flipped bits, misdirected writes, older images, an empty disk), and `memory` (errors above the verification of
+//! reads).
+
+pub mod crash;
+mod damage;
+mod loss;
+mod memory;
+mod trouble;
+pub mod watched;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub use damage::{Gone, Image, Part};
+pub use memory::Memory;
+use packmaster_core::storage::{Disk, DiskError, DiskFile};
+use trouble::Troubles;
+pub use trouble::{Error, Room};
+
+const SECTOR: usize = 512;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entry {
+    File(u64),
+    Link(String),
+}
+
+#[derive(Clone)]
+enum FileOp {
+    Write { offset: usize, data: Vec<u8> },
+    Truncate { len: usize },
+}
+
+#[derive(Clone)]
+enum DirOp {
+    Set { name: String, entry: Entry },
+    Rename { from: String, to: String, entry: Entry },
+    Remove { name: String },
+}
+
+#[derive(Clone, Default)]
+pub struct Inode {
+    written: Vec<u8>,
+    durable: Vec<u8>,
+    pending: Vec<FileOp>,
+    /// A sync has failed. Until the next power failure, some of the readable data may be only in the page cache.
+    cached: bool,
+    /// Bits that have flipped under a running process, by the offset of their byte. Readers get the flipped bits.
+    /// Writing over such a byte corrects it. The checkers ignore these bits and look at what was written.
+    rotten: BTreeMap<usize, u8>,
+    /// The lowest durable byte that has changed since the checkers last read the file.
+    pub changed_from: u64,
+}
+
+impl Inode {
+    pub fn durable(&self) -> &[u8] {
+        &self.durable
+    }
+
+    /// Whether a reader gets flipped bits anywhere in the file.
+    pub fn is_rotten(&self) -> bool {
+        self.rotten.range(..self.durable.len()).next().is_some()
+    }
+}
+
+/// What a power failure keeps of a file's unsynced writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Loss {
+    /// The first ones, in order. The last one that is kept may be torn.
+    Ordered,
+    /// Any subset, each perhaps torn into sectors.
+    Any,
+}
+
+pub struct Platter {
+    life: u64,
+    fuse: Option<u32>,
+    broken: bool,
+    names: BTreeMap<String, Entry>,
+    durable_names: BTreeMap<String, Entry>,
+    dir_ops: Vec<DirOp>,
+    inodes: BTreeMap<u64, Inode>,
+    inodes_made: u64,
+    changed: BTreeSet<u64>,
+    names_changed: bool,
+    /// Like `cached` in [`Inode`], for names.
+    names_cached: bool,
+    troubles: Troubles,
+    /// The newest synced writes, of which one may turn out to be misdirected.
+    synced: VecDeque<damage::Synced>,
+    /// Number of reads that returned bits which had flipped under a running process.
+    rotten_reads: u64,
+    /// The file to which this process's handles of another file lead, since it has given the name back.
+    led: BTreeMap<u64, u64>,
+}
+
+/// The part of a disk that outlives processes.
+#[derive(Clone)]
+pub struct Medium(Arc<Mutex<Platter>>);
+
+impl Medium {
+    /// An empty disk. `seed` determines what its errors leave behind.
+    pub fn new(seed: u64) -> Medium {
+        Medium(Arc::new(Mutex::new(Platter {
+            life: 0,
+            fuse: None,
+            broken: false,
+            names: BTreeMap::new(),
+            durable_names: BTreeMap::new(),
+            dir_ops: Vec::new(),
+            inodes: BTreeMap::new(),
+            inodes_made: 0,
+            changed: BTreeSet::new(),
+            names_changed: false,
+            names_cached: false,
+            troubles: Troubles::new(seed),
+            synced: VecDeque::new(),
+            rotten_reads: 0,
+            led: BTreeMap::new(),
+        })))
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, Platter> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Mounts the disk for a new process. Handles of the previous process become invalid.
+    pub fn mount(&self) -> Arc<SimDisk> {
+        let mut platter = self.lock();
+        platter.unmount();
+        let life = platter.life;
+        drop(platter);
+        Arc::new(SimDisk { medium: self.clone(), life })
+    }
+}
+
+impl Platter {
+    /// Ends the process's use of the disk. What it has written stays.
+    pub fn unmount(&mut self) {
+        self.life += 1;
+        self.fuse = None;
+        self.broken = false;
+        self.led.clear();
+        self.calm();
+    }
+
+    /// After this number of further changes, every call fails.
+    pub fn set_fuse(&mut self, changes: Option<u32>) {
+        self.fuse = changes;
+    }
+
+    pub fn is_broken(&self) -> bool {
+        self.broken
+    }
+
+    /// The names that a power failure would leave.
+    pub fn durable_names(&self) -> &BTreeMap<String, Entry> {
+        &self.durable_names
+    }
+
+    pub fn inode(&self, number: u64) -> Option<&Inode> {
+        self.inodes.get(&number)
+    }
+
+    /// The file with this durable name, also through a link.
+    pub fn durable_file(&self, name: &str) -> Option<&Inode> {
+        match self.durable_names.get(name)? {
+            Entry::File(number) => self.inodes.get(number),
+            Entry::Link(target) => match self.durable_names.get(target)? {
+                Entry::File(number) => self.inodes.get(number),
+                Entry::Link(_) => None,
+            },
+        }
+    }
+
+    /// The files whose durable bytes have changed since the last call, each with the lowest changed offset, and whether
+    /// names have changed.
+    pub fn take_changes(&mut self) -> (Vec<(u64, u64)>, bool) {
+        let mut changes = Vec::new();
+        for number in std::mem::take(&mut self.changed) {
+            if let Some(inode) = self.inodes.get_mut(&number) {
+                changes.push((number, std::mem::replace(&mut inode.changed_from, u64::MAX)));
+            }
+        }
+        (changes, std::mem::take(&mut self.names_changed))
+    }
+
+    fn forget_unnamed(&mut self) {
+        let used: BTreeSet<u64> = self
+            .names
+            .values()
+            .filter_map(|entry| match entry {
+                Entry::File(number) => Some(*number),
+                Entry::Link(_) => None,
+            })
+            .collect();
+        self.inodes.retain(|number, _| used.contains(number));
+    }
+
+    fn change(&mut self, verb: &'static str, name: &str) -> Result<(), DiskError> {
+        if let Some(left) = &mut self.fuse {
+            if *left == 0 {
+                self.broken = true;
+            } else {
+                *left -= 1;
+            }
+        }
+        self.alive(verb, name)
+    }
+
+    fn alive(&self, verb: &'static str, name: &str) -> Result<(), DiskError> {
+        match self.broken {
+            true => Err(dead(verb, name)),
+            false => Ok(()),
+        }
+    }
+
+    /// The file to which a handle of file `number` leads now.
+    fn led_to(&self, mut number: u64) -> u64 {
+        while let Some(to) = self.led.get(&number) {
+            number = *to;
+        }
+        number
+    }
+
+    fn number(&self, verb: &'static str, name: &str) -> Result<u64, DiskError> {
+        let target = match self.names.get(name) {
+            Some(Entry::Link(target)) => target.as_str(),
+            _ => name,
+        };
+        match self.names.get(target) {
+            Some(Entry::File(number)) => Ok(*number),
+            _ => Err(DiskError::Missing { verb, name: name.to_owned() }),
+        }
+    }
+}
+
+fn dead(verb: &'static str, name: &str) -> DiskError {
+    let source = std::io::Error::other("this process is dead");
+    DiskError::Io { verb, name: name.to_owned(), source }
+}
+
+fn apply_name(names: &mut BTreeMap<String, Entry>, op: DirOp) {
+    match op {
+        DirOp::Set { name, entry } => {
+            names.insert(name, entry);
+        }
+        DirOp::Rename { from, to, entry } => {
+            names.remove(&from);
+            names.insert(to, entry);
+        }
+        DirOp::Remove { name } => {
+            names.remove(&name);
+        }
+    }
+}
+
+fn apply(content: &mut Vec<u8>, op: &FileOp) {
+    match op {
+        FileOp::Write { offset, data } => {
+            let end = offset + data.len();
+            if content.len() < end {
+                content.resize(end, 0);
+            }
+            content[*offset..end].copy_from_slice(data);
+        }
+        FileOp::Truncate { len } => content.resize(*len, 0),
+    }
+}
+
+/// The disk as one process sees it.
+pub struct SimDisk {
+    medium: Medium,
+    life: u64,
+}
+
+struct SimFile {
+    medium: Medium,
+    life: u64,
+    number: u64,
+    name: String,
+}
+
+impl SimDisk {
+    fn lock(&self, verb: &'static str, name: &str) -> Result<MutexGuard<'_, Platter>, DiskError> {
+        let platter = self.medium.lock();
+        match platter.life == self.life {
+            true => Ok(platter),
+            false => Err(dead(verb, name)),
+        }
+    }
+
+    fn file(&self, number: u64, name: &str) -> Arc<dyn DiskFile> {
+        Arc::new(SimFile {
+            medium: self.medium.clone(),
+            life: self.life,
+            number,
+            name: name.to_owned(),
+        })
+    }
+}
+
+impl Disk for SimDisk {
+    fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
+        let platter = self.lock("open", name)?;
+        platter.alive("open", name)?;
+        let number = platter.number("open", name)?;
+        drop(platter);
+        Ok(self.file(number, name))
+    }
+
+    fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
+        let mut platter = self.lock("create", name)?;
+        platter.change("create", name)?;
+        let number = match platter.names.get(name) {
+            // An existing file is truncated, as with O_TRUNC.
+            Some(Entry::File(number)) => {
+                let number = *number;
+                let inode = platter.inodes.get_mut(&number).expect("a named file exists");
+                inode.pending.push(FileOp::Truncate { len: 0 });
+                inode.written.clear();
+                inode.rotten.clear();
+                number
+            }
+            _ => {
+                platter.inodes_made += 1;
+                let number = platter.inodes_made;
+                platter.inodes.insert(number, Inode { changed_from: u64::MAX, ..Inode::default() });
+                let entry = Entry::File(number);
+                platter.names.insert(name.to_owned(), entry.clone());
+                platter.dir_ops.push(DirOp::Set { name: name.to_owned(), entry });
+                number
+            }
+        };
+        drop(platter);
+        Ok(self.file(number, name))
+    }
+
+    fn exists(&self, name: &str) -> Result<bool, DiskError> {
+        let platter = self.lock("look for", name)?;
+        platter.alive("look for", name)?;
+        Ok(platter.names.contains_key(name))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
+        let mut platter = self.lock("rename", from)?;
+        platter.change("rename", from)?;
+        let missing = || DiskError::Missing { verb: "rename", name: from.to_owned() };
+        let entry = platter.names.remove(from).ok_or_else(missing)?;
+        platter.names.insert(to.to_owned(), entry.clone());
+        let op = DirOp::Rename { from: from.to_owned(), to: to.to_owned(), entry };
+        platter.dir_ops.push(op);
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> Result<(), DiskError> {
+        let mut platter = self.lock("remove", name)?;
+        platter.change("remove", name)?;
+        let missing = || DiskError::Missing { verb: "remove", name: name.to_owned() };
+        platter.names.remove(name).ok_or_else(missing)?;
+        platter.dir_ops.push(DirOp::Remove { name: name.to_owned() });
+        Ok(())
+    }
+
+    fn list(&self) -> Result<Vec<String>, DiskError> {
+        let platter = self.lock("list", ".")?;
+        platter.alive("list", ".")?;
+        Ok(platter.names.keys().cloned().collect())
+    }
+
+    fn sync_dir(&self) -> Result<(), DiskError> {
+        let mut platter = self.lock("sync", ".")?;
+        platter.change("sync", ".")?;
+        platter.names_changed = true;
+        if platter.strikes(Error::Sync) {
+            platter.fail_sync_dir();
+            return Err(trouble::failed("sync", "."));
+        }
+        if !(platter.names_cached && platter.dir_ops.is_empty()) {
+            platter.durable_names = platter.names.clone();
+            platter.names_cached = false;
+        }
+        platter.dir_ops.clear();
+        Ok(())
+    }
+
+    fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
+        let mut platter = self.lock("link", name)?;
+        platter.change("link", name)?;
+        let entry = Entry::Link(target.to_owned());
+        platter.names.insert(name.to_owned(), entry.clone());
+        platter.dir_ops.push(DirOp::Set { name: name.to_owned(), entry });
+        Ok(())
+    }
+
+    fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
+        let platter = self.lock("read link", name)?;
+        platter.alive("read link", name)?;
+        Ok(match platter.names.get(name) {
+            Some(Entry::Link(target)) => Some(target.clone()),
+            _ => None,
+        })
+    }
+
+    fn free_bytes(&self) -> Result<u64, DiskError> {
+        Ok(self.lock("measure", ".")?.free_bytes())
+    }
+}
+
+impl SimFile {
+    fn enter(
+        &self,
+        verb: &'static str,
+        changes: bool,
+    ) -> Result<MutexGuard<'_, Platter>, DiskError> {
+        let mut platter = self.medium.lock();
+        if platter.life != self.life {
+            return Err(dead(verb, &self.name));
+        }
+        match changes {
+            true => platter.change(verb, &self.name)?,
+            false => platter.alive(verb, &self.name)?,
+        }
+        match platter.inodes.contains_key(&platter.led_to(self.number)) {
+            true => Ok(platter),
+            false => Err(DiskError::Missing { verb, name: self.name.clone() }),
+        }
+    }
+
+    fn put(&self, platter: &mut Platter, op: FileOp) {
+        let number = platter.led_to(self.number);
+        let inode = platter.inodes.get_mut(&number).expect("`enter` has checked the file");
+        match &op {
+            FileOp::Write { offset, data } => {
+                inode.rotten.retain(|at, _| !(*offset..offset + data.len()).contains(at));
+            }
+            FileOp::Truncate { len } => _ = inode.rotten.split_off(len),
+        }
+        apply(&mut inode.written, &op);
+        inode.pending.push(op);
+    }
+}
+
+impl DiskFile for SimFile {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn is_named(&self, name: &str) -> Result<bool, DiskError> {
+        let platter = self.enter("look for", false)?;
+        let found = platter.number("look for", name);
+        Ok(found.is_ok_and(|number| number == platter.led_to(self.number)))
+    }
+
+    fn lead_to(&self, name: &str) -> Result<(), DiskError> {
+        let mut platter = self.enter("open", false)?;
+        let to = platter.number("open", name)?;
+        let from = platter.led_to(self.number);
+        platter.led.insert(from, to);
+        Ok(())
+    }
+
+    fn len(&self) -> Result<u64, DiskError> {
+        let platter = self.enter("measure", false)?;
+        let number = platter.led_to(self.number);
+        Ok(platter.inodes[&number].written.len() as u64)
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        let wanted = buf.len() as u64;
+        let mut platter = self.enter("read", false)?;
+        let number = platter.led_to(self.number);
+        if platter.strikes(Error::Read) {
+            return Err(trouble::failed("read", &self.name));
+        }
+        let len = platter.inodes[&number].written.len() as u64;
+        let end = offset.checked_add(wanted).filter(|end| *end <= len);
+        let short = || DiskError::Short { name: self.name.clone(), offset, wanted };
+        end.ok_or_else(short)?;
+        let from = match platter.strikes(Error::AstrayRead) {
+            true => platter.astray(offset, len - wanted),
+            false => offset,
+        } as usize;
+        let inode = &platter.inodes[&number];
+        buf.copy_from_slice(&inode.written[from..from + buf.len()]);
+        let mut is_rotten = false;
+        for (at, bits) in inode.rotten.range(from..from + buf.len()) {
+            buf[at - from] ^= bits;
+            is_rotten = true;
+        }
+        platter.rotten_reads += u64::from(is_rotten);
+        Ok(())
+    }
+
+    fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        let is_evicted = self.enter("read", false)?.is_evicted();
+        match is_evicted {
+            true => Err(DiskError::NotCached { name: self.name.clone(), offset }),
+            false => self.read_at(offset, buf),
+        }
+    }
+
+    fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+        let mut platter = self.enter("write", true)?;
+        let number = platter.led_to(self.number);
+        let len = platter.inodes[&number].written.len();
+        let grows = offset as usize + data.len() > len;
+        let (part, result) = if platter.strikes(Error::Write) {
+            (platter.part_of(data), Err(trouble::failed("write", &self.name)))
+        } else if grows && platter.is_full() {
+            (platter.part_of(data), Err(trouble::no_space("write", &self.name)))
+        } else {
+            (data, Ok(()))
+        };
+        if !part.is_empty() || result.is_ok() {
+            self.put(&mut platter, FileOp::Write { offset: offset as usize, data: part.to_vec() });
+        }
+        result
+    }
+
+    fn truncate(&self, len: u64) -> Result<(), DiskError> {
+        let mut platter = self.enter("truncate", true)?;
+        self.put(&mut platter, FileOp::Truncate { len: len as usize });
+        Ok(())
+    }
+
+    fn sync(&self) -> Result<(), DiskError> {
+        let mut platter = self.enter("sync", true)?;
+        let number = platter.led_to(self.number);
+        let fails = platter.strikes(Error::Sync);
+        let platter = &mut *platter;
+        let inode = platter.inodes.get_mut(&number).expect("`enter` has checked the file");
+        let pending = std::mem::take(&mut inode.pending);
+        let kept = match fails {
+            true => platter.troubles.kept(pending.len()),
+            false => vec![true; pending.len()],
+        };
+        for (op, _) in pending.into_iter().zip(kept).filter(|(_, kept)| *kept) {
+            let from = match &op {
+                FileOp::Write { offset, .. } => (*offset).min(inode.durable.len()),
+                FileOp::Truncate { len } => (*len).min(inode.durable.len()),
+            };
+            inode.changed_from = inode.changed_from.min(from as u64);
+            platter.changed.insert(number);
+            if let FileOp::Write { offset, data } = &op {
+                damage::remember(&mut platter.synced, number, *offset, data, &inode.durable);
+            }
+            apply(&mut inode.durable, &op);
+        }
+        inode.cached |= fails;
+        // Everything may have been written again since the failed sync.
+        inode.cached &= inode.durable != inode.written;
+        debug_assert!(inode.cached || inode.durable == inode.written);
+        match fails {
+            true => Err(trouble::failed("sync", &self.name)),
+            false => Ok(()),
+        }
+    }
+}

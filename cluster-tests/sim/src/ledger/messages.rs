@@ -1,0 +1,446 @@
+//! Compares what nodes say to each other with their disks at the same moment.
+
+use std::collections::BTreeSet;
+
+use packmaster_proto::control::peer_message::Kind as Message;
+use packmaster_proto::control::{Beat, Elect, FenceReport, PeerMessage, QuarantineCause};
+use packmaster_proto::replication as pb;
+use packmaster_proto::replication::client_reply::Answer;
+
+use super::file::File;
+use super::{DiskView, Fate, Ledger, Says};
+use crate::parse::{Hash, Kind};
+
+impl Ledger {
+    /// Checks a message when a node sends it. `lived_us` is the time since the process started, by its own clock. The
+    /// node may have decided on the message up to `round_us` earlier.
+    pub fn on_send(
+        &mut self,
+        from: usize,
+        (lived_us, round_us): (u64, u64),
+        message: &PeerMessage,
+    ) {
+        self.is_proved(from, lived_us, message);
+        self.is_fresh(from, message);
+        if self.disks[from].fate == Fate::Forgotten {
+            assert!(
+                !counts(message),
+                "violated AmnesiacSilent: the disk of node {} has lost what it promised, but the node says {message:?}",
+                from + 1
+            );
+        }
+        assert!(
+            !self.has_forgotten_votes(from) || !counts(message),
+            "violated AmnesiacSilent: node {} has lost its Raft log and not all of it is restored, but the node says {message:?}",
+            from + 1
+        );
+        match &message.kind {
+            Some(Message::Append(append)) => self.on_append(from, append),
+            Some(Message::AppendReply(reply)) if reply.matched => self.on_ack(from, reply),
+            Some(Message::FenceReport(report)) => self.on_report(from, report),
+            Some(Message::Beat(beat)) => {
+                self.is_unheard(from, (lived_us, round_us), beat);
+                self.on_beat(from, beat);
+            }
+            Some(Message::Fetch(fetch)) => self.on_fetch(from, fetch),
+            Some(Message::ClientReply(reply)) => self.on_client_reply(from, reply),
+            _ => {}
+        }
+        self.note_sometimes(from, message);
+    }
+
+    /// Checks that a reported promise and position are on the disk, and that a position which counts is the end of the
+    /// file.
+    fn on_report(&mut self, from: usize, report: &FenceReport) {
+        let view = &self.disks[from];
+        assert!(
+            view.promise >= report.epoch,
+            "violated PromiseMonotone: node {} reports for epoch {}, but its disk has the promise {}",
+            from + 1,
+            report.epoch,
+            view.promise
+        );
+        let position = report.position.as_ref().expect("a report has a position");
+        let tip = position.tip.as_ref().expect("a position has a tip");
+        assert!(
+            self.disk_has(from, &position.base_hash, tip.seq, &tip.chain),
+            "violated durable position: node {} reports seq {} which is not on its disk",
+            from + 1,
+            tip.seq
+        );
+        self.boots.entry((report.epoch, from as u64 + 1)).or_default().insert(report.boot);
+        let view = &self.disks[from];
+        if let Some(bound) = report.bound.as_ref().and_then(|bound| bound.tip.as_ref()) {
+            assert!(
+                view.ended.is_none_or(|ended| (bound.epoch, bound.seq) >= ended),
+                "violated BoundHonest: node {} says that it may have acknowledged up to epoch {} seq {}, but \
+                 its file went up to {:?}",
+                from + 1,
+                bound.epoch,
+                bound.seq,
+                view.ended
+            );
+        }
+        if report.quarantined.is_some() {
+            return;
+        }
+        let is_it = |file: &&File| file.seal.is_some_and(|seal| seal[..] == *position.base_hash);
+        let last = view.files.values().find(is_it).and_then(|file| file.txs.last());
+        let (whole, last) = (last.is_none_or(|tx| tx.0 <= tip.seq), last.map_or(0, |tx| tx.0));
+        assert!(
+            whole || view.hurt || view.fate != Fate::Sound,
+            "violated WholePosition: node {} reports seq {} to the election of epoch {}, but its file ends at seq {last}",
+            from + 1,
+            tip.seq,
+            report.epoch
+        );
+        let reporter = (report.epoch, from as u64 + 1);
+        self.reported.entry(reporter).or_default().insert(position.base_hash.to_vec());
+    }
+
+    /// Checks that no message, true or forged, makes a node believe that its sound disk was reset. Nor may damage that
+    /// the node is repairing make it believe that.
+    fn is_not_accused(&self, from: usize, beat: &Beat) {
+        let view = &self.disks[from];
+        let Some(it) = &beat.quarantined else { return };
+        let is_sound = view.fate == Fate::Sound || view.is_sound_replacement;
+        assert!(
+            it.cause() != QuarantineCause::Forgotten || view.hurt || !is_sound,
+            "violated SoundNotAccused: the disk of node {} is sound, but the node says: {}",
+            from + 1,
+            it.why
+        );
+        assert!(
+            it.cause() != QuarantineCause::Forgotten
+                || !view.says.recovers
+                || view.given_up
+                || view.fate != Fate::Damaged,
+            "violated SoundNotAccused: node {} is repairing its file and its disk was not reset, but the node says: {}",
+            from + 1,
+            it.why
+        );
+    }
+
+    /// Checks that no node is asked to cut off what it knows to be committed.
+    fn is_not_asked_to_cut(&self, from: usize, beat: &Beat) {
+        let view = &self.disks[from];
+        let Some(it) = &beat.quarantined else { return };
+        assert!(
+            it.cause() != QuarantineCause::Contradicted || view.hurt || view.fate != Fate::Sound,
+            "violated CommittedNeverTruncated: the disk of node {} is sound, but the node says: {}",
+            from + 1,
+            it.why
+        );
+    }
+
+    /// Checks that base <= committed <= written and base <= durable <= written, and that the durable position is on the
+    /// disk.
+    fn on_beat(&mut self, from: usize, beat: &Beat) {
+        self.is_not_accused(from, beat);
+        self.is_not_asked_to_cut(from, beat);
+        let phase = beat.pack.as_ref().and_then(|pack| pack.phase.split(':').next());
+        self.disks[from].says = Says {
+            phase: phase.unwrap_or_default().to_owned(),
+            is_master: beat.open,
+            leads: beat.raft_leader == from as u64 + 1,
+            counts: beat.quarantined.is_none(),
+            recovers: beat.quarantined.as_ref().is_some_and(|it| {
+                matches!(it.cause(), QuarantineCause::Recovering | QuarantineCause::AwaitsEpoch)
+            }),
+            boot: beat.boot,
+        };
+        if beat.quarantined.is_none() {
+            self.disks[from].ended = None;
+        }
+        let position = beat.position.as_ref().expect("a heartbeat has a position");
+        let tip = position.tip.as_ref().expect("a position has a tip");
+        let (base, committed) = (beat.seal_seq, beat.committed_seq);
+        let (durable, written) = (tip.seq, beat.written_seq);
+        assert!(
+            base <= durable && durable <= written && base <= committed && committed <= written,
+            "violated Frontiers: node {} has base {base} committed {committed} durable {durable} \
+             written {written}",
+            from + 1
+        );
+        assert!(
+            self.disk_has(from, &position.base_hash, durable, &tip.chain),
+            "violated Frontiers: node {} calls seq {durable} durable, which is not on its disk",
+            from + 1
+        );
+        if beat.in_step && !beat.open {
+            self.is_in_step(from, beat);
+        }
+        assert!(
+            beat.promise_durable <= self.disks[from].promise,
+            "violated PromiseMonotone: node {} says that it has durably promised epoch {}, but its disk has {}",
+            from + 1,
+            beat.promise_durable,
+            self.disks[from].promise
+        );
+    }
+
+    /// Checks that every election is based on enough of its voters, so that it overlaps with every majority that
+    /// has committed something. `leader` has proposed it.
+    pub fn on_elect(&mut self, leader: usize, elect: &Elect) {
+        let reported: BTreeSet<u64> = elect.reported.iter().copied().collect();
+        self.voters.on_elect(elect);
+        let is_of = |id: &u64| match *id as usize == leader + 1 {
+            true => [0, elect.lives].contains(&self.disks[leader].says.boot),
+            false => {
+                let boots = self.boots.get(&(elect.epoch, *id));
+                boots.is_some_and(|boots| boots.contains(&elect.lives))
+            }
+        };
+        let masters = || self.masters.values().filter(|(_, boot)| *boot == elect.lives);
+        assert!(
+            elect.lives == 0 || masters().any(|(id, _)| reported.contains(id) && is_of(id)),
+            "violated ElectedLives: epoch {} is elected by the word of process {:016x}, which has not reported or was not master",
+            elect.epoch,
+            elect.lives
+        );
+        // At the first election the nodes need not have the same file yet.
+        let files = elect.reported.iter().map(|id| match *id as usize == leader + 1 {
+            // The leader's own report is not sent. What it has reported to another leader of the same election may
+            // concern a file that it has replaced since.
+            true if !self.disks[leader].says.counts => None,
+            true => Some(self.files_of(leader)),
+            false => self.reported.get(&(elect.epoch, *id)).cloned(),
+        });
+        let files: Vec<_> = files.collect::<Option<_>>().unwrap_or_default();
+        let is_common = |file: &&Vec<u8>| files.iter().all(|of| of.contains(*file));
+        let is_first = self.masters.range(..elect.epoch).next().is_none();
+        assert!(
+            is_first || files.first().is_none_or(|of| of.iter().any(|it| is_common(&it))),
+            "violated OneFile: the election of epoch {} counts nodes {reported:?}, which have different files: {files:x?}",
+            elect.epoch
+        );
+    }
+
+    /// The base hashes of the files on a node's disk.
+    fn files_of(&self, node: usize) -> BTreeSet<Vec<u8>> {
+        let seals = self.disks[node].files.values().filter_map(|file| file.seal);
+        seals.map(|seal| seal.to_vec()).collect()
+    }
+
+    fn note_sometimes(&mut self, from: usize, message: &PeerMessage) {
+        let what = match &message.kind {
+            Some(Message::Fetch(fetch)) if fetch.offset == 0 && self.disks[from].spoilt => {
+                "base fetched where builds came out wrong"
+            }
+            Some(Message::FenceReport(report)) if report.recovering => "recovering node silent",
+            Some(Message::FenceReport(report)) if report.quarantined.is_some() => {
+                "node that stands aside reports so"
+            }
+            Some(Message::AppendReply(reply)) if reply.recovering => {
+                "recovering node does not count"
+            }
+            Some(Message::AppendReply(reply))
+                if !reply.matched
+                    && !reply.hello
+                    && self
+                        .masters
+                        .get(&reply.epoch)
+                        .is_none_or(|(_, boot)| *boot != reply.boot) =>
+            {
+                "stale master's append refused"
+            }
+            Some(Message::CommonPoint(_)) => "common point found",
+            Some(Message::Beat(beat)) if !beat.stopped.is_empty() => "lack of disk space told",
+            Some(Message::ClientReply(reply)) => match &reply.answer {
+                Some(pb::client_reply::Answer::SendTouched(_)) => {
+                    "commit asked again with what it read"
+                }
+                Some(pb::client_reply::Answer::ReservedSeq(_)) => "turn to commit",
+                Some(pb::client_reply::Answer::RegisterFirst(_)) => "request before registration",
+                _ => return,
+            },
+            _ => return,
+        };
+        *self.sometimes.entry(what).or_default() += 1;
+    }
+
+    fn on_append(&mut self, from: usize, append: &pb::Append) {
+        let me = (from as u64 + 1, append.boot);
+        let master = *self.masters.entry(append.epoch).or_insert(me);
+        assert_eq!(
+            master, me,
+            "violated EpochUnique: two masters (node, boot) in epoch {}",
+            append.epoch
+        );
+        self.note_sent(append);
+        let commit = append.commit.as_ref().expect("an append has a commit position");
+        if commit.chain.len() == 20 && commit.seq > 0 {
+            let chain: Hash = commit.chain[..].try_into().expect("20 bytes");
+            self.claim(from, append.epoch, commit.seq, chain);
+        }
+    }
+
+    /// Checks the claim of `node`, master of `epoch`, that everything up to `seq` in the history of `chain` is
+    /// committed.
+    fn claim(&mut self, node: usize, epoch: u64, seq: u64, chain: Hash) {
+        if self.committed_top.is_some_and(|(_, top)| top == chain) {
+            return;
+        }
+        let Some(tx) = self.txs.get(&chain) else {
+            panic!(
+                "violated AckedIsDurable: node {} calls seq {seq} committed, which was never durable anywhere",
+                node + 1
+            );
+        };
+        assert_eq!(tx.seq, seq, "node {} calls a chain committed under another seq", node + 1);
+        let top = self.committed_top.map_or(0, |(seq, _)| seq);
+        let mut new = Vec::new();
+        let mut at = tx;
+        // Collect what is new, down to the last known transaction. A seal stands for the transaction at its cut.
+        loop {
+            let data = match at.kind {
+                Kind::Seal { previous, .. } => {
+                    if at.seq == 0 {
+                        break;
+                    }
+                    at = self.txs.get(&previous).expect("the previous generation was seen");
+                    continue;
+                }
+                _ => at.data_hash,
+            };
+            if at.seq <= top {
+                let known = self.committed.get(&at.seq);
+                assert_eq!(
+                    known,
+                    Some(&data),
+                    "violated ChainMatch/CommittedNeverTruncated: node {} calls seq {seq} committed, \
+                     whose history differs at seq {} from what was committed before",
+                    node + 1,
+                    at.seq
+                );
+                break;
+            }
+            new.push((at.seq, data, at.commit_id, at.chain));
+            at = self.txs.get(&at.prev).expect("the previous transaction was seen");
+        }
+        if let Some((_, data, ..)) = new.first() {
+            // The master of an earlier epoch may not have told any node what it had committed. But it knows that
+            // itself, and so do nodes that have heard of its pack.
+            let told_nobody =
+                self.masters.get(&tx.epoch).is_some_and(|(id, _)| *id == node as u64 + 1);
+            assert!(
+                tx.epoch == epoch || told_nobody || matches!(tx.kind, Kind::Seal { .. }),
+                "violated CommitNeedsOwnEpoch: node {} calls seq {seq} of epoch {} committed in epoch {epoch}",
+                node + 1,
+                tx.epoch
+            );
+            assert!(
+                self.most_are(tx.epoch, |node| self.has(node, seq, data)),
+                "violated AckedIsDurable: node {} calls seq {seq} committed, but no majority of disks has it",
+                node + 1
+            );
+            let is_counted = tx.epoch == epoch && !matches!(tx.kind, Kind::Seal { .. });
+            let counts =
+                |other: usize| other == node || self.disks[other].acknowledged >= (epoch, seq);
+            assert!(
+                !is_counted || self.most_are(epoch, counts),
+                "violated AmnesiacSilent: node {} calls seq {seq} committed, but its majority has a node that still recovers",
+                node + 1
+            );
+        }
+        if !new.is_empty() {
+            self.voters.on_commit(tx.epoch);
+        }
+        for (seq, data, id, _) in &new {
+            self.committed.insert(*seq, *data);
+            if id != &[0; 16]
+                && let Some(other) = self.committed_ids.insert(*id, *seq)
+            {
+                panic!("violated ExactlyOnce: commit id {id:02x?} at seq {other} and at seq {seq}");
+            }
+        }
+        if seq >= top {
+            self.committed_top = Some((seq, chain));
+        }
+    }
+
+    fn on_ack(&mut self, from: usize, reply: &pb::AppendReply) {
+        let promise = self.disks[from].promise;
+        assert_eq!(
+            promise,
+            reply.epoch,
+            "violated NoAckBelowPromise: node {} acknowledges in epoch {} with promise {promise} on its disk",
+            from + 1,
+            reply.epoch
+        );
+        let tip = reply.durable.as_ref().expect("an acknowledgement has a tip");
+        assert!(
+            self.disk_has(from, &reply.base_hash, tip.seq, &tip.chain),
+            "violated AckedIsDurable: node {} acknowledges seq {} which is not on its disk",
+            from + 1,
+            tip.seq
+        );
+        if !reply.recovering {
+            let acknowledged = &mut self.disks[from].acknowledged;
+            *acknowledged = (*acknowledged).max((reply.epoch, tip.seq));
+        }
+        // A torn append is cut off before the node says anything.
+        let view = &self.disks[from];
+        let is_it = |file: &&File| file.seal.is_some_and(|seal| seal[..] == *reply.base_hash);
+        let rest = view.files.values().find(is_it).map_or(0, |file| file.len - file.parsed_to);
+        assert!(
+            rest == 0 || view.hurt || view.fate != Fate::Sound,
+            "violated WholeTransactions: node {} acknowledges, but its file ends with {rest} bytes that are no transaction",
+            from + 1
+        );
+    }
+
+    /// Checks that a node which answers clients as master has opened its epoch: a majority of disks has a transaction
+    /// of it.
+    fn on_client_reply(&self, from: usize, reply: &pb::ClientReply) {
+        if matches!(reply.answer, None | Some(Answer::RegisterFirst(_))) {
+            return;
+        }
+        let is_there = |view: &&DiskView| {
+            let mut tips = view.files.values().filter_map(File::tip);
+            view.fate != Fate::Sound
+                || tips.any(|tip| self.txs.get(&tip).is_some_and(|tx| tx.epoch >= reply.epoch))
+        };
+        assert!(
+            self.most_are(reply.epoch, |node| is_there(&&self.disks[node])),
+            "violated ServesOnlyWhenOpen: node {} answers in epoch {}, but no majority of disks has a transaction of it",
+            from + 1,
+            reply.epoch
+        );
+    }
+
+    /// Checks that a node does not fetch a base if its own file has that generation's cut.
+    fn on_fetch(&self, from: usize, fetch: &pb::Fetch) {
+        let base: Option<Hash> = fetch.base_hash[..].try_into().ok();
+        let Some(Kind::Seal { generation, cut, previous }) =
+            base.and_then(|base| self.txs.get(&base)).map(|seal| seal.kind)
+        else {
+            return;
+        };
+        // With another offset, the node fetches what its file lacks of the generation that it has already moved to.
+        let view = &self.disks[from];
+        let sound = view.fate == Fate::Sound && !view.spoilt;
+        let current = view.current.filter(|_| fetch.offset == 0 && sound);
+        let Some(file) = current.and_then(|number| view.files.get(&number)) else { return };
+        assert!(
+            file.generation + 1 != generation || file.at(cut) != Some(previous),
+            "violated NoNeedlessCopy: node {} fetches the base of generation {generation}, but its own file has the cut",
+            from + 1
+        );
+    }
+}
+
+/// Whether a message is a vote, a position that counts for an election, an acknowledgement, or a confirmation for a
+/// read.
+pub(super) fn counts(message: &PeerMessage) -> bool {
+    // The types of raft-rs for an append, a request for a vote and its answer, a snapshot, a heartbeat, and the same
+    // two for a pre-vote.
+    const RAFT: [u32; 7] = [3, 5, 6, 7, 8, 17, 18];
+    match &message.kind {
+        Some(Message::Append(_) | Message::ConfirmReply(_)) => true,
+        Some(Message::AppendReply(reply)) => reply.matched && !reply.recovering,
+        Some(Message::FenceReport(report)) => report.quarantined.is_none(),
+        Some(Message::Raft(raft)) => RAFT.contains(&raft.msg_type) && !raft.reject,
+        _ => false,
+    }
+}

@@ -1,0 +1,542 @@
+//! The simulated machines: one thread, one queue of events, one seed.
+//!
+//! A node is the production core in a shell that is made of events. The shell steps the node's inputs in batches, as
+//! the real run loop does. Disk tasks go through the production `perform`, and Raft records through the production
+//! `RaftLog`, each after some time. This file has the queue, `events` what can be in it, and `host` the state of a machine. The other submodules
+//! handle the events: `process`, `disks`, `network`, `clients`, `copies` (backups), `inject` (faults), `siege` (narrow lines), `machines` (speeds) and `liveness` (the
+//! end of a run).
+
+mod away;
+mod clients;
+mod common_rot;
+mod copies;
+mod cuts;
+mod decisions;
+mod disks;
+mod events;
+mod host;
+mod inject;
+mod late_beats;
+mod liveness;
+mod machines;
+mod maintenance;
+mod members;
+mod most;
+mod network;
+mod process;
+mod proxies;
+mod recovery;
+mod report;
+mod requests;
+mod rescue;
+mod rollback;
+mod rounds;
+pub mod script;
+mod siege;
+mod sound;
+mod stalls;
+mod starving;
+mod words;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use packmaster_core::node::Input;
+use packmaster_core::node::io::SMALL_COMMIT_BYTES_MAX;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{ConfigSet, SetPause, Verify};
+use packmaster_proto::control::PeerMessage;
+use tempfile::NamedTempFile;
+
+use self::events::Event;
+use self::host::{Clocks, Host, Link, Process};
+use super::askers::Askers;
+use super::book::{Book, Tag};
+use super::client::Client;
+use super::disk::{Loss, Medium, Room};
+use super::faults::Schedule;
+use super::ledger::Ledger;
+use super::physics::SCALE;
+use super::rng::Rng;
+use super::trace::Trace;
+use super::{Counts, Options, oids};
+use crate::judge as history;
+
+/// No run should have this many events.
+const EVENTS_MAX: u64 = 3_000_000;
+
+/// How many of the messages that lead to a decision are late, and by how much.
+#[derive(Clone, Copy, Default)]
+struct Late {
+    permille: u64,
+    twice_permille: u64,
+    us_max: u64,
+}
+
+pub struct World {
+    options: Options,
+    rng: Rng,
+    trace: Trace,
+    now: u64,
+    order: u64,
+    queue: BTreeMap<(u64, u64), Event>,
+    hosts: Vec<Host>,
+    links: Vec<Link>,
+    clients: Vec<Client>,
+    proxies: proxies::Proxies,
+    /// All disks were put back at least once.
+    has_rolled_back: bool,
+    conns_made: u64,
+    askers: Askers,
+    /// The requests of administrators that are not answered yet, by number.
+    open_requests: BTreeMap<u64, requests::Open>,
+    copies: copies::Copies,
+    maintainer: maintenance::Maintainer,
+    promises: recovery::Promises,
+    ledger: Ledger,
+    book: Book,
+    schedule: Schedule,
+    loss_permille: u64,
+    twice_permille: u64,
+    lag_us: u64,
+    late: Late,
+    /// The rate of each lane in bytes per second. `None`: unlimited.
+    narrow: Option<u64>,
+    /// The run is in its long period of narrow lines: see `siege`.
+    besieged: bool,
+    loss: Loss,
+    /// No new faults are injected before this time.
+    calm_until: u64,
+    /// The only node of this run that may build wrong bases.
+    wrong_builder: Option<usize>,
+    /// The newest answer to an administrator.
+    last_reply: Option<packmaster_proto::admin::AdminReply>,
+    mending: bool,
+    /// After its damage, the cluster need not heal: see `sound`.
+    unprovable: bool,
+    soundness: sound::Soundness,
+    /// Most files were damaged. No further damage is done until all are repaired.
+    fragile: bool,
+    priorities: Vec<i64>,
+    /// The configuration says that this node may never be master.
+    never_master: Option<usize>,
+    keep_generations: u32,
+    /// Size of the blocks in which bases are fetched, which is small here.
+    block_bytes: u64,
+    /// None, a few or all records stay in memory. Without a cache, loads meet more damage.
+    record_cache_bytes: usize,
+    /// Transactions are fetched in short pieces, and repeated commits are sent with their id only, as if all were long.
+    short_pieces: bool,
+    /// One node that starts with a first file of its own, perhaps without objects. Only one node may do so.
+    brings: Option<(usize, NamedTempFile)>,
+    /// Commits that were sent to a master and not answered yet, by the asker's boot and the number of the request.
+    asked_commits: BTreeMap<(u64, u64), PeerMessage>,
+    /// Commits with longer requests are sent on the lane of the appends. The limit is low here, since all commits are
+    /// short.
+    small_commit_max: u64,
+    commands: BTreeSet<(u64, u64)>,
+    /// The node that has sent entries in each Raft term.
+    raft_leaders: BTreeMap<u64, usize>,
+    /// The epochs of all elections that were proposed.
+    elections: Vec<u64>,
+    /// When each election began, and whether an administrator had asked for it.
+    fences: Vec<(u64, bool)>,
+    /// With `late_beats`: the last heartbeat of each process, by node and boot.
+    last_beats: BTreeMap<(usize, u64), PeerMessage>,
+    /// When the commits were sent that are not answered yet.
+    sent_at: BTreeMap<Tag, u64>,
+    /// Since when durability is `all` on every running node.
+    all_since: Option<u64>,
+    /// Whether durability was ever `all` on any node.
+    all_ever: bool,
+    /// When durability was last `local` on any node.
+    local_at: Option<u64>,
+    faults: Counts,
+    sometimes: Counts,
+    events: u64,
+    script: Option<script::Run>,
+    /// The last request for a status, and the members that it has shown.
+    status_asked: Option<u64>,
+    members: Option<BTreeSet<String>>,
+    /// The replies since a load balancer has asked, while it waits.
+    balancer: Option<Vec<packmaster_proto::admin::AdminReply>>,
+    /// The client whose slowest commit is measured in `slowest_us`.
+    watched: Option<usize>,
+    slowest_us: u64,
+}
+
+/// The first file of the node that brings its own: a plain Durus file, or a copy of another cluster's file.
+fn first_file(seed: u64) -> NamedTempFile {
+    match seed / 5 % 3 {
+        0 => script::file_of_a_cluster(2, &[1, 6]),
+        _ => script::plain_file(2),
+    }
+}
+
+impl World {
+    pub fn new(seed: u64, options: &Options, trace: Trace) -> World {
+        let mut rng = Rng::new(seed);
+        let nodes = options.nodes + options.spares;
+        let drifts = rng.chance(400);
+        let hosts: Vec<Host> = (0..nodes)
+            .map(|index| Host {
+                medium: Medium::new(rng.number()),
+                disk_uuid: [index as u8 + 1; 16],
+                process: None,
+                life: 0,
+                downs: 0,
+                powered: true,
+                stalled: false,
+                deferred: Vec::new(),
+                slow: 1,
+                doom: None,
+                clocks: Clocks {
+                    skew_us: rng.below(5_000_000) as i64,
+                    drift_ppm: if drifts { rng.below(100_001) as i64 - 50_000 } else { 0 },
+                },
+                stop_down_us: 0,
+                stopping: false,
+                disk: None,
+                checked: None,
+                damaged: false,
+                damage_unseen: false,
+                forge: 0,
+                refused: false,
+                book: BTreeSet::new(),
+                last_node: 0,
+                out: (index >= options.nodes).then(|| "it is no member".into()),
+                image: None,
+                image_seq: 0,
+                remembers: BTreeMap::new(),
+                image_whole: false,
+            })
+            .collect();
+        let schedule = Schedule::new(&mut rng, options);
+        let equal = rng.chance(500);
+        let priorities = (0..nodes).map(|_| if equal { 0 } else { rng.below(3) as i64 }).collect();
+        // A hole in unsynced data looks like damage, and has the same consequences. So there are no holes if other
+        // disks may be damaged (seed 439).
+        let loss = match rng.chance(500) {
+            _ if !schedule.unlucky.is_empty() || options.damages_sole_voter => Loss::Ordered,
+            true => Loss::Ordered,
+            false => Loss::Any,
+        };
+        if !schedule.unlucky.is_empty() {
+            hosts.iter().for_each(|host| host.medium.lock().fail_in_order());
+        }
+        let keep_generations = rng.below(4) as u32;
+        World {
+            options: options.clone(),
+            trace,
+            now: 0,
+            order: 0,
+            queue: BTreeMap::new(),
+            hosts,
+            links: (0..nodes * nodes).map(|_| Link::default()).collect(),
+            clients: machines::clients(options, &mut rng),
+            proxies: Default::default(),
+            has_rolled_back: false,
+            conns_made: 0,
+            askers: Askers::default(),
+            open_requests: BTreeMap::new(),
+            copies: copies::Copies::default(),
+            maintainer: Default::default(),
+            promises: Default::default(),
+            ledger: Ledger::new(nodes, options.data_nodes(), options.spares > 0 || options.rescue),
+            status_asked: None,
+            members: None,
+            book: Book::default(),
+            schedule,
+            loss_permille: 0,
+            twice_permille: 0,
+            lag_us: 0,
+            late: Late::default(),
+            narrow: None,
+            besieged: false,
+            loss,
+            wrong_builder: None,
+            last_reply: None,
+            calm_until: 0,
+            mending: false,
+            unprovable: false,
+            soundness: Default::default(),
+            fragile: false,
+            priorities,
+            never_master: None,
+            keep_generations,
+            block_bytes: 64 << (seed % 4),
+            record_cache_bytes: [0, 1 << 20, 1 << 10][(seed % 3) as usize],
+            short_pieces: seed.is_multiple_of(3),
+            asked_commits: BTreeMap::new(),
+            brings: (options.differing_files || seed % 5 == 4)
+                .then(|| (seed as usize / 5 % options.data_nodes(), first_file(seed))),
+            small_commit_max: match options.physics {
+                Some(_) => SMALL_COMMIT_BYTES_MAX / SCALE,
+                None => [0, 250, SMALL_COMMIT_BYTES_MAX][(seed % 8).min(2) as usize],
+            },
+            commands: BTreeSet::new(),
+            raft_leaders: BTreeMap::new(),
+            elections: Vec::new(),
+            fences: Vec::new(),
+            last_beats: BTreeMap::new(),
+            sent_at: BTreeMap::new(),
+            all_since: None,
+            all_ever: false,
+            local_at: None,
+            faults: Counts::new(),
+            sometimes: Counts::new(),
+            events: 0,
+            script: None,
+            balancer: None,
+            watched: None,
+            slowest_us: 0,
+            rng,
+        }
+    }
+
+    fn at(&mut self, after_us: u64, event: Event) {
+        self.order += 1;
+        self.queue.insert((self.now + after_us, self.order), event);
+    }
+
+    /// How long the node's process has been running, by its own clock.
+    fn lived_us(&self, node: usize) -> u64 {
+        let host = &self.hosts[node];
+        let started_us = host.process.as_ref().map_or(self.now, |process| process.started_us);
+        host.clocks.mono_after(self.now - started_us)
+    }
+
+    fn link(&mut self, from: usize, to: usize) -> &mut Link {
+        let nodes = self.hosts.len();
+        &mut self.links[from * nodes + to]
+    }
+
+    // ---- the run ----
+
+    pub fn run(&mut self) {
+        for node in 0..self.hosts.len() {
+            let after = self.rng.below(50_000);
+            self.at(after, Event::Start { node, down: 0 });
+        }
+        for client in 0..self.clients.len() {
+            self.clients[client].packs = client == 0;
+            let after = self.rng.between(100_000, 1_000_000);
+            self.turn(client, after);
+        }
+        self.begin_proxies();
+        self.begin_copies();
+        if self.options.spares > 0 && !self.options.away {
+            self.at(1_500_000, Event::Members);
+        }
+        if self.options.maintenance {
+            self.at(1_000_000, Event::Maintain);
+        }
+        if self.options.faults {
+            let first = match self.options.differing_files {
+                true => self.rng.between(50_000, 500_000),
+                false => self.rng.between(300_000, 2_000_000),
+            };
+            self.at(first, Event::Fault);
+        }
+        let faults_until = self.options.faults_ms * 1000;
+        if self.options.rescue {
+            self.until(faults_until / 2, |_| false);
+            self.lose_most_and_rescue();
+        } else if self.options.gives_up {
+            self.until(faults_until / 2, |_| false);
+            self.lose_master_and_accept();
+        } else if self.options.away {
+            self.change_disks_behind_a_member();
+        } else if self.options.loses_disk {
+            self.change_disk_beside_a_witness();
+        } else if self.options.damages_sole_voter {
+            self.until(faults_until / 2, |_| false);
+            self.damage_sole_voter();
+        }
+        for _ in 0..self.options.rollbacks {
+            self.until(self.now + faults_until / 2, |_| false);
+            self.roll_all_back();
+        }
+        let faults_until = faults_until.max(self.now + faults_until / 2);
+        if self.until(faults_until, |world| world.unprovable) && !self.says_it_heals() {
+            return self.check_recovers_as_said();
+        }
+        self.ask_as_balancer();
+        self.come_to_rest();
+    }
+
+    /// Ends the run: all faults are healed, the cluster must settle, and the history is checked.
+    fn come_to_rest(&mut self) {
+        self.mend();
+        self.end_maintenance();
+        self.check_restored();
+        self.settle_members();
+        if self.options.faults && self.rng.chance(self.options.siege_permille) {
+            self.siege();
+            self.mend();
+        }
+        self.check_liveness();
+        self.check_answered();
+        self.check_recovers_as_said();
+        self.rot_everywhere();
+        self.last_late_beats();
+        self.last_starving();
+        self.last_large();
+        self.last_pack();
+        self.check_told();
+        self.last_stalls();
+        self.last_restart();
+        self.last_copies();
+        (0..self.hosts.len()).for_each(|node| self.check_replay(node));
+        let node = (0..self.hosts.len()).find(|node| self.takes_part(*node));
+        let (_, tip) = self
+            .ledger
+            .current(node.expect("a majority takes part"))
+            .expect("the node has a current file");
+        let judged = history::judge(&self.ledger, &self.book, tip);
+        self.judge_copies(tip);
+        oids::judge(&self.ledger, &self.book, tip);
+        let packs = judged.generations as u64 - 1;
+        World::add(&mut self.sometimes, "generation switch", packs);
+        World::add(&mut self.sometimes, "in-doubt commit found", judged.unknown_found);
+        World::add(&mut self.sometimes, "in-doubt commit absent", judged.unknown_absent);
+        World::add(&mut self.sometimes, "acknowledged locally and lost", judged.lost);
+        self.trace.line(format_args!("judged: {judged:?}"));
+    }
+
+    /// Handles events until the time `end_us` or until `done`. Returns whether it was done.
+    fn until(&mut self, end_us: u64, mut done: impl FnMut(&mut World) -> bool) -> bool {
+        loop {
+            let Some((&(at, _), _)) = self.queue.first_key_value() else { return done(self) };
+            if at > end_us {
+                self.now = end_us;
+                return done(self);
+            }
+            let ((at, _), event) = self.queue.pop_first().expect("the queue is not empty");
+            self.now = at;
+            self.trace.set_now(at);
+            self.handle(event);
+            self.events += 1;
+            assert!(self.events < EVENTS_MAX, "violated Liveness: the cluster never becomes idle");
+            if done(self) {
+                return true;
+            }
+        }
+    }
+
+    /// The node and the process that an event is for.
+    fn place(event: &Event) -> Option<(usize, u64)> {
+        match event {
+            Event::Wake { node, life }
+            | Event::Stepped { node, life, .. }
+            | Event::DiskRun { node, life }
+            | Event::DiskDone { node, life, .. }
+            | Event::RaftRun { node, life }
+            | Event::RaftDone { node, life, .. }
+            | Event::RaftLook { node, life }
+            | Event::Pulse { node, life }
+            | Event::Prefetch { node, life, .. }
+            | Event::JobStep { node, life, .. } => Some((*node, *life)),
+            _ => None,
+        }
+    }
+
+    fn handle(&mut self, event: Event) {
+        if let Some((node, life)) = World::place(&event) {
+            let host = &mut self.hosts[node];
+            if host.process.is_none() || host.life != life {
+                return;
+            }
+            if host.stalled {
+                host.deferred.push(event);
+                return;
+            }
+        }
+        match event {
+            Event::Wake { node, .. } => self.wake(node),
+            Event::Stepped { node, actions, .. } => self.stepped(node, actions),
+            Event::Deliver(flight) => self.deliver(*flight),
+            Event::DiskRun { node, .. } => self.disk_run(node),
+            Event::DiskDone { node, results, .. } => self.disk_done(node, results),
+            Event::RaftRun { node, .. } => self.raft_run(node),
+            Event::RaftDone { node, number, failed, .. } => self.raft_done(node, number, failed),
+            Event::RaftLook { node, .. } => self.raft_look(node),
+            Event::Pulse { node, life } => self.pulse(node, life),
+            Event::JobStep { node, job, .. } => self.job_step(node, job),
+            Event::Prefetch { node, conn, read, .. } => {
+                self.put(node, Input::Prefetched { conn, read: read.run(|| 8) });
+            }
+            Event::Start { node, down } => {
+                if self.hosts[node].downs == down && self.hosts[node].process.is_none() {
+                    self.start(node);
+                }
+            }
+            Event::PowerOn { node, down } => {
+                if self.hosts[node].downs == down {
+                    self.hosts[node].powered = true;
+                }
+            }
+            Event::Dial { from, life, to } => self.dial(from, life, to),
+            Event::LinkLost { from, to, era } => self.link_lost(from, to, era),
+            Event::LinkReset { from, to, era } => {
+                if !self.link(from, to).cut && !self.link(to, from).cut {
+                    self.link_lost(from, to, era);
+                }
+            }
+            Event::LaneAgain { from, to, era, lane } => self.lane_again(from, to, era, lane),
+            Event::ToNode { node, life, conn, said } => self.arrive_at_node(node, life, conn, said),
+            Event::Drained { node, life, conn } => self.drained(node, life, conn),
+            Event::ToClient { client, conn, bytes } => self.arrive_at_client(client, conn, bytes),
+            Event::ClientTurn { client, turn } => {
+                if self.clients[client].turn == turn {
+                    self.client_turn(client);
+                }
+            }
+            Event::Proxy(event) => self.on_proxy_event(event),
+            Event::CopierTurn { copier } => self.copier_turn(copier),
+            Event::Fault => self.next_fault(),
+            Event::Resume { node } => self.resume(node),
+            Event::Uncut { way } => self.uncut(way),
+            Event::NoLoss => self.loss_permille = 0,
+            Event::NoLag => self.lag_us = 0,
+            Event::NoLate => self.late = Late::default(),
+            Event::Ask { .. } if self.mending => {}
+            Event::Ask { by, verb } | Event::Repair { by, verb } => _ = self.ask(by, verb),
+            Event::Maintain => self.maintain(),
+            Event::Members => self.change_members(),
+            Event::Wide if self.besieged => {}
+            Event::Wide => self.widen(),
+            Event::FastDisk { node } => self.hosts[node].slow = 1,
+            Event::NoRoom { .. } if self.mending || self.now < self.calm_until => {}
+            Event::NoRoom { node } => self.hosts[node].medium.lock().set_room(Room::None),
+            Event::RoomAgain { node } => self.hosts[node].medium.lock().set_room(Room::Enough),
+            Event::Unlimit { by } => {
+                // After every election a large commit is sent again, and here packs can be more frequent than such a
+                // commit allows.
+                let names = ["pack.rate", "durability", "pack.bytes", "pack.garbage_share"];
+                let some = if self.options.physics.is_some() { names.len() } else { 2 };
+                for name in &names[..some] {
+                    let (name, value) = (name.to_string(), "default".to_string());
+                    self.ask(by, Verb::ConfigSet(ConfigSet { name, value }));
+                }
+            }
+            Event::Scrub { by } => _ = self.ask(by, Verb::Verify(Verify {})),
+            Event::Unhold { by } => {
+                self.ask(by, Verb::SetPause(SetPause { paused: false, ..Default::default() }));
+            }
+        }
+    }
+
+    /// Whether the node or proxy must serve at the end of the run.
+    fn takes_part(&self, node: usize) -> bool {
+        self.hosts.get(node).is_none_or(|host| host.out.is_none())
+    }
+
+    /// Larger commits are not repeated without asking whether they have arrived.
+    fn sent_again_bytes_max(&self) -> u64 {
+        if self.short_pieces { 0 } else { 2 << 10 }
+    }
+
+    fn process(&mut self, node: usize) -> &mut Process {
+        self.hosts[node].process.as_mut().expect("the node has a process")
+    }
+}

@@ -1,0 +1,176 @@
+//! What happens in the simulated world, one after the other.
+
+use bytes::Bytes;
+use packmaster_core::node::Action;
+use packmaster_core::shelf::Prefetch;
+use packmaster_core::storage::DiskError;
+use packmaster_core::storage::task::TaskDone;
+use packmaster_core::types::ConnId;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::control::PeerMessage;
+
+/// What a client's connection brings to its node.
+pub(super) enum Said {
+    Bytes(Vec<u8>),
+    /// The client has ended its direction of the connection. It may still read.
+    Finished,
+    Gone,
+}
+
+pub(super) enum Event {
+    Wake {
+        node: usize,
+        life: u64,
+    },
+    /// The core has finished a round of steps that took some time.
+    Stepped {
+        node: usize,
+        life: u64,
+        actions: Vec<Action>,
+    },
+    Deliver(Box<Flight>),
+    DiskRun {
+        node: usize,
+        life: u64,
+    },
+    DiskDone {
+        node: usize,
+        life: u64,
+        results: Vec<(u64, Result<TaskDone, DiskError>)>,
+    },
+    RaftRun {
+        node: usize,
+        life: u64,
+    },
+    RaftDone {
+        node: usize,
+        life: u64,
+        number: u64,
+        failed: Option<String>,
+    },
+    RaftLook {
+        node: usize,
+        life: u64,
+    },
+    Pulse {
+        node: usize,
+        life: u64,
+    },
+    JobStep {
+        node: usize,
+        life: u64,
+        job: u64,
+    },
+    Prefetch {
+        node: usize,
+        life: u64,
+        conn: ConnId,
+        read: Prefetch,
+    },
+    Start {
+        node: usize,
+        down: u64,
+    },
+    PowerOn {
+        node: usize,
+        down: u64,
+    },
+    Dial {
+        from: usize,
+        life: u64,
+        to: usize,
+    },
+    LinkLost {
+        from: usize,
+        to: usize,
+        era: u64,
+    },
+    LinkReset {
+        from: usize,
+        to: usize,
+        era: u64,
+    },
+    LaneAgain {
+        from: usize,
+        to: usize,
+        era: u64,
+        lane: usize,
+    },
+    ToNode {
+        node: usize,
+        life: u64,
+        conn: u64,
+        said: Said,
+    },
+    Drained {
+        node: usize,
+        life: u64,
+        conn: u64,
+    },
+    ToClient {
+        client: usize,
+        conn: u64,
+        bytes: Option<Bytes>,
+    },
+    ClientTurn {
+        client: usize,
+        turn: u64,
+    },
+    Proxy(super::proxies::ProxyEvent),
+    CopierTurn {
+        copier: usize,
+    },
+    Fault,
+    Resume {
+        node: usize,
+    },
+    Uncut {
+        way: (usize, usize),
+    },
+    NoLoss,
+    NoLag,
+    NoLate,
+    Ask {
+        by: usize,
+        verb: Verb,
+    },
+    /// A request that repairs something, so it is also made when no more faults come.
+    Repair {
+        by: usize,
+        verb: Verb,
+    },
+    /// An administrator adds or removes a member.
+    Members,
+    /// An administrator reads the status, and arranges planned work.
+    Maintain,
+    Wide,
+    FastDisk {
+        node: usize,
+    },
+    NoRoom {
+        node: usize,
+    },
+    RoomAgain {
+        node: usize,
+    },
+    Unhold {
+        by: usize,
+    },
+    Unlimit {
+        by: usize,
+    },
+    /// An administrator asks the node to verify its file.
+    Scrub {
+        by: usize,
+    },
+}
+
+pub(super) struct Flight {
+    pub(super) from: usize,
+    pub(super) to: usize,
+    pub(super) to_life: u64,
+    pub(super) era: u64,
+    /// Whether the message is lost if the connection breaks before it arrives.
+    pub(super) fragile: bool,
+    pub(super) message: PeerMessage,
+}

@@ -1,0 +1,541 @@
+//! Proxies: the production core beside the nodes, with links that break, stall in one direction, and deliver late.
+//!
+//! Clients use them like nodes, and the same checkers judge their sessions. In a client's connection, proxies have the numbers after
+//! the hosts. ClientsStay is checked here: whatever happens to nodes and links, a proxy that lives keeps its clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use packmaster_core::durus::{CloseReason, Limits};
+use packmaster_core::node::{Action, Input};
+use packmaster_core::proxy::{Proxy, Setup};
+use packmaster_core::types::{BootId, ConnId, LinkId, Now};
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{Pack, PackVerb};
+use packmaster_proto::proxy::LinkMessage;
+use packmaster_proto::proxy::link_message::Kind;
+use prost::Message as _;
+
+use super::events::Said;
+use super::{Event, World};
+use crate::physics::us;
+
+/// Of 1,000 messages other than pings, this many break their link. So that happens in every phase of every command.
+const BREAKS_PERMILLE: u64 = 6;
+/// The shell reports the progress of a long message this often, in microseconds.
+const PART_US: u64 = 50_000;
+
+#[derive(Default)]
+pub(super) struct Proxies {
+    /// None while it is down.
+    all: Vec<Option<Running>>,
+    wires: BTreeMap<LinkId, Wire>,
+    /// Counts links and processes.
+    made: u64,
+    /// The ids for which a ProxyForgotten was proposed.
+    pub(super) forgotten: BTreeSet<u64>,
+}
+
+struct Running {
+    core: Proxy,
+    life: u64,
+    /// From its last Follow with an enrollment.
+    id: u64,
+    followed: usize,
+    inbox: Vec<Input>,
+    wake_at: u64,
+    stalled_until: u64,
+    /// It can open no link before this time.
+    away_until: u64,
+    stops: bool,
+    conns: BTreeMap<u64, usize>,
+    /// By node.
+    links: BTreeMap<usize, LinkId>,
+}
+
+struct Wire {
+    proxy: (usize, u64),
+    node: (usize, u64),
+    /// Nothing that is sent now arrives before this time, by `Way`.
+    free: [u64; 2],
+    is_broken: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Way {
+    ToNode,
+    ToProxy,
+}
+
+pub(super) enum ProxyEvent {
+    /// Starts the proxy if it is down, and opens its missing links.
+    Supervise(usize),
+    Wake(usize),
+    /// None: this side notices the end of the link.
+    Arrive(LinkId, Way, Option<Box<LinkMessage>>),
+    FromClient(usize, u64, Input),
+    Fault,
+}
+
+impl World {
+    pub(super) fn begin_proxies(&mut self) {
+        for proxy in 0..self.options.proxies {
+            self.proxies.all.push(None);
+            self.at(1000, Event::Proxy(ProxyEvent::Supervise(proxy)));
+            self.at(1_000_000, Event::Proxy(ProxyEvent::Fault));
+        }
+    }
+
+    pub(super) fn on_proxy_event(&mut self, event: ProxyEvent) {
+        match event {
+            ProxyEvent::Supervise(proxy) => self.supervise(proxy),
+            ProxyEvent::Wake(proxy) => self.wake_proxy(proxy),
+            ProxyEvent::Arrive(link, way, message) => self.arrive_on_link(link, way, message),
+            ProxyEvent::FromClient(proxy, conn, input) => {
+                let Some(it) =
+                    self.proxies.all[proxy].as_mut().filter(|it| it.conns.contains_key(&conn))
+                else {
+                    return;
+                };
+                if let Input::ClientClosed { .. } = input {
+                    it.conns.remove(&conn);
+                }
+                self.put_proxy(proxy, input);
+            }
+            ProxyEvent::Fault if self.mending => {}
+            ProxyEvent::Fault => self.proxy_fault(),
+        }
+    }
+
+    fn running(&mut self, proxy: usize) -> &mut Running {
+        self.proxies.all[proxy].as_mut().expect("the proxy runs")
+    }
+
+    // ---- processes ----
+
+    fn supervise(&mut self, proxy: usize) {
+        let after = self.rng.between(10_000, 250_000);
+        self.at(after, Event::Proxy(ProxyEvent::Supervise(proxy)));
+        // A rescue without a Raft log makes another cluster. An administrator restarts a proxy whose status asks for that.
+        if self.proxies.all[proxy].as_ref().is_some_and(|it| it.core.status().other_cluster) {
+            assert!(
+                self.options.rescue,
+                "violated ClientsStay: p{proxy} takes its cluster for another one"
+            );
+            self.count("proxy restarted for another cluster");
+            self.proxy_dies(proxy);
+        }
+        if self.proxies.all[proxy].is_none() {
+            self.start_proxy(proxy);
+        }
+        for node in 0..self.hosts.len() {
+            let answers = self.hosts[node].process.is_some() && !self.hosts[node].stalled;
+            if !answers
+                || self.now < self.running(proxy).away_until
+                || self.running(proxy).links.contains_key(&node)
+            {
+                continue;
+            }
+            self.proxies.made += 1;
+            let (link, life) = (LinkId(self.proxies.made), self.running(proxy).life);
+            let wire = Wire {
+                proxy: (proxy, life),
+                node: (node, self.hosts[node].life),
+                free: [0; 2],
+                is_broken: false,
+            };
+            self.proxies.wires.insert(link, wire);
+            self.running(proxy).links.insert(node, link);
+            // The first proxy shares a host with the first node, so it also follows masters.
+            let is_local = (proxy, node) == (0, 0);
+            self.put(node, Input::LinkOpened { link, peer: format!("p{proxy}"), is_local });
+            self.put_proxy(
+                proxy,
+                Input::LinkOpened { link, peer: self.member(node).peer, is_local },
+            );
+        }
+    }
+
+    fn proxy_setup(&mut self, proxy: usize) -> Setup {
+        Setup {
+            id: BootId(self.rng.number()),
+            name: format!("p{proxy}"),
+            nodes: (0..self.hosts.len()).map(|node| self.member(node).peer).collect(),
+            // No timeout may end a session that hangs.
+            limits: Limits {
+                wait_max_ms: 3_600_000,
+                command_max_ms: 3_600_000,
+                ..Limits::default()
+            },
+            cache_bytes_max: [0, 4 << 10, 1 << 20, 1 << 20][self.rng.index(4)],
+            block_oids: self.rng.between(10, 100) as u32,
+            sent_again_bytes_max: self.sent_again_bytes_max(),
+            drain_ms: self.rng.below(300),
+            log: self.trace.logger(),
+        }
+    }
+
+    /// The links end with the old program. What clients send waits in their sockets.
+    fn hand_over(&mut self, proxy: usize) {
+        let Some((saved, conns)) =
+            self.running(proxy).core.save().ok().filter(|_| self.rng.chance(850))
+        else {
+            self.count("handover given up");
+            return self.put_proxy(proxy, Input::Hold(false));
+        };
+        self.trace.line(format_args!("p{proxy} hands over"));
+        if self.running(proxy).core.check_at_rest().is_err() {
+            self.count("handover while clients wait");
+        }
+        self.running(proxy).core =
+            Proxy::restore(self.proxy_setup(proxy), &saved).expect("it was just saved");
+        std::mem::take(&mut self.running(proxy).links)
+            .into_values()
+            .for_each(|link| self.break_link(link, 3000));
+        for conn in conns {
+            self.count("session handed over");
+            self.put_proxy(proxy, Input::ClientOpened { conn, access: Default::default() });
+        }
+    }
+
+    fn start_proxy(&mut self, proxy: usize) {
+        self.trace.line(format_args!("p{proxy} starts"));
+        self.proxies.made += 1;
+        let core = Proxy::new(self.proxy_setup(proxy));
+        let (life, (inbox, conns, links)) = (self.proxies.made, Default::default());
+        self.proxies.all[proxy] = Some(Running {
+            core,
+            life,
+            id: 0,
+            followed: 0,
+            inbox,
+            wake_at: u64::MAX,
+            stalled_until: 0,
+            away_until: 0,
+            stops: false,
+            conns,
+            links,
+        });
+    }
+
+    pub(super) fn proxy_dies(&mut self, proxy: usize) {
+        let Some(it) = self.proxies.all[proxy].take() else { return };
+        self.trace.line(format_args!("p{proxy} ends"));
+        World::add(&mut self.sometimes, "load from a proxy's cache", it.core.status().cache.hits);
+        it.links.into_values().for_each(|link| self.break_link(link, 3000));
+        for (conn, client) in it.conns {
+            self.at_in_order(client, 100, Event::ToClient { client, conn, bytes: None });
+        }
+    }
+
+    fn proxy_fault(&mut self) {
+        let after = self.rng.between(100_000, 1_500_000);
+        self.at(after, Event::Proxy(ProxyEvent::Fault));
+        let (proxy, until) =
+            (self.rng.index(self.options.proxies), self.now + self.rng.delay(200_000, 4_000_000));
+        let Some(it) = &mut self.proxies.all[proxy] else { return };
+        let what = match self.rng.below(22) {
+            0 => {
+                self.proxy_dies(proxy);
+                "proxy killed"
+            }
+            1 => {
+                it.stops = true;
+                self.put_proxy(proxy, Input::Stop);
+                "proxy asked to stop"
+            }
+            // It could pass on an acknowledgement after the checkers were told which ones are given up.
+            2..=4 if !self.options.gives_up => {
+                it.stalled_until = it.stalled_until.max(until);
+                "proxy paused"
+            }
+            16..=19 => {
+                self.put_proxy(proxy, Input::Hold(true));
+                "proxy asked to reload"
+            }
+            20 | 21 => {
+                let away_us = self.rng.below(4_000_000);
+                self.keep_proxy_away(proxy, away_us);
+                // After two packs, no node can continue its feed.
+                for after in [0, 500_000, 1_000_000, 1_500_000] {
+                    let (by, verb) = (
+                        self.rng.index(self.hosts.len()),
+                        Verb::Pack(Pack { verb: PackVerb::Start.into() }),
+                    );
+                    self.at(after, Event::Ask { by, verb });
+                }
+                "proxy reaches no node"
+            }
+            kind => {
+                let ways = [0..1, 1..2, 0..2][kind as usize % 3].clone();
+                for (_, link) in
+                    it.links.iter().filter(|(node, _)| **node == it.followed || kind > 12)
+                {
+                    let wire = self.proxies.wires.get_mut(link).expect("every link has a wire");
+                    wire.free[ways.clone()].iter_mut().for_each(|free| *free = until.max(*free));
+                }
+                "proxy's link stalls"
+            }
+        };
+        self.trace.line(format_args!("FAULT {what}: p{proxy}, until {until}"));
+        World::add(&mut self.faults, what, 1);
+    }
+
+    /// The proxy reaches no node for this time.
+    pub(super) fn keep_proxy_away(&mut self, proxy: usize, us: u64) {
+        let Some(running) = &mut self.proxies.all[proxy] else { return };
+        running.away_until = self.now + us;
+        running.links.clone().into_values().for_each(|link| self.break_link(link, 3000));
+    }
+
+    /// All proxies process what has arrived, so that none passes on an acknowledgement later.
+    pub(super) fn let_proxies_finish(&mut self) {
+        for proxy in 0..self.options.proxies {
+            if let Some(running) = &mut self.proxies.all[proxy] {
+                (running.stalled_until, running.wake_at) = (0, self.now);
+                self.wake_proxy(proxy);
+            }
+        }
+    }
+
+    fn put_proxy(&mut self, proxy: usize, input: Input) {
+        self.running(proxy).inbox.push(input);
+        let at = self.now + self.rng.delay(5, 600);
+        self.wake_proxy_at(proxy, at);
+    }
+
+    fn wake_proxy_at(&mut self, proxy: usize, at: u64) {
+        let it = self.running(proxy);
+        let at = at.max(it.stalled_until);
+        if at < it.wake_at {
+            it.wake_at = at;
+            self.at(at - self.now, Event::Proxy(ProxyEvent::Wake(proxy)));
+        }
+    }
+
+    fn wake_proxy(&mut self, proxy: usize) {
+        let (now, mut out) = (Now { mono_us: self.now, wall_us: 0 }, Vec::new());
+        let Some(it) = self.proxies.all[proxy].as_mut().filter(|it| it.wake_at == now.mono_us)
+        else {
+            return;
+        };
+        it.wake_at = u64::MAX;
+        it.inbox.drain(..).for_each(|input| it.core.step(now, input, &mut out));
+        if it.core.deadline() <= now.mono_us {
+            it.core.step(now, Input::Tick, &mut out);
+        }
+        let next = it.core.deadline().max(self.now + 20);
+        self.wake_proxy_at(proxy, next);
+        for action in out {
+            if self.proxies.all[proxy].is_some() {
+                self.proxy_acts(proxy, action);
+            }
+        }
+    }
+
+    fn proxy_acts(&mut self, proxy: usize, action: Action) {
+        match action {
+            Action::ClientSend { conn, bytes } => {
+                if let Some(client) = self.running(proxy).conns.get(&conn.0).copied() {
+                    self.answer_client(self.hosts.len() + proxy, client, conn, bytes);
+                }
+            }
+            Action::ClientDrain { conn } => self.at(
+                1000,
+                Event::Proxy(ProxyEvent::FromClient(proxy, conn.0, Input::ClientDrained { conn })),
+            ),
+            Action::ClientRead { .. } => {}
+            Action::ClientClose { conn, reason, .. } => {
+                let Some(client) = self.running(proxy).conns.remove(&conn.0) else { return };
+                self.trace
+                    .line(format_args!("p{proxy} closes c{}: {reason}", self.clients[client].id));
+                self.check_close(proxy, client, &reason);
+                self.at_in_order(
+                    client,
+                    100,
+                    Event::ToClient { client, conn: conn.0, bytes: None },
+                );
+            }
+            Action::LinkSend { link, message } => {
+                if let Some(Kind::Follow(follow)) = &message.kind {
+                    self.note_follow(proxy, link, (follow.enrolled != 0).then_some(follow.proxy));
+                }
+                self.send_on_link(link, Way::ToNode, message);
+            }
+            Action::LinkClose { link, reason } => self.close_link(link, &reason),
+            // Its list has all hosts.
+            Action::Connect { .. } => {}
+            Action::StartAgain { .. } => self.hand_over(proxy),
+            Action::Exit { .. } => self.proxy_dies(proxy),
+            _ => panic!("a proxy has neither peers nor a disk"),
+        }
+    }
+
+    fn check_close(&mut self, proxy: usize, client: usize, reason: &str) {
+        let is = |it: CloseReason| it.to_string() == reason;
+        let may_be_forgotten = self.options.forgets_proxies
+            || self.options.gives_up
+            || self.options.rescue
+            || self.has_rolled_back
+            || self.trace.said("forgetting a silent proxy that holds the oid") > 0;
+        let what = match () {
+            () if is(CloseReason::Goodbye) || is(CloseReason::Finished) => return,
+            () if is(CloseReason::ProxyStops) && self.running(proxy).stops => {
+                "client of a proxy that stops"
+            }
+            () if is(CloseReason::ProxyForgotten) && may_be_forgotten => {
+                "client of a forgotten proxy"
+            }
+            () if is(CloseReason::Revoked) && self.has_rolled_back => {
+                "proxy's client has an oid of a lost history"
+            }
+            () if is(CloseReason::ProxyInOtherCluster) && self.options.rescue => {
+                "client of a proxy in another cluster"
+            }
+            // As on a node: only one client can create the root, and nothing is guessed.
+            () if is(CloseReason::Revoked) && self.clients[client].got_root_oid
+                || reason.contains("oid 0 is held") =>
+            {
+                "proxy's client lost the race for the root"
+            }
+            () if reason.contains("outcome unknown: based on") => {
+                "proxy's commit is older than the master remembers"
+            }
+            () => panic!(
+                "violated ClientsStay: p{proxy} disconnects c{}: {reason}",
+                self.clients[client].id
+            ),
+        };
+        self.count(what);
+    }
+
+    fn note_follow(&mut self, proxy: usize, link: LinkId, id: Option<u64>) {
+        let (node, _) = self.proxies.wires[&link].node;
+        let it = self.running(proxy);
+        (it.id, it.followed) = (id.unwrap_or(it.id), node);
+        for client in Vec::from_iter(it.conns.values().copied()) {
+            self.count(match self.clients[client].waits_for().split('(').next() {
+                Some("Oids") => "proxy moves in a request for oids",
+                Some("Load") => "proxy moves in a load",
+                Some("Bulk") => "proxy moves in a bulk load",
+                Some("Sync") => "proxy moves in a sync",
+                Some("CommitStart") => "proxy moves before a commit's data",
+                Some("CommitEnd") => "proxy moves in a commit",
+                _ => continue,
+            });
+        }
+    }
+
+    // ---- links ----
+
+    pub(super) fn send_on_link(&mut self, link: LinkId, way: Way, message: Box<LinkMessage>) {
+        let Wire { proxy: (proxy, _), node: (node, _), .. } = self.proxies.wires[&link];
+        if !matches!(message.kind, Some(Kind::Ping(_) | Kind::Pong(_))) {
+            if self.options.echo {
+                let arrow = ["->", "<-"][way as usize];
+                self.trace.line(format_args!(
+                    "p{proxy} {arrow} n{}: {:.300}",
+                    node + 1,
+                    format!("{message:?}")
+                ));
+            }
+            if !self.mending && self.rng.chance(BREAKS_PERMILLE) {
+                self.break_link(link, 3000);
+            }
+        }
+        let wire = self.proxies.wires.get_mut(&link).expect("looked up above");
+        if wire.is_broken {
+            return;
+        }
+        let begins = wire.free[way as usize].saturating_sub(self.now).max(self.rng.delay(30, 5000));
+        let takes = self.options.physics.map_or(0, |it| us(message.encoded_len() as u64, it.line));
+        wire.free[way as usize] = self.now + begins + takes;
+        for part in 0..takes / PART_US {
+            self.at(
+                begins + part * PART_US,
+                Event::Proxy(ProxyEvent::Arrive(link, way, Some(Box::default()))),
+            );
+        }
+        self.at(begins + takes, Event::Proxy(ProxyEvent::Arrive(link, way, Some(message))));
+    }
+
+    pub(super) fn close_link(&mut self, link: LinkId, reason: &str) {
+        assert!(reason.ends_with("is silent"), "violated LinkProtocol: {reason}");
+        self.break_link(link, 3000);
+    }
+
+    /// What is on its way to the node still arrives, perhaps after the proxy has moved.
+    fn break_link(&mut self, link: LinkId, noticed_us_max: u64) {
+        let wire = self.proxies.wires.get_mut(&link).expect("every link has a wire");
+        wire.is_broken = true;
+        let (last, noticed) = (
+            wire.free[Way::ToNode as usize].saturating_sub(self.now),
+            self.rng.below(noticed_us_max),
+        );
+        self.at(noticed, Event::Proxy(ProxyEvent::Arrive(link, Way::ToProxy, None)));
+        let late = self.rng.delay(100, 1_000_000);
+        self.at(last + late, Event::Proxy(ProxyEvent::Arrive(link, Way::ToNode, None)));
+    }
+
+    pub(super) fn break_links_of(&mut self, node: usize, power: bool) {
+        let links = self.proxies.all.iter().flatten().filter_map(|it| it.links.get(&node).copied());
+        for link in Vec::from_iter(links) {
+            self.break_link(link, if power { 2_000_000 } else { 3000 });
+        }
+    }
+
+    fn arrive_on_link(&mut self, link: LinkId, way: Way, message: Option<Box<LinkMessage>>) {
+        let Wire { proxy: (proxy, life), node: (node, node_life), .. } = self.proxies.wires[&link];
+        let (ends, node_lives) = (message.is_none(), self.hosts[node].life == node_life);
+        let input =
+            message.map_or(Input::LinkClosed { link }, |message| Input::Link { link, message });
+        match (way, &mut self.proxies.all[proxy]) {
+            (Way::ToNode, _) if node_lives => self.put(node, input),
+            (Way::ToProxy, Some(it))
+                if it.life == life
+                    && it.links.get(&node) == Some(&link)
+                    && (ends || node_lives) =>
+            {
+                if ends {
+                    it.links.remove(&node);
+                }
+                self.put_proxy(proxy, input);
+            }
+            _ => {}
+        }
+    }
+
+    // ---- clients ----
+
+    /// Returns false if the proxy does not listen.
+    pub(super) fn connect_to_proxy(&mut self, proxy: usize, client: usize, conn: u64) -> bool {
+        let Some(it) = self.proxies.all[proxy].as_mut().filter(|it| !it.stops) else {
+            return false;
+        };
+        it.conns.insert(conn, client);
+        self.put_proxy(
+            proxy,
+            Input::ClientOpened { conn: ConnId(conn), access: Default::default() },
+        );
+        true
+    }
+
+    pub(super) fn said_to_proxy(proxy: usize, number: u64, said: Said) -> Event {
+        let conn = ConnId(number);
+        let input = match said {
+            Said::Bytes(bytes) => Input::ClientData { conn, bytes: bytes.into() },
+            Said::Finished => Input::ClientFinished { conn },
+            Said::Gone => Input::ClientClosed { conn },
+        };
+        Event::Proxy(ProxyEvent::FromClient(proxy, number, input))
+    }
+
+    /// Whether this session can still commit.
+    pub(super) fn lives_in_proxy(&self, proxy: usize, conn: u64) -> bool {
+        let lives =
+            |it: &Running| it.conns.contains_key(&conn) && !self.proxies.forgotten.contains(&it.id);
+        !self.options.gives_up
+            && !self.options.rescue
+            && !self.has_rolled_back
+            && self.proxies.all[proxy].as_ref().is_some_and(lives)
+    }
+}

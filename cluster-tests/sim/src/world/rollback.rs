@@ -1,0 +1,74 @@
+//! All disks are put back to an earlier moment, while the proxies and their clients live on.
+//!
+//! The history up to the rollback is judged at once. Afterwards the ledger knows only what the disks have. A session that survives may
+//! see its old cache for a while, so what it sees is not judged any more. What it commits is, and so is every later session.
+
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{Pack, PackVerb};
+
+use super::{Event, World};
+use crate::disk::Image;
+use crate::{judge as history, oids};
+
+impl World {
+    /// Takes snapshots of all disks at one moment, runs on for a while, and puts them back.
+    pub(super) fn roll_all_back(&mut self) {
+        let nodes = self.hosts.len();
+        if self.ledger.tags.is_empty() || (0..nodes).any(|node| self.ledger.current(node).is_none())
+        {
+            return;
+        }
+        self.trace.line(format_args!("snapshots of all disks;{}", self.ledger.describe()));
+        let images: Vec<Image> = self.hosts.iter().map(|host| host.medium.lock().image()).collect();
+        let kept = self.ledger.committed_top.map_or(0, |(seq, _)| seq);
+        let known = (self.commands.clone(), self.raft_leaders.clone());
+        let lost_us = [3000, 50_000, 300_000, 1_000_000, 2_000_000][self.rng.index(5)];
+        self.until(self.now + lost_us, |_| false);
+
+        for node in 0..nodes {
+            let (power, down_us) = (self.rng.chance(300), self.rng.between(1000, 300_000));
+            self.dies(node, power, down_us);
+            self.hosts[node].medium.lock().disarm();
+        }
+        self.let_proxies_finish();
+        self.give_up_history(kept);
+        self.trace.line(format_args!("FAULT all disks are put back, to seq {kept} or later"));
+        self.ledger.begin_again();
+        (self.commands, self.raft_leaders) = known;
+        for (node, image) in images.iter().enumerate() {
+            self.hosts[node].medium.lock().restore(image);
+            self.look(node);
+        }
+        self.askers.on_rescue();
+        self.has_rolled_back = true;
+        self.count("all disks put back");
+        self.keep_proxies_away();
+    }
+
+    fn give_up_history(&mut self, kept: u64) {
+        let position = |node| {
+            let (generation, tip) = self.ledger.current(node)?;
+            Some((self.ledger.txs[&tip].epoch, self.ledger.txs[&tip].seq, generation, tip))
+        };
+        let (.., tip) = (0..self.hosts.len()).filter_map(position).max().expect("they had files");
+        history::judge(&self.ledger, &self.book, tip);
+        oids::judge(&self.ledger, &self.book, tip);
+        self.judge_copies(tip);
+        let lost = self.book.give_up_after(kept, tip, |tag| self.ledger.tags.contains_key(tag));
+        self.book.close_judged();
+        World::add(&mut self.sometimes, "acknowledged commit given up", lost);
+    }
+
+    /// Some proxies return only when the new history has grown past their positions, perhaps through packs.
+    fn keep_proxies_away(&mut self) {
+        for proxy in 0..self.options.proxies {
+            let away_us = [0, 1_500_000, 4_000_000][self.rng.index(3)];
+            self.keep_proxy_away(proxy, away_us);
+        }
+        for nth in 0..[0, 0, 1, 3][self.rng.index(4)] {
+            let by = self.rng.index(self.hosts.len());
+            let verb = Verb::Pack(Pack { verb: PackVerb::Start.into() });
+            self.at(900_000 * (nth + 1), Event::Ask { by, verb });
+        }
+    }
+}

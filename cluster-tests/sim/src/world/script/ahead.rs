@@ -1,0 +1,93 @@
+//! Scripts about a master that had written more than the next one, and lost it.
+//!
+//! * `LONGER_FORK`: it takes part in an election before it has cut its file back.
+//! * `TOLD_AHEAD`: its client was told of these transactions before a commit. The next master has others at their seqs.
+
+use super::forks::Act;
+use super::{FOR_NOW_US, Held, Script, Step, Who};
+use crate::client::Client;
+use crate::world::World;
+
+/// Counted when the old master has the longest file, and the new one has died.
+const LONGEST_IS_OLDER: &str = "the longest file in an election is of an older epoch";
+/// Counted when a commit waits behind several others that only the master has.
+const BEHIND_OTHERS: &str = "a client commits behind transactions that will be lost";
+
+/// With all rules kept, the shorter file of the newer epoch counts.
+pub const LONGER_FORK: Script = {
+    use Step::*;
+    Script {
+        name: "the longest file in an election is of an older epoch",
+        steps: &[
+            Commits(6),
+            Local,
+            Commits(2),
+            Equal,
+            Hold(Held::Appends),
+            Fork(Act::OnMaster(6)),
+            Down(Who::Master),
+            Drop,
+            Fork(Act::NewMaster),
+            Fork(Act::OnMaster(1)),
+            Fork(Act::Exchange),
+            Fork(Act::NewMaster),
+            Back,
+            Commits(2),
+            Equal,
+        ],
+        reaches: &[LONGEST_IS_OLDER, "orphan made"],
+    }
+};
+
+/// With all rules kept, the commit is in conflict with those of the new master's client.
+pub const TOLD_AHEAD: Script = {
+    use Step::*;
+    Script {
+        name: "a commit counts on transactions that its client was told of, and that are lost",
+        steps: &[
+            Commits(6),
+            Equal,
+            Hold(Held::Appends),
+            Fork(Act::CommitBehindOthers),
+            CutOff(Who::Master),
+            Drop,
+            Fork(Act::NewMaster),
+            Fork(Act::OnMaster(2)),
+            Back,
+            Fork(Act::Pass(2000)),
+            Commits(2),
+            Equal,
+        ],
+        reaches: &[BEHIND_OTHERS, "orphan made"],
+    }
+};
+
+impl World {
+    pub(super) fn exchange_masters(&mut self) {
+        let (Some(old), new) = (self.script().away, self.who(Who::Master)) else { return };
+        if self.ledger.last_seq(old) > self.ledger.last_seq(new) {
+            self.count(LONGEST_IS_OLDER);
+        }
+        self.dies(new, false, FOR_NOW_US);
+        self.comes_back();
+        self.script().away = Some(new);
+    }
+
+    /// Three further clients of the master change a counter each. Then its own client changes another one.
+    pub(super) fn commit_behind_others(&mut self) {
+        let master = self.who(Who::Master);
+        let before = self.ledger.last_seq(master);
+        for counter in 1..=3 {
+            let mut client = Client::new(2000 + counter as u64);
+            client.probing = Some(master);
+            client.change_counter(counter);
+            self.clients.push(client);
+            self.turn(self.clients.len() - 1, 1000);
+        }
+        self.wait(|world| world.ledger.last_seq(master) == before + 3);
+        self.commit_alone(master);
+        if self.ledger.last_seq(master) == before + 4 {
+            self.count(BEHIND_OTHERS);
+        }
+    }
+}

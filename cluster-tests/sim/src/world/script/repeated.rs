@@ -1,0 +1,102 @@
+//! Scripts in which a node repeats a request.
+//!
+//! * `ASKED_UNDER_ALL`: it asks what became of a commit that a majority has, while durability `all` waits for a voter.
+//! * `QUESTIONS_PILE_UP`: its commit was lost, and its questions about that all arrive at once.
+//! * `PACK_REQUEST_AGAIN`: a refused request for a pack arrives again when the reason has passed.
+
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{ConfigSet, Pack, PackVerb};
+
+use super::forks::Act;
+use super::{FOR_NOW_US, Held, Script, Step, Who};
+use crate::disk::Room;
+use crate::world::World;
+
+/// Time in which a node repeats a request several times, or reports its free space. In microseconds.
+const REPEATED_US: u64 = 3_000_000;
+/// A commit that is so much longer is not repeated without a question, in bytes.
+const LARGE: usize = 3000;
+
+/// With all rules kept, the client gets its answer when the voter is back.
+pub const ASKED_UNDER_ALL: Script = {
+    use Step::*;
+    Script {
+        name: "a node asks for a commit that one voter lacks",
+        steps: &[Commits(6), Fork(Act::CommitUnderAll), Back, Commits(2), Equal],
+        reaches: &["commit waited for all"],
+    }
+};
+
+/// With all rules kept, the commit is sent once more.
+pub const QUESTIONS_PILE_UP: Script = {
+    use Step::*;
+    Script {
+        name: "several questions about a lost commit are answered at once",
+        steps: &[Commits(6), Fork(Act::PileUpQuestions), Commits(2), Equal],
+        reaches: &[],
+    }
+};
+
+/// With all rules kept, no pack begins.
+pub const PACK_REQUEST_AGAIN: Script = {
+    use Step::*;
+    Script {
+        name: "a refused request for a pack arrives again",
+        steps: &[
+            Commits(6),
+            Fork(Act::Copy(Held::Forwarded)),
+            Fork(Act::PackWithoutSpace),
+            Fork(Act::Again),
+            Fork(Act::Pass(2000)),
+            Commits(2),
+            Equal,
+        ],
+        reaches: &["an administrator's request refused"],
+    }
+};
+
+impl World {
+    pub(super) fn commit_under_all(&mut self) {
+        let (master, away) = (self.who(Who::Master), self.who(Who::Slave));
+        let set = ConfigSet { name: "durability".into(), value: "all".into() };
+        self.ask(master, Verb::ConfigSet(set));
+        self.wait(|world| world.all_since.is_some());
+        self.script().away = Some(away);
+        self.dies(away, false, FOR_NOW_US);
+        let third = (0..self.hosts.len()).find(|node| ![master, away].contains(node));
+        self.begin_large_commit(third.expect("there are three nodes"));
+        self.wait_for(REPEATED_US, |_| false);
+    }
+
+    pub(super) fn pile_up_questions(&mut self) {
+        let client = self.who(Who::Slave);
+        self.hold_back(Held::Commits);
+        self.begin_large_commit(client);
+        self.wait_for_held();
+        self.drop_held();
+        self.hold_back(Held::Commits);
+        self.wait_for(REPEATED_US, |_| false);
+        self.release();
+        self.wait(|world| world.clients[client].plans_are_done());
+    }
+
+    fn begin_large_commit(&mut self, client: usize) {
+        self.clients[client].quiet = false;
+        self.clients[client].large = LARGE;
+        self.clients[client].change();
+        self.turn(client, 1000);
+    }
+
+    pub(super) fn ask_for_pack_without_space(&mut self) {
+        self.set_room_everywhere(Room::Little);
+        let (_, follower) = self.leader_and_follower();
+        let asked = self.ask(follower, Verb::Pack(Pack { verb: PackVerb::Start.into() }));
+        self.wait(|world| world.askers.is_answered(asked));
+        self.set_room_everywhere(Room::Enough);
+    }
+
+    fn set_room_everywhere(&mut self, room: Room) {
+        self.hosts.iter().for_each(|host| host.medium.lock().set_room(room));
+        self.wait_for(REPEATED_US, |_| false);
+    }
+}

@@ -1,0 +1,300 @@
+//! SoundIsEnough: damage to the data files of all nodes, or to the disk of the only voter, and what must follow.
+//!
+//! This module computes from the disks which files are *restorable*: each damaged byte is sound in another file that has
+//! the same history there, or is the only flipped bit of a short transaction. If enough voters have such a file, the
+//! cluster must become healthy by itself.
+//!
+//! Otherwise the faults end, and the status decides. If it says that the cluster is healthy or recovers automatically, the
+//! run ends as usual, and so that must be true. If not, it must name the damage and a way on, and no byte may be gone.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, Status};
+use serde_json::Value;
+
+use super::World;
+use crate::disk::{Entry, Gone, Loss, Part};
+use crate::faults::Fault;
+use crate::ledger::Fate;
+use crate::parse;
+
+/// Time after the faults within which damaged files are restored, in microseconds.
+const RESTORED_WITHIN_US: u64 = 30_000_000;
+/// Time after the faults until the status must say what is wrong.
+const SAYS_WITHIN_US: u64 = 12_000_000;
+/// For how long the other data node is cut off from a master that is to be the only voter.
+const ALONE_US: u64 = 5_000_000;
+/// In a longer transaction, no flipped bit is found without a copy.
+const SHORT_BYTES_MAX: usize = 16 << 10;
+/// Commands that help a cluster which cannot help itself.
+const WAYS_ON: [&str; 3] = ["shelf repair", "--accept-loss", "ctl rescue show"];
+
+/// What the checks of this module remember.
+#[derive(Default)]
+pub(super) struct Soundness {
+    /// Files were damaged, and enough of them are restorable.
+    is_enough: bool,
+    /// For each node with a damaged file, the last bytes of that file.
+    ends: BTreeMap<usize, Vec<u8>>,
+    /// The open request for a status, and the answer.
+    asked: Option<u64>,
+    status: Option<Value>,
+}
+
+/// A data file before the damage, and the damage.
+pub(super) struct DataFile {
+    bytes: Vec<u8>,
+    /// What one hash covers: the base with its seal, and then each complete transaction.
+    units: Vec<Range<usize>>,
+    seal_at: usize,
+    /// The flipped bits of each damaged byte.
+    pub(super) flips: BTreeMap<usize, u8>,
+}
+
+impl DataFile {
+    fn parse(bytes: &[u8]) -> Option<DataFile> {
+        let (_, seal_at) = parse::base(bytes).ok()?;
+        let (mut tx, mut at) = parse::transaction(bytes, seal_at, None).ok()?;
+        let mut units = Vec::new();
+        units.push(0..at);
+        while let Ok((next, end)) = parse::transaction(bytes, at, Some(tx.chain)) {
+            units.push(at..end);
+            (tx, at) = (next, end);
+        }
+        Some(DataFile { bytes: bytes.to_vec(), units, seal_at, flips: BTreeMap::new() })
+    }
+
+    fn last(&self) -> Range<usize> {
+        self.units.last().expect("the base is a unit").clone()
+    }
+
+    fn is_restorable(&self, all: &[DataFile]) -> bool {
+        self.flips.iter().all(|(at, bits)| {
+            let Some(unit) = self.units.iter().find(|unit| unit.contains(at)) else { return false };
+            let is_sound = |other: &DataFile| {
+                other.bytes.get(..unit.end) == Some(&self.bytes[..unit.end])
+                    && !other.flips.contains_key(at)
+            };
+            let is_one_bit = bits.count_ones() == 1 && self.flips.range(unit.clone()).count() == 1;
+            all.iter().any(is_sound)
+                || (is_one_bit && unit.start > 0 && unit.len() <= SHORT_BYTES_MAX)
+        })
+    }
+}
+
+impl World {
+    /// The current files of the nodes that keep the data. None if one of them has no valid base.
+    pub(super) fn data_files(&self) -> Option<Vec<DataFile>> {
+        let hosts = self.hosts.iter().take(self.hosts.len() - usize::from(self.options.witness));
+        hosts
+            .map(|host| {
+                DataFile::parse(host.medium.lock().durable_file("current.durus")?.durable())
+            })
+            .collect()
+    }
+
+    /// Damages the files of all nodes, which are down. Returns false if that is not possible now.
+    pub(super) fn damage_all(&mut self) -> bool {
+        let Some(mut files) = self.data_files() else { return false };
+        let base = |file: &DataFile| file.bytes[file.units[0].clone()].to_vec();
+        // A hole in unsynced data is further damage, which no other file need have sound.
+        let may_have_hole =
+            |file: &DataFile| file.last().end < file.bytes.len() && matches!(self.loss, Loss::Any);
+        if files.iter().any(|file| base(file) != base(&files[0]) || may_have_hole(file)) {
+            return false;
+        }
+        let (is_common, mut before) = (self.rng.chance(150), None);
+        for file in &mut files {
+            for _ in 0..self.rng.between(1, 4) {
+                let at = self.choose_place(file, before, is_common);
+                before = Some(at);
+                // Two damaged places in the last transaction can look like an interrupted append.
+                if file.last().contains(&at) && file.flips.range(file.last()).next().is_some() {
+                    continue;
+                }
+                file.flips.insert(at, if self.rng.chance(300) { 1 << (at % 8) } else { 0x55 });
+            }
+        }
+        self.spoil(&files);
+        let is_enough = self.are_enough_restorable(&files);
+        self.count(if is_enough {
+            "all files damaged, and every byte is sound somewhere"
+        } else {
+            "all files damaged, and some byte is sound nowhere"
+        });
+        self.expect_healing(is_enough);
+        true
+    }
+
+    /// `before`: the place that was chosen last, in this file or another one. With `is_common`, it is chosen again.
+    fn choose_place(&mut self, file: &DataFile, before: Option<usize>, is_common: bool) -> usize {
+        let (last, seal_end) = (file.last(), file.units[0].end);
+        let before = before.filter(|at| *at < last.end);
+        let any = file.units[self.rng.index(file.units.len())].start;
+        let range = match (self.rng.below(8), before) {
+            (_, Some(at)) if is_common => return at,
+            (0 | 1, Some(at)) => at.saturating_sub(40)..last.end.min(at + 40),
+            // The end of the offset map, and the seal.
+            (2, _) => file.seal_at.saturating_sub(30)..seal_end,
+            (3, _) => 0..seal_end,
+            // A length field, or the beginning of the file.
+            (4, _) => any..any + 8,
+            (5, _) => last,
+            _ => 0..last.end,
+        };
+        range.start + self.rng.index(range.len())
+    }
+
+    /// Carries the damage out.
+    pub(super) fn spoil(&mut self, files: &[DataFile]) {
+        self.soundness.ends.clear();
+        for (node, file) in files.iter().enumerate().filter(|(_, file)| !file.flips.is_empty()) {
+            self.ledger.disk_damaged(node, Fate::Damaged);
+            let mut platter = self.hosts[node].medium.lock();
+            file.flips.iter().for_each(|(at, bits)| platter.flip_current(*at, *bits));
+            let bytes = platter.durable_file("current.durus").expect("just read").durable();
+            let end = file.last().end;
+            self.soundness.ends.insert(node, bytes[end - 40..end].to_vec());
+            drop(platter);
+            self.hosts[node].damaged = true;
+            self.hosts[node].damage_unseen = true;
+            self.trace.line(format_args!(
+                "n{}: damaged: these bits of its file of {} bytes: {:?}",
+                node + 1,
+                file.bytes.len(),
+                file.flips
+            ));
+            self.look(node);
+        }
+    }
+
+    /// Whether the voters with restorable files can elect a master.
+    pub(super) fn are_enough_restorable(&self, files: &[DataFile]) -> bool {
+        let restorable: Vec<usize> =
+            (0..files.len()).filter(|node| files[*node].is_restorable(files)).collect();
+        if self.options.witness {
+            return restorable.len() == files.len()
+                || restorable.iter().any(|node| self.ledger.is_alone(*node));
+        }
+        2 * restorable.len() > files.len()
+    }
+
+    /// No other disk is damaged until the cluster has healed. If it need not heal, the faults end now.
+    pub(super) fn expect_healing(&mut self, must_heal: bool) {
+        self.fragile = true;
+        self.soundness.is_enough = must_heal;
+        self.unprovable = !must_heal;
+    }
+
+    /// Cuts the other data node off until the master is the only voter, and damages the master's disk.
+    pub(super) fn damage_sole_voter(&mut self) {
+        let Some(node) = self.ledger.master() else { return };
+        let ways = [node, 2].into_iter().flat_map(|to| [(1 - node, to), (to, 1 - node)]).collect();
+        self.inject(&Fault::Cut { ways, us: ALONE_US });
+        self.until(self.now + ALONE_US / 2, |_| false);
+        if !self.ledger.may_be_alone(node) {
+            return;
+        }
+        let down_us = self.rng.between(1000, ALONE_US);
+        let fault = match self.rng.below(8) {
+            0 => Fault::Lose { node, what: Gone::Data, down_us },
+            1 => Fault::Lose { node, what: Gone::Promise, down_us },
+            2 => Fault::AstrayWrite { node, down_us },
+            _ => Fault::Rot { node, part: Part::Data, down_us },
+        };
+        self.inject(&fault);
+    }
+
+    /// A bit has flipped on the disk of a node that may be the only voter. `before`: the data files until then.
+    pub(super) fn on_sole_voter_rotten(&mut self, node: usize, before: Option<Vec<DataFile>>) {
+        let Some(mut files) = before else { return self.expect_healing(false) };
+        let platter = self.hosts[node].medium.lock();
+        let now = platter.durable_file("current.durus").expect("just read").durable();
+        let bits = files[node].bytes.iter().zip(now).map(|(before, now)| before ^ now);
+        files[node].flips = bits.enumerate().filter(|(_, bits)| *bits != 0).collect();
+        drop(platter);
+        let is_enough = self.are_enough_restorable(&files);
+        self.expect_healing(is_enough);
+    }
+
+    /// After the faults: checks that the nodes restore their files, if enough bytes are sound.
+    pub(super) fn check_restored(&mut self) {
+        if !self.soundness.is_enough {
+            return;
+        }
+        let has_master = |world: &mut World| {
+            (0..world.hosts.len()).any(|node| world.ledger.says(node).is_master)
+        };
+        let end = self.now + RESTORED_WITHIN_US + self.backlog_us();
+        assert!(
+            self.until(end, has_master),
+            "violated SoundIsEnough: every byte is sound on some disk, but there is no master;{}",
+            self.ledger.describe()
+        );
+    }
+
+    /// After damage that the cluster need not heal. Returns whether it says that it does; otherwise checks what it says.
+    pub(super) fn says_it_heals(&mut self) -> bool {
+        self.mend();
+        self.until(self.now + SAYS_WITHIN_US, |_| false);
+        let committed = self.ledger.committed_top.map_or(0, |(seq, _)| seq);
+        if let Some(node) = (0..self.hosts.len()).find(|node| self.ledger.says(*node).is_master) {
+            // Its own disk may be behind those of its slaves for a moment.
+            let has_all = |world: &mut World| world.ledger.last_seq(node) >= committed;
+            assert!(
+                self.until(self.now + SAYS_WITHIN_US, has_all),
+                "violated ProvedOnly: n{} is master, but its file lacks the committed seq {committed};{}",
+                node + 1,
+                self.ledger.describe()
+            );
+        }
+        let running = |node: &usize| self.hosts[*node].process.is_some();
+        let leads = |node: &usize| self.ledger.says(*node).leads;
+        let Some(by) = (0..self.hosts.len()).filter(running).max_by_key(leads) else {
+            assert!(self.hosts[0].refused, "violated SaysWhy: no node runs, and none has said why");
+            return false;
+        };
+        self.soundness.asked = Some(self.ask(by, Verb::Status(Status {})));
+        self.until(self.now + SAYS_WITHIN_US, |world| world.soundness.status.is_some());
+        let status = self.soundness.status.take().expect("violated SaysWhy: there is no status");
+        let (summary, next) = (status["summary"].to_string(), status["next"].to_string());
+        self.trace.line(format_args!("the status says: {summary} {next}"));
+        if status["verdict"] == "healthy" || next.contains("recovers automatically") {
+            return true;
+        }
+        let is_served = status["verdict"] == "degraded";
+        assert!(
+            is_served && summary.contains("damaged")
+                || WAYS_ON.iter().any(|way| next.contains(way)),
+            "violated SaysWhy: the cluster does not heal, and the status shows no way on: {summary} {next}"
+        );
+        self.count("cluster that cannot heal says why");
+        self.check_nothing_gone();
+        false
+    }
+
+    fn check_nothing_gone(&self) {
+        for (node, end) in &self.soundness.ends {
+            let platter = self.hosts[*node].medium.lock();
+            let has_it = |entry: &Entry| match entry {
+                Entry::File(number) => platter.inode(*number).is_some_and(|inode| {
+                    inode.durable().windows(end.len()).any(|bytes| bytes == end)
+                }),
+                Entry::Link(_) => false,
+            };
+            assert!(
+                platter.durable_names().values().any(has_it) || self.ledger.says(*node).counts,
+                "violated NothingErased: the end of n{}'s damaged file is gone",
+                node + 1
+            );
+        }
+    }
+
+    pub(super) fn on_soundness_status(&mut self, reply: &AdminReply) {
+        if self.soundness.asked.take_if(|asked| *asked == reply.id).is_some() {
+            self.soundness.status = serde_json::from_slice(&reply.json).ok();
+        }
+    }
+}

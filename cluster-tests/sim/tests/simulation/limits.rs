@@ -1,0 +1,21 @@
+//! What must stay bounded: the attempts of a commit, and the effects of late heartbeats.
+
+use packmaster_sim::Options;
+
+use super::all_happen;
+
+#[test]
+fn a_large_commit_gets_through_beside_fast_writers_of_the_same_object() {
+    let wanted =
+        ["large commit stored after conflicts", "commits have waited for a client that hangs"];
+    all_happen(&Options::with_starving(), 4, &wanted);
+}
+
+#[test]
+fn late_heartbeats_of_ended_processes_cause_no_election() {
+    all_happen(
+        &Options::with_late_beats(),
+        12,
+        &["late heartbeats of a master that does not lead Raft"],
+    );
+}

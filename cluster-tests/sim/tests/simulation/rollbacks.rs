@@ -1,0 +1,23 @@
+//! All disks are put back from snapshots under living proxies, beside the usual faults.
+
+use packmaster_sim::Options;
+
+use super::all_happen;
+
+#[test]
+fn no_proxy_carries_a_lost_history_into_a_cluster_that_was_put_back() {
+    let wanted = [
+        "acknowledged commit given up",
+        "proxy's position disproved",
+        "proxy's position not proved",
+        "proxy ahead of the master, or with lost oids",
+        "proxy finds an earlier epoch",
+    ];
+    all_happen(&Options::with_rollbacks(), 24, &wanted);
+}
+
+#[test]
+fn no_proxy_carries_a_lost_history_into_a_single_node_that_was_put_back() {
+    let options = Options { nodes: 1, ..Options::with_rollbacks() };
+    all_happen(&options, 16, &["acknowledged commit given up", "client of a forgotten proxy"]);
+}

@@ -1,0 +1,75 @@
+//! Recognises addresses that are not a node's peer port, and suggests the right one.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use packmaster_server::config::host_and_port;
+
+const PATIENCE: Duration = Duration::from_millis(300);
+/// Distance to the peer port in the example configuration and the playground, which most installations use.
+const FROM_DURUS: i32 = 1000;
+const FROM_HTTP: i32 = -1000;
+
+/// What listens at `address`, if it is another port of a node. `node` is the address as the user wrote it. Called when
+/// the answer was not that of a peer port.
+pub fn recognise(node: &str, address: &SocketAddr) -> Option<String> {
+    // A Durus server answers with its protocol version.
+    let (what, distance) = if says(address, b"V\0\0\0\x01")?.starts_with(&[0, 0, 0]) {
+        ("Durus clients", FROM_DURUS)
+    } else if says(address, b"GET /health HTTP/1.0\r\n\r\n")?.starts_with(b"HTTP/") {
+        ("status pages (HTTP)", FROM_HTTP)
+    } else {
+        return None;
+    };
+    let (host, port) = host_and_port(node)?;
+    let meant = i32::from(port) + distance;
+    Some(format!(
+        "this is the port for {what}; ctl needs the peer port (`peer` in the configuration), which is usually \
+         {host}:{meant}"
+    ))
+}
+
+/// Sends `question` and returns the beginning of the answer.
+fn says(address: &SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
+    let mut stream = TcpStream::connect_timeout(address, PATIENCE).ok()?;
+    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.write_all(question).ok()?;
+    let mut answer = vec![0; 5];
+    // An empty answer counts as well.
+    let len = stream.read(&mut answer).unwrap_or(0);
+    answer.truncate(len);
+    Some(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    /// Opens a port that gives this answer to this question.
+    fn port(question: &'static [u8], answer: &'static [u8]) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        std::thread::spawn(move || {
+            for stream in listener.incoming() {
+                let mut stream = stream.unwrap();
+                let mut heard = vec![0; question.len()];
+                if stream.read_exact(&mut heard).is_ok() && heard == question {
+                    stream.write_all(answer).unwrap();
+                }
+            }
+        });
+        address
+    }
+
+    #[test]
+    fn other_ports_are_recognised() {
+        let durus = recognise("db1:2972", &port(b"V\0\0\0\x01", &[0, 0, 0, 1])).unwrap();
+        assert!(durus.contains("for Durus clients") && durus.ends_with("db1:3972"), "{durus}");
+        let http = recognise("db1:4972", &port(b"GET /", b"HTTP/1.1 200 OK")).unwrap();
+        assert!(http.contains("(HTTP)") && http.ends_with("db1:3972"), "{http}");
+        assert_eq!(recognise("db1:5", &port(b"?", b"!")), None);
+    }
+}

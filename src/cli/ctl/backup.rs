@@ -1,0 +1,268 @@
+//! `ctl backup` and `ctl at`: the database as it is, or was at an earlier moment, while commits continue.
+//!
+//! A backup is a copy of a generation's file up to a transaction. So its chain proves it, stock Durus can open it, and
+//! a new cluster can start with it. Any node can provide it, once a majority has confirmed that the node has every
+//! acknowledged commit.
+//!
+//! * `transfer`: reads the file from the nodes, and verifies it on the way
+//! * `damage`: waits if no node has an undamaged file
+//! * `part`: the file until it is complete; `unnamed`: the file of `ctl at`
+//! * `name`: the names of backups in a directory
+//! * `rotation`: removes older backups; `lineage` decides which of those that 0.2.0 has named are of this database
+
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::net::TcpListener;
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use indicatif::HumanBytes;
+use lineage::Lineage;
+use name::Kind;
+use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::replica::{
+    Options, Replica, ReplicaError, Report, Shared, note_name, part_name,
+};
+use packmaster_core::storage::view::ReadOnly;
+use packmaster_core::storage::{Disk, DiskError};
+use packmaster_server::config::Output;
+use packmaster_server::disk::HashBehind;
+use packmaster_server::disk::posix::PosixDisk;
+use part::Part;
+use serde_json::json;
+use transfer::{Copied, Plan, Transfer};
+use unnamed::Unnamed;
+
+use super::Answer;
+use crate::client::{Client, Failure, refused};
+use crate::tools::destination::{check_local, check_new_file, names_directory};
+use crate::tools::shelf::past::{self, At, now_us};
+use crate::tools::shelf::serve;
+use crate::tools::{place, progress};
+
+mod damage;
+mod lineage;
+mod name;
+mod part;
+mod rotation;
+mod transfer;
+mod unnamed;
+
+/// Stands for standard output.
+const OUT: &str = "-";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+A backup has every commit that was acknowledged before the command began, and is verified by its hash chain.
+A new cluster can start with a backup: import = \"FILE\" in its configuration, or packmaster playground --import FILE.
+Examples: packmaster ctl backup /backup --keep 7
+          packmaster ctl backup yesterday.durus --at-time 24h
+          packmaster ctl backup - | ssh archive 'cat >site.durus'")]
+pub struct Args {
+    /// A new file; or a directory, in which the backup gets a name with the time; or - for standard output
+    dest: PathBuf,
+    #[command(flatten)]
+    state: State,
+    /// In a directory: keep this many backups of this cluster and remove older ones. Files with other names, stale
+    /// backups and those of an earlier moment are neither counted nor removed
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Any Durus client can read it while the live database continues. Clients cannot change anything. The state is copied into
+a temporary file without a name, in TMPDIR.
+Example: packmaster ctl at --at-time 24h --listen 127.0.0.1:2999")]
+pub struct AtArgs {
+    #[command(flatten)]
+    state: State,
+    /// HOST:PORT for Durus clients
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2999")]
+    listen: String,
+}
+
+/// Which state of the database is wanted.
+#[derive(Clone, Copy, Debug, clap::Args)]
+struct State {
+    #[command(flatten)]
+    at: At,
+    /// If no node has a majority, take all that the fullest node holds; acknowledged commits may then be missing
+    #[arg(long)]
+    allow_stale: bool,
+}
+
+pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+    let (dest, transfer) = (&args.dest, Transfer::new(client, args.state));
+    if dest == Path::new(OUT) {
+        if args.keep.is_some() {
+            return Err(refused("--keep needs a directory, and - is standard output"));
+        }
+        let answer = to_standard_output(&transfer)?;
+        match output {
+            Output::Table => eprintln!("{}", answer.text),
+            Output::Json => eprintln!("{:#}", answer.json),
+        }
+        return Ok(Answer::silent());
+    }
+    check_local(dest).map_err(refused)?;
+    if dest.is_dir() {
+        return to_directory(&transfer, dest, args.keep);
+    }
+    if args.keep.is_some() || names_directory(dest) {
+        let dir = dest.to_string_lossy();
+        let needs = if args.keep.is_some() { "--keep needs a directory, and " } else { "" };
+        return Err(refused(format!(
+            "{needs}{dir} is not a directory: mount it, or create it first with mkdir -m 700 {}",
+            quoted(&dir)
+        )));
+    }
+    check_new_file(dest).map_err(refused)?;
+    let (part, copied) = transfer.run(|_| Part::claim(dest))?;
+    part.finish()?;
+    Ok(answer(&dest.to_string_lossy(), &copied))
+}
+
+fn to_standard_output(transfer: &Transfer<'_>) -> Result<Answer, Failure> {
+    if io::stdout().is_terminal() {
+        return Err(refused(
+            "a backup is binary data, and standard output is a terminal: add >FILE or a pipe, or name a file",
+        ));
+    }
+    let failed = |error| refused(format!("cannot write to standard output: {error}"));
+    // `Stdout` would search all bytes for the ends of lines.
+    let mut out = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(failed)?);
+    let copied = transfer.stream(&mut out)?;
+    if out.metadata().map_err(failed)?.is_file() {
+        out.sync_data().map_err(failed)?;
+    }
+    Ok(answer("standard output", &copied))
+}
+
+fn to_directory(transfer: &Transfer<'_>, dir: &Path, keep: Option<u32>) -> Result<Answer, Failure> {
+    // Only files that were complete before this backup began are its predecessors. So two backups that run at the same
+    // time never remove each other.
+    let before = rotation::files_in(dir)?;
+    let mut cleared = Vec::new();
+    let (part, copied) = transfer.run(|plan: &Plan| {
+        if plan.provenance.confirmed {
+            cleared.extend(rotation::clear_unfinished(dir, &before, plan.provenance.origin));
+        }
+        Part::claim_in(dir, plan.provenance.origin, Kind::of(plan))
+    })?;
+    let file = part.finish()?;
+    let mut answer = answer(&file.to_string_lossy(), &copied);
+    answer.add("cleared", "removed unfinished files", &cleared);
+    let Some(keep) = keep else { return Ok(answer) };
+    if Kind::of(&copied.plan) != Kind::Current {
+        answer.text += "\nnothing was removed: --keep applies only to backups of the present state";
+        return Ok(answer);
+    }
+    let lineage = Lineage::new(transfer.source(), &copied.plan);
+    let rotated = rotation::rotate(dir, &before, &file, keep as usize, &lineage);
+    let rotated =
+        rotated.map_err(|why| refused(format!("{} is complete, but {why}", file.display())))?;
+    answer.add("removed", "removed", &rotated.removed);
+    answer.add(
+        "unproved",
+        "left alone, since nothing proves them to be earlier states of this database",
+        &rotated.unproved,
+    );
+    answer.add(
+        "incomplete",
+        "left alone, since they are unreadable or incomplete",
+        &rotated.incomplete,
+    );
+    Ok(answer)
+}
+
+/// Serves the database of that moment until the process is stopped.
+pub(super) fn at(client: &Client, args: &AtArgs) -> Result<Answer, Failure> {
+    // Binds first, so that nothing is copied if the address is in use.
+    let listener = TcpListener::bind(&args.listen)
+        .map_err(|error| Failure::Refused(format!("cannot listen on {}: {error}", args.listen)))?;
+    let (file, copied) = Transfer::new(client, args.state).run(|_| Unnamed::create())?;
+    if let Some(warning) = stale_warning(&copied) {
+        eprintln!("{warning}");
+    }
+    let objects = past::objects(Arc::new(ReadOnly(file)), None).map_err(refused)?;
+    serve::run(&listener, objects, "the cluster").map_err(refused)?;
+    Ok(Answer::silent())
+}
+
+fn answer(file: &str, copied: &Copied) -> Answer {
+    let Copied { plan, len, seq, time_us } = copied;
+    let time = rfc3339(*time_us).map_or_else(
+        || ", the beginning of the file; earlier transactions are not in it".to_owned(),
+        |time| format!(" of {time}"),
+    );
+    let mut text = format!("{file}: {}, seq {seq}{time}", HumanBytes(*len));
+    if let Some(warning) = stale_warning(copied) {
+        text += &format!("\n{warning}");
+    }
+    let json = json!({
+        "outcome": "done", "file": file, "bytes": len, "seq": seq.0, "time": rfc3339(*time_us),
+        "node": plan.provenance.node, "stale": !plan.provenance.confirmed,
+        "stale_seconds": stale_for(copied).map(|age| age.as_secs()),
+        "removed": [], "cleared": [], "unproved": [], "incomplete": [],
+    });
+    Answer { text, json, code: 0 }
+}
+
+/// For how long the cluster may have committed what the node lacks. None if the copy is current, or nobody knows.
+fn stale_for(copied: &Copied) -> Option<Duration> {
+    let since_us = copied.plan.newest.time_us;
+    let is_known = !copied.plan.provenance.confirmed && since_us > 0;
+    is_known.then(|| Duration::from_secs(now_us().saturating_sub(since_us).div_ceil(1_000_000)))
+}
+
+fn stale_warning(copied: &Copied) -> Option<String> {
+    let provenance = &copied.plan.provenance;
+    let age = stale_for(copied).map_or_else(
+        || "of any age".to_owned(),
+        |age| format!("up to {} old", humantime::format_duration(age)),
+    );
+    (!provenance.confirmed).then(|| {
+        format!(
+            "stale: no majority has confirmed what {} holds, so it may be {age}. Later commits may be missing, and its \
+             last ones may never have been acknowledged",
+            provenance.node
+        )
+    })
+}
+
+impl Answer {
+    /// Adds names of files as a field of the JSON, and as a line of the text if there are any.
+    fn add(&mut self, field: &str, label: &str, names: &[String]) {
+        self.json[field] = json!(names);
+        if !names.is_empty() {
+            self.text += &format!("\n{label}: {}", names.join(" "));
+        }
+    }
+}
+
+/// Makes a single copy of any source. A failed one leaves no files.
+pub(super) fn take(source: &Shared, options: Options, dest: &Path) -> Result<Report, ReplicaError> {
+    let refused = |error: anyhow::Error| ReplicaError::Refused(format!("{error:#}"));
+    let (dir, name) = place(dest).map_err(refused)?;
+    let disk = Arc::new(PosixDisk::new(dir).for_copies().writing_behind());
+    let mut replica = Replica::new(disk.clone(), name, options, progress().map_err(refused)?)
+        .hashed_by(HashBehind::start);
+    let round = replica.round(source);
+    let part = part_name(name);
+    let left = match round {
+        Ok(_) => vec![note_name(name)],
+        Err(_) => vec![note_name(&part), part],
+    };
+    drop(replica);
+    for name in left {
+        match disk.remove(&name) {
+            Ok(()) | Err(DiskError::Missing { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    round
+}

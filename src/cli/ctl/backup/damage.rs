@@ -1,0 +1,84 @@
+//! A backup needs every byte of a file. If no node has them all, it waits for the repair, or for the pack that removes
+//! damaged garbage.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::model::{Content, Status};
+
+use crate::client::Client;
+
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// The longest wait while no node examines the damage and no pack runs, and the longest one of all.
+const IDLE_PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(3600);
+
+/// What has become of the damage.
+pub(super) enum Waited {
+    /// The status shows none, or there is no status.
+    NoDamage,
+    Gone,
+    /// With the way on, for people.
+    Stays(&'static str),
+}
+
+pub(super) fn wait(client: &Client) -> Waited {
+    let (begun, mut busy) = (Instant::now(), Instant::now());
+    let mut last = None;
+    loop {
+        match client.status() {
+            Ok(status) => {
+                let Some(content) = content(&status) else {
+                    return if last.is_some() { Waited::Gone } else { Waited::NoDamage };
+                };
+                if matches!(content, Content::Needed | Content::Unknown) {
+                    return Waited::Stays(way_on(content));
+                }
+                if last.replace(content).is_none() {
+                    eprintln!(
+                        "the file is damaged: waiting for its repair, or for a pack that removes the damage"
+                    );
+                }
+                if content == Content::Examining || status.pack.is_some() {
+                    busy = Instant::now();
+                }
+            }
+            Err(_) if last.is_none() => return Waited::NoDamage,
+            Err(_) => {}
+        }
+        if busy.elapsed() >= IDLE_PATIENCE || begun.elapsed() >= PATIENCE {
+            return Waited::Stays(way_on(last.unwrap_or_default()));
+        }
+        thread::sleep(LOOK_EVERY);
+    }
+}
+
+/// The way on, if the status shows damage now.
+pub(super) fn advice(client: &Client) -> Option<&'static str> {
+    content(&client.status().ok()?).map(way_on)
+}
+
+/// What the damage in the master's current file holds. All other nodes have less of that file, or the same.
+fn content(status: &Status) -> Option<Content> {
+    let generation = status.generation.as_ref()?.number;
+    let master = status.master.as_deref();
+    let nodes = status.nodes.iter().filter(|node| master.is_none_or(|name| name == node.name));
+    let mut damage = nodes.filter(|node| node.answering).flat_map(|node| &node.rot.unrepaired);
+    damage.find(|bad| bad.generation == generation).map(|bad| bad.content)
+}
+
+fn way_on(content: Content) -> &'static str {
+    match content {
+        Content::Garbage => {
+            "The damaged blocks hold only garbage. Pack, and then try again.\nnext: packmaster ctl pack --wait"
+        }
+        Content::Needed => {
+            "The damaged blocks may hold live objects. `packmaster ctl status` shows whether a node or a backup can \
+             repair them. If none can:\nnext: packmaster ctl salvage"
+        }
+        Content::Repairing | Content::Examining | Content::Unknown => {
+            "The file is damaged. If that hits only garbage, a pack removes it: try again afterwards.\n\
+             next: packmaster ctl status"
+        }
+    }
+}

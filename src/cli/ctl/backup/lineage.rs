@@ -1,0 +1,118 @@
+//! Decides by its hashes whether a backup whose name has no origin is of this database.
+//!
+//! A chain stands for every byte before it. So a backup is an earlier state of this database if a file of the cluster,
+//! or another of its backups, has the same chain at the same place. If no such file is left, the cluster's memory of its
+//! generations must do. The first base proves nothing: all databases have it that began empty or with the same file.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use packmaster_core::replica::{KnownBase, Origin, Shared, base_of, locked};
+use packmaster_core::shelf::{Moment, Scan};
+use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::types::{Chain, Generation};
+use packmaster_server::disk::posix::PosixDisk;
+
+use super::transfer::Plan;
+use crate::tools::last::Last;
+use crate::tools::place;
+
+/// A file that ends with a chained transaction. The order is that of the states, and then of the names.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Backup {
+    last: Last,
+    pub name: String,
+    path: PathBuf,
+}
+
+/// What the cluster has and remembers.
+pub(super) struct Lineage<'a> {
+    source: Shared,
+    plan: &'a Plan,
+}
+
+impl Backup {
+    pub fn open(path: &Path) -> Option<Backup> {
+        let file = open(path)?;
+        let last = last_of(&*file, file.len().ok()?)?;
+        Some(Backup { last, name: file.name().to_owned(), path: path.to_owned() })
+    }
+
+    fn begins_with(&self, other: &Backup) -> bool {
+        open(&self.path).and_then(|file| last_of(&*file, other.last.len)) == Some(other.last)
+    }
+
+    /// The chain of its transaction at which the pack for `next` was cut.
+    fn chain_at_cut(&self, next: &KnownBase) -> Option<Chain> {
+        let scan = Scan::up_to(open(&self.path)?, self.last.len);
+        let mut scan = scan.skipping_base().at_moment(Some(Moment::Seq(next.cut)));
+        scan.finish(&mut |_| {}).ok()?;
+        scan.sealed().map(|(_, tip)| tip.chain)
+    }
+}
+
+impl Lineage<'_> {
+    pub fn new(source: Shared, plan: &Plan) -> Lineage<'_> {
+        Lineage { source, plan }
+    }
+
+    pub fn origin(&self) -> Option<Origin> {
+        self.plan.provenance.origin
+    }
+
+    /// Whether it is from before a rescue or an accepted loss. It may then be the only copy of the lost commits.
+    pub fn may_be_given_up(&self, backup: &Backup) -> bool {
+        self.plan.provenance.rollback.is_some_and(|rollback| backup.last.epoch < rollback)
+    }
+
+    /// `proved` are backups that are known to be of this database.
+    pub fn includes<'b>(
+        &self,
+        backup: &Backup,
+        mut proved: impl Iterator<Item = &'b Backup>,
+    ) -> bool {
+        // It ends with the seal of a first generation.
+        if backup.last.time_us == 0 {
+            return false;
+        }
+        if proved.any(|known| known.begins_with(backup)) {
+            return true;
+        }
+        let in_file = |file| Last::offered(&mut *locked(&self.source), file, backup.last.len);
+        for file in &self.plan.files {
+            match in_file(file) {
+                Ok(last) if last == Some(backup.last) => return true,
+                Ok(_) => {}
+                Err(_) => return false,
+            }
+        }
+        !self.may_be_given_up(backup) && self.is_of_removed_generation(backup)
+    }
+
+    fn is_of_removed_generation(&self, backup: &Backup) -> bool {
+        let base = open(&backup.path).and_then(|file| base_of(&file).ok());
+        let Some((Some(generation), base_hash)) = base else { return false };
+        let known = |number: u64| {
+            self.plan.provenance.bases.iter().find(|base| base.generation == Generation(number))
+        };
+        let Some(next) = known(generation.0.saturating_add(1)) else { return false };
+        if backup.last.seq >= next.cut && next.cut.0 > 0 {
+            return backup.chain_at_cut(next) == Some(next.cut_chain);
+        }
+        // A node's file would have had the same transactions up to the cut.
+        let is_refuted = self.plan.files.iter().any(|file| u64::from(file.id) == generation.0);
+        // With a generation before it, the base was made by a pack of this cluster, and not imported.
+        let is_packed_here = known(generation.0.saturating_sub(1)).is_some()
+            && known(generation.0).is_some_and(|base| base.base_hash == base_hash);
+        is_packed_here && !is_refuted
+    }
+}
+
+fn open(path: &Path) -> Option<Arc<dyn DiskFile>> {
+    let (dir, name) = place(path).ok()?;
+    PosixDisk::read_only(dir).open(name).ok()
+}
+
+fn last_of(file: &dyn DiskFile, len: u64) -> Option<Last> {
+    Last::read(len, |offset, buf| file.read_at(offset, buf)).ok()?
+}

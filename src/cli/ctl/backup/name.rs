@@ -1,0 +1,108 @@
+//! The names of backups in a directory. Sorting them sorts them by time.
+//!
+//! | name | content |
+//! | --- | --- |
+//! | `backup-20261219T031500Z-1f0c9a7e52d4.durus` | the present state of the cluster whose origin begins so |
+//! | `backup-20261219T031500Z-1f0c9a7e52d4-earlier.durus` | an earlier moment |
+//! | `backup-20261219T031500Z-1f0c9a7e52d4-stale.durus` | what a node without a majority held |
+//! | `backup-20261219T031500Z.durus` | written by version 0.2.0: any of these, of any cluster |
+
+use packmaster_core::replica::Origin;
+use time::format_description::StaticFormatDescription;
+use time::macros::format_description;
+use time::{OffsetDateTime, PrimitiveDateTime};
+
+use super::transfer::Plan;
+
+const STAMP: StaticFormatDescription =
+    format_description!("[year][month][day]T[hour][minute][second]Z");
+/// Hex digits of the origin.
+const TAG_LEN: usize = 12;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    Current,
+    Earlier,
+    Stale,
+}
+
+/// A name that packmaster has given.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Named {
+    /// For this cluster.
+    Own(Kind),
+    /// By version 0.2.0.
+    WithoutOrigin,
+}
+
+impl Kind {
+    pub fn of(plan: &Plan) -> Kind {
+        if !plan.provenance.confirmed {
+            Kind::Stale
+        } else if plan.moment.is_some() {
+            Kind::Earlier
+        } else {
+            Kind::Current
+        }
+    }
+
+    fn suffix(self) -> &'static str {
+        match self {
+            Kind::Current => "",
+            Kind::Earlier => "-earlier",
+            Kind::Stale => "-stale",
+        }
+    }
+}
+
+pub(super) fn name(time: OffsetDateTime, origin: Option<Origin>, kind: Kind) -> String {
+    let stamp = time.format(STAMP).unwrap_or_default();
+    format!("backup-{stamp}-{}{}.durus", tag(origin), kind.suffix())
+}
+
+/// None for the names of people and of other clusters.
+pub(super) fn recognise(name: &str, origin: Option<Origin>) -> Option<Named> {
+    let stem = name.strip_prefix("backup-")?.strip_suffix(".durus")?;
+    let (stamp, rest) = stem.split_at_checked(stem.find('Z')? + 1)?;
+    PrimitiveDateTime::parse(stamp, STAMP).ok()?;
+    if rest.is_empty() {
+        return Some(Named::WithoutOrigin);
+    }
+    let suffix = rest.strip_prefix('-')?.strip_prefix(&tag(Some(origin?)))?;
+    let kinds = [Kind::Current, Kind::Earlier, Kind::Stale];
+    kinds.into_iter().find(|kind| kind.suffix() == suffix).map(Named::Own)
+}
+
+fn tag(origin: Option<Origin>) -> String {
+    origin.map_or_else(|| "unknown".to_owned(), |origin| origin.to_string()[..TAG_LEN].to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use time::macros::datetime;
+
+    use super::*;
+
+    #[test]
+    fn only_names_that_were_given_for_this_cluster_are_recognised() {
+        let (own, other) = (Some(Origin([0x1f; 16])), Some(Origin([2; 16])));
+        let time = datetime!(2026-12-19 03:15 UTC);
+        assert_eq!(name(time, own, Kind::Current), "backup-20261219T031500Z-1f1f1f1f1f1f.durus");
+        for kind in [Kind::Current, Kind::Earlier, Kind::Stale] {
+            assert_eq!(recognise(&name(time, own, kind), own), Some(Named::Own(kind)));
+            assert_eq!(recognise(&name(time, other, kind), own), None);
+            assert_eq!(recognise(&name(time, None, kind), None), None);
+        }
+        assert_eq!(recognise("backup-20261219T031500Z.durus", own), Some(Named::WithoutOrigin));
+        for of_a_person in [
+            "backup-friday.durus",
+            "backup-2019-tax-audit.durus",
+            "backup-20261219T031500Z-audit.durus",
+            "backup-20261219T031500Z-1f1f1f1f1f1f-audit.durus",
+            "backup-20261219T031500Z-1f1f1f1f1f1f.durus.gz",
+            "backup-20269919T031500Z.durus",
+        ] {
+            assert_eq!(recognise(of_a_person, own), None, "{of_a_person}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Removes what a new backup makes needless: the oldest backups, and the unfinished files of earlier runs.
+//!
+//! Backups are ordered by the states in them, so a clock that went back removes no newer one.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use packmaster_core::replica::{Origin, note_name};
+
+use super::lineage::{Backup, Lineage};
+use super::name::{Kind, Named, recognise};
+use super::part;
+use crate::client::{Failure, refused};
+
+/// Names of files in the directory.
+#[derive(Default)]
+pub(super) struct Rotated {
+    pub removed: Vec<String>,
+    /// Named by version 0.2.0, perhaps for another cluster; or from before a rescue.
+    pub unproved: Vec<String>,
+    /// They must not take the place of a good backup, and a person should look at them.
+    pub incomplete: Vec<String>,
+}
+
+/// The names of the regular files in `dir`, sorted.
+pub(super) fn files_in(dir: &Path) -> Result<Vec<String>, Failure> {
+    let listed = || -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if entry.file_type().is_ok_and(|kind| kind.is_file()) {
+                names.extend(entry.file_name().into_string().ok());
+            }
+        }
+        names.sort();
+        Ok(names)
+    };
+    listed().map_err(|error| refused(format!("cannot list {}: {error}", dir.display())))
+}
+
+/// Removes those `files` that interrupted backups have left, and returns their names.
+pub(super) fn clear_unfinished(
+    dir: &Path,
+    files: &[String],
+    origin: Option<Origin>,
+) -> Vec<String> {
+    let is_part = |name: &&String| {
+        name.strip_suffix(part::SUFFIX).is_some_and(|name| recognise(name, origin).is_some())
+    };
+    let mut cleared = Vec::new();
+    for name in files.iter().filter(is_part) {
+        if part::remove_abandoned(&dir.join(name)) {
+            // Version 0.2.0 has a note beside its part.
+            let _ = fs::remove_file(dir.join(note_name(name)));
+            cleared.push(name.clone());
+        }
+    }
+    cleared
+}
+
+/// Keeps `new`, which must be durable, and the newest `keep - 1` backups among the files that were there `before`.
+pub(super) fn rotate(
+    dir: &Path,
+    before: &[String],
+    new: &Path,
+    keep: usize,
+    lineage: &Lineage<'_>,
+) -> Result<Rotated, String> {
+    let new = Backup::open(new).ok_or("it cannot be read again, so no older backup was removed")?;
+    let (mut rotated, mut own, mut doubtful) = (Rotated::default(), Vec::new(), Vec::new());
+    for name in before.iter().filter(|name| **name != new.name) {
+        let has_origin = match recognise(name, lineage.origin()) {
+            Some(Named::Own(Kind::Current)) => true,
+            Some(Named::WithoutOrigin) => false,
+            _ => continue,
+        };
+        let path = dir.join(name);
+        match Backup::open(&path) {
+            Some(backup) if has_origin && !lineage.may_be_given_up(&backup) => own.push(backup),
+            Some(backup) => doubtful.push(backup),
+            None if path.exists() => rotated.incomplete.push(name.clone()),
+            None => {}
+        }
+    }
+    // The newest first, since a backup proves the earlier ones of its generation.
+    doubtful.sort_by(|a, b| b.cmp(a));
+    for backup in doubtful {
+        if lineage.includes(&backup, own.iter().chain([&new])) {
+            own.push(backup);
+        } else {
+            rotated.unproved.push(backup.name);
+        }
+    }
+    rotated.unproved.sort();
+    own.sort();
+    own.truncate(own.len().saturating_sub(keep - 1));
+    for Backup { name, .. } in own {
+        match fs::remove_file(dir.join(&name)) {
+            Ok(()) => rotated.removed.push(name),
+            // Another backup was faster.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => {
+                return Err(format!("the older backup {name} cannot be removed: {error}"));
+            }
+        }
+    }
+    Ok(rotated)
+}

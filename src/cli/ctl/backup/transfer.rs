@@ -1,0 +1,370 @@
+//! Reads one state of the database from the nodes in a single pass, while a scan verifies it.
+//!
+//! If the node fails, another one that has the same file continues. If none has it, or a node's file is damaged or
+//! lacks the moment, the copy begins again with the next node, unless some of it has gone to a stream.
+
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use packmaster_core::replica::{
+    Offered, Provenance, ReplicaError, Shared, Source, SourceError, file_at,
+};
+use packmaster_core::shelf::{Moment, Progress, Reached, Scan};
+use packmaster_core::storage::DiskError;
+use packmaster_core::storage::view::{ReadOnly, View};
+use packmaster_core::types::Seq;
+use packmaster_server::disk::HashBehind;
+
+use super::State;
+use super::damage::{self, Waited};
+use crate::client::{Client, Failure, refused};
+use crate::tools::last::Last;
+use crate::tools::replicate::nodes::{NoNode, Nodes};
+use crate::tools::shelf::past::check_reached;
+use crate::tools::{command_with, progress};
+
+/// Bytes that are scanned before they are written, few enough for the processor's cache.
+const STEP_BYTES: u64 = 1 << 20;
+/// Greatest number of bytes that wait in memory, apart from those of a single read. A scan goes further only to
+/// describe damage.
+const PENDING_MAX: usize = 64 << 20;
+
+/// See the module.
+pub(super) struct Transfer<'a> {
+    client: &'a Client,
+    nodes: Arc<Mutex<Nodes>>,
+    moment: Option<Moment>,
+    allow_stale: bool,
+}
+
+/// What a node has offered, and which file of it is copied.
+pub(super) struct Plan {
+    pub provenance: Provenance,
+    pub moment: Option<Moment>,
+    /// The newest first.
+    pub files: Vec<Offered>,
+    /// How the newest file ends.
+    pub newest: Last,
+    chosen: Offered,
+}
+
+/// A complete and verified copy.
+pub(super) struct Copied {
+    pub plan: Plan,
+    /// In bytes.
+    pub len: u64,
+    /// The seq and the time of its last transaction.
+    pub seq: Seq,
+    pub time_us: u64,
+}
+
+/// Why an attempt has failed.
+enum Setback {
+    /// Another node may do better.
+    OfNode(String),
+    Final(Failure),
+}
+
+impl<'a> Transfer<'a> {
+    pub fn new(client: &'a Client, State { at, allow_stale }: State) -> Transfer<'a> {
+        let nodes = Nodes::new(client.nodes().to_vec(), client.credentials().clone(), allow_stale);
+        Transfer { client, nodes: Arc::new(Mutex::new(nodes)), moment: at.moment(), allow_stale }
+    }
+
+    /// The node that has provided the end of the copy.
+    pub fn source(&self) -> Shared {
+        self.nodes.clone()
+    }
+
+    /// Copies into what `open` returns. Each attempt opens a new one, after the one before was dropped.
+    pub fn run<W: Write>(
+        &self,
+        mut open: impl FnMut(&Plan) -> Result<W, Failure>,
+    ) -> Result<(W, Copied), Failure> {
+        self.with_any_node(|plan| {
+            let mut out = open(&plan).map_err(Setback::Final)?;
+            let copied = self.copy(plan, &mut out)?;
+            Ok((out, copied))
+        })
+    }
+
+    /// Copies into a stream, from which nothing can be taken back.
+    pub fn stream(&self, out: &mut dyn Write) -> Result<Copied, Failure> {
+        let mut out = Stream { out, is_begun: false };
+        self.with_any_node(|plan| match self.copy(plan, &mut out) {
+            Err(Setback::OfNode(why)) if out.is_begun => {
+                let next = damage::advice(self.client).map(|next| format!("\n{next}"));
+                Err(Setback::Final(refused(format!(
+                    "{why}\nWhat went to standard output is incomplete: discard it.{}",
+                    next.unwrap_or_default()
+                ))))
+            }
+            copied => copied,
+        })
+    }
+
+    fn with_any_node<T>(
+        &self,
+        mut attempt: impl FnMut(Plan) -> Result<T, Setback>,
+    ) -> Result<T, Failure> {
+        let mut causes = Vec::new();
+        if let Some(done) = self.with_each_node(&mut attempt, &mut causes)? {
+            return Ok(done);
+        }
+        let mut next = "See `packmaster ctl status`, and try again.";
+        // The pack that removes damage also removes the earlier states.
+        if self.moment.is_some() {
+            next = "`packmaster ctl generations` shows which files the nodes keep.";
+        } else {
+            match damage::wait(self.client) {
+                Waited::NoDamage => {}
+                Waited::Stays(way_on) => next = way_on,
+                Waited::Gone => {
+                    if let Some(done) = self.with_each_node(&mut attempt, &mut causes)? {
+                        return Ok(done);
+                    }
+                }
+            }
+        }
+        Err(refused(format!("no node provides that state ({})\n{next}", causes.join("; "))))
+    }
+
+    /// None if all nodes have failed, for the reasons that are added to `causes`.
+    fn with_each_node<T>(
+        &self,
+        mut attempt: impl FnMut(Plan) -> Result<T, Setback>,
+        causes: &mut Vec<String>,
+    ) -> Result<Option<T>, Failure> {
+        let mut attempts = 0;
+        // A single node gets a second attempt, since a pack may have removed its file.
+        while attempts < lock(&self.nodes).count().max(2) {
+            attempts += 1;
+            let listed = lock(&self.nodes).list();
+            let files = listed.map_err(|no_node| self.explain(causes, &no_node))?;
+            let provenance = lock(&self.nodes).provenance().unwrap_or_default();
+            let node = provenance.node.clone();
+            match self.plan(files, provenance).and_then(&mut attempt) {
+                Ok(done) => return Ok(Some(done)),
+                Err(Setback::Final(failure)) => return Err(failure),
+                Err(Setback::OfNode(why)) => {
+                    let cause = format!("{node}: {why}");
+                    if !causes.contains(&cause) {
+                        causes.push(cause);
+                    }
+                    lock(&self.nodes).pass_over();
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn explain(&self, earlier: &[String], no_node: &NoNode) -> Failure {
+        let causes = [earlier, &[no_node.to_string()]].concat().join("; ");
+        if no_node.was_reached && !self.allow_stale {
+            return refused(format!(
+                "no node has a file that a majority confirms as current ({causes})\nTry again when `packmaster ctl \
+                 status` shows a master. To take what a node holds now, which may lack acknowledged commits:\n\
+                 next: {}",
+                command_with("--allow-stale")
+            ));
+        }
+        let why = format!("no node provides its file ({causes})");
+        if no_node.was_reached || no_node.was_turned_away {
+            return refused(why);
+        }
+        Failure::Unreachable(format!(
+            "{why}\nGive the nodes' peer addresses with --node HOST:PORT,... or in PACKMASTER_NODES."
+        ))
+    }
+
+    fn plan(&self, files: Vec<Offered>, provenance: Provenance) -> Result<Plan, Setback> {
+        let newest = Last::offered(&mut *lock(&self.nodes), &files[0], files[0].len);
+        let newest = newest.map_err(of_node)?;
+        let newest = newest.ok_or_else(|| of_node("its file does not end with a transaction"))?;
+        let chosen = match self.moment {
+            Some(Moment::Seq(seq)) if seq > newest.seq => {
+                return Err(Setback::Final(refused(format!(
+                    "there is no seq {seq}: the newest that {} has is seq {}",
+                    provenance.node, newest.seq
+                ))));
+            }
+            Some(moment) => file_at(&self.source(), &files, moment).map_err(of_node)?,
+            None => &files[0],
+        };
+        Ok(Plan { chosen: chosen.clone(), provenance, moment: self.moment, files, newest })
+    }
+
+    fn copy(&self, plan: Plan, out: &mut dyn Write) -> Result<Copied, Setback> {
+        let reading = Reading::of(&self.nodes, &plan.chosen).map_err(of_node)?;
+        let file = Arc::new(ReadOnly(reading));
+        let mut scan = Scan::up_to(file.clone(), plan.chosen.len)
+            .hashed_by(HashBehind::start())
+            .at_moment(self.moment);
+        let mut show = progress().map_err(|error| Setback::Final(refused(error)))?;
+        let has_stopped = loop {
+            let step = scan.step(STEP_BYTES, &mut |_| {});
+            match step.map_err(|error| of_node(ReplicaError::from(error)))? {
+                Progress::More => {}
+                Progress::Stopped => break true,
+                Progress::End(_) => break false,
+            }
+            // The last byte waits until everything is verified. So what a failure leaves never looks like a whole file.
+            let scanned = scan.reached().map_or(scan.position().0, |reached| reached.end);
+            file.0.write_up_to(scanned.saturating_sub(1), out)?;
+            show(scanned, plan.chosen.len);
+        };
+        show(plan.chosen.len, plan.chosen.len);
+        let reached = scan.reached().unwrap_or_default();
+        let seq = plan
+            .check(&reached, has_stopped)
+            .map_err(|why| of_node(format!("{} {why}", plan.chosen.name)))?;
+        file.0.write_up_to(reached.end, out)?;
+        Ok(Copied { plan, len: reached.end, seq, time_us: reached.time_us })
+    }
+}
+
+impl Plan {
+    /// Whether a scan has reached exactly the wanted state. `has_stopped`: it has seen a later transaction.
+    fn check(&self, reached: &Reached, has_stopped: bool) -> anyhow::Result<Seq> {
+        if let Some(moment) = self.moment {
+            check_reached(moment, reached)?;
+        }
+        let seq = reached.sealed.map_or(Seq(0), |(_, tip)| tip.seq);
+        let is_exact = has_stopped
+            || self.moment == Some(Moment::Seq(seq))
+            || reached.chain() == Some(self.newest.chain);
+        anyhow::ensure!(is_exact, "ends with seq {seq}, before the state that is wanted");
+        Ok(seq)
+    }
+}
+
+fn of_node(why: impl ToString) -> Setback {
+    Setback::OfNode(why.to_string())
+}
+
+/// Nothing panics while it holds one of these locks.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+struct Stream<'a> {
+    out: &'a mut dyn Write,
+    is_begun: bool,
+}
+
+impl Write for Stream<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.is_begun = true;
+        self.out.write(bytes).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot write to standard output: {error}"))
+        })
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+/// A node's file that keeps what is read of it until it is written. So the very bytes are written that were verified.
+struct Reading {
+    nodes: Arc<Mutex<Nodes>>,
+    file: Offered,
+    /// The number by which the present node knows the file.
+    id: AtomicU32,
+    /// Another node has the same bytes if its file has this transaction at the same place.
+    last: Option<Last>,
+    pending: Mutex<Pending>,
+}
+
+#[derive(Default)]
+struct Pending {
+    /// The offset of `bytes` in the file. Everything before it is written.
+    offset: u64,
+    bytes: Vec<u8>,
+}
+
+impl Reading {
+    fn of(nodes: &Arc<Mutex<Nodes>>, file: &Offered) -> Result<Reading, SourceError> {
+        let last = Last::offered(&mut *lock(nodes), file, file.len)?;
+        Ok(Reading {
+            nodes: nodes.clone(),
+            file: file.clone(),
+            id: file.id.into(),
+            last,
+            pending: Mutex::default(),
+        })
+    }
+
+    fn write_up_to(&self, end: u64, out: &mut dyn Write) -> Result<(), Setback> {
+        let mut pending = lock(&self.pending);
+        let len = end.saturating_sub(pending.offset) as usize;
+        let bytes = pending.bytes.get(..len).ok_or_else(|| of_node("its file is damaged"))?;
+        out.write_all(bytes).map_err(|error| Setback::Final(refused(error)))?;
+        pending.bytes.drain(..len);
+        pending.offset += len as u64;
+        Ok(())
+    }
+
+    fn fetch(&self, offset: u64, buf: &mut [u8]) -> Result<(), SourceError> {
+        let mut nodes = lock(&self.nodes);
+        let mut moves_left = nodes.count();
+        loop {
+            let id = self.id.load(Ordering::Relaxed);
+            let Err(error) = nodes.read(id, offset, buf, self.file.len) else {
+                return Ok(());
+            };
+            if moves_left == 0 || !self.move_to_next(&mut nodes) {
+                return Err(error);
+            }
+            moves_left -= 1;
+        }
+    }
+
+    /// Whether the next node has the same file.
+    fn move_to_next(&self, nodes: &mut Nodes) -> bool {
+        let files = nodes.list().unwrap_or_default();
+        let Some(same) = files.iter().find(|file| file.identity == self.file.identity) else {
+            return false;
+        };
+        self.id.store(same.id, Ordering::Relaxed);
+        let last = Last::offered(nodes, same, self.file.len).ok().flatten();
+        last.is_some() && last == self.last
+    }
+}
+
+impl View for Reading {
+    fn name(&self) -> &str {
+        &self.file.name
+    }
+
+    fn size(&self) -> Result<u64, DiskError> {
+        Ok(self.file.len)
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        let mut pending = lock(&self.pending);
+        let known = pending.offset + pending.bytes.len() as u64;
+        let is_in_order = (pending.offset..=known).contains(&offset);
+        let mut new = &mut *buf;
+        let mut at = offset;
+        if is_in_order {
+            let kept = &pending.bytes[(offset - pending.offset) as usize..];
+            let (old, rest) = new.split_at_mut(kept.len().min(new.len()));
+            old.copy_from_slice(&kept[..old.len()]);
+            (at, new) = (offset + old.len() as u64, rest);
+        }
+        if new.is_empty() {
+            return Ok(());
+        }
+        self.fetch(at, new).map_err(|error| DiskError::Io {
+            verb: "read",
+            name: self.file.name.clone(),
+            source: io::Error::other(error),
+        })?;
+        if is_in_order && pending.bytes.len() < PENDING_MAX {
+            pending.bytes.extend_from_slice(new);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,57 @@
+//! A temporary file without a name, which the kernel removes however the process ends.
+
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+
+use packmaster_core::storage::DiskError;
+use packmaster_core::storage::view::View;
+
+use crate::client::{Failure, refused};
+
+pub(super) struct Unnamed(File);
+
+impl Unnamed {
+    pub fn create() -> Result<Unnamed, Failure> {
+        let file = tempfile::tempfile().map_err(|error| refused(Unnamed::explain(error)))?;
+        let _ = file.set_permissions(Permissions::from_mode(0o600));
+        Ok(Unnamed(file))
+    }
+
+    fn explain(error: io::Error) -> io::Error {
+        io::Error::other(format!(
+            "cannot write a temporary file in {}: {error}. Set TMPDIR to a directory with space for the database",
+            std::env::temp_dir().display()
+        ))
+    }
+}
+
+impl io::Write for Unnamed {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).map_err(Unnamed::explain)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl View for Unnamed {
+    fn name(&self) -> &str {
+        "the temporary copy"
+    }
+
+    fn size(&self) -> Result<u64, DiskError> {
+        let meta = self.0.metadata();
+        meta.map(|meta| meta.len()).map_err(|source| DiskError::Io {
+            verb: "measure",
+            name: self.name().to_owned(),
+            source,
+        })
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        let read = self.0.read_exact_at(buf, offset);
+        read.map_err(|source| DiskError::Io { verb: "read", name: self.name().to_owned(), source })
+    }
+}

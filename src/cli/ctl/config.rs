@@ -1,0 +1,102 @@
+//! `ctl config`: the settings of the whole cluster.
+
+use comfy_table::presets::NOTHING;
+use comfy_table::{ContentArrangement, Table};
+use packmaster_core::admin::config::{Shown, readable};
+use packmaster_proto::admin;
+use packmaster_proto::admin::admin_request::Verb as Ask;
+
+use super::{Answer, done};
+use crate::client::{Client, Failure};
+
+/// Width of the table in characters when the output is not a terminal.
+const WIDTH: u16 = 120;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Verb {
+    /// Show every setting with its value and purpose
+    #[command(after_help = "Example: packmaster ctl config show")]
+    Show,
+    /// Change one setting
+    #[command(after_help = "\
+The change is agreed through Raft, recorded in the history, and takes effect on every node at once.
+Examples: packmaster ctl config set pack.garbage_share 50
+          packmaster ctl config set pack.hours 22-5
+          packmaster ctl config set pack.rate 20MiB
+          packmaster ctl config set durability all
+          packmaster ctl config set pack.rate default")]
+    Set {
+        /// Name of the setting, as in `config show`
+        name: String,
+        /// The new value, such as 50, 20MiB, 12h or 22-5; `default` restores the default
+        value: String,
+    },
+}
+
+pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
+    match verb {
+        Verb::Show => show(client),
+        Verb::Set { name, value } => {
+            let set = admin::ConfigSet { name: name.clone(), value: value.clone() };
+            client.change(Ask::ConfigSet(set)).map(done)
+        }
+    }
+}
+
+fn show(client: &Client) -> Result<Answer, Failure> {
+    let shown: Shown = client.read(Ask::ConfigShow(admin::ConfigShow {}))?;
+    let text = table(&shown, Table::new().width().unwrap_or(WIDTH)).to_string();
+    let json = serde_json::to_value(&shown).expect("settings are always representable");
+    Ok(Answer { text, json, code: 0 })
+}
+
+fn table(shown: &Shown, width: u16) -> Table {
+    let mut table = Table::new();
+    table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
+    table.set_width(width).set_header(["setting", "value", "unit", "meaning"]);
+    for setting in &shown.settings {
+        table.add_row([&setting.name, &readable(setting), &setting.unit, &setting.help]);
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use packmaster_core::admin::config::show as told;
+    use packmaster_core::admin::data_reply;
+    use packmaster_proto::control::ControlState;
+
+    use super::*;
+    use crate::client::fake_node::FakeNode;
+
+    #[test]
+    fn help_texts_are_wrapped() {
+        let text = table(&told("c", &ControlState::default(), 1), WIDTH).to_string();
+        let longest = text.lines().map(|line| line.chars().count()).max();
+        assert!(longest <= Some(WIDTH.into()), "{longest:?}: {text}");
+        assert!(text.contains("1h (default)"), "{text}");
+    }
+
+    #[test]
+    fn show_lists_the_settings_and_set_sends_the_arguments() {
+        let node = FakeNode::start(|request| {
+            Some(match request.verb.unwrap() {
+                Ask::ConfigShow(_) => {
+                    data_reply(request.id, &told("c", &ControlState::default(), 1))
+                }
+                Ask::ConfigSet(set) => {
+                    FakeNode::done(request.id, &format!("{} is {:?}", set.name, set.value))
+                }
+                _ => panic!("not asked for by config"),
+            })
+        });
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(5));
+        let shown = run(&client, &Verb::Show).unwrap();
+        assert!(shown.text.contains("pack.min_distance"), "{}", shown.text);
+        assert_eq!(shown.json["settings"][0]["name"], "pack.garbage_share");
+        let set = Verb::Set { name: "pack.hours".into(), value: "22-5".into() };
+        assert_eq!(run(&client, &set).unwrap().text, "pack.hours is \"22-5\"");
+    }
+}

@@ -1,0 +1,75 @@
+//! `ctl drain`: takes a node out of service before maintenance, and waits until it has neither the mastership nor clients.
+
+use std::time::Instant;
+
+use packmaster_core::admin::model::Status;
+use packmaster_proto::admin::Drain;
+use packmaster_proto::admin::admin_request::Verb;
+
+use super::{Answer, POLL, done};
+use crate::client::{Client, Failure};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+A drained node still replicates and votes. It becomes master only if no other node can. The drain lasts through restarts.
+Its clients are disconnected between two commands, and have to connect to another node.
+Examples: packmaster ctl drain n1 --reason 'kernel update'
+          packmaster ctl drain n1 --undo")]
+pub struct Args {
+    /// Name of the member
+    #[arg(value_name = "NODE")]
+    member: String,
+    /// Let the node serve clients and be elected again
+    #[arg(long)]
+    undo: bool,
+    /// Reason for the history
+    #[arg(long, default_value = "", value_name = "TEXT")]
+    reason: String,
+}
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    let name = &args.member;
+    let reply = client.change(Verb::Drain(Drain {
+        node: name.clone(),
+        undo: args.undo,
+        reason: args.reason.clone(),
+    }))?;
+    if args.undo {
+        return Ok(done(reply));
+    }
+    let (started, mut answer) = (Instant::now(), None);
+    while started.elapsed() < client.timeout() {
+        if let Ok(status) = client.status() {
+            answer = drained(&status, name);
+            // After the election, the slaves need a moment to follow the new master.
+            if answer.is_some() && status.nodes.iter().all(|node| node.in_step || !node.answering) {
+                break;
+            }
+        }
+        std::thread::sleep(POLL);
+    }
+    answer.ok_or_else(|| {
+        Failure::Unknown(format!(
+            "{name} is marked as drained, but has not handed over yet, or still has clients. The drain continues: see `packmaster ctl status --watch`."
+        ))
+    })
+}
+
+/// None while the node still works.
+fn drained(status: &Status, name: &String) -> Option<Answer> {
+    let master = status.master.as_ref().filter(|master| *master != name)?;
+    let node = status
+        .node(name)
+        .filter(|node| node.clients == 0 && status.maintenance.drained.contains(name))?;
+    let can_stop = status.survives_failures > 0 || !node.raft_voter;
+    let stopping = match can_stop {
+        _ if !node.answering => "It does not answer at present.",
+        true => "Commits continue if you stop it.",
+        false => "Commits may WAIT if you stop it now: see `packmaster ctl status` first.",
+    };
+    let text = format!(
+        "{name} is drained: it has no clients, and {master} is master.\n{stopping}\nAfterwards: packmaster ctl drain {name} --undo"
+    );
+    let json = serde_json::json!({"outcome": "done", "message": text, "master": master, "can_stop": can_stop});
+    Some(Answer { text, json, code: 0 })
+}

@@ -1,0 +1,21 @@
+//! `ctl generations`: which generations each node has on its disk, and why.
+
+use packmaster_core::admin::generations::Generations;
+use packmaster_core::admin::render;
+use packmaster_proto::admin;
+use packmaster_proto::admin::admin_request::Verb;
+
+use super::Answer;
+use crate::client::{Client, Failure};
+
+pub(super) const HELP: &str = "\
+Settings limit older generations by number, age and space (`packmaster ctl config show`). Generations that a member still
+needs are always kept.
+Example: packmaster ctl generations";
+
+pub(super) fn run(client: &Client) -> Result<Answer, Failure> {
+    let told: Generations = client.read(Verb::Generations(admin::Generations {}))?;
+    let text = render::generations(&told).trim_end().to_owned();
+    let json = serde_json::to_value(&told).expect("generations are always representable");
+    Ok(Answer { text, json, code: 0 })
+}

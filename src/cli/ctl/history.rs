@@ -1,0 +1,120 @@
+//! `ctl history`: what was decided, and why.
+
+use std::io::{self, IsTerminal};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use packmaster_core::admin::history::{Decision, History};
+use packmaster_core::admin::render;
+use packmaster_core::admin::shell::printable;
+use packmaster_server::config::Output;
+
+use super::{Answer, try_print};
+use crate::client::{Client, Failure};
+use crate::tools::shelf::past::time_us;
+
+const FOLLOW_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples: packmaster ctl history --since 2h
+          packmaster ctl history --explain 12
+          packmaster ctl history --since 0s --follow --output json")]
+pub struct Args {
+    /// Show one decision in full, with the others of its epoch
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["since", "follow"])]
+    explain: Option<u64>,
+    /// Begin at this time: 2h ago, or "2026-12-19 14:00" (UTC)
+    #[arg(long, value_name = "T", value_parser = time_us)]
+    since: Option<u64>,
+    /// Print a line for each decision, also new ones, until interrupted; as JSON, one object in each line
+    #[arg(long)]
+    follow: bool,
+}
+
+pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+    let mut history = client.history(args.explain.unwrap_or(0))?;
+    let newest = history.decisions.last().map_or(0, |it| it.number);
+    if let Some(since) = args.since.map(|us| UNIX_EPOCH + Duration::from_micros(us)) {
+        // Leaders have different clocks, so everything after the first match counts.
+        let older = history.decisions.iter().take_while(|it| time_of(it) < Some(since)).count();
+        if older == 0 {
+            tell_of_gap(&history, 0);
+        }
+        history.decisions.drain(..older);
+    }
+    if args.follow {
+        // An error means that nobody reads any more.
+        let _ = follow(client, history.decisions, newest, output);
+        return Ok(Answer::silent());
+    }
+    let text = match args.explain {
+        Some(number) => render::explain(&history, number),
+        None if history.decisions.is_empty() && newest > 0 => {
+            "nothing was decided since then".to_owned()
+        }
+        None => render::history(&history, io::stdout().is_terminal()),
+    };
+    let json = serde_json::to_value(&history).expect("a history is always representable");
+    Ok(Answer { text: text.trim_end().to_owned(), json, code: 0 })
+}
+
+/// Prints `new`, and then all decisions after the number `known`.
+fn follow(
+    client: &Client,
+    mut new: Vec<Decision>,
+    mut known: u64,
+    output: Output,
+) -> io::Result<()> {
+    let mut is_lost = false;
+    // A node that is cut off answers, but learns nothing new. So each is asked first in its turn.
+    let mut nodes = client.nodes().to_vec();
+    loop {
+        for decision in new.drain(..) {
+            known = known.max(decision.number);
+            try_print(&match output {
+                Output::Json => serde_json::to_string(&decision)?,
+                Output::Table => format!(
+                    "{:>5}  {:24}  {}",
+                    decision.number,
+                    decision.time.as_deref().unwrap_or("?"),
+                    summary(&decision)
+                ),
+            })?;
+        }
+        std::thread::sleep(FOLLOW_EVERY);
+        nodes.rotate_left(1);
+        let answer = Client::new(nodes.clone(), client.timeout())
+            .with(client.credentials().clone())
+            .history(0);
+        let was_lost = std::mem::replace(&mut is_lost, answer.is_err());
+        match answer {
+            Ok(history) => {
+                tell_of_gap(&history, known);
+                new.extend(history.decisions.into_iter().filter(|it| it.number > known));
+            }
+            Err(failure) if !was_lost => eprintln!("packmaster ctl: {failure}\nStill following."),
+            Err(_) => {}
+        }
+    }
+}
+
+fn tell_of_gap(history: &History, known: u64) {
+    if let Some(oldest) = history.decisions.first().filter(|it| it.number > known + 1) {
+        eprintln!("decisions {} to {} are no longer kept", known + 1, oldest.number - 1);
+    }
+}
+
+pub(super) fn time_of(decision: &Decision) -> Option<SystemTime> {
+    humantime::parse_rfc3339(decision.time.as_deref()?).ok()
+}
+
+/// A decision in one line, without its number and time.
+pub(super) fn summary(decision: &Decision) -> String {
+    let Decision { what, why, asked_by, node, clients_waited_ms, .. } = decision;
+    let mut line = what.clone();
+    line.extend(node.as_ref().map(|node| format!(" {node}")));
+    line.extend(clients_waited_ms.map(|ms| format!(" after {}", render::milliseconds(ms))));
+    line.extend((!why.is_empty()).then(|| format!(": {why}")));
+    line.extend((asked_by != "automatic").then(|| format!("; by {asked_by}")));
+    printable(&line)
+}

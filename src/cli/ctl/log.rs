@@ -1,0 +1,199 @@
+//! `ctl log`: the newest lines of the nodes' logs, and more details for a while.
+//!
+//! Each node is asked directly, and answers even if its core hangs.
+
+use std::io::Write;
+use std::time::Duration;
+
+use clap::builder::PossibleValuesParser;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{Metrics, ReadLog, SetLogLevel};
+use packmaster_server::config::Output;
+use packmaster_server::telemetry::log::{Excerpt, Line, rooms};
+
+use super::{Answer, POLL};
+use crate::client::{Client, Failure};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Each node keeps some thousand lines of its present process in memory. With --output json, each line is one object.
+Exit status 1: a node could not be asked; the lines of the others are shown.
+Examples: packmaster ctl log --room decisions
+          packmaster ctl log n2 --room commits --level debug --for 1m --follow
+          packmaster ctl log --level info      # ends the details at once")]
+pub struct Args {
+    /// Name of the only node to ask [default: every node]
+    #[arg(value_name = "NODE")]
+    target: Option<String>,
+    /// Only this part of the program
+    #[arg(long, value_parser = PossibleValuesParser::new(rooms::names()))]
+    room: Option<String>,
+    /// Let the nodes log at this level, but never less than is configured, and show no less important lines
+    #[arg(long, value_parser = rooms::LEVELS)]
+    level: Option<String>,
+    /// How long the level lasts
+    #[arg(long = "for", value_name = "TIME", default_value = "10m", requires = "level", value_parser = humantime::parse_duration)]
+    lasts: Duration,
+    /// Only the lines of one commit or one election, by the `trace` in one of them
+    #[arg(long, value_name = "ID")]
+    trace: Option<String>,
+    /// How many earlier lines to show
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 50)]
+    lines: u32,
+    /// Show new lines until Ctrl-C
+    #[arg(long, short)]
+    follow: bool,
+}
+
+impl Client {
+    /// The newest lines of the node that answers, oldest first. [`Client::only`] chooses a node.
+    pub fn log_tail(&self, lines: u32) -> Result<Vec<Line>, Failure> {
+        let wanted = ReadLog { lines, ..ReadLog::default() };
+        Ok(self.read::<Excerpt>(Verb::ReadLog(wanted))?.lines)
+    }
+
+    /// The page /metrics of the node that answers.
+    pub fn metrics_text(&self) -> Result<String, Failure> {
+        let reply = self.look(Verb::Metrics(Metrics {}))?;
+        Ok(String::from_utf8_lossy(&reply.data).into_owned())
+    }
+}
+
+/// One node's log.
+struct Source {
+    name: String,
+    client: Client,
+    wanted: ReadLog,
+    /// Until the node has taken it.
+    level: Option<SetLogLevel>,
+}
+
+pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+    let mut sources = sources(client, args)?;
+    let results: Vec<_> = std::thread::scope(|scope| {
+        let threads =
+            Vec::from_iter(sources.iter_mut().map(|source| scope.spawn(|| source.read())));
+        threads.into_iter().map(|thread| thread.join().expect("reading does not panic")).collect()
+    });
+    let (mut lines, mut notes) = (Vec::new(), Vec::new());
+    let answered = Vec::from_iter(results.iter().map(Result::is_ok));
+    for (source, result) in sources.iter().zip(results) {
+        match result {
+            Ok(excerpt) => {
+                notes.extend(raised(&source.name, &excerpt.raised));
+                lines.extend(excerpt.lines);
+            }
+            Err(failure) if !answered.contains(&true) => return Err(failure),
+            Err(failure) => notes.push(source.missing(&failure)),
+        }
+    }
+    lines.sort_by(|a, b| a.ts.cmp(&b.ts));
+    let is_read = print(&lines[lines.len().saturating_sub(args.lines as usize)..], output);
+    notes.iter().for_each(|note| eprintln!("{note}"));
+    let code = u8::from(answered.contains(&false));
+    if args.follow && is_read {
+        // A thread for each, so that a node that hangs does not delay the lines of the others.
+        let (ends, ended) = std::sync::mpsc::channel();
+        for (source, answers) in sources.into_iter().zip(answered) {
+            let ends = ends.clone();
+            std::thread::spawn(move || {
+                source.follow(answers, output);
+                ends.send(())
+            });
+        }
+        let _ = ended.recv();
+    }
+    Ok(Answer { code, ..Answer::silent() })
+}
+
+fn sources(client: &Client, args: &Args) -> Result<Vec<Source>, Failure> {
+    let source = |name: &str, address: &str| {
+        let [room, level, trace] =
+            [&args.room, &args.level, &args.trace].map(|it| it.clone().unwrap_or_default());
+        let for_seconds = args.lasts.as_secs().try_into().unwrap_or(u32::MAX);
+        Source {
+            name: name.to_owned(),
+            client: client.only(address),
+            level: args.level.clone().map(|level| SetLogLevel {
+                room: room.clone(),
+                level,
+                for_seconds,
+            }),
+            wanted: ReadLog { lines: args.lines, room, level, trace, ..ReadLog::default() },
+        }
+    };
+    let status = match client.status() {
+        Ok(status) => status,
+        // Only the names need a core that works.
+        Err(_) if args.target.is_none() => {
+            return Ok(client.nodes().iter().map(|it| source(it, it)).collect());
+        }
+        Err(failure) => return Err(failure),
+    };
+    let rows = match &args.target {
+        None => status.nodes.iter().collect(),
+        Some(name) => super::verify::wanted(&status, Some(name))?,
+    };
+    let found = rows.into_iter().map(|row| match client.nodes() {
+        // It may be the socket on this host, which needs no certificate.
+        [given] if row.name == status.answered_by => source(&row.name, given),
+        _ => source(&row.name, &row.addresses.peer),
+    });
+    Ok(found.collect())
+}
+
+impl Source {
+    fn read(&mut self) -> Result<Excerpt, Failure> {
+        if let Some(level) = &self.level {
+            self.client.change(Verb::SetLogLevel(level.clone()))?;
+            self.level = None;
+        }
+        let excerpt: Excerpt = self.client.read(Verb::ReadLog(self.wanted.clone()))?;
+        (self.wanted.process, self.wanted.next) = (excerpt.process, excerpt.next);
+        self.wanted.lines = u32::MAX;
+        Ok(excerpt)
+    }
+
+    /// Returns when standard output is closed.
+    fn follow(mut self, mut answered: bool, output: Output) {
+        loop {
+            std::thread::sleep(2 * POLL);
+            let result = self.read();
+            match &result {
+                Ok(excerpt) if !print(&excerpt.lines, output) => return,
+                Ok(Excerpt { missed: missed @ 1.., .. }) => {
+                    eprintln!(
+                        "{}: up to {missed} lines came too fast; they are in the log on its host",
+                        self.name
+                    );
+                }
+                Err(failure) if answered => eprintln!("{}", self.missing(failure)),
+                _ => {}
+            }
+            answered = result.is_ok();
+        }
+    }
+
+    fn missing(&self, failure: &Failure) -> String {
+        format!("the lines of {} are missing; read the log on its host: {failure}", self.name)
+    }
+}
+
+fn raised(node: &str, rooms: &[rooms::Raised]) -> Vec<String> {
+    let alike = rooms.chunk_by(|a, b| (&a.level, a.seconds_left) == (&b.level, b.seconds_left));
+    let notes = alike.map(|rooms| {
+        let left = humantime::format_duration(Duration::from_secs(rooms[0].seconds_left));
+        let names = Vec::from_iter(rooms.iter().map(|it| it.room.as_str())).join(", ");
+        format!("{node} logs at level {} for another {left}: {names}", rooms[0].level)
+    });
+    notes.collect()
+}
+
+/// False if nobody reads any more.
+fn print(lines: &[Line], output: Output) -> bool {
+    let mut out = std::io::stdout().lock();
+    lines.iter().all(|line| match output {
+        Output::Table => writeln!(out, "{line}").is_ok(),
+        Output::Json => writeln!(out, "{}", line.json()).is_ok(),
+    })
+}

@@ -1,0 +1,332 @@
+//! `ctl member`: lists, adds, changes and removes members, and replaces their disks.
+
+use std::time::{Duration, Instant};
+
+mod request;
+
+use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::render;
+use packmaster_core::admin::shell::quoted;
+use packmaster_proto::admin;
+use packmaster_proto::admin::AdminReply;
+use packmaster_proto::admin::admin_request::Verb as Request;
+use packmaster_proto::control::MemberChange;
+use packmaster_server::config::DurusAddress;
+
+use self::request::request;
+use super::{Answer, POLL, done, peer_address};
+use crate::client::{Client, Failure, unknown};
+
+/// Shortest time between two lines of progress.
+const SHOW_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Verb {
+    /// List the members with their addresses and states
+    #[command(after_help = "Example: packmaster ctl member list")]
+    List,
+    /// Add a node that is running and asks to join
+    #[command(after_help = "\
+On the new host, put the peer address of a member into `join` in the configuration, and start the node with an empty data
+directory. It asks the others to join, and waits for this command. The other configurations need no change.
+Example: packmaster ctl member add n4")]
+    Add(Add),
+    /// Change the name, the role, the priority or the addresses of a member
+    #[command(after_help = "\
+Everything takes effect without a restart. A new role is taken step by step; a master hands over first.
+The newest change counts: a restart of the node takes back nothing, and a value that is edited in its configuration later takes
+effect when it starts. If a host moves, name its new peer address; the other configurations need no change.
+Examples: packmaster ctl member set n2 --priority 5
+          packmaster ctl member set n3 --role learner --wait
+          packmaster ctl member set n3 --peer 10.0.0.9:3972 --reason 'new rack'")]
+    Set(Set),
+    /// Remove a member; it stops when the others go on without it
+    #[command(after_help = "\
+A master hands over first. The id of a removed member is never used again.
+Examples: packmaster ctl member remove n2 --dry-run
+          packmaster ctl member remove n2")]
+    Remove(Remove),
+    /// Let the new disk of a member take the place of its old one, which is gone for good
+    #[command(after_help = "\
+Start the node with an empty data directory first. It then waits for this command, and fetches all data from the others.
+If the new disk cannot be let in yet, for example during an election, the command keeps trying until --timeout.
+The old disk cannot come back by itself: if it does, the same command lets it in again.
+Examples: packmaster ctl member replace n2 --dry-run
+          packmaster ctl member replace n2 --peer 10.0.0.9:3972 --wait")]
+    Replace(Replace),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
+enum Role {
+    /// Keeps all data, and counts for commits and elections
+    Voter,
+    /// Keeps all data and serves clients, but commits do not wait for it
+    Learner,
+    /// Keeps no data. Its vote lets one of two voters continue without the other
+    Witness,
+}
+
+impl Role {
+    fn name(self) -> &'static str {
+        match self {
+            Role::Voter => "voter",
+            Role::Learner => "learner",
+            Role::Witness => "witness",
+        }
+    }
+}
+
+/// What all changes have in common.
+#[derive(Clone, Debug, clap::Args)]
+struct Common {
+    /// Name of the node, as in its configuration
+    // The argument has its own id, because every command also has a flag `--node`.
+    #[arg(id = "member", value_name = "NODE")]
+    node: String,
+    /// Show what would happen, judged by the same code, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Show the progress, and return when the change is complete
+    #[arg(long, conflicts_with = "dry_run")]
+    wait: bool,
+    /// Reason for the history
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+impl Common {
+    /// The node, whether this is a dry run, and the reason, as a request has them.
+    fn fields(&self) -> (String, bool, String) {
+        (self.node.clone(), self.dry_run, self.reason.clone().unwrap_or_default())
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Add {
+    #[command(flatten)]
+    common: Common,
+    /// Refuse unless the node reports this peer address
+    #[arg(long, value_name = "HOST:PORT")]
+    peer: Option<String>,
+    /// Default: the role in the node's configuration, or voter
+    #[arg(long, value_enum)]
+    role: Option<Role>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Set {
+    #[command(flatten)]
+    common: Common,
+    #[command(flatten)]
+    change: Change,
+    /// Change it even if the cluster then survives fewer failures, or the node still runs at its old address
+    #[arg(long, requires = "reason")]
+    force: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = true)]
+struct Change {
+    /// Its new name. The old one stays valid in its configuration and its certificate
+    #[arg(long)]
+    name: Option<String>,
+    /// A voter can become a learner, and the other way round
+    #[arg(long, value_enum)]
+    role: Option<Role>,
+    /// Between nodes with equal data, the greater priority becomes master at the next election
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    priority: Option<i64>,
+    /// Whether it can be elected. It stores the data and votes in any case
+    #[arg(long, value_enum, value_name = "yes|no")]
+    may_be_master: Option<Choice>,
+    /// Address for the other nodes and for `packmaster ctl`
+    #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
+    peer: Option<String>,
+    /// Address for Durus clients, as the status shows it
+    #[arg(long, value_name = "ADDRESS")]
+    durus: Option<DurusAddress>,
+    /// Address of the status pages, as the status shows it
+    #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
+    http: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
+enum Choice {
+    Yes,
+    No,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Remove {
+    #[command(flatten)]
+    common: Common,
+    /// Remove it even if the cluster then survives fewer failures
+    #[arg(long, requires = "reason")]
+    force: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Replace {
+    #[command(flatten)]
+    common: Common,
+    /// The new disk is in another host, with this peer address
+    #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
+    peer: Option<String>,
+    /// Replace the disk even if another node still lacks data that the old disk may have
+    #[arg(long, requires = "reason")]
+    force: bool,
+}
+
+pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
+    let has_settled = |row: Option<&NodeStatus>| row.is_some_and(has_its_role);
+    match verb {
+        Verb::List => list(client),
+        Verb::Add(Add { common, peer, role }) => {
+            let (node, dry_run, reason) = common.fields();
+            let (peer, role) =
+                (peer.clone().unwrap_or_default(), role.map_or("", Role::name).into());
+            let add = admin::AddMember { node, peer, dry_run, role, reason };
+            let reply = request(client, Request::AddMember(add), common.wait)?;
+            follow(client, common, reply, "is a member and in step", has_settled)
+        }
+        Verb::Set(args) => set(client, args),
+        Verb::Remove(Remove { common, force }) => {
+            let (node, dry_run, reason) = common.fields();
+            let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
+            let reply = request(client, Request::RemoveMember(remove), false)?;
+            follow(client, common, reply, "is no member any more", |row| row.is_none())
+        }
+        Verb::Replace(args) => replace(client, args),
+    }
+}
+
+fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result<Answer, Failure> {
+    let (node, dry_run, reason) = common.fields();
+    let replace = admin::ReplaceDisk { node, dry_run, force: *force, reason };
+    if let Some(peer) = peer {
+        let (node, dry_run, reason) = common.fields();
+        let change = Some(MemberChange { peer: Some(peer.clone()), ..MemberChange::default() });
+        let set = admin::SetMember { node, dry_run, force: false, reason, change };
+        let mut moved = request(client, Request::SetMember(set), false)?;
+        if dry_run {
+            moved
+                .message
+                .push_str(". Its disk can be judged only when the nodes connect to that address");
+            return Ok(done(moved));
+        }
+        eprintln!("{} has the address {peer}; waiting for its new disk", common.node);
+    }
+    let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
+    follow(client, common, reply, "is in step on its new disk", |row| row.is_some_and(has_its_role))
+}
+
+/// Whether the node has taken all steps to its role, and is in step.
+fn has_its_role(row: &NodeStatus) -> bool {
+    let counts = ["master", "slave", "witness"].contains(&&*row.role) && row.raft_voter;
+    row.in_step && (counts || row.role == "learner")
+}
+
+fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
+    let Set { common, change: asked, force } = args;
+    let new = MemberChange {
+        name: asked.name.clone(),
+        role: asked.role.map(|role| role.name().to_owned()),
+        priority: asked.priority,
+        may_be_master: asked.may_be_master.map(|choice| choice == Choice::Yes),
+        peer: asked.peer.clone(),
+        durus: asked.durus.as_ref().map(DurusAddress::to_string),
+        http: asked.http.clone(),
+    };
+    let (node, dry_run, reason) = common.fields();
+    let set = admin::SetMember { node, dry_run, force: *force, reason, change: Some(new) };
+    let node = asked.name.as_ref().unwrap_or(&common.node).clone();
+    let common = &Common { node, ..common.clone() };
+    let reply = request(client, Request::SetMember(set), false)?;
+    follow(client, common, reply, "is changed, and in step", |row| {
+        row.is_some_and(|row| {
+            let has_role =
+                asked.role.is_none_or(|role| (role == Role::Learner) == (row.role == "learner"));
+            let is_there = asked.peer.as_ref().is_none_or(|peer| row.addresses.peer == *peer);
+            has_role && is_there && has_its_role(row)
+        })
+    })
+}
+
+/// Takes the reply to a change. With `--wait`, follows the node's row in the status until `is_complete`, and answers with `complete`.
+fn follow(
+    client: &Client,
+    Common { node, wait, .. }: &Common,
+    reply: AdminReply,
+    complete: &str,
+    is_complete: impl Fn(Option<&NodeStatus>) -> bool,
+) -> Result<Answer, Failure> {
+    let answer = done(reply);
+    if !wait {
+        return Ok(answer);
+    }
+    eprintln!("{}", answer.text);
+    let (mut heard, mut shown, mut last) = (Instant::now(), Instant::now(), String::new());
+    let mut disk_checked = Instant::now();
+    loop {
+        if let Ok(status) = client.status() {
+            let row = status.node(node);
+            if is_complete(row) {
+                let text = format!("{node} {complete}");
+                let json = serde_json::json!({"outcome": "done", "message": text});
+                return Ok(Answer { text, json, code: 0 });
+            }
+            let is_silent = row.is_some_and(|row| !row.answering && row.role != "leaving");
+            if is_silent && disk_checked.elapsed() >= SHOW_EVERY {
+                refuse_new_disk(client, node)?;
+                disk_checked = Instant::now();
+            }
+            heard = Instant::now();
+            let line = row.map(|row| progress(row, &status));
+            if let Some(line) = line.filter(|line| *line != last && shown.elapsed() >= SHOW_EVERY) {
+                eprintln!("{line}");
+                (shown, last) = (heard, line);
+            }
+        }
+        if heard.elapsed() > client.timeout().max(Duration::from_secs(1)) {
+            return Err(unknown("No node has answered for too long."));
+        }
+        std::thread::sleep(POLL);
+    }
+}
+
+/// A node on another disk than the cluster knows never gets in step by itself, so there is nothing to wait for.
+fn refuse_new_disk(client: &Client, node: &str) -> Result<(), Failure> {
+    let dry_run =
+        admin::ReplaceDisk { node: node.into(), dry_run: true, force: true, reason: String::new() };
+    if client.change(Request::ReplaceDisk(dry_run)).is_err() {
+        return Ok(());
+    }
+    Err(Failure::Refused(format!(
+        "the change is made, but {node} runs on another disk than the cluster knows. If its earlier data directory is gone for good: \
+         packmaster ctl member replace {} --wait",
+        quoted(node)
+    )))
+}
+
+fn progress(row: &NodeStatus, status: &Status) -> String {
+    let waits = match (status.paused, &status.pack) {
+        (true, _) => "; changes of the voters wait for `packmaster ctl resume`",
+        (_, Some(_)) => "; changes of the voters wait for the end of the pack",
+        _ => "",
+    };
+    format!(
+        "{} ({}): {}, {} transactions behind{waits}",
+        row.name, row.role, row.state, row.lag.transactions
+    )
+}
+
+fn list(client: &Client) -> Result<Answer, Failure> {
+    let status = client.status()?;
+    let json = status.nodes.iter().map(|node| {
+        serde_json::json!({
+            "name": node.name, "role": node.role, "addresses": node.addresses, "state": node.state,
+            "id": node.id, "disk_id": node.disk_id, "priority": node.priority, "may_be_master": node.may_be_master
+        })
+    });
+    Ok(Answer { text: render::members(&status).to_string(), json: json.collect(), code: 0 })
+}

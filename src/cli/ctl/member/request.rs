@@ -1,0 +1,110 @@
+//! Requests a change of the members, and repeats it while the refusal may pass by itself.
+//!
+//! Many refusals do: no voter is in step during an election, and the automatic steps of an earlier change count as changes too. The
+//! node says so in its reply. Only for nodes of 0.2.0, which do not, the status has to show it.
+
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::model::{NEW_DISK, NodeStatus};
+use packmaster_core::raft::BUSY;
+use packmaster_proto::admin::admin_request::Verb as Request;
+use packmaster_proto::admin::{AdminReply, TryAgain};
+
+use super::{SHOW_EVERY, has_its_role};
+use crate::client::{Client, Failure, accepted};
+use crate::ctl::POLL;
+
+/// The Raft leader may hear a starting node this much later than the node whose status has suggested the command.
+const HEARD_WITHIN: Duration = Duration::from_secs(1);
+
+/// A refusal is final at the latest after the timeout. `may_be_starting`: the node that the change is about is waited for.
+pub(super) fn request(
+    client: &Client,
+    change: Request,
+    may_be_starting: bool,
+) -> Result<AdminReply, Failure> {
+    let (began, mut was_calm, mut shown) = (Instant::now(), false, false);
+    loop {
+        let reply = client.try_change(change.clone())?;
+        let try_again = reply.try_again();
+        let why = match accepted(reply) {
+            Err(Failure::Refused(why)) if began.elapsed() < client.timeout() => why,
+            answer => return answer,
+        };
+        let may_pass = match try_again {
+            TryAgain::NoUse => false,
+            TryAgain::Soon => true,
+            TryAgain::WhenItRuns => may_be_starting || began.elapsed() < HEARD_WITHIN,
+            TryAgain::NotStated => {
+                // The status is read after the refusal, so it must be calm both before and after a request.
+                let is_calm =
+                    !why.contains(BUSY) && !shows_change(client, &change, may_be_starting);
+                !(std::mem::replace(&mut was_calm, is_calm) && is_calm)
+            }
+        };
+        if !may_pass {
+            return Err(Failure::Refused(why));
+        }
+        if !was_calm && !shown && began.elapsed() >= SHOW_EVERY {
+            eprintln!("not yet, trying again for up to {} s: {why}", client.timeout().as_secs());
+            shown = true;
+        }
+        std::thread::sleep(POLL);
+    }
+}
+
+/// Whether the status of any node of 0.2.0 shows a reason to wait.
+fn shows_change(client: &Client, change: &Request, may_be_starting: bool) -> bool {
+    let is_awaited = |row: &NodeStatus| {
+        matches!(change, Request::ReplaceDisk(replace) if replace.node == row.name)
+            && (row.state == NEW_DISK || (may_be_starting && !row.answering))
+    };
+    let is_changing = |row: &NodeStatus| {
+        is_awaited(row) || (row.answering && row.role != "learner" && !has_its_role(row))
+    };
+    client.statuses().iter().flat_map(|status| &status.nodes).any(is_changing)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use packmaster_proto::admin::{Outcome, RemoveMember};
+
+    use super::*;
+    use crate::client::fake_node::FakeNode;
+
+    /// Asks a node that refuses the first five changes like this.
+    fn is_repeated(why: &str, try_again: TryAgain) -> bool {
+        let (changes, why) = (AtomicUsize::new(0), why.to_owned());
+        let node = FakeNode::start(move |request| {
+            let is_change = matches!(request.verb, Some(Request::RemoveMember(_)));
+            let is_refused = is_change && changes.fetch_add(1, Ordering::Relaxed) < 5;
+            let outcome = if is_refused { Outcome::Refused } else { Outcome::Done }.into();
+            Some(AdminReply {
+                outcome,
+                try_again: try_again.into(),
+                ..FakeNode::done(request.id, &why)
+            })
+        });
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(60));
+        match request(&client, Request::RemoveMember(RemoveMember::default()), true) {
+            Ok(_) => true,
+            Err(Failure::Refused(_)) => false,
+            Err(other) => panic!("{other}"),
+        }
+    }
+
+    #[test]
+    fn the_reply_says_whether_a_change_is_repeated() {
+        assert!(is_repeated("any text", TryAgain::Soon));
+        assert!(is_repeated("any text", TryAgain::WhenItRuns));
+        assert!(!is_repeated(BUSY, TryAgain::NoUse));
+    }
+
+    #[test]
+    fn a_node_that_does_not_say_is_asked_again_while_another_decision_is_under_way() {
+        assert!(is_repeated(&format!("{BUSY}; try again"), TryAgain::NotStated));
+        assert!(!is_repeated("n9 is no member", TryAgain::NotStated));
+    }
+}

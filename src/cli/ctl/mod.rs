@@ -1,0 +1,315 @@
+//! `packmaster ctl`: the commands of administrators.
+//!
+//! There is one file for each command. A command sends its request to the peer port of any node, which finds the leader
+//! itself, and turns the answer into an `Answer` or a [`Failure`]. Only [`run`] prints: data to standard output,
+//! messages to standard error. A command that changes something is never sent twice. If its answer does not arrive, ctl
+//! reports that the outcome is unknown.
+
+mod backup;
+mod config;
+mod drain;
+mod generations;
+mod history;
+mod log;
+mod member;
+mod orphans;
+mod pack;
+mod pause;
+mod probe;
+mod promote;
+mod record;
+pub mod rescue;
+mod salvage;
+mod schedule;
+mod status;
+mod support;
+mod top;
+mod upgrade;
+mod verify;
+mod watch;
+mod what_if;
+
+use std::io::Write;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use packmaster_proto::admin::AdminReply;
+pub use packmaster_server::config::Output;
+use packmaster_server::config::host_and_port;
+use packmaster_server::security::TlsOption;
+pub use pause::member_as_argument;
+
+pub use crate::client::{self, Failure};
+use crate::client::{Client, refused};
+use crate::tools::destination::check_new_file;
+
+/// The peer ports of a playground.
+const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
+
+/// The socket of a node that systemd has started on this host (see `node::host_socket`).
+const HOST_SOCKET: &str = "/run/packmaster/ctl.sock";
+
+/// Interval between requests when following something in progress.
+const POLL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Exit status: 0 done; 1 refused or failed; 2 usage; 3 no node could be reached; 4 timed out, outcome unknown.
+Example: packmaster ctl --node db1:3972,db2:3972,db3:3972 status")]
+pub struct Args {
+    /// Peer addresses of nodes, which are tried one after the other, or the path of a node's socket on this host [default: the
+    /// service on this host, or else a playground]
+    #[arg(long, global = true, env = "PACKMASTER_NODES", value_name = "HOST:PORT", value_delimiter = ',',
+          value_parser = peer_address)]
+    node: Vec<String>,
+    /// Format of standard output
+    #[arg(long, global = true, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    /// How long to wait for an answer, such as 10s or 1m
+    #[arg(long, global = true, default_value = "10s", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    tls: TlsOption,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Show the cluster at a glance
+    Status(status::Args),
+    /// Ask one node whether it is healthy, ready, master or slave, for health checks
+    Probe(probe::Args),
+    /// Show the busiest clients, and the objects with most conflicts and loads
+    Top(top::Args),
+    /// Hand the mastership over to a node
+    Promote(promote::Args),
+    /// Start, follow or cancel a pack
+    Pack(pack::Args),
+    /// Show decisions: when, what, why, who asked, and how long clients waited
+    History(history::Args),
+    /// Show or change the settings of the whole cluster
+    #[command(subcommand)]
+    Config(config::Verb),
+    /// Show which generations each node has on its disk, and why
+    #[command(after_help = generations::HELP)]
+    Generations,
+    /// Verify the nodes' files now, by their hash chains
+    Verify(verify::Args),
+    /// Show the nodes' logs, or let them log more for a while
+    Log(log::Args),
+    /// Simulate a failure or a pack; the cluster is not touched
+    WhatIf(what_if::Args),
+    /// Save the last steps of a node for `packmaster replay`
+    Record(record::Args),
+    /// Collect everything for a bug report into one archive
+    Support(support::Args),
+    /// Copy the database, as it is or was, while commits continue
+    Backup(backup::Args),
+    /// Serve the database of an earlier moment, read-only
+    At(backup::AtArgs),
+    /// List, show or export data that nodes have cut off or replaced, and kept
+    #[command(subcommand)]
+    Orphans(orphans::Verb),
+    /// List, add and remove members, or replace the disk of one
+    #[command(subcommand)]
+    Member(member::Verb),
+    /// Begin a new cluster when a majority of the disks is lost for good
+    #[command(subcommand)]
+    Rescue(rescue::Verb),
+    /// Go on when the same bytes are damaged on every node and there is no backup: list what is lost, and keep the rest
+    Salvage(salvage::Args),
+    /// Check whether the version of this program may replace that of the nodes
+    #[command(subcommand)]
+    Upgrade(upgrade::Verb),
+    /// Prepare a node for maintenance: hand over, send its clients away, pass it over in elections
+    Drain(drain::Args),
+    /// Stop automatic elections, of the cluster or for one node
+    Pause(pause::PauseArgs),
+    /// Allow automatic elections again
+    Resume(pause::ResumeArgs),
+}
+
+/// The result of a command.
+#[derive(Debug, Default)]
+struct Answer {
+    /// For people; without a newline at the end.
+    text: String,
+    /// For scripts.
+    json: serde_json::Value,
+    /// The exit status. Other than 0 only for commands that report something by it.
+    code: u8,
+}
+
+impl Answer {
+    /// Everything was printed already.
+    fn silent() -> Answer {
+        Answer { json: serde_json::Value::Null, ..Answer::default() }
+    }
+}
+
+/// An empty address counts as none, since PACKMASTER_NODES may be set but empty.
+fn peer_address(text: &str) -> anyhow::Result<String> {
+    match text.trim() {
+        "" => Ok(String::new()),
+        text if text.starts_with('/') || host_and_port(text).is_some() => Ok(text.to_owned()),
+        _ => anyhow::bail!("not HOST:PORT, such as db1:3972 (`peer` in the node's configuration)"),
+    }
+}
+
+/// Which nodes to ask.
+fn nodes(mut given: Vec<String>) -> Vec<String> {
+    given.retain(|address| !address.is_empty());
+    match given.is_empty() {
+        false => given,
+        true if Path::new(HOST_SOCKET).exists() => vec![HOST_SOCKET.to_owned()],
+        true => PLAYGROUND.split(',').map(str::to_owned).collect(),
+    }
+}
+
+/// Runs the command, prints the result and returns the exit status.
+pub fn run(args: Args) -> ExitCode {
+    let Args { node, output, timeout, tls, verb } = args;
+    let client = match tls.credentials() {
+        Ok(credentials) => Client::new(nodes(node), timeout).with(credentials),
+        Err(error) => {
+            eprintln!("packmaster ctl: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let result = match verb {
+        Verb::Status(args) => status::run(&client, &args, output),
+        Verb::Probe(args) => probe::run(&client, &args),
+        Verb::Top(args) => top::run(&client, &args),
+        Verb::Promote(args) => promote::run(&client, &args),
+        Verb::Pack(args) => pack::run(&client, &args),
+        Verb::History(args) => history::run(&client, &args, output),
+        Verb::Config(verb) => config::run(&client, &verb),
+        Verb::Generations => generations::run(&client),
+        Verb::Verify(args) => verify::run(&client, &args),
+        Verb::Log(args) => log::run(&client, &args, output),
+        Verb::WhatIf(args) => what_if::run(&client, &args),
+        Verb::Record(args) => record::run(&client, &args),
+        Verb::Support(args) => support::run(&client, &args),
+        Verb::Backup(args) => backup::run(&client, &args, output),
+        Verb::At(args) => backup::at(&client, &args),
+        Verb::Orphans(verb) => check_export(&verb).and_then(|()| orphans::run(&client, &verb)),
+        Verb::Member(verb) => member::run(&client, &verb),
+        Verb::Rescue(verb) => rescue::run(&client, &verb),
+        Verb::Salvage(args) => salvage::run(&client, &args),
+        Verb::Upgrade(verb) => upgrade::run(&client, &verb),
+        Verb::Drain(args) => drain::run(&client, &args),
+        Verb::Pause(args) => pause::pause(&client, args),
+        Verb::Resume(args) => pause::resume(&client, args),
+    };
+    match result {
+        Ok(answer) => {
+            match output {
+                _ if answer.text.is_empty() && answer.json.is_null() => {}
+                Output::Table => print(&answer.text),
+                Output::Json => print(&format!("{:#}", answer.json)),
+            }
+            ExitCode::from(answer.code)
+        }
+        Err(failure) => {
+            eprintln!("packmaster ctl: {failure}");
+            if output == Output::Json {
+                let told = failure.to_string();
+                print(
+                    &serde_json::json!({"outcome": failure.outcome(), "message": told}).to_string(),
+                );
+            }
+            ExitCode::from(failure.code())
+        }
+    }
+}
+
+/// An export tries one node after the other, and a bad destination must not look like the fault of each.
+fn check_export(verb: &orphans::Verb) -> Result<(), Failure> {
+    match verb {
+        orphans::Verb::Export { dest, .. } => check_new_file(dest).map_err(refused),
+        _ => Ok(()),
+    }
+}
+
+/// Prints to standard output, with a newline. It is no error if the reader has closed the pipe (`| head`).
+fn print(text: &str) {
+    let _ = try_print(text);
+}
+
+/// The same for commands that run until nobody reads.
+fn try_print(text: &str) -> std::io::Result<()> {
+    let mut out = std::io::stdout().lock();
+    writeln!(out, "{text}").and_then(|()| out.flush())
+}
+
+/// The answer of a command that only reports success.
+fn done(reply: AdminReply) -> Answer {
+    let data = serde_json::from_slice(&reply.json).unwrap_or(serde_json::Value::Null);
+    let json = serde_json::json!({"outcome": "done", "message": reply.message, "data": data});
+    Answer { text: reply.message, json, code: 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Cli {
+        #[command(flatten)]
+        ctl: Args,
+    }
+
+    fn parse(line: &str) -> Result<Args, clap::Error> {
+        let words = std::iter::once("ctl").chain(line.split_whitespace());
+        Cli::try_parse_from(words).map(|cli| cli.ctl)
+    }
+
+    #[test]
+    fn common_flags_stand_before_or_after_the_verb() {
+        let args = parse("--timeout 3s status --check --output json --node a:1,b:2").unwrap();
+        assert_eq!(args.node, ["a:1", "b:2"]);
+        assert_eq!((args.timeout, args.output), (Duration::from_secs(3), Output::Json));
+        let args = parse("promote n2 --node a:1").unwrap();
+        assert_eq!(args.node, ["a:1"], "the node to promote is not one to ask");
+        let args = parse("verify n2 --node a:1").unwrap();
+        assert_eq!(args.node, ["a:1"], "nor is the one to verify");
+        let args = parse("pause").unwrap();
+        assert!(args.node.is_empty() && !nodes(args.node).is_empty());
+        assert_eq!(parse("pause --node /run/x.sock").unwrap().node, ["/run/x.sock"]);
+        assert_eq!((args.timeout, args.output), (Duration::from_secs(10), Output::Table));
+    }
+
+    #[test]
+    fn invalid_arguments_are_usage_errors() {
+        for line in [
+            "",
+            "dance",
+            "promote",
+            "status --wait",
+            "--timeout soon status",
+            "config",
+            "config set x",
+            "--node db1 status",
+            "--node db1:x status",
+        ] {
+            assert_eq!(parse(line).unwrap_err().exit_code(), 2, "{line}");
+        }
+        assert_eq!(parse("pack --wait --cancel").unwrap_err().exit_code(), 2);
+    }
+
+    #[test]
+    fn replies_and_exit_codes() {
+        let reply = |outcome| AdminReply { outcome, message: "so".into(), ..Default::default() };
+        assert_eq!(accepted(reply(0)).unwrap().message, "so");
+        assert_eq!(accepted(reply(1)).unwrap_err().code(), 1);
+        let unknown = accepted(reply(2)).unwrap_err();
+        assert_eq!(unknown.code(), 4);
+        assert!(unknown.to_string().contains("ctl history"), "the remedy is told");
+        assert_eq!(accepted(reply(99)).unwrap_err().code(), 4, "an outcome of a later version");
+        assert_eq!(Failure::Unreachable(String::new()).code(), 3);
+    }
+}

@@ -1,0 +1,407 @@
+//! `ctl orphans`: data that nodes have cut off their files or replaced, and kept.
+//!
+//! Data that was cut off was never committed, or was damaged. Together with the beginning of the file it gives a Durus
+//! file: the database as that node had it. Its hash chain proves it, like every copy.
+
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::replica::{Offered, Options, ReplicaError, Source, SourceError};
+use packmaster_core::shelf::{Kind, parse, split_transactions};
+use packmaster_core::types::Chain;
+use packmaster_proto::admin::admin_request::Verb as Ask;
+use packmaster_proto::admin::{ListFiles, OfferedFile, ReadFile, STALE_FILE};
+use serde_json::json;
+
+use super::Answer;
+use super::backup::take;
+use crate::client::{Client, Failure};
+use crate::tools::replicate::remote::{READ_BYTES, Remote};
+use crate::tools::shelf::past::class_of;
+
+/// All names begin with this.
+pub(super) const FOLDER: &str = "orphans/";
+/// Greatest length of a header in bytes.
+pub(super) const HEAD_BYTES: u32 = 64 << 10;
+/// Greater numbers in a name are times, in microseconds since 1970.
+const TIMES_FROM: u64 = 1_000_000_000_000_000;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Verb {
+    /// List which node has kept what, and why
+    #[command(after_help = "Example: packmaster ctl orphans list")]
+    List,
+    /// Show the transactions that were cut off: when they were written, and which objects they stored
+    #[command(
+        after_help = "Example: packmaster ctl orphans show g00000001-seq12-14-0a1b2c3d.orphan"
+    )]
+    Show {
+        /// The name, as in `list`
+        name: String,
+    },
+    /// Write the database as that node had it before the cut, as a Durus file
+    #[command(
+        after_help = "Example: packmaster ctl orphans export g00000001-seq12-14-0a1b2c3d.orphan then.durus"
+    )]
+    Export {
+        /// The name, as in `list`
+        name: String,
+        /// The new file
+        dest: PathBuf,
+    },
+}
+
+/// One kept file, and the node that has it.
+struct Orphan {
+    node: String,
+    address: String,
+    name: String,
+    len: u64,
+    /// Only for transactions that were cut off.
+    cut: Option<Cut>,
+}
+
+/// The header of a file with transactions that were cut off.
+pub(super) struct Cut {
+    /// Length of the header in bytes.
+    header: u64,
+    generation: u64,
+    /// Seq and offset of the last transaction before them, and their last seq.
+    after: (u64, u64),
+    pub(super) to: u64,
+    whose: String,
+    at_wall_us: u64,
+}
+
+pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
+    match verb {
+        Verb::List => list(client),
+        Verb::Show { name } => show(client, name),
+        Verb::Export { name, dest } => export(client, name, dest),
+    }
+}
+
+/// The kept files of all nodes that answer, and why others could not be asked.
+fn all(client: &Client) -> Result<(Vec<Orphan>, Vec<String>), Failure> {
+    let (mut orphans, mut troubles) = (Vec::new(), Vec::new());
+    for row in &client.status()?.nodes {
+        let address = &row.addresses.peer;
+        let own = client.only(address);
+        match own.look(Ask::ListFiles(ListFiles { orphans: true, ..ListFiles::default() })) {
+            Ok(reply) => {
+                for OfferedFile { name, len, .. } in reply.files {
+                    let (node, address) = (row.name.clone(), address.clone());
+                    orphans.push(Orphan { node, address, name, len, cut: None });
+                }
+            }
+            Err(failure) => troubles.push(format!("{}: {failure}", row.name)),
+        }
+    }
+    Ok((orphans, troubles))
+}
+
+impl Orphan {
+    fn short(&self) -> &str {
+        self.name.strip_prefix(FOLDER).unwrap_or(&self.name)
+    }
+
+    fn read(&self, client: &Client, offset: u64, len: u32) -> Result<Vec<u8>, Failure> {
+        let (file, orphan) = (0, self.name.clone());
+        let read = Ask::ReadFile(ReadFile { file, offset, len, orphan });
+        Ok(client.only(&self.address).look(read)?.data.into())
+    }
+
+    fn with_header(mut self, client: &Client) -> Result<Orphan, Failure> {
+        if self.name.ends_with(".orphan") && self.len > 0 {
+            self.cut = Cut::parse(&self.read(client, 0, HEAD_BYTES)?);
+        }
+        Ok(self)
+    }
+
+    /// The bytes of the transactions that were cut off.
+    fn transactions(&self, client: &Client, cut: &Cut) -> Result<Vec<u8>, Failure> {
+        let mut bytes = Vec::new();
+        while cut.header + (bytes.len() as u64) < self.len {
+            bytes.extend(self.read(client, cut.header + bytes.len() as u64, READ_BYTES)?);
+        }
+        Ok(bytes)
+    }
+
+    fn at_wall_us(&self) -> Option<u64> {
+        let in_name = || {
+            let last = self.name.rsplit('-').next()?.parse().ok()?;
+            Some(last).filter(|number| *number >= TIMES_FROM)
+        };
+        self.cut.as_ref().map(|cut| cut.at_wall_us).or_else(in_name)
+    }
+
+    fn why(&self) -> String {
+        let kept = self.short();
+        match &self.cut {
+            Some(cut) => format!(
+                "seq {} to {} of generation {}, cut off for {}",
+                cut.after.0 + 1,
+                cut.to,
+                cut.generation,
+                cut.whose
+            ),
+            None if kept.starts_with("rot-") => {
+                "damaged blocks as they were before the repair".to_owned()
+            }
+            None if kept.contains("-torn-at-") => {
+                "an incomplete transaction at the end of a file".to_owned()
+            }
+            None if kept.contains("-damaged-at-") => {
+                "the rest of a damaged file, which may have acknowledged commits".to_owned()
+            }
+            None if kept.contains("-damaged-") => "a damaged file".to_owned(),
+            None => "a file that another one has replaced".to_owned(),
+        }
+    }
+}
+
+impl Cut {
+    pub(super) fn parse(head: &[u8]) -> Option<Cut> {
+        let end = head.windows(2).position(|two| two == b"\n\n")?;
+        let text = str::from_utf8(&head[..end]).ok()?;
+        let field =
+            |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        let tip = |name: &str, part: &str| {
+            let mut words = field(name)?.split(' ');
+            words.find(|word| *word == part)?;
+            words.next()?.parse::<u64>().ok()
+        };
+        Some(Cut {
+            header: end as u64 + 2,
+            generation: field("generation")?.parse().ok()?,
+            after: (tip("after", "seq")?, tip("after", "offset")?),
+            to: tip("to", "seq")?,
+            whose: field("cut_for")?.to_owned(),
+            at_wall_us: field("cut_at_wall_us")?.parse().ok()?,
+        })
+    }
+}
+
+fn list(client: &Client) -> Result<Answer, Failure> {
+    let (orphans, troubles) = all(client)?;
+    let orphans: Vec<Orphan> =
+        orphans.into_iter().map(|orphan| orphan.with_header(client)).collect::<Result<_, _>>()?;
+    let time = |orphan: &Orphan| orphan.at_wall_us().and_then(rfc3339);
+    let mut table = comfy_table::Table::new();
+    table.load_preset(comfy_table::presets::NOTHING);
+    table.set_header(["NODE", "NAME", "BYTES", "KEPT", "WHAT"]);
+    for orphan in &orphans {
+        let (name, kept) = (orphan.short().to_owned(), time(orphan).unwrap_or_default());
+        table.add_row([orphan.node.clone(), name, orphan.len.to_string(), kept, orphan.why()]);
+    }
+    let mut text = match orphans.is_empty() {
+        true => "no node has cut off or replaced any data".to_owned(),
+        false => {
+            table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+        }
+    };
+    for trouble in &troubles {
+        let _ = write!(text, "\n{trouble}");
+    }
+    let row = |orphan: &Orphan| {
+        json!({
+            "node": orphan.node, "name": orphan.short(), "bytes": orphan.len, "kept_at": time(orphan), "what": orphan.why(),
+        })
+    };
+    let json =
+        json!({"orphans": orphans.iter().map(row).collect::<Vec<_>>(), "unreachable": troubles});
+    Ok(Answer { text, json, code: u8::from(!troubles.is_empty()) })
+}
+
+/// The file with this name, with its header. If several nodes have it, their copies are equal.
+fn find(client: &Client, name: &str) -> Result<(Orphan, Cut), Failure> {
+    let wanted = name.strip_prefix(FOLDER).unwrap_or(name);
+    let (orphans, troubles) = all(client)?;
+    let Some(orphan) = orphans.into_iter().find(|orphan| orphan.short() == wanted) else {
+        let told = troubles.into_iter().map(|trouble| format!("\n{trouble}")).collect::<String>();
+        return Err(Failure::Refused(format!(
+            "no node has {wanted}; next: packmaster ctl orphans list{told}"
+        )));
+    };
+    let mut orphan = orphan.with_header(client)?;
+    match orphan.cut.take() {
+        Some(cut) => Ok((orphan, cut)),
+        None => Err(Failure::Refused(format!(
+            "{wanted} contains no transactions ({}): it is a file on {}, in its data directory under {}",
+            orphan.why(),
+            orphan.node,
+            orphan.name
+        ))),
+    }
+}
+
+fn show(client: &Client, name: &str) -> Result<Answer, Failure> {
+    let (orphan, cut) = find(client, name)?;
+    let bytes = orphan.transactions(client, &cut)?;
+    let (mut text, mut rows) = (String::new(), Vec::new());
+    for transaction in split_transactions(&bytes) {
+        let parsed = transaction.and_then(|bytes| Ok((bytes, parse(bytes)?)));
+        let (bytes, tx) = match parsed {
+            Ok(parsed) => parsed,
+            Err(why) => {
+                let _ = writeln!(text, "followed by an incomplete transaction: {why}");
+                break;
+            }
+        };
+        let what = match tx.meta.kind {
+            Kind::EpochStart => "the start of an epoch",
+            Kind::Seal(_) => "a seal",
+            Kind::Commit => "a commit of",
+        };
+        let objects: Vec<(u64, String)> = tx
+            .records
+            .iter()
+            .map(|at| (at.oid.0, class_of(at.record(bytes)).unwrap_or_default()))
+            .collect();
+        let time = rfc3339(tx.meta.time_us).unwrap_or_default();
+        let named: Vec<String> =
+            objects.iter().map(|(oid, class)| format!("{oid} ({class})")).collect();
+        let _ = writeln!(text, "seq {} of {time}: {what} {}", tx.meta.seq, named.join(", "));
+        rows.push(json!({"seq": tx.meta.seq.0, "epoch": tx.meta.epoch.0, "time": time, "objects": objects}));
+    }
+    let json = json!({"node": orphan.node, "name": orphan.short(), "transactions": rows});
+    Ok(Answer { text: text.trim_end().to_owned(), json, code: 0 })
+}
+
+fn export(client: &Client, name: &str, dest: &Path) -> Result<Answer, Failure> {
+    if dest.exists() {
+        let why =
+            format!("{} already exists: choose another name, or move it away", dest.display());
+        return Err(Failure::Refused(why));
+    }
+    let (orphan, cut) = find(client, name)?;
+    let tail = orphan.transactions(client, &cut)?;
+    let mut troubles = Vec::new();
+    // Every node that still has this generation has the same bytes before the cut.
+    for row in &client.status()?.nodes {
+        let source = Cutoff::new(client, &row.addresses.peer, &cut, &tail);
+        let taken = source.map_err(ReplicaError::from).and_then(|source| {
+            take(&(Arc::new(Mutex::new(source)) as _), Options::default(), dest)
+        });
+        match taken {
+            Ok(report) => {
+                let (file, seq) = (quoted(&dest.display().to_string()), cut.to);
+                let text = format!(
+                    "{file}: the database as {} had it at seq {seq}, {} bytes. To compare it with the present one:\n\
+                     next: packmaster ctl backup today.durus\n\
+                     next: packmaster shelf diff {file} today.durus --objects",
+                    orphan.node, report.len
+                );
+                let json = json!({"outcome": "done", "file": dest.display().to_string(), "seq": seq, "bytes": report.len});
+                return Ok(Answer { text, json, code: 0 });
+            }
+            Err(error) => troubles.push(format!("{}: {error}", row.name)),
+        }
+    }
+    Err(Failure::Refused(format!(
+        "no node still has generation {} up to the cut ({}); `packmaster ctl orphans show {}` lists the lost \
+         transactions",
+        cut.generation,
+        troubles.join("; "),
+        orphan.short()
+    )))
+}
+
+/// A node's file up to the cut, followed by the data that was cut off.
+struct Cutoff {
+    node: Remote,
+    file: Offered,
+    cut: u64,
+    tail: Vec<u8>,
+}
+
+impl Cutoff {
+    fn new(client: &Client, address: &str, cut: &Cut, tail: &[u8]) -> Result<Cutoff, SourceError> {
+        let mut node = Remote::node(address, client.credentials())?;
+        // The chain of the data that was cut off proves the bytes before it, so no majority is needed.
+        node.allow_stale(true);
+        let files = node.files()?;
+        let fits = |file: &Offered| {
+            u64::from(file.id & !STALE_FILE) == cut.generation && file.len >= cut.after.1
+        };
+        let file = files.into_iter().find(fits).ok_or_else(|| {
+            SourceError::Refused(format!(
+                "does not have generation {} up to the cut",
+                cut.generation
+            ))
+        })?;
+        Ok(Cutoff { node, file, cut: cut.after.1, tail: tail.to_vec() })
+    }
+}
+
+impl Source for Cutoff {
+    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+        let identity = format!("{} and {} bytes", self.file.identity, self.tail.len());
+        let len = self.cut + self.tail.len() as u64;
+        Ok(vec![Offered { identity, len, ..self.file.clone() }])
+    }
+
+    fn read(
+        &mut self,
+        file: u32,
+        offset: u64,
+        buf: &mut [u8],
+        upto: u64,
+    ) -> Result<(), SourceError> {
+        let before = self.cut.saturating_sub(offset).min(buf.len() as u64) as usize;
+        let (kept, cut_off) = buf.split_at_mut(before);
+        if !kept.is_empty() {
+            self.node.read(file, offset, kept, upto.min(self.cut))?;
+        }
+        if !cut_off.is_empty() {
+            let at = (offset + before as u64 - self.cut) as usize;
+            cut_off.copy_from_slice(&self.tail[at..at + cut_off.len()]);
+        }
+        Ok(())
+    }
+
+    fn hashes(
+        &mut self,
+        _: u32,
+        _: std::ops::Range<u64>,
+        _: u64,
+    ) -> Result<Option<Vec<Chain>>, SourceError> {
+        Ok(None)
+    }
+
+    fn wait(&mut self, _: Duration) -> Result<(), SourceError> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_says_where_the_transactions_were() {
+        let head = b"packmaster orphan 1\ngeneration 2\nbase_hash 00\nafter epoch 3 seq 12 offset 4567 chain ab\n\
+            to epoch 4 seq 14 offset 5000 chain cd\ncut_for epoch 5 of node 2\ncut_at_wall_us 1700000000000000\n\n\0\0";
+        let cut = Cut::parse(head).expect("a header");
+        assert_eq!((cut.generation, cut.after, cut.to), (2, (12, 4567), 14));
+        assert_eq!(
+            (cut.header as usize, cut.whose.as_str()),
+            (head.len() - 2, "epoch 5 of node 2")
+        );
+        assert!(Cut::parse(b"packmaster orphan 1\ngeneration 2\n\n").is_none());
+        let orphan = |name: &str| Orphan {
+            node: String::new(),
+            address: String::new(),
+            name: name.to_owned(),
+            len: 0,
+            cut: None,
+        };
+        let torn = orphan("orphans/g00000001.durus-torn-at-99-1700000000000001");
+        assert_eq!(torn.at_wall_us(), Some(1_700_000_000_000_001));
+        assert_eq!(orphan("orphans/g00000001-seq1-2-11112222.orphan").at_wall_us(), None);
+    }
+}

@@ -1,0 +1,134 @@
+//! `ctl probe`: the answers of the HTTP pages for load balancers, where there is no HTTP client, as in the container image.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::readiness::{Judgement, is_master, is_ready, is_slave, is_sound};
+use packmaster_core::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};
+use packmaster_server::telemetry::http::{ASK_AGAIN, NoStatus};
+
+use super::Answer;
+use crate::client::{Client, Failure, refused};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Exit status: 0 yes; 1 no, with the reason; 3 the node could not be reached; 4 it did not answer in time.
+For ready and master, a node that greets but gives no status within 1.2 s counts as a no.
+Example: packmaster ctl probe ready --node db1:3972 --timeout 2s")]
+pub struct Args {
+    #[arg(value_enum)]
+    question: Question,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Question {
+    /// The node itself works, whatever the state of the cluster
+    Health,
+    /// It serves clients now
+    Ready,
+    /// It is the master, and has a majority
+    Master,
+    /// It is a slave that follows the master
+    Slave,
+}
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    // Otherwise another node would answer for a dead one.
+    if !client.has_one_node() {
+        return Err(refused(
+            "probe asks one node: name exactly one with --node HOST:PORT. The default is the node on this host, once it \
+             has opened its socket",
+        ));
+    }
+    let judge = |question: fn(&Status) -> Judgement| {
+        let status = client.status()?;
+        Ok(answer(&status, question(&status)))
+    };
+    match args.question {
+        Question::Health => judge(is_sound),
+        Question::Ready => for_balancers(client, is_ready),
+        Question::Master => for_balancers(client, is_master),
+        Question::Slave => judge(|status| is_slave(status, None)),
+    }
+}
+
+/// Like `http::for_balancers`.
+fn for_balancers(client: &Client, question: fn(&Status) -> Judgement) -> Result<Answer, Failure> {
+    let (began, limit) = (Instant::now(), Duration::from_millis(CUT_OFF_MS));
+    let may_wait = Duration::from_millis(SWITCH_PATIENCE_MS).min(client.timeout() / 2);
+    loop {
+        let status = match client.within(limit.saturating_sub(began.elapsed())).status() {
+            // The node has greeted, so its process runs.
+            Err(Failure::Unknown(_)) if client.timeout() >= limit => {
+                return Ok(yes_or_no(None, false, NoStatus::NoAnswer.to_string()));
+            }
+            status => status?,
+        };
+        match question(&status) {
+            Err(why) if began.elapsed() < may_wait && why.is_passing(&status) => sleep(ASK_AGAIN),
+            judgement => return Ok(answer(&status, judgement)),
+        }
+    }
+}
+
+fn answer(status: &Status, judgement: Judgement) -> Answer {
+    let yes = judgement.is_ok();
+    let text = judgement.map_or_else(|why| why.to_string(), str::to_owned);
+    yes_or_no(Some(&status.answered_by), yes, text)
+}
+
+fn yes_or_no(node: Option<&str>, yes: bool, text: String) -> Answer {
+    let json = serde_json::json!({"node": node, "yes": yes, "message": text});
+    Answer { text, json, code: u8::from(!yes) }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::admin::status_reply;
+    use packmaster_core::admin::testing::view;
+    use packmaster_core::admin::view::ClusterView;
+    use packmaster_core::types::NodeId;
+
+    use super::*;
+    use crate::client::fake_node::FakeNode;
+
+    fn codes(view: ClusterView) -> [u8; 4] {
+        let node = FakeNode::start(move |request| Some(status_reply(request.id, &view)));
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
+        [Question::Health, Question::Ready, Question::Master, Question::Slave]
+            .map(|question| run(&client, &Args { question }).unwrap().code)
+    }
+
+    #[test]
+    fn the_answers_are_about_the_asked_node() {
+        assert_eq!(codes(view(1)), [0, 0, 0, 1]);
+        assert_eq!(codes(view(2)), [0, 0, 1, 0]);
+        let mut without_master = view(2);
+        without_master.state.mastership = None;
+        assert_eq!(codes(without_master), [0, 1, 1, 1]);
+    }
+
+    #[test]
+    fn a_master_that_is_cut_off_is_only_healthy() {
+        let mut cut_off = view(1);
+        cut_off.heard.get_mut(&NodeId(2)).unwrap().age_ms = CUT_OFF_MS;
+        assert_eq!(codes(cut_off), [0, 1, 1, 1]);
+    }
+
+    #[test]
+    fn a_node_whose_core_is_stuck_is_not_ready() {
+        let (_held, stuck) = std::sync::mpsc::channel::<()>();
+        let node = FakeNode::start(move |_| stuck.recv().ok().and(None));
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(3600));
+        let answer = run(&client, &Args { question: Question::Ready }).unwrap();
+        assert_eq!((answer.code, answer.text), (1, NoStatus::NoAnswer.to_string()));
+    }
+
+    #[test]
+    fn several_nodes_are_refused() {
+        let client = Client::new(vec!["db1:3972".into(), "db2:3972".into()], Duration::ZERO);
+        let failure = run(&client, &Args { question: Question::Ready }).unwrap_err();
+        assert!(failure.code() == 1 && failure.to_string().contains("--node"), "{failure}");
+    }
+}

@@ -1,0 +1,297 @@
+//! `ctl promote`: hand the mastership over to a node, and wait until it is master.
+
+use std::time::Instant;
+
+use packmaster_core::admin::model::{PromoteStatus, Status};
+use packmaster_core::admin::render::milliseconds;
+use packmaster_proto::admin;
+use packmaster_proto::admin::admin_request::Verb;
+
+use super::{Answer, POLL, done};
+use crate::client::{Client, Failure, unknown};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples: packmaster ctl promote n2 --dry-run
+          packmaster ctl promote n2 --at '2027-01-09 02:00'
+          packmaster ctl promote n2 --reason 'kernel update of n1'")]
+pub struct Args {
+    /// Name of the member that becomes master
+    // The argument has its own id, because every command also has a flag `--node`.
+    #[arg(id = "target", value_name = "NODE")]
+    node: String,
+    /// Show what would happen, judged by the same code, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Promote the node even if it is not in step, which loses nothing. With --accept-loss: even if the last master is only silent
+    #[arg(long)]
+    force: bool,
+    /// Beside a witness, if the only disk with all commits is gone for good: give up the commits that this node lacks
+    #[arg(long)]
+    accept_loss: bool,
+    /// Reason for the history
+    #[arg(long, default_value = "", value_name = "TEXT")]
+    reason: String,
+    #[command(flatten)]
+    when: super::schedule::When,
+}
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    if let Some(verb) = args.when.request(&args.node, args.dry_run, &args.reason) {
+        return client.change(verb).map(done);
+    }
+    let started = Instant::now();
+    let before = client.status()?;
+    let reply = client.change(Verb::Promote(admin::Promote {
+        node: args.node.clone(),
+        dry_run: args.dry_run,
+        force: args.force,
+        accept_loss: args.accept_loss,
+        reason: args.reason.clone(),
+    }));
+    if args.dry_run || before.master.as_deref() == Some(&args.node) {
+        return reply.map(done);
+    }
+    // The target restarts when commits are given up, possibly before it has answered. The status then shows the outcome.
+    if !(args.accept_loss && matches!(reply, Err(Failure::Unknown(_)))) {
+        reply?;
+    }
+    // Other nodes may learn of the change a moment later than the leader, so ctl waits until a status shows it. A
+    // target that lacks much data catches up first. ctl waits as long as the leader reports progress.
+    let (mut heard, mut said) = (started, false);
+    while heard.elapsed() < client.timeout() {
+        // A request for the status at once would come in the middle of the election, and prolong it.
+        std::thread::sleep(POLL);
+        if let Ok(now) = client.status() {
+            if let Some(answer) = settled(client, args, &before, &now)? {
+                return Ok(answer);
+            }
+            if let Some(promote) = ours(args, &before, &now) {
+                heard = Instant::now();
+                if !std::mem::replace(&mut said, true) {
+                    let lacks = match promote.lacks_bytes {
+                        0 => "is not in step yet".to_owned(),
+                        bytes => format!("lacks {bytes} bytes of the master's file"),
+                    };
+                    eprintln!(
+                        "{} {lacks} and catches up first; the present master continues until then",
+                        args.node
+                    );
+                }
+            }
+        }
+    }
+    Err(unknown(&format!("{} was asked to take over, but is not master yet.", args.node)))
+}
+
+/// This promote, as the Raft leader reports it.
+fn ours<'a>(args: &Args, before: &Status, now: &'a Status) -> Option<&'a PromoteStatus> {
+    let known = before.promote.as_ref().map(|promote| promote.id);
+    now.promote.as_ref().filter(|promote| promote.node == args.node && Some(promote.id) != known)
+}
+
+/// Returns `None` while the outcome is open.
+fn settled(
+    client: &Client,
+    args: &Args,
+    before: &Status,
+    now: &Status,
+) -> Result<Option<Answer>, Failure> {
+    let Some(master) = now.master.as_deref().filter(|_| now.epoch > before.epoch) else {
+        let called_off = ours(args, before, now).and_then(|promote| promote.called_off.as_ref());
+        return match called_off {
+            None => Ok(None),
+            Some(why) => Err(Failure::Refused(format!(
+                "the promote was cancelled: {why}. The master continues, and nothing is lost. See the progress of {} \
+                 with `packmaster ctl status`, and try again.",
+                args.node
+            ))),
+        };
+    };
+    if master != args.node {
+        return Err(Failure::Refused(format!(
+            "{master} is master (epoch {}), not {}. Nothing is lost. See the reason with `packmaster ctl history`, \
+             and try again.",
+            now.epoch, args.node
+        )));
+    }
+    let waited_ms = clients_waited_ms(client, now.epoch);
+    let mut text = format!("{master} is master (epoch {})", now.epoch);
+    if let Some(waited_ms) = waited_ms {
+        text.push_str(&format!("; clients waited {}", milliseconds(waited_ms)));
+    }
+    let json = serde_json::json!({
+        "outcome": "done", "message": text, "master": master, "epoch": now.epoch, "clients_waited_ms": waited_ms
+    });
+    Ok(Some(Answer { text, json, code: 0 }))
+}
+
+/// From the decision that opened the epoch; `None` if unknown.
+pub(super) fn clients_waited_ms(client: &Client, epoch: u64) -> Option<f64> {
+    let history = client.history(0).ok()?;
+    let newest_first = history.decisions.into_iter().rev();
+    let opened = newest_first.filter(|told| told.is_opened() && told.epoch == epoch);
+    opened.filter_map(|told| told.clients_waited_ms).next()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use packmaster_core::admin::view::{ClusterView, LastBeat};
+    use packmaster_core::admin::{history_reply, refusal, status_reply};
+    use packmaster_core::types::NodeId;
+    use packmaster_proto::control::{Beat, Decision, Elect, Member, PromoteProgress};
+
+    use super::*;
+    use crate::client::fake_node::FakeNode;
+
+    fn view(master: u64, epoch: u64) -> ClusterView {
+        let members = [(1, "n1"), (2, "n2")];
+        let member = |(id, name): (u64, &str)| Member {
+            id,
+            name: name.into(),
+            role: "voter".into(),
+            ..Default::default()
+        };
+        let beat =
+            |id| Beat { open: id == master, in_step: true, promised: epoch, ..Default::default() };
+        let heard = |id| (NodeId(id), LastBeat { beat: beat(id), age_ms: 0 });
+        let mut view = ClusterView { silence_ms: 500, ..Default::default() };
+        view.heard = [1, 2].map(heard).into();
+        view.state.members = members.map(member).into();
+        view.state.mastership =
+            Some(Elect { master, epoch, voters: vec![1, 2], ..Default::default() });
+        view.state.opened = true;
+        view.state.epoch = epoch;
+        view.state.history = vec![Decision {
+            number: 5,
+            epoch,
+            what: "opened".into(),
+            clients_waited_us: 7_500,
+            ..Default::default()
+        }];
+        view
+    }
+
+    /// A cluster whose mastership passes to `heir` two status requests after a promote.
+    fn cluster(heir: u64) -> (FakeNode, Client) {
+        let mut asked = None;
+        let node = FakeNode::start(move |request| {
+            let moved = asked.is_some_and(|count| count >= 2);
+            let view = if moved { view(heir, 8) } else { view(1, 7) };
+            Some(match request.verb.unwrap() {
+                Verb::Promote(ask) if ask.node == "n9" => refusal(request.id, "no such node: n9"),
+                Verb::Promote(ask) => {
+                    asked = (!ask.dry_run).then_some(0);
+                    FakeNode::done(request.id, "on its way")
+                }
+                Verb::Status(_) => {
+                    asked = asked.map(|count| count + 1);
+                    status_reply(request.id, &view)
+                }
+                Verb::History(ask) => history_reply(request.id, "c", &view.state, ask.number),
+                _ => panic!("not asked for by promote"),
+            })
+        });
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(1));
+        (node, client)
+    }
+
+    fn args(node: &str, dry_run: bool) -> Args {
+        Args {
+            accept_loss: false,
+            node: node.into(),
+            dry_run,
+            force: false,
+            reason: String::new(),
+            when: Default::default(),
+        }
+    }
+
+    #[test]
+    fn promote_waits_for_the_new_master_and_reports_how_long_clients_waited() {
+        let (_node, client) = cluster(2);
+        let answer = run(&client, &args("n2", false)).unwrap();
+        assert_eq!(answer.text, "n2 is master (epoch 8); clients waited 7.5 ms");
+        assert_eq!(answer.json["clients_waited_ms"], 7.5);
+    }
+
+    /// The target needs four requests to catch up, which takes much longer than the timeout of one; or it makes no
+    /// progress.
+    fn catching_up(comes: bool) -> Result<Answer, Failure> {
+        let mut asked = None;
+        let node = FakeNode::start(move |request| {
+            let mut view = if asked > Some(4) && comes { view(2, 8) } else { view(1, 7) };
+            view.raft_leader = Some(NodeId(1));
+            // An earlier promote that somebody else had asked for.
+            let mut promote = PromoteProgress { id: 1, target: 2, ..Default::default() };
+            promote.called_off = "n2 stood still".into();
+            if let Some(asked) = asked {
+                promote.id = 2;
+                promote.called_off = if asked > 4 { "n2 can't".into() } else { String::new() };
+            }
+            let heard = view.heard.get_mut(&NodeId(1)).unwrap();
+            heard.beat.report_mut().promote = Some(promote);
+            std::thread::sleep(Duration::from_millis(100));
+            Some(match request.verb.unwrap() {
+                Verb::Promote(_) => {
+                    asked = Some(0);
+                    FakeNode::done(request.id, "on its way")
+                }
+                Verb::Status(_) => {
+                    asked = asked.map(|count| count + 1);
+                    status_reply(request.id, &view)
+                }
+                Verb::History(ask) => history_reply(request.id, "c", &view.state, ask.number),
+                _ => panic!("not asked for by promote"),
+            })
+        });
+        let client = Client::new(vec![node.address.clone()], Duration::from_millis(400));
+        run(&client, &args("n2", false))
+    }
+
+    #[test]
+    fn a_target_that_catches_up_is_waited_for_however_long_it_takes() {
+        assert!(catching_up(true).unwrap().text.starts_with("n2 is master (epoch 8)"));
+    }
+
+    #[test]
+    fn a_cancelled_promote_is_a_failure_with_the_reason() {
+        let failure = catching_up(false).unwrap_err();
+        assert_eq!(failure.code(), 1);
+        assert!(
+            failure.to_string().starts_with("the promote was cancelled: n2 can't."),
+            "{failure}"
+        );
+    }
+
+    #[test]
+    fn another_winner_is_a_failure() {
+        let (_node, client) = cluster(1);
+        let failure = run(&client, &args("n2", false)).unwrap_err();
+        assert_eq!(failure.code(), 1);
+        assert!(failure.to_string().starts_with("n1 is master (epoch 8)"), "{failure}");
+    }
+
+    #[test]
+    fn a_dry_run_and_the_present_master_wait_for_nothing() {
+        let (_node, client) = cluster(2);
+        assert_eq!(run(&client, &args("n2", true)).unwrap().text, "on its way");
+        assert_eq!(run(&client, &args("n1", false)).unwrap().text, "on its way");
+    }
+
+    #[test]
+    fn refusals_and_missing_progress_are_distinguished() {
+        let (_node, client) = cluster(2);
+        assert_eq!(run(&client, &args("n9", false)).unwrap_err().code(), 1);
+        let node = FakeNode::start(|request| {
+            Some(match request.verb.unwrap() {
+                Verb::Status(_) => status_reply(request.id, &view(1, 7)),
+                _ => FakeNode::done(request.id, "on its way"),
+            })
+        });
+        let client = Client::new(vec![node.address.clone()], Duration::from_millis(300));
+        assert_eq!(run(&client, &args("n2", false)).unwrap_err().code(), 4);
+    }
+}

@@ -1,0 +1,83 @@
+//! `ctl record`: fetches the flight recording of a node.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::shell::quoted;
+use packmaster_proto::admin::Record;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::disk::private;
+
+use super::Answer;
+use crate::client::{Client, Failure, refused};
+use crate::tools::destination::check_file;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Every node keeps its last steps in memory: minutes of them if it is idle, about a second under full load. The file contains the objects
+that were loaded and stored in that time, so protect it like the database.
+Example: packmaster ctl record n2 && packmaster replay n2.rec")]
+pub struct Args {
+    /// Name of a member [default: the node that answers]
+    #[arg(id = "member", value_name = "NODE")]
+    node: Option<String>,
+    /// The file to create [default: NODE.rec]
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+}
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    let status = client.status()?;
+    let node = member(&status, args.node.as_ref().unwrap_or(&status.answered_by))?;
+    let recording = fetch(&client_of(client, &status, node))?;
+    let path =
+        args.to.clone().unwrap_or_else(|| format!("{}.rec", node.name.replace('/', "_")).into());
+    create(&path)?.write_all(&recording).map_err(refused)?;
+    let (file, bytes) = (path.to_string_lossy(), recording.len());
+    let text = format!(
+        "Saved {bytes} bytes of {}. To read them: packmaster replay {}",
+        node.name,
+        quoted(&file)
+    );
+    Ok(Answer {
+        text,
+        json: serde_json::json!({"outcome": "done", "file": file, "bytes": bytes}),
+        code: 0,
+    })
+}
+
+pub(super) fn member<'a>(status: &'a Status, name: &str) -> Result<&'a NodeStatus, Failure> {
+    status.node(name).ok_or_else(|| {
+        refused(format!("there is no member {name:?}: see `packmaster ctl member list`"))
+    })
+}
+
+/// Asks only this node. The address that was given comes first, since it may be a socket that needs no certificate.
+pub(super) fn client_of(client: &Client, status: &Status, node: &NodeStatus) -> Client {
+    match client.nodes() {
+        [given] if node.name == status.answered_by => client.only(given),
+        _ => client.only(&node.addresses.peer),
+    }
+}
+
+pub(super) fn fetch(node: &Client) -> Result<Vec<u8>, Failure> {
+    let (mut recording, mut file) = (String::new(), Vec::new());
+    loop {
+        let reply = node.look(Verb::Record(Record { recording, offset: file.len() as u64 }))?;
+        if reply.data.is_empty() {
+            return Ok(packmaster_core::recorder::file(&[file.into()]));
+        }
+        file.extend_from_slice(&reply.data);
+        recording = reply.message;
+    }
+}
+
+/// A new file with the mode of a copy of the data.
+pub(super) fn create(path: &Path) -> Result<File, Failure> {
+    check_file(path).map_err(refused)?;
+    private::create_file(path).map_err(|error| {
+        refused(format!("cannot create {}: {error}. Name another file with --to", path.display()))
+    })
+}

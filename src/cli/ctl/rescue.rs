@@ -1,0 +1,226 @@
+//! `ctl rescue`: begins a new cluster when a majority of the disks is lost for good.
+//!
+//! `show` compares what is left, and says what may be lost with each choice. `apply` wants that figure typed. It only writes the
+//! decision into the chosen directory; the node's next start carries it out (`node::rescue`).
+//!
+//! `search` finds the survivors, `survivor` reads one, and `remains` decides. The simulator calls the last two with its own disks.
+
+mod remains;
+mod search;
+mod survivor;
+
+use std::fmt::Write;
+
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::types::Seq;
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::node::datadir::{identity, rescue};
+pub use remains::{Consent, MissingData, OIDS_AHEAD, Remains};
+pub(super) use remains::{IDS_AHEAD, next_epoch};
+use search::Unread;
+use serde_json::json;
+pub use survivor::{Directory, Is, Known, Survivor};
+
+use super::Answer;
+use crate::client::{Client, Failure, refused};
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Verb {
+    /// Show what each remaining node has, which one has most, and what may be lost
+    #[command(after_help = "\
+It changes nothing. Other members are asked by themselves, if a given one knows their addresses. Whatever accepts a
+connection counts as running: with TLS, this command needs an administrator's certificate (--tls), also on a node's host.
+Example: packmaster ctl rescue show /var/lib/packmaster 10.0.0.2:3972")]
+    Show {
+        /// Data directories of stopped nodes on this host, and peer addresses of running ones
+        #[arg(required = true, value_name = "DIR|HOST:PORT")]
+        places: Vec<String>,
+    },
+    /// Make a stopped node's data the beginning of a new cluster, and give the old one up
+    #[command(after_help = "\
+`show` prints the command. The next start of the node begins the new cluster. The other members can join it with whatever disks
+they have: packmaster ctl member replace NODE
+Example: packmaster ctl rescue apply /var/lib/packmaster --accept-loss unknown")]
+    Apply {
+        /// The data directory to continue with
+        dir: String,
+        /// Further survivors to compare it with
+        #[arg(value_name = "DIR|HOST:PORT")]
+        others: Vec<String>,
+        /// What is given up, as `show` says it
+        #[arg(long, value_name = "LOSS")]
+        accept_loss: Option<String>,
+    },
+}
+
+pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
+    match verb {
+        Verb::Show { places } => show(&Remains::read(client, places)?),
+        Verb::Apply { dir, others, accept_loss } => {
+            let places: Vec<String> = [dir].into_iter().chain(others).cloned().collect();
+            apply(client, &Remains::read(client, &places)?, accept_loss.as_deref())
+        }
+    }
+}
+
+fn show(remains: &Remains) -> Result<Answer, Failure> {
+    let mut text = table(remains);
+    if !remains.missing.is_empty() {
+        let _ = write!(text, "\nno answer from {}", remains.missing.join(", "));
+    }
+    for Unread { name, why, .. } in &remains.unread {
+        let _ = write!(text, "\n{name} is running, but cannot be asked: {why}");
+    }
+    let (mut loss, mut next) = (serde_json::Value::Null, None);
+    let best = remains.best();
+    let tip = best.and_then(|best| best.tip).unwrap_or_default();
+    for it in &remains.survivors {
+        for (name, to) in it.orphans.iter().filter(|(_, to)| *to > tip.seq) {
+            let _ = write!(
+                text,
+                "\n{} has transactions up to seq {to} in {name}, which were cut off",
+                it.name
+            );
+        }
+    }
+    match best {
+        _ if remains.works().is_some() => {
+            let _ = write!(text, "\nThe cluster has a master: nothing has to be rescued.");
+        }
+        _ if remains.is_majority() => {
+            let _ = write!(
+                text,
+                "\nThese nodes are a majority: the cluster continues when they run. Nothing has to be rescued."
+            );
+        }
+        None => {
+            let _ = write!(
+                text,
+                "\nNo survivor has a usable data file. Stop a node, put a backup in place of current.durus in its data directory (cp \
+                 --remove-destination), and repeat this command with that directory."
+            );
+        }
+        Some(best) => {
+            let lost = remains.loss(best, tip)?;
+            let _ = write!(
+                text,
+                "\n{} has most. If a new cluster begins with it, {}",
+                best.name,
+                lost.text()
+            );
+            if !remains.missing.is_empty() {
+                text += "\nMake sure that the missing nodes are gone: a node also refuses connections while it verifies its file \
+                         at the start.";
+            }
+            let command = command(remains, best, &lost);
+            if let Is::Running { .. } = best.is {
+                let _ = write!(text, "\nStop {} first, and type this on its host.", best.name);
+            }
+            let _ = write!(text, "\nnext: {command}");
+            (loss, next) = (lost.json(), Some(command));
+        }
+    }
+    let survivors: Vec<_> = remains.survivors.iter().map(row).collect();
+    let json = json!({
+        "survivors": survivors, "missing": remains.missing, "best": best.map(|it| &it.name), "loss": loss, "next": next
+    });
+    Ok(Answer { text, json, code: 0 })
+}
+
+fn command(remains: &Remains, chosen: &Survivor, loss: &MissingData) -> String {
+    let dir = match &chosen.is {
+        Is::Stopped(_) => chosen.place.clone(),
+        Is::Running { data_dir, .. } => {
+            data_dir.clone().unwrap_or_else(|| "/var/lib/packmaster".to_owned())
+        }
+    };
+    // Running nodes are found by themselves.
+    let stopped = remains.survivors.iter().filter(|it| it.directory().is_some());
+    let others = stopped.map(|it| &it.place).filter(|place| **place != chosen.place);
+    let places: Vec<String> = [&dir].into_iter().chain(others).map(|it| quoted(it)).collect();
+    format!("packmaster ctl rescue apply {} --accept-loss {}", places.join(" "), loss.figure())
+}
+
+fn table(remains: &Remains) -> String {
+    let mut table = comfy_table::Table::new();
+    table.load_preset(comfy_table::presets::NOTHING);
+    table.set_header(["NODE", "GENERATION", "EPOCH", "SEQ", "TIME", "STATE"]);
+    for it in &remains.survivors {
+        let tip = it.tip.unwrap_or_default();
+        let state = match (&it.is, it.troubles.is_empty()) {
+            (_, false) => it.troubles.join("; "),
+            _ if it.is_witness() && it.tip.is_none() => "witness, without data".to_owned(),
+            (Is::Stopped(_), true) => "stopped, verified".to_owned(),
+            (Is::Running { .. }, true) => "running".to_owned(),
+        };
+        table.add_row([
+            it.name.clone(),
+            it.generation.to_string(),
+            tip.epoch.to_string(),
+            tip.seq.to_string(),
+            it.time.clone().unwrap_or_default(),
+            state,
+        ]);
+    }
+    table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+}
+
+fn row(it: &Survivor) -> serde_json::Value {
+    let orphan = |(name, to): &(String, Seq)| json!({"name": name, "to_seq": to.0});
+    let orphans: Vec<_> = it.orphans.iter().map(orphan).collect();
+    json!({
+        "name": it.name, "place": it.place, "running": it.directory().is_none(), "generation": it.generation.0,
+        "epoch": it.tip.map(|tip| tip.epoch.0), "seq": it.tip.map(|tip| tip.seq.0), "time": it.time,
+        "verified_bytes": it.tip.map(|tip| tip.offset), "troubles": it.troubles, "orphans": orphans
+    })
+}
+
+fn apply(client: &Client, remains: &Remains, accepted: Option<&str>) -> Result<Answer, Failure> {
+    let chosen = &remains.survivors[0];
+    let Some(Directory { shelf, state, is_decided, .. }) = chosen.directory() else {
+        return Err(Failure::Refused(format!(
+            "{} is a running node: stop it, and give its data directory, on its own host",
+            chosen.place
+        )));
+    };
+    if *is_decided {
+        return Err(Failure::Refused(format!(
+            "{} was chosen before: start its node, which begins the new cluster",
+            chosen.place
+        )));
+    }
+    remains.check_given_up()?;
+    let Some(shelf) = shelf else {
+        return Err(Failure::Refused(format!(
+            "{} has no usable data file: {}",
+            chosen.place,
+            chosen.troubles.join("; ")
+        )));
+    };
+    let loss = remains.loss(chosen, shelf.tip())?;
+    let figure = loss.figure();
+    if accepted != Some(&figure) {
+        return Err(Failure::Refused(format!(
+            "if a new cluster begins with {}, {}\nTo accept that, type: {}",
+            chosen.name,
+            loss.text(),
+            command(remains, chosen, &loss)
+        )));
+    }
+    let id = identity::new_uuid().map_err(refused)?;
+    let consent = Consent { id, figure, asked_by: client.asked_by().to_owned() };
+    let decision = remains.decision(chosen, consent, OIDS_AHEAD)?;
+    rescue::decide(&PosixDisk::new(&chosen.place), &decision).map_err(refused)?;
+    // Without a Raft log, the new cluster may not know the old members, and cannot tell them that it has replaced theirs.
+    let disks = match state {
+        Some(_) => "with whatever disks they have",
+        None => "with EMPTY data directories, since their old ones could continue the old cluster",
+    };
+    let text = format!(
+        "Start {}: it begins the new cluster. Then start the other nodes, {disks}. `packmaster ctl status` shows the command that \
+         lets each one in.",
+        chosen.name
+    );
+    let json = json!({"outcome": "done", "message": text});
+    Ok(Answer { text, json, code: 0 })
+}

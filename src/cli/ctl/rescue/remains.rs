@@ -1,0 +1,306 @@
+//! The decisions of a rescue: which survivor has most, what is lost with it, and how the new cluster begins.
+//!
+//! Nothing here opens a directory or a connection.
+
+use std::fmt::Write;
+
+use packmaster_core::admin::rfc3339;
+use packmaster_core::control::State;
+use packmaster_core::replication::quorum::majority;
+use packmaster_core::shelf::{Kind, Shelf, ShelfError, TxMeta, parse, split_transactions};
+use packmaster_core::storage::task::CURRENT;
+use packmaster_core::types::{Epoch, Seq, Tip};
+use packmaster_proto::control::Rescue;
+use serde_json::json;
+
+use super::search::Unread;
+use super::survivor::{Directory, Is, Known, Survivor};
+use crate::client::{Failure, refused};
+
+/// The old cluster may have gone on without the survivors. So epochs begin at the next multiple of this.
+const EPOCHS: u64 = 1000;
+/// For the same reason, this many member ids stay unused.
+pub(in crate::ctl) const IDS_AHEAD: u64 = 100;
+/// So do this many oids.
+pub const OIDS_AHEAD: u64 = 1 << 20;
+/// Only this many lost transactions are listed for people.
+const SHOWN: usize = 10;
+
+/// All that is left of a cluster.
+pub struct Remains {
+    /// In the order in which they were given or found.
+    pub survivors: Vec<Survivor>,
+    /// Members at whose addresses nothing accepts a connection.
+    pub missing: Vec<String>,
+    /// Only if a survivor has a master. Otherwise nothing can be decided without them.
+    pub(super) unread: Vec<Unread>,
+}
+
+/// What a cluster lacks that begins with a certain survivor.
+pub struct MissingData {
+    transactions: Vec<Lost>,
+    /// Further ones must have existed, and no survivor has them.
+    more: u64,
+    /// There may be others, for this reason.
+    open: Option<String>,
+}
+
+/// A transaction that only another survivor has.
+struct Lost {
+    meta: TxMeta,
+    objects: usize,
+    /// Who has it.
+    at: String,
+}
+
+/// What an administrator adds to a decision.
+pub struct Consent {
+    /// Random. It becomes the id of the new cluster.
+    pub id: [u8; 16],
+    /// The loss that was typed.
+    pub figure: String,
+    /// For the history.
+    pub asked_by: String,
+}
+
+impl Remains {
+    /// For survivors that were read already.
+    pub fn of(survivors: Vec<Survivor>) -> Remains {
+        Remains { survivors, missing: Vec::new(), unread: Vec::new() }
+    }
+
+    /// What the survivor with the newest epoch knows of the cluster.
+    pub fn known(&self) -> Known {
+        let all = self.survivors.iter().filter(|it| it.cluster.is_some());
+        let newest = all.max_by_key(|it| it.epoch);
+        newest.and_then(|it| it.cluster.clone()).unwrap_or_default()
+    }
+
+    /// The survivor that has most.
+    pub fn best(&self) -> Option<&Survivor> {
+        let usable = self.survivors.iter().filter(|it| it.tip.is_some());
+        // Among equals, the first one that was given.
+        usable.rev().max_by_key(|it| it.tip.map(|tip| tip.order()))
+    }
+
+    /// What is lost if the cluster continues with `chosen`.
+    pub fn loss(&self, chosen: &Survivor, tip: Tip) -> Result<MissingData, Failure> {
+        let others = || self.survivors.iter().filter(|it| it.place != chosen.place);
+        let own = chosen.directory().and_then(|it| it.shelf.as_ref());
+        let mut transactions: Vec<Lost> = Vec::new();
+        let mut greatest = tip.seq;
+        for other in others() {
+            let shelf = other.directory().and_then(|it| it.shelf.as_ref());
+            if let (Some(shelf), Some(own)) = (shelf, own) {
+                for lost in lacking(own, shelf, &other.name).map_err(refused)? {
+                    greatest = greatest.max(lost.meta.seq);
+                    let is_known = transactions.iter().any(|it| it.meta == lost.meta);
+                    if !is_known && lost.meta.kind == Kind::Commit {
+                        transactions.push(lost);
+                    }
+                }
+            }
+        }
+        transactions.sort_by_key(|lost| lost.meta.seq);
+        // A master that was elected later had to have more, and so has another node if its history is the newer one.
+        let newer = others().filter_map(|it| it.tip).filter(|it| it.order() > tip.order());
+        let had = self.survivors.iter().map(|it| it.had);
+        let seqs = newer.map(|tip| tip.seq).chain(had).max().unwrap_or_default();
+        let more = seqs.0.saturating_sub(greatest.0);
+        Ok(MissingData { transactions, more, open: self.open_question() })
+    }
+
+    /// What makes the directory of `chosen` the beginning of a new cluster. Its oids begin `oids_ahead` after the known ones.
+    pub fn decision(
+        &self,
+        chosen: &Survivor,
+        Consent { id, figure, asked_by }: Consent,
+        oids_ahead: u64,
+    ) -> Result<Rescue, Failure> {
+        let Some(Directory { file, shelf: Some(shelf), .. }) = chosen.directory() else {
+            return Err(refused(format!(
+                "{} is no directory with a usable data file",
+                chosen.place
+            )));
+        };
+        let states = || self.survivors.iter().filter_map(|other| other.directory()?.state.as_ref());
+        let epoch = self.survivors.iter().map(|other| other.epoch).max().unwrap_or_default();
+        let oids = states().map(State::oid_limit).chain([shelf.next_free()]).max();
+        let last_node = states().map(State::last_node).max().unwrap_or_default();
+        Ok(Rescue {
+            id: id.to_vec().into(),
+            epoch: next_epoch(epoch).0,
+            oid_limit: oids.unwrap_or_default().0 + oids_ahead,
+            last_node: last_node.0 + IDS_AHEAD,
+            file: if file == CURRENT {
+                // A copy that followed links. It gets a name of its own.
+                format!("g{:08}-copy.durus", shelf.generation().0)
+            } else {
+                file.clone()
+            },
+            why: format!(
+                "a new cluster begins with {} at seq {}; accepted loss: {figure}",
+                chosen.name,
+                shelf.tip().seq
+            ),
+            asked_by,
+            is_aside: false,
+        })
+    }
+
+    /// A running node that has a master.
+    pub fn works(&self) -> Option<&Survivor> {
+        self.survivors.iter().find(|node| matches!(node.is, Is::Running { works: true, .. }))
+    }
+
+    /// Refuses if the old cluster would go on beside a new one.
+    pub fn check_given_up(&self) -> Result<(), Failure> {
+        if let Some(node) = self.works() {
+            return Err(Failure::Refused(format!(
+                "the cluster has a master, as {} says: nothing has to be rescued. See `packmaster ctl status --node {}`",
+                node.name, node.place
+            )));
+        }
+        // They have just started, or are in an election.
+        let runs = |node: &Survivor| node.directory().is_none();
+        match self.survivors.iter().find(|node| runs(node)) {
+            Some(node) if self.is_majority_of(runs) => Err(Failure::Refused(format!(
+                "the running nodes are a majority, and can elect a master beside a new cluster. See `packmaster ctl status --node \
+                 {}`. To give them up nevertheless, stop them first",
+                node.place
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// How many of these members are left undamaged, among the survivors that `count`.
+    fn whole(&self, names: &[String], counts: fn(&Survivor) -> bool) -> usize {
+        let whole = || self.survivors.iter().filter(|node| counts(node) && node.is_whole());
+        names.iter().filter(|name| whole().any(|node| node.name == **name)).count()
+    }
+
+    /// Whether the survivors can continue the old cluster.
+    pub fn is_majority(&self) -> bool {
+        self.is_majority_of(|_| true)
+    }
+
+    fn is_majority_of(&self, counts: fn(&Survivor) -> bool) -> bool {
+        let Known { voters, witnesses, .. } = self.known();
+        let needed =
+            if witnesses.is_empty() { majority(voters.len()) } else { voters.len().div_ceil(2) };
+        self.knows_all_decisions(counts) && self.whole(&voters, counts) >= needed
+    }
+
+    /// Whether a majority of Raft's voters is left.
+    fn knows_all_decisions(&self, counts: fn(&Survivor) -> bool) -> bool {
+        let voters = self.known().raft_voters;
+        self.whole(&voters, counts) >= majority(voters.len())
+    }
+
+    /// Why more may be lost than the survivors show; None if they show everything.
+    fn open_question(&self) -> Option<String> {
+        let Known { voters, is_local, witnesses, .. } = self.known();
+        let whole = self.whole(&voters, |_| true);
+        // Fewer nodes than this need not have what a majority has acknowledged.
+        let enough = voters.len() + 1 - majority(voters.len()).min(voters.len());
+        match () {
+            () if voters.is_empty() => Some("no survivor knows the members of the cluster".into()),
+            () if is_local => {
+                Some("with durability local, the master alone may have acknowledged commits".into())
+            }
+            () if whole == 0 && voters.len() == 1 => Some(format!(
+                "{} was the only voter, so whatever it has committed alone is lost with its disk",
+                voters[0]
+            )),
+            () if whole < enough => Some(format!(
+                "{whole} of {} voters are left undamaged, and the others can have acknowledged commits without them",
+                voters.len()
+            )),
+            () if !witnesses.is_empty() && !self.knows_all_decisions(|_| true) => Some(
+                "with the witness, a missing voter can have continued without the survivors".into(),
+            ),
+            () => None,
+        }
+    }
+}
+
+impl MissingData {
+    /// What an administrator has to type.
+    pub fn figure(&self) -> String {
+        let known = self.transactions.len() as u64 + self.more;
+        match (&self.open, known) {
+            (None, known) => known.to_string(),
+            (Some(_), 0) => "unknown".to_owned(),
+            (Some(_), known) => format!("{known}-or-more"),
+        }
+    }
+
+    /// For people.
+    pub fn text(&self) -> String {
+        let mut text = match self.figure().as_str() {
+            "0" => "nothing is lost".to_owned(),
+            "unknown" => "it is not known whether anything is lost".to_owned(),
+            _ => format!(
+                "transactions that are lost: {}",
+                self.transactions.len() as u64 + self.more
+            ),
+        };
+        if let Some(why) = &self.open {
+            let more = if self.figure() == "unknown" { "" } else { "; there may be more" };
+            let _ = write!(text, "{more}: {why}");
+        }
+        for Lost { meta, objects, at } in self.transactions.iter().take(SHOWN) {
+            let time = rfc3339(meta.time_us).unwrap_or_default();
+            let (seq, id) = (meta.seq, meta.commit_id);
+            let _ = write!(
+                text,
+                "\n  seq {seq} of {time}, {objects} objects, commit {id}: only {at} has it"
+            );
+        }
+        let hidden = self.transactions.len().saturating_sub(SHOWN);
+        if hidden > 0 {
+            let _ = write!(text, "\n  and {hidden} more that other survivors have");
+        }
+        if self.more > 0 {
+            let _ = write!(text, "\n  {} of which only the numbers are known", self.more);
+        }
+        text
+    }
+
+    /// For scripts.
+    pub fn json(&self) -> serde_json::Value {
+        let lost = |it: &Lost| {
+            json!({"seq": it.meta.seq.0, "epoch": it.meta.epoch.0, "time": rfc3339(it.meta.time_us),
+                "commit_id": it.meta.commit_id.to_string(), "objects": it.objects, "only_on": it.at})
+        };
+        let transactions: Vec<_> = self.transactions.iter().map(lost).collect();
+        json!({"accept_loss": self.figure(), "transactions": transactions, "more": self.more, "may_be_more": self.open})
+    }
+}
+
+/// The transactions at the end of `theirs` that `ours` lacks. A transaction keeps its epoch, seq and commit id through packs.
+fn lacking(ours: &Shelf, theirs: &Shelf, at: &str) -> Result<Vec<Lost>, ShelfError> {
+    let mut from = theirs.tip().seq;
+    while from > theirs.cut().max(ours.cut())
+        && let Some(meta) = theirs.meta_at(from)?
+        && ours.meta_at(from)? != Some(meta)
+    {
+        from = Seq(from.0 - 1);
+    }
+    let mut lost = Vec::new();
+    let mut offset = theirs.end_of(from).unwrap_or(theirs.base_end());
+    while offset < theirs.tip().offset {
+        let data = theirs.read_range(offset, 1 << 20)?;
+        for bytes in split_transactions(&data) {
+            let bytes = bytes.expect("a verified file");
+            let parsed = parse(bytes).expect("a verified file");
+            lost.push(Lost { meta: parsed.meta, objects: parsed.records.len(), at: at.to_owned() });
+            offset += bytes.len() as u64;
+        }
+    }
+    Ok(lost)
+}
+
+pub(in crate::ctl) fn next_epoch(greatest: Epoch) -> Epoch {
+    Epoch((greatest.0 / EPOCHS + 1) * EPOCHS)
+}

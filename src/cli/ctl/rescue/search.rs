@@ -1,0 +1,120 @@
+//! Finds what is left of a cluster: the given places, and every member that one of them knows.
+//!
+//! Whatever accepts a connection is running, whether or not it then answers: it may be the master. Only an address that accepts
+//! none counts as a lost node.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::path::Path;
+
+use packmaster_server::config::host_and_port;
+
+use super::remains::Remains;
+use super::survivor::{self, Survivor};
+use crate::client::{Client, Failure, NoStatus};
+
+/// Something accepts connections at a node's address, but gives no status.
+pub(super) struct Unread {
+    /// The address if the name is not known.
+    pub name: String,
+    pub address: String,
+    pub why: String,
+}
+
+impl Remains {
+    /// `places` are data directories and peer addresses. Refuses if a node runs that cannot be asked, unless another one shows that
+    /// the cluster works.
+    pub fn read(client: &Client, places: &[String]) -> Result<Remains, Failure> {
+        let mut remains = Remains::of(Vec::new());
+        let mut absent = Vec::new();
+        for place in places {
+            if Path::new(place).is_dir() {
+                remains.survivors.push(survivor::stopped(place)?);
+            } else if host_and_port(place).is_none() {
+                return Err(Failure::Refused(format!(
+                    "{place} is neither a data directory on this host nor the peer address HOST:PORT of a running node"
+                )));
+            } else {
+                match client.status_of(place) {
+                    Ok(status) => remains.survivors.push(survivor::running(place, &status)),
+                    Err(NoStatus::Absent(why)) => absent.push((place.clone(), why)),
+                    Err(NoStatus::Running(why)) => remains.note_unread(place, place, why),
+                }
+            }
+        }
+        let mut asked: BTreeSet<String> = places.iter().cloned().collect();
+        while let Some((name, peer)) = remains.next_member(&asked) {
+            remains.ask_member(client, &name, &peer);
+            asked.insert(peer);
+        }
+        if !remains.unread.is_empty() && remains.works().is_none() {
+            return Err(refusal(&remains.unread));
+        }
+        if remains.survivors.is_empty() {
+            let troubles: Vec<_> = absent.iter().map(|(at, why)| format!("{at}: {why}")).collect();
+            return Err(Failure::Unreachable(format!(
+                "no node could be reached ({})\nGive the peer addresses of running nodes, or the data directories of stopped ones.",
+                troubles.join("; ")
+            )));
+        }
+        remains.note_missing(absent.into_iter().map(|(place, _)| place));
+        Ok(remains)
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.survivors.iter().any(|node| node.name == name)
+    }
+
+    /// The name and address of a member that was not asked there yet. The lists of all survivors count: a stopped one may not know
+    /// the members that have come or moved since.
+    fn next_member(&self, asked: &BTreeSet<String>) -> Option<(String, String)> {
+        let lists = self.survivors.iter().filter_map(|node| node.cluster.as_ref());
+        let mut members = lists.flat_map(|known| &known.members);
+        members.find(|(name, peer)| !self.has(name) && !asked.contains(peer)).cloned()
+    }
+
+    fn ask_member(&mut self, client: &Client, name: &str, peer: &str) {
+        match client.status_of(peer) {
+            Ok(status) => {
+                // The member may have another name by now, and its address may belong to another cluster.
+                let is_ours = |node: &Survivor| {
+                    node.cluster_name.as_ref().is_none_or(|cluster| *cluster == status.cluster)
+                };
+                let is_read =
+                    |node: &Survivor| node.name == status.answered_by && node.directory().is_none();
+                if self.survivors.iter().any(is_ours) && !self.survivors.iter().any(is_read) {
+                    self.survivors.push(survivor::running(peer, &status));
+                }
+            }
+            Err(NoStatus::Absent(_)) => {}
+            Err(NoStatus::Running(why)) => self.note_unread(name, peer, why),
+        }
+    }
+
+    fn note_unread(&mut self, name: &str, address: &str, why: String) {
+        self.unread.push(Unread { name: name.to_owned(), address: address.to_owned(), why });
+    }
+
+    /// `absent` are the given addresses at which nothing runs.
+    fn note_missing(&mut self, absent: impl Iterator<Item = String>) {
+        let members = self.known().members;
+        let runs = |peer: &str| self.unread.iter().any(|node| node.address == peer);
+        let gone = members.iter().filter(|(name, peer)| !self.has(name) && !runs(peer));
+        let others = absent.filter(|place| members.iter().all(|(_, peer)| peer != place));
+        self.missing = gone.map(|(name, _)| name.clone()).chain(others).collect();
+    }
+}
+
+fn refusal(unread: &[Unread]) -> Failure {
+    let mut text =
+        "these nodes accept connections, so they are running, but they cannot be asked:".to_owned();
+    for Unread { name, address, why } in unread {
+        let at = if name == address { String::new() } else { format!(" at {address}") };
+        let _ = write!(text, "\n  {name}{at}: {why}");
+    }
+    text += "\nThey may have a master, and a rescue would begin a second cluster beside it. Remove the cause, and repeat this command:\
+             \n  nodes with TLS need a valid administrator's certificate (--tls DIR or PACKMASTER_TLS), and nodes without TLS none;\
+             \n  a node of another version needs the ctl of that version, and one that is starting needs time;\
+             \n  a process that hangs, or is no longer a node of this cluster, must be stopped on its host.";
+    Failure::Refused(text)
+}

@@ -1,0 +1,283 @@
+//! What is left of a node: its data directory if it is stopped, or what it says if it runs.
+
+use std::path::Path;
+
+use packmaster_core::admin::model::{NodeStatus, Phase, Status};
+use packmaster_core::admin::rfc3339;
+use packmaster_core::control::State;
+use packmaster_core::shelf;
+use packmaster_core::shelf::{Opened, Shelf, ShelfError};
+use packmaster_core::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING, generation_of};
+use packmaster_core::storage::{Disk, DiskError, loss, promise};
+use packmaster_core::types::{Chain, Epoch, Generation, NodeId, Seq, Tip};
+use packmaster_server::disk::posix::{DirLock, PosixDisk};
+use packmaster_server::node::datadir::{identity, rescue};
+
+use super::super::orphans::{Cut, FOLDER, HEAD_BYTES};
+use crate::client::{Failure, refused};
+
+pub struct Survivor {
+    /// Its directory or its address, as given.
+    pub place: String,
+    /// The place if it is not known.
+    pub name: String,
+    /// Up to where its file verifies. None if there is no usable file.
+    pub tip: Option<Tip>,
+    pub generation: Generation,
+    /// Time of the tip, RFC 3339.
+    pub time: Option<String>,
+    /// The newest epoch that it knows of.
+    pub epoch: Epoch,
+    /// What is damaged or missing.
+    pub troubles: Vec<String>,
+    /// Kept transactions that were cut off its file, and the last seq in each of these files.
+    pub orphans: Vec<(String, Seq)>,
+    /// A transaction that it must have had, or of which it has heard.
+    pub had: Seq,
+    pub cluster: Option<Known>,
+    /// None if its identity is lost.
+    pub cluster_name: Option<String>,
+    pub is: Is,
+}
+
+pub enum Is {
+    Stopped(Box<Directory>),
+    /// `data_dir` is on its host.
+    Running {
+        data_dir: Option<String>,
+        /// There is a master, so nothing has to be rescued.
+        works: bool,
+    },
+}
+
+/// Of a stopped node.
+pub struct Directory {
+    pub file: String,
+    pub shelf: Option<Shelf>,
+    pub state: Option<State>,
+    /// The rescue was decided, and the node was not started since.
+    pub is_decided: bool,
+    /// Keeps the node from starting in the meantime.
+    _lock: Option<DirLock>,
+}
+
+/// What a survivor knows of its cluster.
+#[derive(Clone, Default)]
+pub struct Known {
+    /// Names and peer addresses.
+    pub members: Vec<(String, String)>,
+    /// Names of those whose acknowledgements count.
+    pub voters: Vec<String>,
+    /// Names of those that count in Raft, and of those among them that keep no data.
+    pub raft_voters: Vec<String>,
+    pub witnesses: Vec<String>,
+    /// Commits were acknowledged by the master alone.
+    pub is_local: bool,
+}
+
+impl Survivor {
+    /// Reads a disk that no node uses. Changes nothing.
+    pub fn on_disk(place: &str, disk: &dyn Disk) -> Result<Survivor, Failure> {
+        read(place, disk, None)
+    }
+
+    /// Whether its file and its memory are undamaged, so that it has everything that it has ever acknowledged.
+    pub fn is_whole(&self) -> bool {
+        (self.tip.is_some() || self.is_witness()) && self.troubles.is_empty()
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|known| known.witnesses.contains(&self.name))
+    }
+
+    pub fn directory(&self) -> Option<&Directory> {
+        match &self.is {
+            Is::Stopped(directory) => Some(directory),
+            Is::Running { .. } => None,
+        }
+    }
+}
+
+pub fn running(place: &str, status: &Status) -> Survivor {
+    let names = |is: fn(&NodeStatus) -> bool| -> Vec<String> {
+        status.nodes.iter().filter(|node| is(node)).map(|node| node.name.clone()).collect()
+    };
+    let cluster = Known {
+        members: status
+            .nodes
+            .iter()
+            .map(|node| (node.name.clone(), node.addresses.peer.clone()))
+            .collect(),
+        voters: names(|node| node.role == "master" || node.role == "slave"),
+        raft_voters: names(|node| node.raft_voter),
+        witnesses: names(|node| node.role == "witness"),
+        is_local: status.durability == "local",
+    };
+    let own = status.own();
+    let tip = own.filter(|own| own.role != "witness" && own.seq > 0).map(|own| Tip {
+        epoch: Epoch(own.tip_epoch),
+        seq: Seq(own.seq),
+        offset: own.offset,
+        chain: Chain::default(),
+    });
+    let has_no_votes = own
+        .filter(|own| own.has_no_votes)
+        .map(|_| "its disk is new, or has lost its Raft log".to_owned());
+    let troubles = own.and_then(|own| own.quarantined.clone()).into_iter().chain(has_no_votes);
+    // A master whose voters are gone still calls itself open.
+    let in_step =
+        cluster.voters.iter().filter(|name| status.node(name).is_some_and(|it| it.in_step));
+    let has_majority = 2 * in_step.count() > cluster.voters.len() && status.raft_leader.is_some();
+    let works = status.phase == Phase::Open && status.master.is_some() && has_majority;
+    Survivor {
+        place: place.to_owned(),
+        name: status.answered_by.clone(),
+        tip,
+        generation: Generation(own.map_or(0, |own| own.generation)),
+        time: own.and_then(|own| own.tip_time.clone()),
+        epoch: Epoch(status.epoch),
+        troubles: troubles.collect(),
+        orphans: Vec::new(),
+        had: Seq(0),
+        cluster: Some(cluster),
+        cluster_name: Some(status.cluster.clone()),
+        is: Is::Running { data_dir: own.and_then(|own| own.data_dir.clone()), works },
+    }
+}
+
+/// Reads a data directory, and keeps its node from starting meanwhile.
+pub fn stopped(place: &str) -> Result<Survivor, Failure> {
+    let dir = Path::new(place);
+    // A lock that is created here would belong to the wrong user. Without one, no node has ever run in the directory.
+    let lock = match dir.join("lock").exists() {
+        false => None,
+        true => Some(PosixDisk::new(dir).lock().map_err(|error| {
+            Failure::Refused(format!(
+                "{place}: {error}. Stop that node, or give its peer address HOST:PORT instead of the directory"
+            ))
+        })?),
+    };
+    read(place, &PosixDisk::read_only(dir), lock)
+}
+
+fn read(place: &str, disk: &dyn Disk, lock: Option<DirLock>) -> Result<Survivor, Failure> {
+    let mut troubles = Vec::new();
+    let known = identity::look(disk).map_err(|error| refused(format!("{place}: {error}")))?;
+    let (cluster_name, node) = known.unzip();
+    if node.is_none() {
+        troubles.push("its identity is lost".to_owned());
+    }
+    let is_decided = rescue::decided(disk).map_err(refused)?.is_some();
+    let state = rescue::last_state(disk, "").map_err(refused)?.map(|(state, ..)| state);
+    if state.is_none() {
+        troubles.push("its Raft log is lost".to_owned());
+    }
+    let promised = promise::look(disk).map_err(refused)?;
+    if promised.is_none() {
+        troubles.push("its promise is lost".to_owned());
+    }
+    for (mark, what) in [
+        (RECOVERING, "it had lost data that it had acknowledged"),
+        (REJOINING, "it had lost its Raft log"),
+        (AMNESIAC, "its disk was an older copy"),
+    ] {
+        if disk.exists(mark).map_err(refused)? {
+            troubles.push(what.to_owned());
+        }
+    }
+    let lost = loss::read(disk, promised.unwrap_or_default()).map_err(refused)?;
+    let bound = lost.and_then(|lost| lost.bound).map_or(Seq(0), |tip| tip.seq);
+    // Its last master had to have this.
+    let floor = state.as_ref().and_then(|state| state.mastership()?.floor.tip.as_ref());
+    let mut had = bound.max(Seq(floor.map_or(0, |tip| tip.seq)));
+    let is_witness = state.as_ref().zip(node).is_some_and(|(state, node)| state.is_witness(node));
+    let mut of_file = Vec::new();
+    let (file, shelf) = data_file(disk, &mut of_file, &mut had)?;
+    // A witness has data only if an administrator has put a backup there.
+    if !is_witness || shelf.is_some() {
+        troubles.append(&mut of_file);
+    }
+    let tip = shelf.as_ref().map(Shelf::tip);
+    let own = node.and_then(|node| state.as_ref()?.member(node));
+    let epochs = [state.as_ref().map(State::epoch), promised, tip.map(|tip| tip.epoch)];
+    Ok(Survivor {
+        place: place.to_owned(),
+        name: own.map_or_else(|| place.to_owned(), |own| own.name.clone()),
+        tip,
+        generation: shelf.as_ref().map_or(Generation(0), Shelf::generation),
+        time: shelf.as_ref().and_then(|shelf| rfc3339(shelf.last_time_us())),
+        epoch: epochs.into_iter().flatten().max().unwrap_or_default(),
+        troubles,
+        orphans: orphans(disk).map_err(refused)?,
+        had,
+        cluster: state.as_ref().map(known_of),
+        cluster_name,
+        is: Is::Stopped(Box::new(Directory { file, shelf, state, is_decided, _lock: lock })),
+    })
+}
+
+fn orphans(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {
+    let mut found = Vec::new();
+    for name in disk.list()?.into_iter().filter(|name| name.starts_with(FOLDER)) {
+        let file = disk.open(&name)?;
+        let mut head = vec![0; file.len()?.min(HEAD_BYTES.into()) as usize];
+        file.read_at(0, &mut head)?;
+        found.extend(Cut::parse(&head).map(|cut| (name, Seq(cut.to))));
+    }
+    Ok(found)
+}
+
+fn known_of(state: &State) -> Known {
+    let name = |id: NodeId| state.member(id).map(|member| member.name.clone());
+    Known {
+        members: state.members().map(|it| (it.name.clone(), it.peer.clone())).collect(),
+        voters: state.voters().into_iter().filter_map(name).collect(),
+        raft_voters: state.raft_voters().into_iter().filter_map(name).collect(),
+        witnesses: state
+            .members()
+            .filter(|it| state.is_witness(it.id))
+            .map(|it| it.name.clone())
+            .collect(),
+        is_local: state.setting("durability") == Some("local"),
+    }
+}
+
+/// The current file; if it is lost or has nothing, the one that has most.
+fn data_file(
+    disk: &dyn Disk,
+    troubles: &mut Vec<String>,
+    had: &mut Seq,
+) -> Result<(String, Option<Shelf>), Failure> {
+    let link = disk.read_link(CURRENT).map_err(refused)?;
+    let current = link.unwrap_or_else(|| CURRENT.to_owned());
+    if disk.exists(&current).map_err(refused)? {
+        match open(disk, &current, troubles, had) {
+            Ok(shelf) if !shelf.is_blank() => return Ok((current, Some(shelf))),
+            Ok(_) => troubles.push(format!("{current} has no objects")),
+            Err(error) => troubles.push(format!("{current}: {error}")),
+        }
+    } else {
+        troubles.push(format!("{current} is missing"));
+    }
+    let names = disk.list().map_err(refused)?;
+    let others = names.into_iter().filter(|name| *name != current && generation_of(name).is_some());
+    let opened = others.filter_map(|name| Some((open(disk, &name, troubles, had).ok()?, name)));
+    let best = opened.max_by_key(|(shelf, _)| shelf.tip().order());
+    Ok(best.map_or((current, None), |(shelf, name)| (name, Some(shelf))))
+}
+
+fn open(
+    disk: &dyn Disk,
+    name: &str,
+    troubles: &mut Vec<String>,
+    had: &mut Seq,
+) -> Result<Shelf, ShelfError> {
+    let (Opened { shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
+    // What a crash has cut short was never acknowledged.
+    if let (Some(torn), Some(damage)) = (torn, damage) {
+        troubles.push(format!("{name} is damaged from byte {} on: {damage}", torn.offset));
+        let end = shelf::end_tip(&*disk.open(name)?)?;
+        *had = end.map_or(*had, |end| end.seq.max(*had));
+    }
+    Ok(shelf)
+}

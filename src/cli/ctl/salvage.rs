@@ -1,0 +1,265 @@
+//! `ctl salvage`: brings a cluster back whose file is damaged at the same place on every node that has it.
+//!
+//! Every node reads its own file. The master is chosen, or without one the node that has most. When the loss is typed, the other
+//! nodes leave the old cluster first, so that it acknowledges nothing any more. Only then the chosen node gets the decision, and
+//! begins the new cluster with all that it has by then (`node::salvage`). Until then it has its damaged file, and the command can be
+//! repeated.
+
+mod members;
+
+use std::path::Path;
+
+use members::{Member, Members};
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::types::Epoch;
+use packmaster_proto::admin::SalvageDecision;
+use packmaster_proto::control::Rescue;
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::node::datadir::salvage::Finding;
+use packmaster_server::node::datadir::{identity, rescue, salvage};
+use packmaster_server::salvage::{Damage, Report};
+use serde_json::json;
+
+use super::Answer;
+use super::rescue::{IDS_AHEAD, OIDS_AHEAD, next_epoch};
+use crate::client::{Client, Failure, NoStatus, refused};
+use crate::tools::command_replacing;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+It lists the objects that are or may be affected, with their classes, who refers to them, and their last sound versions. When the loss
+is typed, all nodes start again with a new file that has everything else, and keep the damaged one in orphans/. Clients have to connect
+again. If nothing is lost and all members answer, there is nothing to type, and that happens at once.
+If a backup has the damaged bytes, `packmaster shelf repair` loses nothing.
+Examples: packmaster ctl salvage
+          packmaster ctl salvage --accept-loss 2-or-more
+          packmaster ctl salvage /var/lib/packmaster")]
+pub struct Args {
+    /// Only for a node that does not start: its data directory on this host
+    dir: Option<String>,
+    /// What is given up, as the list says it
+    #[arg(long, value_name = "LOSS")]
+    accept_loss: Option<String>,
+    /// Only list, also if nothing is lost
+    #[arg(long, conflicts_with = "accept_loss")]
+    dry_run: bool,
+}
+
+/// What an administrator is shown before anything is changed.
+struct Listing {
+    text: String,
+    json: serde_json::Value,
+    /// What has to be typed.
+    figure: String,
+    /// Nothing can be lost, so nothing has to be typed.
+    is_harmless: bool,
+}
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    match &args.dir {
+        Some(dir) => stopped(client, dir, args),
+        None => running(client, args),
+    }
+}
+
+fn running(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    let mut members = Members::find(client)?;
+    members.examine()?;
+    let chosen = members.choose()?.clone();
+    let mut listing = Listing::of(&chosen.name, chosen.report());
+    listing.json["missing"] = json!(members.missing_names());
+    if chosen.report().damage.is_empty() && !chosen.report().is_aside {
+        return Ok(listing
+            .needless("Nothing has to be salvaged: the other nodes can get everything from it."));
+    }
+    if !chosen.report().damage.is_empty() && members.can_repair(&chosen) {
+        return Ok(listing.needless("Other nodes have these bytes undamaged, so nothing has to be given up: the nodes repair each other."));
+    }
+    for (name, why) in &members.missing {
+        listing.text += &format!(
+            "\n{name} does not answer ({why}). If it may have these bytes undamaged, start it instead."
+        );
+        listing.is_harmless = false;
+    }
+    if let Some(why) = members.why_too_few() {
+        return Err(Failure::Refused(format!("{}\n{why}", listing.text)));
+    }
+    if let Some(answer) = listing.unless_accepted(args)? {
+        return Ok(answer);
+    }
+    let findings = members.answering.iter().filter_map(|member| member.finding.as_ref());
+    let decision =
+        decision(client, (chosen.id, &chosen.name), &listing.figure, findings.collect())?;
+    eprintln!("{}\nThe nodes start again, and {} salvages its file.", listing.text, chosen.name);
+    members.carry_out(&chosen, &decision)?;
+    let mut text = format!(
+        "The cluster works again, with the salvaged file of {}; accepted loss: {}. The nodes keep their damaged files in orphans/.",
+        chosen.name, listing.figure
+    );
+    for name in members.missing_names() {
+        text += &format!(
+            "\nnext: packmaster ctl member replace {}  # when it runs again",
+            quoted(name)
+        );
+    }
+    Ok(listing.done(text))
+}
+
+fn stopped(client: &Client, dir: &str, args: &Args) -> Result<Answer, Failure> {
+    let disk = PosixDisk::read_only(dir);
+    let is_dir = Path::new(dir).is_dir();
+    let known = if is_dir { identity::look(&disk).map_err(refused)? } else { None };
+    let Some((_, node)) = known else {
+        return Err(Failure::Refused(format!(
+            "{dir} is not the data directory of a node. For a file, type: packmaster shelf salvage {}",
+            quoted(dir)
+        )));
+    };
+    // A lock that is created here would belong to the wrong user.
+    let lock = Path::new(dir).join("lock").exists().then(|| PosixDisk::new(dir).lock());
+    let _lock = lock.transpose().map_err(|error| {
+        Failure::Refused(format!(
+            "{error}. While the node runs, leave the directory out: packmaster ctl salvage"
+        ))
+    })?;
+    let state = rescue::last_state(&disk, "").map_err(refused)?.map(|(state, ..)| state);
+    let (own, others): (Vec<_>, Vec<_>) =
+        state.iter().flat_map(|state| state.members()).partition(|member| member.id == node);
+    let name = own.first().map_or(dir, |own| own.name.as_str());
+    for other in &others {
+        if !matches!(client.status_of(&other.peer), Err(NoStatus::Absent(_))) {
+            return Err(Failure::Refused(format!(
+                "{} runs, and may have more than {name}. Start {name}, and type: packmaster ctl salvage --node {}",
+                other.name,
+                quoted(&other.peer)
+            )));
+        }
+    }
+    let finding = salvage::examine(&disk, usize::MAX).map_err(refused)?;
+    let mut listing = Listing::of(name, &finding.report);
+    if finding.report.damage.is_empty() {
+        return Ok(listing.needless("Nothing has to be salvaged: start the node."));
+    }
+    if !others.is_empty() {
+        listing.text += "\nThe other members were not compared, and commits that only they have would be lost as well. If they can be \
+            started, start all nodes, and leave the directory out.";
+        listing.is_harmless = false;
+    }
+    if let Some(answer) = listing.unless_accepted(args)? {
+        return Ok(answer);
+    }
+    let decision = decision(client, (node.0, name), &listing.figure, vec![&finding])?;
+    salvage::decide(&PosixDisk::new(dir), &decision).map_err(refused)?;
+    let mut text = format!(
+        "{}\nStart {name}: it salvages its file, and keeps the damaged one in orphans/.",
+        listing.text
+    );
+    for other in others {
+        text += &format!(
+            "\nnext: packmaster ctl member replace {}  # when both run",
+            quoted(&other.name)
+        );
+    }
+    Ok(listing.done(text))
+}
+
+fn decision(
+    client: &Client,
+    (chosen, name): (u64, &str),
+    figure: &str,
+    findings: Vec<&Finding>,
+) -> Result<SalvageDecision, Failure> {
+    let greatest = |of: fn(&Finding) -> u64| findings.iter().copied().map(of).max().unwrap_or(0);
+    let rescue = Rescue {
+        id: identity::new_uuid().map_err(refused)?.to_vec().into(),
+        epoch: next_epoch(Epoch(greatest(|finding| finding.epoch))).0,
+        oid_limit: greatest(|finding| finding.oid_limit) + OIDS_AHEAD,
+        last_node: greatest(|finding| finding.last_node) + IDS_AHEAD,
+        why: format!("the damaged file of {name} is salvaged; accepted loss of objects: {figure}"),
+        asked_by: client.asked_by().to_owned(),
+        ..Rescue::default()
+    };
+    Ok(SalvageDecision { rescue: Some(rescue), chosen, accept_loss: figure.to_owned() })
+}
+
+impl Members {
+    /// The master has every acknowledged commit. Without one: the node with most, and among those the one that loses least.
+    fn choose(&self) -> Result<&Member, Failure> {
+        // A master that the others have left in an interrupted salvage still calls itself one.
+        let is_resumed =
+            self.with_data().any(|member| member.report().is_aside && !member.knows_cluster());
+        let rank = |member: &&Member| {
+            let report = member.report();
+            let lost = (report.affected, report.may_be_affected, !report.damage.is_empty());
+            let end = (report.epoch, report.seq);
+            (member.is_master && !is_resumed, end, member.knows_cluster(), std::cmp::Reverse(lost))
+        };
+        self.with_data().max_by_key(rank).ok_or_else(|| {
+            Failure::Refused(
+                "no node with data answers: start one, or give its data directory".into(),
+            )
+        })
+    }
+
+    /// Whether each damaged place of `chosen` is undamaged in the file of another node.
+    fn can_repair(&self, chosen: &Member) -> bool {
+        let ours = chosen.report();
+        let has = |theirs: &Report, place: &Damage| {
+            let overlaps = |other: &Damage| other.from < place.to && place.from < other.to;
+            !theirs.is_aside
+                && theirs.generation == ours.generation
+                && theirs.bytes >= place.to
+                && !theirs.damage.iter().any(overlaps)
+        };
+        ours.damage.iter().all(|place| self.with_data().any(|other| has(other.report(), place)))
+    }
+}
+
+impl Listing {
+    fn of(name: &str, report: &Report) -> Listing {
+        let mut json = serde_json::to_value(report).expect("plain data");
+        json["node"] = json!(name);
+        Listing {
+            text: report.text(&format!("The file of {name}")),
+            json,
+            figure: report.accept_loss.clone(),
+            is_harmless: !report.has_loss(),
+        }
+    }
+
+    /// None if the salvage may go on.
+    fn unless_accepted(&self, args: &Args) -> Result<Option<Answer>, Failure> {
+        let command =
+            command_replacing(&["--accept-loss"], &format!("--accept-loss {}", self.figure));
+        let command = command.replace(" --dry-run", "");
+        match &args.accept_loss {
+            Some(typed) if *typed == self.figure => Ok(None),
+            Some(_) => {
+                Err(Failure::Refused(format!("{}\nTo accept that, type: {command}", self.text)))
+            }
+            None if self.is_harmless && !args.dry_run => Ok(None),
+            None => {
+                let text = format!(
+                    "{}\nNothing is changed yet. A salvage restarts all nodes.\nnext: {command}",
+                    self.text
+                );
+                Ok(Some(self.answer("listed", text, Some(command))))
+            }
+        }
+    }
+
+    fn needless(&self, why: &str) -> Answer {
+        self.answer("needless", format!("{}\n{why}", self.text), None)
+    }
+
+    fn done(&self, text: String) -> Answer {
+        self.answer("done", text, None)
+    }
+
+    fn answer(&self, outcome: &str, text: String, next: Option<String>) -> Answer {
+        let mut json = self.json.clone();
+        (json["outcome"], json["message"], json["next"]) =
+            (json!(outcome), json!(text), json!(next));
+        Answer { text, json, code: 0 }
+    }
+}

@@ -1,0 +1,237 @@
+//! Talks to each member of a cluster that is to be salvaged.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::control::disk_of;
+use packmaster_core::replication::quorum::majority;
+use packmaster_core::types::NodeId;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, Salvage, SalvageDecision};
+use packmaster_server::node::datadir::identity;
+use packmaster_server::node::datadir::salvage::Finding;
+use packmaster_server::salvage::Report;
+
+use crate::client::{Client, Failure, NoStatus, refused, unknown};
+use crate::ctl::POLL;
+
+/// Nodes get this long to start again and to fetch the new file, beyond `--timeout`...
+const PATIENCE: Duration = Duration::from_secs(60);
+/// ...and this many times as long as they took to read their files.
+const PATIENCE_READS: u32 = 10;
+
+pub struct Members {
+    pub answering: Vec<Member>,
+    /// The others, and why.
+    pub missing: Vec<(String, String)>,
+    /// Of the node that knows the newest epoch.
+    status: Status,
+    patience: Duration,
+}
+
+#[derive(Clone)]
+pub struct Member {
+    pub id: u64,
+    pub name: String,
+    /// It is the open master, by its own word.
+    pub is_master: bool,
+    is_witness: bool,
+    /// None before it was examined.
+    pub finding: Option<Finding>,
+    client: Client,
+}
+
+impl Members {
+    pub fn find(client: &Client) -> Result<Members, Failure> {
+        let first = client.status().map_err(|failure| match failure {
+            Failure::Unreachable(why) => Failure::Unreachable(format!(
+                "{why}\nIf a node does not start because of the damage, give its data directory: packmaster ctl salvage DIR"
+            )),
+            other => other,
+        })?;
+        let mut members = Members::listed_by(client, first)?;
+        let statuses = members.answering.iter().filter_map(|member| member.client.status().ok());
+        if let Some(newer) = statuses
+            .max_by_key(|status| status.epoch)
+            .filter(|status| status.epoch > members.status.epoch)
+        {
+            members = Members::listed_by(client, newer)?;
+        }
+        Ok(members)
+    }
+
+    fn listed_by(client: &Client, status: Status) -> Result<Members, Failure> {
+        let (mut answering, mut missing) = (Vec::new(), Vec::new());
+        for row in &status.nodes {
+            // The given address may be the socket of this host, which needs no certificate.
+            let is_given = client.has_one_node() && client.status()?.answered_by == row.name;
+            let client = if is_given { client.clone() } else { client.only(&row.addresses.peer) };
+            match client.status_of(&client.nodes()[0]) {
+                Ok(own) if own.answered_by == row.name && own.cluster == status.cluster => {
+                    let is_master =
+                        own.master.as_ref() == Some(&row.name) && own.epoch >= status.epoch;
+                    let (id, name, is_witness) = (row.id, row.name.clone(), row.role == "witness");
+                    answering.push(Member {
+                        id,
+                        name,
+                        is_master,
+                        is_witness,
+                        finding: None,
+                        client,
+                    });
+                }
+                Ok(_) => {
+                    missing.push((row.name.clone(), "another node has its address".to_owned()))
+                }
+                Err(NoStatus::Absent(why)) => missing.push((row.name.clone(), why)),
+                Err(NoStatus::Running(why)) => {
+                    return Err(refused(format!(
+                        "{} runs, but cannot be asked: {why}. This command must reach the peer port of each running member, with \
+                         TLS by an administrator's certificate (--tls). Stop a node that hangs",
+                        row.name
+                    )));
+                }
+            }
+        }
+        Ok(Members { answering, missing, status, patience: PATIENCE + client.timeout() })
+    }
+
+    pub fn missing_names(&self) -> Vec<&str> {
+        self.missing.iter().map(|(name, _)| name.as_str()).collect()
+    }
+
+    pub fn with_data(&self) -> impl Iterator<Item = &Member> {
+        self.answering.iter().filter(|member| !member.is_witness)
+    }
+
+    /// Some if the missing members alone may have acknowledged commits, or could continue the old cluster.
+    pub fn why_too_few(&self) -> Option<String> {
+        let missing = self.missing_names();
+        let are_majority = |counts: fn(&NodeStatus) -> bool| {
+            let all: Vec<_> = self.status.nodes.iter().filter(|row| counts(row)).collect();
+            all.iter().filter(|row| missing.contains(&row.name.as_str())).count()
+                >= majority(all.len())
+        };
+        let is_stuck = are_majority(|row| row.raft_voter)
+            || are_majority(|row| row.role == "master" || row.role == "slave");
+        is_stuck.then(|| {
+            format!(
+                "Too few members answer: start {}. If their disks are gone for good, stop the other nodes, and give the data \
+                 directory of the one that has most: packmaster ctl salvage DIR",
+                missing.join(" and ")
+            )
+        })
+    }
+
+    /// Lets all nodes read their files, at the same time.
+    pub fn examine(&mut self) -> Result<(), Failure> {
+        let began = Instant::now();
+        let random = identity::new_uuid().map_err(refused)?;
+        let examination = u128::from_be_bytes(random) as u64 | 1;
+        self.answering.iter_mut().for_each(|member| member.finding = None);
+        while self.answering.iter().any(|member| member.finding.is_none()) {
+            for member in self.answering.iter_mut().filter(|member| member.finding.is_none()) {
+                let reply = member.ask(Salvage { examination, decision: None })?;
+                if !reply.json.is_empty() {
+                    member.finding = Some(serde_json::from_slice(&reply.json).map_err(refused)?);
+                }
+            }
+            sleep(POLL);
+        }
+        self.patience += began.elapsed() * PATIENCE_READS;
+        Ok(())
+    }
+
+    /// Returns when all members that answer are in step in the new cluster.
+    pub fn carry_out(
+        &mut self,
+        chosen: &Member,
+        decision: &SalvageDecision,
+    ) -> Result<(), Failure> {
+        let rescue = decision.rescue.clone().unwrap_or_default();
+        let id = rescue.id[..].try_into().map_err(refused)?;
+        let decide = Salvage { examination: 0, decision: Some(decision.clone()) };
+        let others: Vec<Member> =
+            self.answering.iter().filter(|member| member.id != chosen.id).cloned().collect();
+        for other in &others {
+            other.ask(decide.clone()).map_err(interrupted)?;
+        }
+        for other in &others {
+            let disk = disk_of(id, NodeId(other.id), NodeId(chosen.id));
+            let has_left =
+                || other.ask(Salvage::default()).is_ok_and(|reply| reply.data[..] == disk);
+            self.wait(&format!("{} has not started again", other.name), has_left)
+                .map_err(interrupted)?;
+        }
+        if !others.is_empty() {
+            self.check_has_most(chosen).map_err(interrupted)?;
+        }
+        chosen.ask(decide).map_err(interrupted)?;
+        let is_whole = |status: Status| {
+            let counts = |row: &NodeStatus| {
+                let votes =
+                    ["master", "slave", "witness"].contains(&row.role.as_str()) && row.raft_voter;
+                row.in_step && (votes || row.role == "learner")
+            };
+            status.epoch > rescue.epoch
+                && status.master.is_some()
+                && self.answering.iter().all(|member| status.node(&member.name).is_some_and(counts))
+        };
+        let what =
+            format!("{} has the decision, but not all nodes are in step with it yet", chosen.name);
+        self.wait(&what, || chosen.client.status().is_ok_and(is_whole))
+    }
+
+    /// The master may have changed before the others had stopped.
+    fn check_has_most(&mut self, chosen: &Member) -> Result<(), Failure> {
+        self.examine()?;
+        let end = |member: &Member| (member.report().epoch, member.report().seq);
+        let own = self.with_data().find(|member| member.id == chosen.id).map(end);
+        match self.with_data().find(|member| Some(end(member)) > own) {
+            Some(other) => {
+                Err(refused(format!("{} has more than {} by now", other.name, chosen.name)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn wait(&self, failure: &str, mut is_so: impl FnMut() -> bool) -> Result<(), Failure> {
+        let began = Instant::now();
+        while !is_so() {
+            if began.elapsed() > self.patience {
+                return Err(unknown(&format!(
+                    "{failure}. If a node is down, its log has the reason."
+                )));
+            }
+            sleep(POLL);
+        }
+        Ok(())
+    }
+}
+
+impl Member {
+    pub fn report(&self) -> &Report {
+        &self.finding.as_ref().expect("the members were examined").report
+    }
+
+    pub fn knows_cluster(&self) -> bool {
+        self.finding.as_ref().is_some_and(|finding| finding.knows_cluster)
+    }
+
+    fn ask(&self, salvage: Salvage) -> Result<AdminReply, Failure> {
+        let changes = salvage.decision.is_some();
+        let verb = Verb::Salvage(salvage);
+        let reply = if changes { self.client.change(verb) } else { self.client.look(verb) };
+        reply.map_err(|failure| match failure {
+            Failure::Refused(why) => Failure::Refused(format!("{}: {why}", self.name)),
+            other => other,
+        })
+    }
+}
+
+fn interrupted(failure: Failure) -> Failure {
+    Failure::Unknown(format!(
+        "{failure}\nThe salvage is not complete, and commits may wait. No data is removed. When all nodes run, repeat: packmaster ctl salvage"
+    ))
+}

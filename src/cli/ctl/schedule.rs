@@ -1,0 +1,48 @@
+//! `ctl promote --at` and `--when-idle`. The cluster keeps the schedule, so ctl need not keep running.
+
+use std::time::UNIX_EPOCH;
+
+use packmaster_proto::admin::SchedulePromote;
+use packmaster_proto::admin::admin_request::Verb;
+
+use crate::tools::shelf::past::time_us;
+
+#[derive(Debug, Default, clap::Args)]
+#[group(multiple = false, conflicts_with_all = ["force", "accept_loss"])]
+pub struct When {
+    /// Promote later: at 2027-01-09T03:00:00+01:00, at "2027-01-09 02:00" (UTC), or after a time such as 2h
+    #[arg(long, value_name = "T", value_parser = future_us)]
+    at: Option<u64>,
+    /// Promote when nothing was committed for 2 seconds, and no pack is in progress
+    #[arg(long)]
+    when_idle: bool,
+    /// Cancel the scheduled promote of this node
+    #[arg(long, conflicts_with = "dry_run")]
+    cancel: bool,
+}
+
+impl When {
+    /// None if the promote is to begin now.
+    pub(super) fn request(&self, node: &str, dry_run: bool, reason: &str) -> Option<Verb> {
+        let (at_wall_us, cancel) = (self.at.unwrap_or(0), self.cancel);
+        let request = SchedulePromote {
+            node: node.into(),
+            at_wall_us,
+            cancel,
+            dry_run,
+            reason: reason.into(),
+        };
+        (self.at.is_some() || self.when_idle || cancel).then_some(Verb::SchedulePromote(request))
+    }
+}
+
+/// Microseconds since 1970; never 0.
+fn future_us(text: &str) -> anyhow::Result<u64> {
+    let at = match humantime::parse_duration(text) {
+        Ok(span) => u64::try_from(UNIX_EPOCH.elapsed()?.saturating_add(span).as_micros()).ok(),
+        Err(_) => time_us(text).ok(),
+    };
+    at.filter(|at| *at != 0).ok_or_else(|| {
+        anyhow::anyhow!("expected a time: 2027-01-09T03:00:00+01:00, \"2027-01-09 02:00\" (UTC), or a time from now such as 2h")
+    })
+}

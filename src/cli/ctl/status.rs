@@ -1,0 +1,103 @@
+//! `ctl status`: the cluster at a glance.
+
+use std::io::{IsTerminal, Write};
+use std::time::Duration;
+
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::render;
+use packmaster_server::config::Output;
+use serde::Deserialize;
+
+use super::{Answer, try_print};
+use crate::client::{Client, Failure};
+
+const WATCH_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples: packmaster ctl status
+          packmaster ctl status --watch
+          packmaster ctl status --check --timeout 3s   # for monitoring plugins")]
+pub struct Args {
+    /// Show a live view, with ? for help; into a pipe or as JSON, repeat every second
+    #[arg(long, conflicts_with = "check")]
+    watch: bool,
+    /// Print one line; exit status 0 healthy, 1 degraded, 2 unavailable, 3 no node could be reached
+    #[arg(long)]
+    check: bool,
+}
+
+pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+    if args.watch {
+        return watch(client, output);
+    }
+    let (status, json) = ask(client)?;
+    if args.check {
+        let code = render::check_code(status.verdict);
+        return Ok(Answer { text: status.summary, json, code });
+    }
+    let text = render::status(&status).trim_end().to_owned();
+    Ok(Answer { text, json, code: 0 })
+}
+
+pub(super) fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failure> {
+    let json = client.status_raw()?;
+    let status = Status::deserialize(&json);
+    let status = status.map_err(|error| {
+        Failure::Refused(format!(
+            "cannot read the answer ({error}): use the ctl of the node's version"
+        ))
+    })?;
+    Ok((status, json))
+}
+
+/// Runs forever and shows an unreachable cluster as such, since that is when people watch.
+fn watch(client: &Client, output: Output) -> Result<Answer, Failure> {
+    if output == Output::Table && std::io::stdout().is_terminal() {
+        return super::watch::run(client);
+    }
+    loop {
+        let printed = match (ask(client), output) {
+            (Ok((_, json)), Output::Json) => try_print(&json.to_string()),
+            (Ok((status, _)), Output::Table) => try_print(&render::status(&status)),
+            (Err(failure), _) => writeln!(std::io::stderr(), "packmaster ctl: {failure}"),
+        };
+        if printed.is_err() {
+            return Ok(Answer::silent());
+        }
+        std::thread::sleep(WATCH_EVERY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::admin::status_reply;
+    use packmaster_core::admin::view::ClusterView;
+
+    use super::*;
+    use crate::client::fake_node::FakeNode;
+
+    fn client() -> (FakeNode, Client) {
+        let node =
+            FakeNode::start(|request| Some(status_reply(request.id, &ClusterView::default())));
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(5));
+        (node, client)
+    }
+
+    #[test]
+    fn check_exits_with_2_if_unavailable() {
+        let (_node, client) = client();
+        let args = Args { watch: false, check: true };
+        let answer = run(&client, &args, Output::Table).unwrap();
+        assert_eq!(answer.code, 2);
+        assert!(answer.text.starts_with("Unavailable"), "{}", answer.text);
+    }
+
+    #[test]
+    fn without_check_the_exit_status_is_0_whatever_the_verdict() {
+        let (_node, client) = client();
+        let args = Args { watch: false, check: false };
+        let answer = run(&client, &args, Output::Json).unwrap();
+        assert_eq!((answer.code, answer.json["verdict"].as_str()), (0, Some("unavailable")));
+    }
+}

@@ -1,0 +1,111 @@
+//! `ctl support`: one archive for a bug report.
+
+use std::path::PathBuf;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use packmaster_proto::admin;
+use packmaster_proto::admin::admin_request::Verb;
+
+use super::{Answer, record};
+use crate::client::{Client, Failure, refused};
+use crate::tools::replay;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The archive has, of every node that answers: its status, history, settings, configuration, metrics, the end of its log, and the trace of its
+flight recording. It has names and addresses, but no keys, no URLs or commands of hooks, and no data of objects.
+Example: packmaster ctl support --to report.tar")]
+pub struct Args {
+    /// The file to create
+    #[arg(long, value_name = "FILE", default_value = "packmaster-support.tar")]
+    to: PathBuf,
+    /// Add the flight recordings themselves, which contain recently used objects and the nodes' --set arguments. Only with these a developer can replay a fault
+    #[arg(long)]
+    with_data: bool,
+}
+
+type Part = (&'static str, Result<Vec<u8>, Failure>);
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    let status = client.status()?;
+    let mut archive = tar::Builder::new(record::create(&args.to)?);
+    let mut add = |name: &str, content: &[u8]| {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs()));
+        archive
+            .append_data(&mut header, format!("packmaster-support/{name}"), content)
+            .map_err(refused)
+    };
+    // All at once, so that the recordings are of the same time.
+    let parts: Vec<Vec<Part>> = std::thread::scope(|scope| {
+        let clients = status.nodes.iter().map(|node| record::client_of(client, &status, node));
+        let asking: Vec<_> =
+            clients.map(|node| scope.spawn(move || collect(&node, args.with_data))).collect();
+        asking.into_iter().map(|it| it.join().expect("asking does not panic")).collect()
+    });
+    let mut missing = Vec::new();
+    for (node, parts) in status.nodes.iter().zip(parts) {
+        for (name, content) in parts {
+            match content {
+                Ok(content) => add(&format!("{}/{name}", node.name), &content)?,
+                Err(why) => missing.push(format!("Missing: {name} of {}: {why}", node.name)),
+            }
+        }
+    }
+    add("summary.txt", format!("{}\n{}\n", status.summary, missing.join("\n")).as_bytes())?;
+    archive.finish().map_err(refused)?;
+    let has =
+        if args.with_data { "It contains data of objects" } else { "It has no data of objects" };
+    let text = format!("Saved {}. {has}.\n{}", args.to.display(), missing.join("\n"))
+        .trim_end()
+        .to_owned();
+    let json = serde_json::json!({"outcome": "done", "file": args.to.to_string_lossy(), "missing": missing});
+    Ok(Answer { text, json, code: 0 })
+}
+
+fn collect(node: &Client, with_data: bool) -> Vec<Part> {
+    let json = |verb| Ok(format!("{:#}\n", node.raw(verb)?).into_bytes());
+    let data = |verb| Ok(node.look(verb)?.data.to_vec());
+    let status = status(node);
+    if status.is_err() {
+        return vec![("everything", status)];
+    }
+    let recording = record::fetch(node);
+    let mut parts = vec![
+        ("status.json", status),
+        ("history.json", json(Verb::History(admin::History::default()))),
+        ("settings.json", json(Verb::ConfigShow(admin::ConfigShow {}))),
+        ("configuration.toml", data(Verb::NodeConfig(admin::NodeConfig {}))),
+        ("metrics.txt", node.metrics_text().map(String::into_bytes)),
+        ("log.txt", log(node)),
+    ];
+    if let Ok(recording) = &recording {
+        let mut trace = Vec::new();
+        let replayed = replay::trace(recording.clone(), false, &mut trace);
+        parts.push(("trace.txt", replayed.map(|_| trace).map_err(refused)));
+    }
+    if with_data || recording.is_err() {
+        parts.push(("recording.rec", recording));
+    }
+    parts
+}
+
+/// The advice to start a node repeats its `--set` arguments, which may be secret. Such lines are cut before the first one.
+fn status(node: &Client) -> Result<Vec<u8>, Failure> {
+    let mut status = node.raw(Verb::Status(admin::Status {}))?;
+    for line in status.get_mut("next").and_then(|it| it.as_array_mut()).into_iter().flatten() {
+        if let Some((before, _)) = line.as_str().and_then(|it| it.split_once(" --set ")) {
+            *line = format!("{before} --set (left out)").into();
+        }
+    }
+    Ok(format!("{status:#}\n").into_bytes())
+}
+
+/// Without the output of hooks, which may repeat their arguments.
+fn log(node: &Client) -> Result<Vec<u8>, Failure> {
+    let mut lines = node.log_tail(u32::MAX)?;
+    lines.iter_mut().for_each(|line| _ = line.fields.remove("output"));
+    Ok(lines.iter().flat_map(|line| format!("{line}\n").into_bytes()).collect())
+}

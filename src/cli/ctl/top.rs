@@ -1,0 +1,141 @@
+//! `ctl top`: every node counts for some seconds what its clients do, and ctl adds that up.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::Duration;
+
+use packmaster_core::admin::model::NodeStatus;
+use packmaster_core::admin::render::{bytes, plain_table};
+use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopObject};
+use packmaster_proto::admin::Top;
+use packmaster_proto::admin::admin_request::Verb;
+
+use super::Answer;
+use crate::client::{Client, Failure, refused};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+A conflict is blamed on every object that was in the client's cache and had changed.
+`packmaster shelf show FILE OID` prints an object. The nodes count only while this command runs.
+Example: packmaster ctl top --for 10s")]
+pub struct Args {
+    /// How long to count, at most 30s
+    #[arg(long = "for", value_name = "TIME", default_value = "2s", value_parser = count_ms)]
+    for_ms: u32,
+    /// Rows in each table
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=ROWS_MAX as i64))]
+    rows: u8,
+}
+
+fn count_ms(text: &str) -> anyhow::Result<u32> {
+    let ms = u32::try_from(humantime::parse_duration(text)?.as_millis()).ok();
+    ms.filter(|ms| (1..=COUNT_MS_MAX).contains(ms))
+        .ok_or_else(|| anyhow::anyhow!("give a time from 1ms to 30s"))
+}
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    let status = client.status()?;
+    let ask = |node: &NodeStatus| -> Result<NodeTop, Failure> {
+        if !node.answering {
+            return Err(refused(&node.state));
+        }
+        // The given address may be the only one that this user can reach, such as the socket on this host.
+        let address = match client.nodes() {
+            [given] if node.name == status.answered_by => given,
+            _ => &node.addresses.peer,
+        };
+        // It may join a longer count of somebody else. Only `change` waits for that long.
+        let patience = client.timeout() + Duration::from_millis(COUNT_MS_MAX.into());
+        let client =
+            Client::new(vec![address.clone()], patience).with(client.credentials().clone());
+        serde_json::from_slice(&client.change(Verb::Top(Top { for_ms: args.for_ms }))?.json)
+            .map_err(refused)
+    };
+    let (mut tops, mut missing) = (Vec::new(), Vec::new());
+    thread::scope(|scope| {
+        let serving = status.nodes.iter().filter(|node| node.role != "witness");
+        let asked: Vec<_> = serving.map(|node| (node, scope.spawn(|| ask(node)))).collect();
+        for (node, asked) in asked {
+            match asked.join().expect("a request does not panic") {
+                Ok(top) => tops.push(top),
+                Err(why) => {
+                    eprintln!(
+                        "{} is not counted: {}",
+                        node.name,
+                        printable(why.to_string().lines().next().unwrap_or_default())
+                    );
+                    missing.push(&node.name);
+                }
+            }
+        }
+    });
+    if tops.is_empty() {
+        return Err(Failure::Unreachable(
+            "no node has counted: see `packmaster ctl status`".into(),
+        ));
+    }
+    let objects = added_up(&tops);
+    let json = serde_json::json!({"version": 1, "cluster": status.cluster, "nodes": tops, "objects": objects, "missing": missing});
+    Ok(Answer { text: text(&tops, &objects, args.rows.into()), json, code: 0 })
+}
+
+/// The objects of all nodes; those with most conflicts first.
+fn added_up(tops: &[NodeTop]) -> Vec<TopObject> {
+    let mut all = BTreeMap::new();
+    for it in tops.iter().flat_map(|top| &top.objects) {
+        let sum = all.entry(it.oid).or_insert(TopObject { oid: it.oid, ..TopObject::default() });
+        sum.counts += it.counts;
+        sum.class = sum.class.take().or_else(|| it.class.clone());
+    }
+    let mut all: Vec<TopObject> = all.into_values().collect();
+    all.sort_by_key(|it| Reverse((it.counts.conflicts, it.counts.sum())));
+    all
+}
+
+fn text(tops: &[NodeTop], objects: &[TopObject], rows: usize) -> String {
+    let mut total = Counts::default();
+    tops.iter().for_each(|top| total += top.total);
+    let Counts { commits, conflicts, loads } = total;
+    let seconds = tops.iter().map(|top| top.seconds).fold(0.0, f64::max);
+    let connected: u64 = tops.iter().map(|top| top.connected).sum();
+    let mut out = format!(
+        "in the last {seconds:.1} s: {connected} clients, {commits} commits, {conflicts} conflicts, {loads} loads"
+    );
+    let mut clients: Vec<_> =
+        tops.iter().flat_map(|top| top.clients.iter().map(move |it| (top, it))).collect();
+    clients.sort_by_key(|(_, it)| Reverse(it.counts.sum()));
+    let clients = clients.iter().take(rows).map(|(top, it)| {
+        let from = it.from.as_deref().unwrap_or("(has left)");
+        (format!("{from} on {}", top.node), it.counts, bytes(it.written_bytes))
+    });
+    out += &table("busiest clients", "written", clients);
+    let by = |count: fn(&Counts) -> u64| {
+        let mut hot: Vec<&TopObject> = objects.iter().filter(|it| count(&it.counts) > 0).collect();
+        hot.sort_by_key(|it| Reverse(count(&it.counts)));
+        hot.into_iter().take(rows).map(|it| {
+            (format!("oid {}", it.oid), it.counts, it.class.clone().unwrap_or("?".into()))
+        })
+    };
+    out + &table("by conflicts", "class", by(|it| it.conflicts))
+        + &table("by loads", "class", by(|it| it.loads))
+}
+
+/// Empty without rows.
+fn table(first: &str, last: &str, rows: impl Iterator<Item = (String, Counts, String)>) -> String {
+    let mut table = plain_table();
+    table.set_width(80).set_header([first, "commits", "conflicts", "loads", last]);
+    // A long class is broken between its names.
+    table.column_iter_mut().skip(4).for_each(|column| _ = column.set_delimiter('.'));
+    for (first, Counts { commits, conflicts, loads }, last) in rows {
+        table.add_row([
+            printable(&first),
+            commits.to_string(),
+            conflicts.to_string(),
+            loads.to_string(),
+            printable(&last),
+        ]);
+    }
+    if table.is_empty() { String::new() } else { format!("\n\n{}", table.trim_fmt()) }
+}

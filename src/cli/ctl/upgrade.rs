@@ -1,0 +1,267 @@
+//! `ctl upgrade check`: whether the version of this very program may replace that of the nodes, one node at a time.
+
+use std::time::Instant;
+
+use packmaster_core::admin::model::{Formats, NodeStatus, Status, Verdict};
+use packmaster_core::admin::shell::printable;
+use packmaster_core::control::COMMAND_LEVEL;
+use packmaster_server::net::versions::{DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, Protocols};
+use serde::Serialize;
+
+use super::{Answer, POLL};
+use crate::client::{Client, Failure};
+
+/// What version 0.1.0 has, which does not report it.
+const FIRST_FORMATS: Formats = Formats { protocol_oldest: 1, protocol_newest: 1, directory: 1 };
+const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack --wait";
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Verb {
+    /// Show the nodes' versions, and whether the version of this program may replace them now
+    #[command(after_help = "\
+Run it with the program that you want to install, before each node. It changes nothing.
+It waits up to --timeout for a node that has just started.
+Exit status: 0 go on, or nothing is left to do; 1 not now, or not with this version.
+Example: ./packmaster-new ctl upgrade check")]
+    Check,
+}
+
+/// The JSON of the command.
+#[derive(Debug, Serialize)]
+struct Check {
+    /// The version of this program.
+    program: String,
+    /// Whether the first node of `order` may be restarted with it now.
+    may_proceed: bool,
+    /// Why not.
+    obstacles: Vec<String>,
+    /// The nodes that run another version, in the best order.
+    order: Vec<String>,
+    nodes: Vec<Node>,
+}
+
+#[derive(Debug, Serialize)]
+struct Node {
+    name: String,
+    role: String,
+    /// None if it has not been heard.
+    version: Option<String>,
+}
+
+pub(super) fn run(client: &Client, Verb::Check: &Verb) -> Result<Answer, Failure> {
+    let status = settled_status(client)?;
+    let check = check(&status, PROGRAM_VERSION);
+    let json = serde_json::to_value(&check).expect("texts are always representable");
+    Ok(Answer { text: render(&check, &status), json, code: u8::from(!check.may_proceed) })
+}
+
+/// The check usually follows a restart, and goes to that very node, which has not heard the others yet or still catches up.
+fn settled_status(client: &Client) -> Result<Status, Failure> {
+    let began = Instant::now();
+    loop {
+        let (status, _) = super::status::ask(client)?;
+        let is_settling = status.verdict == Verdict::Unavailable
+            || status.nodes.iter().any(|node| node.answering && !node.in_step);
+        if !is_settling || began.elapsed() >= client.timeout() {
+            return Ok(status);
+        }
+        std::thread::sleep(POLL);
+    }
+}
+
+fn check(status: &Status, program: &str) -> Check {
+    let mut others: Vec<&NodeStatus> =
+        status.nodes.iter().filter(|node| node.version != program).collect();
+    // Nodes without a vote first, since a fault of the new version does least harm there. The master last, so that it moves once.
+    others.sort_by_key(|node| (node.role == "master", node.raft_voter));
+    let mut obstacles: Vec<String> =
+        others.iter().filter_map(|node| incompatibility(node, program)).collect();
+    if status.command_level > COMMAND_LEVEL {
+        obstacles.push(format!(
+            "The cluster has used commands of level {}, and {program} knows level {COMMAND_LEVEL}. To go back to {program}, start a new \
+             cluster from `packmaster ctl backup`.",
+            status.command_level
+        ));
+    }
+    // Also after the last node: the upgrade is over only when that one works.
+    obstacles.extend(trouble(status));
+    if !others.is_empty() && status.pack.is_some() {
+        obstacles.push(PACKS.to_owned());
+    }
+    let node = |node: &NodeStatus| Node {
+        name: node.name.clone(),
+        role: node.role.clone(),
+        version: Some(printable(&node.version)).filter(|it| !it.is_empty()),
+    };
+    Check {
+        program: program.to_owned(),
+        may_proceed: obstacles.is_empty(),
+        obstacles,
+        order: others.iter().map(|node| node.name.clone()).collect(),
+        nodes: status.nodes.iter().map(node).collect(),
+    }
+}
+
+/// Why the program cannot run beside this node, or in its place.
+fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
+    let (name, version) = (&node.name, printable(&node.version));
+    if version.is_empty() {
+        // `trouble` reports it.
+        return None;
+    }
+    let formats = node.formats.unwrap_or(FIRST_FORMATS);
+    let theirs = Protocols { oldest: formats.protocol_oldest, newest: formats.protocol_newest };
+    if formats.directory > DIRECTORY_FORMAT {
+        return Some(format!(
+            "The data directory of {name} has format {}, which {program} cannot read. To go back to {program}, start a new cluster from \
+             `packmaster ctl backup`.",
+            formats.directory
+        ));
+    }
+    let why = match PROTOCOLS.shared_with(theirs) {
+        None => format!("with {theirs}, and {program} uses {PROTOCOLS}"),
+        Some(_) if skips_a_release(&version, program) => {
+            format!("which is more than one release away from {program}")
+        }
+        Some(_) => return None,
+    };
+    Some(format!(
+        "{name} runs {version}, {why}. Install each release in between on all nodes first."
+    ))
+}
+
+/// Only neighbouring releases are tested together. The third number marks corrections, which change no format. Between major versions
+/// the numbers do not tell, and the formats decide.
+fn skips_a_release(one: &str, other: &str) -> bool {
+    let release = |version: &str| {
+        let mut numbers = version.split('.').map(str::parse::<u64>);
+        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    };
+    match (release(one), release(other)) {
+        (Some(one), Some(other)) if one.0 == other.0 => one.1.abs_diff(other.1) > 1,
+        _ => false,
+    }
+}
+
+/// What is wrong with the cluster at present.
+fn trouble(status: &Status) -> Option<String> {
+    if status.verdict != Verdict::Healthy {
+        return Some(format!("{} Wait, or see `packmaster ctl status`.", status.summary));
+    }
+    // A learner does not count for the verdict.
+    let name = &status.nodes.iter().find(|node| !node.answering)?.name;
+    Some(format!("{name} does not answer, so its version is unknown. See `packmaster ctl status`."))
+}
+
+fn render(check: &Check, status: &Status) -> String {
+    let program = &check.program;
+    let mut text = match &check.order[..] {
+        [] if check.may_proceed => format!("All nodes run {program}.\n"),
+        [] => format!("All nodes last reported {program}, but the cluster needs attention.\n"),
+        _ if !check.may_proceed => format!("Do not install {program} now.\n"),
+        _ => format!("{program} may be installed now, on one node at a time.\n"),
+    };
+    for obstacle in &check.obstacles {
+        text += &format!("- {obstacle}\n");
+    }
+    let width = check.nodes.iter().map(|node| node.name.len()).max().unwrap_or(0);
+    for Node { name, role, version } in &check.nodes {
+        text += &format!("\n{name:width$}  {role:8} {}", version.as_deref().unwrap_or("unknown"));
+    }
+    if let Some(first) = check.order.first().filter(|_| check.may_proceed) {
+        text += &format!(
+            "\n\nOrder: {}. Install {program} on the host of {first}, restart that node, and run this check again.",
+            check.order.join(", ")
+        );
+        if status.survives_failures == 0 {
+            text += "\nThis cluster survives no failure, so commits wait while a voter restarts.";
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
+    use packmaster_core::admin::status::status;
+    use packmaster_core::admin::view::ClusterView;
+    use packmaster_proto::admin::AdminReply;
+    use packmaster_proto::control::Member;
+
+    use super::*;
+    use crate::client::fake_node::FakeNode;
+
+    /// A healthy cluster with the master n1, the slave n2 and the learner n3.
+    fn running(versions: [&str; 3]) -> Status {
+        let mut view = ClusterView::default();
+        let member = |id| Member { id, name: format!("n{id}"), ..Member::default() };
+        view.state.members = (1..=3).map(member).collect();
+        let mut status = Status { verdict: Verdict::Healthy, ..status(&view) };
+        let roles = ["master", "slave", "learner"];
+        for ((node, version), role) in status.nodes.iter_mut().zip(versions).zip(roles) {
+            (node.version, node.role) = (version.into(), role.into());
+            (node.answering, node.in_step, node.raft_voter) = (true, true, role != "learner");
+        }
+        status
+    }
+
+    #[test]
+    fn learners_come_first_and_the_master_last() {
+        let all = check(&running(["0.1.0"; 3]), "0.2.0");
+        assert!(all.may_proceed && all.order == ["n3", "n2", "n1"], "{all:?}");
+        let back = check(&running(["0.3.1", "0.2.0", "0.2.0"]), "0.2.0");
+        assert!(back.may_proceed && back.order == ["n1"], "{back:?}");
+        let none = check(&running(["0.2.0"; 3]), "0.2.0");
+        assert!(none.may_proceed && none.order.is_empty(), "{none:?}");
+        let crashed = Status { verdict: Verdict::Degraded, ..running(["0.2.0"; 3]) };
+        assert!(!check(&crashed, "0.2.0").may_proceed, "the last node has not come back");
+    }
+
+    #[test]
+    fn the_check_waits_for_a_node_that_has_just_started() {
+        let asked = AtomicUsize::new(0);
+        let node = FakeNode::start(move |request| {
+            let mut status = running([PROGRAM_VERSION; 3]);
+            match asked.fetch_add(1, Ordering::Relaxed) {
+                0 => status.verdict = Verdict::Unavailable,
+                1 => (status.verdict, status.nodes[1].in_step) = (Verdict::Degraded, false),
+                _ => {}
+            }
+            let json = serde_json::to_vec(&status).unwrap().into();
+            Some(AdminReply { json, ..FakeNode::done(request.id, "") })
+        });
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(60));
+        let answer = run(&client, &Verb::Check).unwrap();
+        assert_eq!(answer.code, 0, "{}", answer.text);
+    }
+
+    #[test]
+    fn each_obstacle_is_named() {
+        type Change = fn(&mut Status);
+        const NEWER: Formats = Formats { protocol_oldest: 8, protocol_newest: 9, directory: 1 };
+        let cases: [(Change, &str); 6] = [
+            (|it| it.nodes[1].version = "0.4.0".into(), "n2 runs 0.4.0, which is more than one"),
+            (
+                |it| it.nodes[1].formats = Some(NEWER),
+                "n2 runs 0.3.0, with protocol versions 8 to 9",
+            ),
+            (
+                |it| it.nodes[0].formats = Some(Formats { directory: 9, ..FIRST_FORMATS }),
+                "format 9",
+            ),
+            (|it| it.command_level = 9, "commands of level 9"),
+            (|it| it.verdict = Verdict::Degraded, "Wait, or see"),
+            (|it| it.nodes[2].answering = false, "n3 does not answer"),
+        ];
+        for (change, wanted) in cases {
+            let mut status = running(["0.3.0"; 3]);
+            change(&mut status);
+            let check = check(&status, "0.2.0");
+            assert!(!check.may_proceed && check.obstacles.len() == 1, "{check:?}");
+            let text = render(&check, &status);
+            assert!(text.starts_with("Do not install") && text.contains(wanted), "{text}");
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! `ctl verify`: nodes verify their files now, by the hash chains.
+//!
+//! Each node is asked directly, since no other node can check its disk. The addresses come from the first node that
+//! answers.
+
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_proto::admin;
+use packmaster_proto::admin::admin_request::Verb;
+
+use super::{Answer, POLL};
+use crate::client::{Client, Failure};
+
+/// Interval between lines outside a terminal.
+const LINE_EVERY: Duration = Duration::from_secs(5);
+/// Interval between lines on a terminal.
+const LINE_EVERY_TERMINAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Each node reads its whole current file and verifies it by its hash chain, while it serves clients. Nodes also do this
+regularly (settings scrub.every and scrub.rate in `packmaster ctl config show`). With --wait, --timeout limits the time
+without an answer from a node. Exit status 1: a file is damaged, or a node could not be asked.
+Examples: packmaster ctl verify --wait
+          packmaster ctl verify n2")]
+pub struct Args {
+    /// Name of the only node to verify [default: every node]
+    #[arg(value_name = "NODE")]
+    target: Option<String>,
+    /// Wait until all nodes have finished, and show the progress
+    #[arg(long)]
+    wait: bool,
+}
+
+/// One node that was asked.
+struct Asked {
+    name: String,
+    client: Client,
+    /// When its file had last been verified before the request.
+    before: Option<String>,
+    heard: Instant,
+    outcome: Option<Outcome>,
+}
+
+struct Outcome {
+    good: bool,
+    text: String,
+}
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    let status = client.status()?;
+    let mut asked = Vec::new();
+    for row in wanted(&status, args.target.as_deref())? {
+        asked.push(ask(client, row));
+    }
+    if args.wait {
+        follow(&mut asked, client.timeout());
+    }
+    Ok(answer(&asked, args.wait))
+}
+
+pub(super) fn wanted<'a>(
+    status: &'a Status,
+    node: Option<&str>,
+) -> Result<Vec<&'a NodeStatus>, Failure> {
+    let Some(name) = node else {
+        return Ok(status.nodes.iter().filter(|row| row.role != "witness").collect());
+    };
+    match status.node(name) {
+        Some(row) => Ok(vec![row]),
+        None => {
+            let names: Vec<&str> = status.nodes.iter().map(|row| row.name.as_str()).collect();
+            Err(Failure::Refused(format!(
+                "there is no node {name:?}; the nodes are {}",
+                names.join(", ")
+            )))
+        }
+    }
+}
+
+fn ask(client: &Client, row: &NodeStatus) -> Asked {
+    let own = client.only(&row.addresses.peer);
+    let before = own.status().ok().and_then(|status| proved_at(&status, &row.name));
+    let outcome = match own.change(Verb::Verify(admin::Verify {})) {
+        Ok(reply) => {
+            eprintln!("{}: {}", row.name, reply.message);
+            None
+        }
+        Err(failure) => Some(Outcome { good: false, text: failure.to_string() }),
+    };
+    Asked { name: row.name.clone(), client: own, before, heard: Instant::now(), outcome }
+}
+
+fn proved_at(status: &Status, name: &str) -> Option<String> {
+    status.node(name)?.verified.as_ref()?.at.clone()
+}
+
+/// Waits until each node has an outcome. A node that restarts in the meantime verifies its file as it starts, which
+/// counts as well.
+fn follow(asked: &mut [Asked], patience: Duration) {
+    let every = match std::io::stderr().is_terminal() {
+        true => LINE_EVERY_TERMINAL,
+        false => LINE_EVERY,
+    };
+    let mut said = Instant::now();
+    while asked.iter().any(|node| node.outcome.is_none()) {
+        let mut under_way = Vec::new();
+        for node in asked.iter_mut().filter(|node| node.outcome.is_none()) {
+            match node.client.status() {
+                Ok(status) => {
+                    node.heard = Instant::now();
+                    node.outcome = outcome(node, &status);
+                    under_way.extend(progress(&status, &node.name));
+                }
+                Err(failure) if node.heard.elapsed() > patience => {
+                    let text = format!("no longer answers ({failure})");
+                    node.outcome = Some(Outcome { good: false, text });
+                }
+                Err(_) => {}
+            }
+        }
+        if said.elapsed() >= every && !under_way.is_empty() {
+            said = Instant::now();
+            eprintln!("{}", under_way.join(", "));
+        }
+        std::thread::sleep(POLL);
+    }
+}
+
+/// None while the verification is running.
+fn outcome(node: &Asked, status: &Status) -> Option<Outcome> {
+    let row = status.node(&node.name)?;
+    let scrub = row.scrub.as_ref()?;
+    if let Some(found) = &scrub.found {
+        return Some(Outcome { good: false, text: found.clone() });
+    }
+    let at = proved_at(status, &node.name);
+    if scrub.running || at == node.before {
+        return None;
+    }
+    let verified = row.verified.as_ref()?;
+    let text = format!(
+        "verified up to seq {} of generation {} at {}",
+        verified.seq,
+        row.generation,
+        at.unwrap_or_default()
+    );
+    let text = match row.rot.repaired_blocks {
+        0 => text,
+        blocks => {
+            format!("{text}; damaged blocks repaired since its start: {blocks}. Check its disk")
+        }
+    };
+    Some(Outcome { good: true, text })
+}
+
+fn progress(status: &Status, name: &str) -> Option<String> {
+    let scrub = status.node(name)?.scrub.as_ref().filter(|scrub| scrub.running)?;
+    Some(format!("{name} {:.0} %", scrub.percent))
+}
+
+fn answer(asked: &[Asked], waited: bool) -> Answer {
+    let line = |node: &Asked| match &node.outcome {
+        Some(outcome) => format!("{}: {}", node.name, outcome.text),
+        None => format!("{}: started; `packmaster ctl status` shows the progress", node.name),
+    };
+    let good = |node: &Asked| node.outcome.as_ref().is_none_or(|outcome| outcome.good);
+    let nodes: Vec<serde_json::Value> = asked
+        .iter()
+        .map(|node| {
+            let message = node.outcome.as_ref().map(|outcome| outcome.text.as_str());
+            let proved = waited.then(|| good(node));
+            serde_json::json!({"name": node.name, "proved": proved, "message": message})
+        })
+        .collect();
+    let code = u8::from(!asked.iter().all(good));
+    let told = if code == 0 { "done" } else { "failed" };
+    Answer {
+        text: asked.iter().map(line).collect::<Vec<_>>().join("\n"),
+        json: serde_json::json!({"outcome": told, "nodes": nodes}),
+        code,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use packmaster_core::admin::status_reply;
+    use packmaster_core::admin::view::{ClusterView, LastBeat};
+    use packmaster_core::types::NodeId;
+    use packmaster_proto::control::{Beat, Member, NodeReport, Scrubbing};
+
+    use super::*;
+    use crate::client::fake_node::{FakeNode, closed_port};
+
+    /// A node that expects one request. After two status requests it reports `found`, or that its file is verified.
+    fn node(found: &'static str) -> FakeNode {
+        let (mut told, mut asked) = (0, false);
+        let port = Arc::new(AtomicU64::new(0));
+        let known = port.clone();
+        let node = FakeNode::start(move |request| match request.verb.unwrap() {
+            Verb::Verify(_) => {
+                asked = true;
+                Some(FakeNode::done(request.id, "reads and proves"))
+            }
+            Verb::Status(_) => {
+                told += u64::from(asked);
+                let done = told > 2;
+                let address = format!("127.0.0.1:{}", known.load(Ordering::Relaxed));
+                let scrub = Scrubbing {
+                    running: asked && !done,
+                    permille: 500,
+                    found: if done { found.into() } else { String::new() },
+                    ..Scrubbing::default()
+                };
+                let at = if done && found.is_empty() { 2_000_000 } else { 1_000_000 };
+                let report = NodeReport {
+                    verified_seq: 7,
+                    verified_wall_us: at,
+                    scrub: Some(scrub),
+                    ..NodeReport::default()
+                };
+                let beat = Beat { report: Some(Box::new(report)), ..Beat::default() };
+                Some(status_reply(request.id, &view(beat, address)))
+            }
+            _ => panic!("not asked for by verify"),
+        });
+        let (_, own) = node.address.split_once(':').unwrap();
+        port.store(own.parse().unwrap(), Ordering::Relaxed);
+        node
+    }
+
+    fn view(beat: Beat, peer: String) -> ClusterView {
+        let mut view = ClusterView { own: NodeId(1), ..Default::default() };
+        view.heard = [(NodeId(1), LastBeat { beat, age_ms: 0 })].into();
+        let member = Member { id: 1, name: "n1".into(), peer, ..Default::default() };
+        view.state.members = vec![member];
+        view
+    }
+
+    fn verify(node: &FakeNode, name: Option<&str>) -> Result<Answer, Failure> {
+        let client = Client::new(vec![node.address.clone()], Duration::from_secs(2));
+        run(&client, &Args { target: name.map(str::to_owned), wait: true })
+    }
+
+    #[test]
+    fn waits_until_the_file_is_verified_again() {
+        let answer = verify(&node(""), None).unwrap();
+        assert_eq!(answer.code, 0);
+        assert!(
+            answer.text.starts_with("n1: verified up to seq 7 of generation 0"),
+            "{}",
+            answer.text
+        );
+        assert_eq!(answer.json["nodes"][0]["proved"], true);
+    }
+
+    #[test]
+    fn a_damaged_file_is_a_failure_with_the_finding() {
+        let answer = verify(&node("corrupt at offset 3"), Some("n1")).unwrap();
+        assert_eq!(answer.code, 1);
+        assert_eq!(answer.text, "n1: corrupt at offset 3");
+    }
+
+    #[test]
+    fn an_unknown_node_is_refused_and_one_that_is_down_is_named() {
+        let failure = verify(&node(""), Some("n9")).expect_err("no such node");
+        assert!(failure.to_string().contains("the nodes are n1"), "{failure}");
+        let down = closed_port();
+        let node = FakeNode::start(move |request| {
+            Some(status_reply(request.id, &view(Beat::default(), down.clone())))
+        });
+        let answer = verify(&node, None).unwrap();
+        assert_eq!(answer.code, 1);
+        assert!(answer.text.starts_with("n1: no node could be reached"), "{}", answer.text);
+    }
+}

@@ -1,0 +1,157 @@
+//! `ctl status --watch` on a terminal. A thread asks the cluster, so that keys work and ages grow while no node answers. `screen` draws.
+
+mod screen;
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use packmaster_core::admin::glance::recent_latency_ms;
+use packmaster_core::admin::history::Decision;
+use packmaster_core::admin::model::Status;
+use ratatui::DefaultTerminal;
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::Answer;
+use crate::client::{Client, Failure, refused};
+
+const ASK_EVERY: Duration = Duration::from_millis(500);
+const DRAW_EVERY: Duration = Duration::from_millis(200);
+/// Seconds of latency that are kept: more than a terminal has columns.
+const SAMPLES_MAX: usize = 600;
+
+enum News {
+    Status(Box<Status>, Instant),
+    Decisions(Vec<Decision>),
+    Failed(String),
+    Terminated,
+}
+
+/// What the lower part of the screen shows.
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Page {
+    #[default]
+    Overview,
+    Decisions,
+    Help,
+}
+
+/// Everything that is on the screen.
+#[derive(Default)]
+struct Watched {
+    status: Option<Status>,
+    /// Time since that status arrived.
+    age_ms: u64,
+    /// Why the last request has failed.
+    failure: Option<String>,
+    decisions: Vec<Decision>,
+    /// For each second, the newest first: the greatest latency of a node in microseconds; None without commits.
+    latencies: VecDeque<Option<u64>>,
+    page: Page,
+    scroll: u16,
+}
+
+pub(super) fn run(client: &Client) -> Result<Answer, Failure> {
+    let (tell, news) = mpsc::sync_channel(8);
+    let shown = on_terminate(tell.clone()).and_then(|()| {
+        let client = client.clone();
+        thread::spawn(move || ask(&client, &tell));
+        let shown = ratatui::try_init().and_then(|terminal| show(terminal, &news));
+        ratatui::restore();
+        shown
+    });
+    shown.map(|()| Answer::silent()).map_err(|error| {
+        refused(format!(
+            "cannot use this terminal ({error}): try `packmaster ctl status --watch | cat`"
+        ))
+    })
+}
+
+/// SIGTERM must not leave the terminal unusable.
+fn on_terminate(tell: SyncSender<News>) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let mut terminate = runtime.block_on(async { signal(SignalKind::terminate()) })?;
+    thread::spawn(move || runtime.block_on(terminate.recv()).map(|()| tell.send(News::Terminated)));
+    Ok(())
+}
+
+/// Returns when the screen is gone.
+fn ask(client: &Client, tell: &SyncSender<News>) -> Option<()> {
+    let mut known = 0;
+    loop {
+        let (news, decisions) = match client.status() {
+            Ok(status @ Status { decisions, .. }) => {
+                (News::Status(Box::new(status), Instant::now()), decisions)
+            }
+            Err(failure) => (News::Failed(failure.to_string()), known),
+        };
+        tell.send(news).ok()?;
+        if decisions != known
+            && let Ok(history) = client.history(0)
+        {
+            known = history.decisions.last().map_or(0, |newest| newest.number);
+            tell.send(News::Decisions(history.decisions)).ok()?;
+        }
+        thread::sleep(ASK_EVERY);
+    }
+}
+
+fn show(mut terminal: DefaultTerminal, news: &Receiver<News>) -> io::Result<()> {
+    let mut watched = Watched::default();
+    let (mut answered, mut sampled) = (Instant::now(), Instant::now());
+    loop {
+        while sampled.elapsed() >= Duration::from_secs(1) {
+            sampled += Duration::from_secs(1);
+            watched.latencies.push_front(None);
+            watched.latencies.truncate(SAMPLES_MAX);
+        }
+        for news in news.try_iter() {
+            match news {
+                News::Status(status, at) => {
+                    watched.on_status(*status);
+                    answered = at;
+                }
+                News::Decisions(decisions) => watched.decisions = decisions,
+                News::Failed(why) => watched.failure = Some(why),
+                News::Terminated => return Ok(()),
+            }
+        }
+        watched.age_ms = answered.elapsed().as_millis() as u64;
+        terminal.draw(|frame| screen::draw(&mut watched, frame))?;
+        if event::poll(DRAW_EVERY)?
+            && let Event::Key(key) = event::read()?
+            && !watched.on_key(key)
+        {
+            return Ok(());
+        }
+    }
+}
+
+impl Watched {
+    fn on_status(&mut self, status: Status) {
+        let slowest =
+            status.nodes.iter().filter_map(recent_latency_ms).map(|ms| (ms * 1000.0) as u64).max();
+        if let Some(newest) = self.latencies.front_mut() {
+            *newest = slowest.max(*newest);
+        }
+        (self.status, self.failure) = (Some(status), None);
+    }
+
+    /// Returns false to quit. No key changes the cluster.
+    fn on_key(&mut self, key: KeyEvent) -> bool {
+        let toggled = |page| (if self.page == page { Page::Overview } else { page }, 0);
+        (self.page, self.scroll) = match key.code {
+            KeyCode::Char('q') => return false,
+            KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return false,
+            KeyCode::Char('?' | 'h') => toggled(Page::Help),
+            KeyCode::Char('d') => toggled(Page::Decisions),
+            KeyCode::Esc => toggled(Page::Overview),
+            KeyCode::Down | KeyCode::Char('j') => (self.page, self.scroll.saturating_add(1)),
+            KeyCode::Up | KeyCode::Char('k') => (self.page, self.scroll.saturating_sub(1)),
+            _ => (self.page, self.scroll),
+        };
+        true
+    }
+}

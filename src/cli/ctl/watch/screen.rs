@@ -1,0 +1,244 @@
+//! Draws the live view. The verdict and the keys have fixed lines; only the text between them scrolls.
+
+use std::time::SystemTime;
+
+use packmaster_core::admin::history::Decision;
+use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_core::admin::render::{milliseconds, seconds, shorten};
+use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::{glance, render, wrap};
+use ratatui::Frame;
+use ratatui::layout::Constraint::{Fill, Length};
+use ratatui::layout::{Layout, Rect};
+use ratatui::style::{Color, Style, Stylize};
+use ratatui::text::Line;
+use ratatui::widgets::{Block, Borders, Paragraph, RenderDirection, Row, Sparkline, Table};
+
+use super::{Page, Watched};
+use crate::ctl::history::{summary, time_of};
+
+/// An older status is no longer shown as the verdict.
+const STALE_MS: u64 = 3000;
+const NAME_WIDTH_MAX: usize = 16;
+
+const KEYS: &str = "q quit   ? help   d decisions   ↑↓ scroll";
+const HELP: &str = "\
+q       quit; also Ctrl-C. No key changes the cluster.
+d       all decisions in full, the newest first
+↑ ↓     scroll the text; also k and j
+Esc     back to the overview
+
+seq     the newest transaction on the node's disk
+lag     how many committed transactions the node lacks
+commit  how long its clients waited for a commit, in the last second
+age     how old the figures of the row are
+
+graph   a column for each second: the slowest node's mean latency
+next    commands to type in another terminal, the most urgent first";
+
+pub(super) fn draw(watched: &mut Watched, frame: &mut Frame<'_>) {
+    let [verdict, facts, mut body, keys] =
+        Layout::vertical([Length(1), Length(1), Fill(1), Length(1)]).areas(frame.area());
+    let width = usize::from(body.width);
+    frame.render_widget(headline(watched, width), verdict);
+    frame.render_widget(Line::from(KEYS).reversed(), keys);
+    if let Some(status) = &watched.status {
+        let Status { cluster, epoch, answered_by, .. } = status;
+        let generation = status.generation.as_ref().map_or(0, |it| it.number);
+        let age = watched.age_ms as f64 / 1000.0;
+        let line = format!(
+            "{cluster} · epoch {epoch} · generation {generation} · from {answered_by}, {age:.1} s ago"
+        );
+        frame.render_widget(Line::from(printable(&line)), facts);
+        if watched.page == Page::Overview {
+            body = overview(watched, status, frame, body);
+        }
+    }
+    let (title, text) = match watched.page {
+        Page::Overview => ("details", details(watched, width)),
+        Page::Decisions => (
+            "decisions",
+            watched.decisions.iter().rev().map(|it| wrap::labelled(&decision(it), width)).collect(),
+        ),
+        Page::Help => ("help", wrap::labelled(HELP, width)),
+    };
+    // A word that is longer than a line continues in the next one.
+    let text: Vec<Vec<char>> = text
+        .lines()
+        .map(|line| if line.is_empty() { " " } else { line }.chars().collect())
+        .collect();
+    let lines: Vec<Line<'_>> = text
+        .iter()
+        .flat_map(|line| line.chunks(width.max(1)))
+        .map(|part| String::from_iter(part).into())
+        .collect();
+    let hidden = u16::try_from(lines.len())
+        .unwrap_or(u16::MAX)
+        .saturating_sub(body.height.saturating_sub(1));
+    watched.scroll = watched.scroll.min(hidden);
+    let title = match hidden - watched.scroll {
+        0 => title.to_owned(),
+        below => format!("{title} (↓ {below} more)"),
+    };
+    frame.render_widget(
+        Paragraph::new(lines).scroll((watched.scroll, 0)).block(section(&title)),
+        body,
+    );
+}
+
+fn headline(watched: &Watched, width: usize) -> Line<'static> {
+    let age = seconds(watched.age_ms);
+    let (text, colour) = match &watched.status {
+        None if watched.failure.is_none() => ("Asking the cluster ...".to_owned(), Color::Yellow),
+        None => (format!("NO ANSWER for {age}."), Color::Red),
+        Some(_) if watched.failure.is_some() || watched.age_ms > STALE_MS => {
+            (format!("NO ANSWER for {age}. What follows is out of date."), Color::Red)
+        }
+        Some(status) => {
+            let colour = match status.verdict {
+                Verdict::Healthy => Color::Green,
+                Verdict::Degraded => Color::Yellow,
+                Verdict::Unavailable => Color::Red,
+            };
+            (glance::headline(status, width), colour)
+        }
+    };
+    Line::from(text).fg(colour).bold().reversed()
+}
+
+/// Draws nodes, latency and decisions. Returns the space that is left for the details.
+fn overview(watched: &Watched, status: &Status, frame: &mut Frame<'_>, area: Rect) -> Rect {
+    let rows = 1 + status.nodes.len() as u16;
+    let left = area.height.saturating_sub(rows);
+    let heights = [Length(rows), Fill(1), Length((left / 4).min(6)), Length(left / 3)];
+    let [table, details, graph, decisions] = Layout::vertical(heights).areas(area);
+    frame.render_widget(nodes(status, watched.age_ms, area.width.into()), table);
+    frame.render_widget(latency(watched, area.width.into()), graph);
+    let newest = watched.decisions.iter().rev().take(decisions.height.into());
+    let lines: Vec<Line<'_>> =
+        newest.map(|it| shorten(&decision(it), usize::from(area.width).max(1)).into()).collect();
+    frame.render_widget(Paragraph::new(lines).block(section("last decisions, by age")), decisions);
+    details
+}
+
+fn nodes(status: &Status, age_ms: u64, width: usize) -> Table<'static> {
+    let rows: Vec<_> = status.nodes.iter().map(|node| glance::row(node, age_ms)).collect();
+    let widest = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count())
+            .fold(glance::COLUMNS[column].len(), usize::max)
+    };
+    let mut widths: Vec<usize> =
+        (0..glance::COLUMNS.len() - 1).map(|column| widest(column).min(NAME_WIDTH_MAX)).collect();
+    widths.push(width.saturating_sub(widths.iter().map(|width| width + 2).sum()).max(1));
+    let rows = rows.iter().zip(&status.nodes).map(|(cells, node)| {
+        let colour = match (node.answering, node.in_step) {
+            (false, _) => Color::Red,
+            (true, false) => Color::Yellow,
+            (true, true) => Color::Reset,
+        };
+        Row::new(cells.iter().zip(&widths).map(|(cell, width)| shorten(cell, *width))).style(colour)
+    });
+    let header = Row::new(glance::COLUMNS).style(Style::new().bold());
+    Table::new(rows, widths.iter().map(|width| Length(*width as u16)))
+        .column_spacing(2)
+        .header(header)
+}
+
+fn latency(watched: &Watched, width: usize) -> Sparkline<'static> {
+    let shown = || watched.latencies.iter().take(width).copied();
+    let (span, most) = (shown().count(), shown().flatten().max());
+    let title = match most {
+        Some(us) => {
+            format!("commit latency, last {span} s, top {}", milliseconds(us as f64 / 1000.0))
+        }
+        None => format!("commit latency: no commits seen in the last {span} s"),
+    };
+    // Every second with commits has a bar, also beside a much slower one.
+    let least = most.unwrap_or(0).div_ceil(8);
+    let bars = shown().map(|us| us.map(|us| us.max(least)));
+    Sparkline::default().data(bars).direction(RenderDirection::RightToLeft).block(section(&title))
+}
+
+fn details(watched: &Watched, width: usize) -> String {
+    let failure = watched.failure.iter().flat_map(|why| why.lines());
+    let mut text: String = failure.map(|line| wrap::paragraph(line, width)).collect();
+    if let Some(status) = &watched.status {
+        // On a small screen, the command to type matters most.
+        let (summary, details) =
+            (wrap::paragraph(&status.summary, width), render::details(status, width));
+        text += &if status.next.is_empty() { summary + &details } else { details + &summary };
+    }
+    text
+}
+
+fn decision(decision: &Decision) -> String {
+    let age =
+        time_of(decision).map(|time| SystemTime::now().duration_since(time).unwrap_or_default());
+    let age = age.map_or("?".to_owned(), |age| seconds(age.as_millis().max(1000) as u64));
+    format!("{age:<7} {}", summary(decision))
+}
+
+fn section(title: &str) -> Block<'static> {
+    Block::new()
+        .borders(Borders::TOP)
+        .border_style(Style::new().dim())
+        .title(format!("{title} ").bold().not_dim())
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::admin::view::ClusterView;
+    use packmaster_proto::control::Member;
+    use ratatui::Terminal;
+    use ratatui::backend::TestBackend;
+    use ratatui::crossterm::event::KeyCode;
+
+    use super::*;
+
+    /// Seven nodes, none of which answers: the longest status.
+    fn troubled() -> Watched {
+        let mut view = ClusterView::default();
+        let member =
+            |id| Member { id, name: format!("n{id}"), role: "voter".into(), ..Default::default() };
+        view.state.members = (1..=7).map(member).collect();
+        let status = Some(packmaster_core::admin::status::status(&view));
+        Watched { status, latencies: [Some(900), None, Some(80_000)].into(), ..Watched::default() }
+    }
+
+    fn lines(watched: &mut Watched, (width, height): (u16, u16)) -> Vec<String> {
+        let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
+        terminal.draw(|frame| draw(watched, frame)).unwrap();
+        let rows = terminal.backend().buffer().content.chunks(width.into());
+        rows.map(|row| row.iter().map(|cell| cell.symbol()).collect()).collect()
+    }
+
+    #[test]
+    fn the_verdict_never_scrolls_off() {
+        for size in [(80, 24), (70, 20)] {
+            let mut watched = troubled();
+            let first = lines(&mut watched, size);
+            for part in
+                ["n7 ", "next    packmaster", "top 80.0 ms", "█", "last decisions", "q quit"]
+            {
+                assert!(first.iter().any(|line| line.contains(part)), "{part}: {first:#?}");
+            }
+            assert!(
+                first[0].starts_with("UNAVAILABLE") && first[0].trim_end().ends_with("below."),
+                "{first:#?}"
+            );
+            for key in "jjjdj?j".chars() {
+                assert!(watched.on_key(KeyCode::Char(key).into()));
+                let now = lines(&mut watched, size);
+                assert!(now != first && now[0] == first[0], "{now:#?}");
+            }
+        }
+        lines(&mut troubled(), (1, 1));
+    }
+
+    #[test]
+    fn an_old_verdict_is_not_shown_as_the_present_one() {
+        let mut watched = Watched { age_ms: 5000, ..troubled() };
+        assert!(lines(&mut watched, (70, 20))[0].starts_with("NO ANSWER for 5 s."));
+    }
+}

@@ -1,0 +1,254 @@
+//! `ctl what-if`: what a failure or a pack would do, by a simulation with the real core.
+//!
+//! The simulated cluster gets the members, time limits and settings of the live one, and is brought to the same master, Raft leader,
+//! pauses and absent nodes. Its database is tiny, so nothing is predicted that depends on the size of the file.
+
+mod client;
+mod world;
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use packmaster_core::admin::config::Shown;
+use packmaster_core::admin::history::History;
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::render::milliseconds;
+use packmaster_proto::admin;
+use packmaster_proto::admin::admin_request::Verb;
+use serde::Serialize;
+use world::{Delays, World};
+
+use super::Answer;
+use super::record::member;
+use crate::client::{Client, Failure, refused};
+
+const SECOND_US: u64 = 1_000_000;
+const AHEAD_US: u64 = 10 * SECOND_US;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Runs the code of the nodes in this process for ten simulated seconds, with one committing client at each node.
+Examples: packmaster ctl what-if kill n2
+          packmaster ctl what-if cut n1 n3 --round-trip 20ms")]
+pub struct Args {
+    #[command(subcommand)]
+    event: Event,
+    /// Assumed time for a write to become durable
+    #[arg(long, global = true, default_value = "1ms", value_parser = humantime::parse_duration)]
+    sync: Duration,
+    /// Assumed time for a message to another node and back
+    #[arg(long, global = true, default_value = "400us", value_parser = humantime::parse_duration)]
+    round_trip: Duration,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Event {
+    /// The processes of these nodes are killed
+    Kill {
+        #[arg(value_name = "NODE", required = true)]
+        names: Vec<String>,
+    },
+    /// No message passes between the first node and the others; name all others for a host that loses its network
+    Cut {
+        #[arg(value_name = "NODE", required = true, num_args = 2..)]
+        names: Vec<String>,
+    },
+    /// A pack is started
+    Pack,
+}
+
+#[derive(Serialize)]
+struct Forecast {
+    simulation: bool,
+    master: Option<String>,
+    summary: String,
+    survives_failures: u32,
+    decisions: Vec<String>,
+    clients: Vec<client::Seen>,
+    at_risk: Vec<String>,
+    assumed: Vec<String>,
+}
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    let live = client.status()?;
+    let names = match &args.event {
+        Event::Kill { names } | Event::Cut { names } => &names[..],
+        Event::Pack => &[],
+    };
+    names.iter().try_for_each(|name| member(&live, name).map(|_| ()))?;
+    let settings = client.read(Verb::ConfigShow(admin::ConfigShow {}))?;
+    let timing = client.read(Verb::NodeConfig(admin::NodeConfig {}))?;
+    let us = |time: Duration| time.as_micros().clamp(1, AHEAD_US.into()) as u64;
+    let mut world = World::new(
+        &live,
+        &timing,
+        Delays { sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) },
+    );
+    let absent = imitate(&mut world, &live, &settings).map_err(|why| {
+        refused(format!(
+            "the present state cannot be simulated: {why:#}. See `packmaster ctl status`"
+        ))
+    })?;
+    let mut forecast = simulate(&mut world, &live, &args.event).map_err(refused)?;
+    forecast
+        .assumed
+        .push(format!("a sync takes {:?}, and a round trip {:?}", args.sync, args.round_trip));
+    forecast.assumed.push("a tiny database, and no time for computing".into());
+    forecast.assumed.extend(absent);
+    let json = serde_json::to_value(&forecast).expect("a forecast is always representable");
+    Ok(Answer { text: render(&forecast, &live), json, code: 0 })
+}
+
+/// Brings the simulated cluster to the state of the live one. Returns what it assumes for that.
+fn imitate(world: &mut World, live: &Status, settings: &Shown) -> anyhow::Result<Vec<String>> {
+    let (master, leader) = live
+        .master
+        .clone()
+        .zip(live.raft_leader.as_ref())
+        .context("the cluster has no master or no Raft leader")?;
+    let at = world.index(&master);
+    world.form(world.index(leader))?;
+    if world.status(at)?.master != live.master {
+        world.ask(at, Verb::Promote(admin::Promote { node: master, ..Default::default() }))?;
+        world.run(SECOND_US);
+    }
+    // Automatic packs and scrubs depend on the real file.
+    let is_copied = |name: &str| !name.starts_with("pack.") && !name.starts_with("scrub.");
+    for it in settings.settings.iter().filter(|it| !it.is_default && is_copied(&it.name)) {
+        world.ask(
+            at,
+            Verb::ConfigSet(admin::ConfigSet { name: it.name.clone(), value: it.value.clone() }),
+        )?;
+    }
+    world.start_clients(at)?;
+    for node in live.maintenance.drained.iter().cloned() {
+        world.ask(at, Verb::Drain(admin::Drain { node, ..Default::default() }))?;
+    }
+    let mut assumed = Vec::new();
+    for node in live.nodes.iter().filter(|it| !it.answering || !it.in_step) {
+        world.kill(world.index(&node.name));
+        assumed.push(format!("{} stays away ({})", node.name, node.state));
+    }
+    live.broken_links
+        .iter()
+        .for_each(|[one, other]| world.cut(world.index(one), world.index(other)));
+    world.run(2 * SECOND_US);
+    let planned = &live.maintenance;
+    let paused = planned.paused.iter().map(|it| (it.node.clone(), &it.until));
+    for (node, until) in paused.chain(live.paused.then(|| (String::new(), &planned.pause_until))) {
+        let for_ms = until.as_ref().map_or(0, |it| it.seconds_left.saturating_mul(1000).max(1));
+        world.ask(at, Verb::SetPause(admin::SetPause { paused: true, node, for_ms }))?;
+    }
+    assumed.extend(
+        planned
+            .promote
+            .iter()
+            .map(|it| format!("the scheduled promote of {} is not due yet", it.node)),
+    );
+    let simulated = world.status(at)?;
+    ensure!(
+        simulated.master == live.master,
+        "a simulated cluster in that state changes its master by itself"
+    );
+    Ok(assumed)
+}
+
+fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<Forecast> {
+    let (at, before) = world.newest_status()?;
+    let began_us = world.begin_to_watch();
+    let mut at_risk = Vec::new();
+    match event {
+        Event::Kill { names } => names.iter().for_each(|name| world.kill(world.index(name))),
+        Event::Cut { names } => names[1..]
+            .iter()
+            .for_each(|other| world.cut(world.index(&names[0]), world.index(other))),
+        Event::Pack => {
+            ensure!(
+                live.pack.is_none(),
+                "a pack is in progress already: packmaster ctl pack --wait"
+            );
+            let short =
+                live.nodes.iter().filter(|it| it.disk.free_bytes < it.disk.pack_needs_bytes);
+            at_risk.extend(
+                short.map(|it| format!("{} has too little free space for a real pack", it.name)),
+            );
+            let asked =
+                world.ask(at, Verb::Pack(admin::Pack { verb: admin::PackVerb::Start.into() }));
+            at_risk.extend(asked.err().map(|why| format!("the pack is refused: {why}")));
+        }
+    }
+    world.run(AHEAD_US);
+    let (at, after) = world.newest_status()?;
+    let history: History =
+        serde_json::from_slice(&world.ask(at, Verb::History(admin::History::default()))?.json)?;
+    let new = history.decisions.iter().filter(|it| it.number > before.decisions);
+    let decisions = new.map(|it| {
+        let time = it.time.as_ref().and_then(|time| {
+            humantime::parse_rfc3339(time).ok()?.duration_since(std::time::UNIX_EPOCH).ok()
+        });
+        let after_ms =
+            (time.unwrap_or_default().as_millis() as u64).saturating_sub(began_us / 1000);
+        // The other reasons name positions of the simulated file.
+        let detail =
+            if it.what == "fence" { &it.why } else { it.node.as_deref().unwrap_or_default() };
+        format!("at {after_ms} ms, {}: {detail}", it.what).trim_end_matches([':', ' ']).to_owned()
+    });
+    let master = after.master.clone().filter(|name| world.is_running(world.index(name)));
+    at_risk.push(
+        match master.as_ref().map(|name| world.lost_commits(world.index(name))).transpose()? {
+            None => "without a master, nothing is given up".into(),
+            Some(0) if live.durability != "local" => "no acknowledged commit is lost".into(),
+            Some(lost) => format!(
+                "{lost} acknowledged commits of the simulated clients are lost; durability is {}",
+                live.durability
+            ),
+        },
+    );
+    let clients = world.seen_by_clients();
+    if clients.iter().all(|it| it.still_waiting || it.disconnected) {
+        at_risk.insert(0, "no commit is taken until nodes return or an administrator acts".into());
+    }
+    Ok(Forecast {
+        simulation: true,
+        master,
+        summary: after.summary,
+        survives_failures: after.survives_failures,
+        decisions: decisions.collect(),
+        clients,
+        at_risk,
+        assumed: Vec::new(),
+    })
+}
+
+fn render(it: &Forecast, live: &Status) -> String {
+    let master = match &it.master {
+        None => "none".into(),
+        Some(name) if it.master == live.master => format!("{name} stays"),
+        Some(name) => format!("{name} is elected"),
+    };
+    let clients = it.clients.iter().map(|seen| match seen {
+        client::Seen { node, disconnected: true, .. } => format!("at {node}: disconnected"),
+        client::Seen { node, still_waiting: true, .. } => {
+            format!("at {node}: still waiting at the end")
+        }
+        client::Seen { node, longest_wait_ms, .. } => {
+            format!("at {node}: the slowest commit takes {}", milliseconds(*longest_wait_ms))
+        }
+    });
+    let rows = [
+        ("master", vec![master]),
+        ("clients", clients.collect()),
+        ("at risk", it.at_risk.clone()),
+        ("decisions", it.decisions.clone()),
+        ("status", it.summary.split_inclusive(". ").map(|it| it.trim_end().to_owned()).collect()),
+        ("assumed", it.assumed.clone()),
+    ];
+    let mut text =
+        "SIMULATION of the next 10 seconds. Nothing was done to the cluster.\n".to_owned();
+    for (title, lines) in rows {
+        for (nth, line) in lines.iter().enumerate() {
+            text += &format!("\n{:<10} {line}", if nth == 0 { title } else { "" });
+        }
+    }
+    text
+}

@@ -1,0 +1,357 @@
+//! Cores with disks in memory, a network and a clock. Every message and every sync takes a fixed time, so each run is the same.
+//!
+//! The simulator of `cluster-tests` is not used here, since it is made of random faults and checkers, and is not a part of the binary.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use packmaster_core::admin::model::{NodeStatus, Status, Verdict};
+use packmaster_core::node::{
+    Action, Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Input, Setup, Timing, start,
+};
+use packmaster_core::raft::asks_for_vote;
+use packmaster_core::shelf::Shelf;
+use packmaster_core::storage::mem::MemDisk;
+use packmaster_core::storage::task::{CURRENT, perform};
+use packmaster_core::types::{BootId, ConnId, NodeId, Now, Oid};
+use packmaster_proto::admin;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest};
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Member, PeerMessage};
+
+use super::SECOND_US;
+use super::client::{Client, Seen, record};
+use crate::tools::bench::client::commit_data;
+
+const CONN: ConnId = ConnId(1);
+/// From a node's answer to the next bytes of its client.
+const CLIENT_US: u64 = 1000;
+/// A killed node is dialled this often.
+const DIAL_EVERY_US: u64 = 250_000;
+
+pub struct Delays {
+    pub sync_us: u64,
+    pub one_way_us: u64,
+}
+
+struct Node {
+    name: String,
+    /// None if its process has ended.
+    core: Option<Core>,
+    disk: MemDisk,
+    is_witness: bool,
+    client: Client,
+}
+
+pub struct World {
+    nodes: Vec<Node>,
+    delays: Delays,
+    now_us: u64,
+    /// Inputs for the nodes, by time and number.
+    queue: BTreeMap<(u64, u64), (usize, Input)>,
+    queued: u64,
+    cuts: BTreeSet<(usize, usize)>,
+    /// Only this node's requests for votes arrive.
+    favourite: Option<usize>,
+    reply: Option<AdminReply>,
+}
+
+fn id(index: usize) -> NodeId {
+    NodeId(index as u64 + 1)
+}
+
+fn uuid(index: usize) -> [u8; 16] {
+    [index as u8 + 1; 16]
+}
+
+impl World {
+    /// New nodes with the names, roles and priorities of the live ones, in the same order.
+    pub fn new(live: &Status, timing: &Timing, delays: Delays) -> World {
+        let member = |(index, it): (usize, &NodeStatus)| Member {
+            id: id(index).0,
+            name: it.name.clone(),
+            peer: it.addresses.peer.clone(),
+            role: ["learner", "witness"]
+                .into_iter()
+                .find(|role| *role == it.role)
+                .unwrap_or("voter")
+                .into(),
+            priority: it.priority,
+            may_be_master: it.may_be_master,
+            ..Member::default()
+        };
+        let members: Vec<Member> = live.nodes.iter().enumerate().map(member).collect();
+        let node = |(index, me): (usize, &Member)| {
+            let disk = MemDisk::new();
+            let started =
+                start(setup(index, &members, timing, &disk), Now { mono_us: 1, wall_us: 1 });
+            let core = started.ok().map(|(core, _)| core);
+            Node {
+                name: me.name.clone(),
+                core,
+                disk,
+                is_witness: me.role == "witness",
+                client: Client::default(),
+            }
+        };
+        let nodes = members.iter().enumerate().map(node).collect();
+        World {
+            nodes,
+            delays,
+            now_us: 1,
+            queue: BTreeMap::new(),
+            queued: 0,
+            cuts: BTreeSet::new(),
+            favourite: None,
+            reply: None,
+        }
+    }
+
+    pub fn index(&self, name: &str) -> usize {
+        self.nodes
+            .iter()
+            .position(|node| node.name == name)
+            .expect("the name is from the same status")
+    }
+
+    pub fn is_running(&self, node: usize) -> bool {
+        self.nodes[node].core.is_some()
+    }
+
+    /// Connects the nodes, and runs until they have a master, with this Raft leader.
+    pub fn form(&mut self, leader: usize) -> Result<()> {
+        for node in 0..self.nodes.len() {
+            self.tell_others(node, 0, || Input::PeerUp { peer: id(node) });
+        }
+        self.favourite = Some(leader);
+        while self.status(leader)?.verdict != Verdict::Healthy {
+            ensure!(
+                self.now_us < 120 * SECOND_US,
+                "no cluster forms with these time limits and delays"
+            );
+            self.run(SECOND_US);
+        }
+        self.favourite = None;
+        Ok(())
+    }
+
+    /// Stores a root with an object for each node, and lets a client of each node commit from now on.
+    pub fn start_clients(&mut self, master: usize) -> Result<()> {
+        let with_data: Vec<usize> =
+            (0..self.nodes.len()).filter(|it| !self.nodes[*it].is_witness).collect();
+        with_data.iter().for_each(|node| {
+            self.put(*node, 0, Input::ClientOpened { conn: CONN, access: Default::default() })
+        });
+        let given = self.exchange(master, vec![b'M', with_data.len() as u8 + 1]);
+        let oids =
+            given.as_chunks().0.iter().map(|it| u64::from_be_bytes(*it)).filter(|oid| *oid != 0);
+        let records: Vec<_> =
+            oids.clone().map(|oid| record(oid, 0, &[])).chain([record(0, 0, &given)]).collect();
+        self.exchange(master, b"C".to_vec());
+        ensure!(
+            self.exchange(master, commit_data(&records)?) == b"O",
+            "commits take too long with these delays"
+        );
+        for (node, oid) in with_data.into_iter().zip(oids) {
+            self.nodes[node].client.oid = Some(oid);
+            let bytes = self.nodes[node].client.begin_commit(self.now_us).into();
+            self.put(node, 0, Input::ClientData { conn: CONN, bytes });
+        }
+        Ok(())
+    }
+
+    fn exchange(&mut self, node: usize, bytes: Vec<u8>) -> Vec<u8> {
+        self.put(node, 0, Input::ClientData { conn: CONN, bytes: bytes.into() });
+        self.run(2 * SECOND_US);
+        std::mem::take(&mut self.nodes[node].client.received)
+    }
+
+    pub fn kill(&mut self, node: usize) {
+        (self.nodes[node].core, self.nodes[node].client.is_closed) = (None, true);
+        // The connections are reset, and the next attempt is refused.
+        for (ways, refused) in [(1, false), (3, true)] {
+            self.tell_others(node, ways * self.delays.one_way_us, || Input::PeerDown {
+                peer: id(node),
+                refused,
+            });
+        }
+    }
+
+    pub fn cut(&mut self, one: usize, other: usize) {
+        self.cuts.extend([(one, other), (other, one)]);
+    }
+
+    /// Forgets how long clients have waited so far. Returns the time.
+    pub fn begin_to_watch(&mut self) -> u64 {
+        self.nodes.iter_mut().for_each(|node| node.client.longest_us = 0);
+        self.now_us
+    }
+
+    pub fn seen_by_clients(&self) -> Vec<Seen> {
+        self.nodes
+            .iter()
+            .filter(|it| !it.is_witness)
+            .map(|it| it.client.seen(&it.name, self.now_us))
+            .collect()
+    }
+
+    /// How many acknowledged commits this node's file lacks.
+    pub fn lost_commits(&self, master: usize) -> Result<u64> {
+        let shelf = Shelf::open(&self.nodes[master].disk, CURRENT)?.shelf;
+        let mut lost = 0;
+        for (client, oid) in self.nodes.iter().filter_map(|it| Some((&it.client, it.client.oid?))) {
+            let stored = shelf.load(Oid(oid))?.and_then(|record| record.last_chunk().copied());
+            lost += client.acknowledged.saturating_sub(stored.map_or(0, u64::from_be_bytes));
+        }
+        Ok(lost)
+    }
+
+    pub fn ask(&mut self, node: usize, verb: Verb) -> Result<AdminReply> {
+        let message = AdminRequest { id: 1, asked_by: "what-if".into(), verb: Some(verb) };
+        self.step(node, Input::Admin { request: 1, message });
+        let deadline_us = self.now_us + 10 * SECOND_US;
+        while self.reply.is_none() && self.now_us < deadline_us {
+            self.run(1000);
+        }
+        Ok(crate::client::accepted(self.reply.take().context("a simulated node does not answer")?)?)
+    }
+
+    pub fn status(&mut self, node: usize) -> Result<Status> {
+        Ok(serde_json::from_slice(&self.ask(node, Verb::Status(admin::Status {}))?.json)?)
+    }
+
+    /// Of the running nodes that know the most decisions, the master is preferred.
+    pub fn newest_status(&mut self) -> Result<(usize, Status)> {
+        let running: Vec<usize> = (0..self.nodes.len()).filter(|it| self.is_running(*it)).collect();
+        let all = running.into_iter().filter_map(|node| Some((node, self.status(node).ok()?)));
+        let best =
+            all.max_by_key(|(_, it)| (it.decisions, it.master.as_ref() == Some(&it.answered_by)));
+        best.context("no node would be left, so all clients would be disconnected")
+    }
+
+    pub fn run(&mut self, us: u64) {
+        let end_us = self.now_us + us;
+        loop {
+            let timers = self
+                .nodes
+                .iter()
+                .zip(0..)
+                .filter_map(|(it, node)| Some((it.core.as_ref()?.deadline(), node)));
+            // A tick takes time, so that a core that is always due does not stop the clock.
+            let (tick_us, due) =
+                timers.min().map_or((u64::MAX, 0), |(at, node)| (at.max(self.now_us + 10), node));
+            let input_us = self.queue.first_key_value().map_or(u64::MAX, |((at, _), _)| *at);
+            self.now_us = tick_us.min(input_us).min(end_us);
+            if self.now_us == end_us {
+                return;
+            }
+            let queued = (input_us <= tick_us).then(|| self.queue.pop_first()).flatten();
+            let (node, input) = queued.map_or((due, Input::Tick), |(_, it)| it);
+            self.step(node, input);
+        }
+    }
+
+    fn step(&mut self, node: usize, input: Input) {
+        if let Input::PeerDown { peer, refused: true } = input {
+            self.put(node, DIAL_EVERY_US, Input::PeerDown { peer, refused: true });
+        }
+        let (Some(core), mut out) = (&mut self.nodes[node].core, Vec::new()) else { return };
+        core.step(Now { mono_us: self.now_us, wall_us: self.now_us }, input, &mut out);
+        out.into_iter().for_each(|action| self.act(node, action));
+    }
+
+    fn act(&mut self, node: usize, action: Action) {
+        let (disk, sync_us) = (self.nodes[node].disk.clone(), self.delays.sync_us);
+        match action {
+            Action::Send { to, message } => self.send(node, to.0 as usize - 1, message),
+            Action::ClientSend { conn, bytes } => {
+                if let Some(next) = self.nodes[node].client.on_bytes(&bytes, self.now_us) {
+                    self.put(node, CLIENT_US, Input::ClientData { conn, bytes: next.into() });
+                }
+            }
+            Action::ClientDrain { conn } => self.put(node, 0, Input::ClientDrained { conn }),
+            Action::ClientClose { .. } => self.nodes[node].client.is_closed = true,
+            Action::Prefetch { conn, read } => {
+                self.put(node, 0, Input::Prefetched { conn, read: read.run(|| 1) })
+            }
+            Action::AdminReply { reply, .. } => self.reply = Some(reply),
+            Action::Disk { task, work } => {
+                for (task, result) in perform(&disk, vec![(task, work)]) {
+                    self.put(node, sync_us, Input::DiskDone { task, result });
+                }
+            }
+            // No node starts again, so nothing reads the Raft log.
+            Action::RaftPersist { number, .. } => {
+                self.put(node, sync_us, Input::RaftDone { number, result: Ok(()) })
+            }
+            Action::RaftLook => self.put(node, 0, Input::RaftLooked { result: Ok(false) }),
+            Action::Job { job, work } => {
+                self.put(node, sync_us, Input::JobDone { job, result: work.run(&disk) })
+            }
+            Action::Exit { .. } | Action::StartAgain { .. } => self.kill(node),
+            Action::Connect { .. }
+            | Action::ClientRead { .. }
+            | Action::LinkSend { .. }
+            | Action::LinkClose { .. }
+            | Action::CancelJob { .. }
+            | Action::Free(_)
+            | Action::JobRates(_) => {}
+        }
+    }
+
+    fn send(&mut self, from: usize, to: usize, message: PeerMessage) {
+        let campaigns = matches!(&message.kind, Some(Kind::Raft(it)) if asks_for_vote(it));
+        let is_lost = self.cuts.contains(&(from, to))
+            || (campaigns && self.favourite.is_some_and(|it| it != from));
+        if !is_lost {
+            self.put(
+                to,
+                self.delays.one_way_us,
+                Input::Peer { from: id(from), from_disk: uuid(from), message },
+            );
+        }
+    }
+
+    fn tell_others(&mut self, node: usize, after_us: u64, input: impl Fn() -> Input) {
+        (0..self.nodes.len())
+            .filter(|other| *other != node)
+            .for_each(|other| self.put(other, after_us, input()));
+    }
+
+    fn put(&mut self, node: usize, after_us: u64, input: Input) {
+        self.queued += 1;
+        self.queue.insert((self.now_us + after_us, self.queued), (node, input));
+    }
+}
+
+fn setup(index: usize, members: &[Member], timing: &Timing, disk: &MemDisk) -> Setup {
+    Setup {
+        id: id(index),
+        boot: BootId(id(index).0),
+        disk_uuid: uuid(index),
+        born: false,
+        cluster: "simulated".into(),
+        version: env!("CARGO_PKG_VERSION").into(),
+        command_level: packmaster_core::control::COMMAND_LEVEL,
+        process: Default::default(),
+        members: members.to_vec(),
+        me: members[index].clone(),
+        timing: timing.clone(),
+        limits: Default::default(),
+        found_after_ms: 0,
+        keep_generations: 1,
+        block_bytes: packmaster_core::pack::BLOCK_BYTES,
+        fetch_bytes: FETCH_BYTES_MAX,
+        sent_again_bytes_max: u64::MAX,
+        follow_bytes: FOLLOW_BYTES,
+        record_cache_bytes: 0,
+        invalidations_at_once: packmaster_core::durus::INVALIDATIONS_AT_ONCE,
+        fetch_bytes_per_s_max: None,
+        pacing: Default::default(),
+        kept: Arc::new([]),
+        disk: Arc::new(disk.clone()),
+        log: slog::Logger::root(slog::Discard, slog::o!()),
+    }
+}

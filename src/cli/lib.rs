@@ -1,0 +1,6 @@
+//! The commands of packmaster that run no node and no proxy: `ctl` manages a cluster, and `tools` has all others.
+//! Both reach nodes through `client`.
+
+pub mod client;
+pub mod ctl;
+pub mod tools;

@@ -1,0 +1,226 @@
+//! Finds the folder that has the state that was asked for, or the reason why none has, and the way on.
+
+use packmaster_core::replica::{ReplicaError, SourceError};
+use packmaster_core::shelf::Moment;
+
+use super::folder::Folder;
+use super::names::{FolderName, Piece};
+use super::object::Point;
+use super::survey::Survey;
+use super::words;
+
+/// A folder, and perhaps the piece at which its file is to end.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UpTo {
+    pub folder: FolderName,
+    pub piece: Option<Piece>,
+}
+
+impl std::str::FromStr for UpTo {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<UpTo, String> {
+        let (folder, piece) = text.split_once('/').unwrap_or((text, ""));
+        let piece = (!piece.is_empty()).then(|| Piece::parse(piece));
+        match FolderName::parse(folder) {
+            Some(folder) if piece != Some(None) => Ok(UpTo { folder, piece: piece.flatten() }),
+            _ => {
+                Err("expected FOLDER or FOLDER/OBJECT, as `packmaster archive list` names them"
+                    .into())
+            }
+        }
+    }
+}
+
+impl std::fmt::Display for UpTo {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.folder)?;
+        self.piece.iter().try_for_each(|piece| write!(f, "/{piece}"))
+    }
+}
+
+/// Why a state cannot be restored.
+#[derive(Debug)]
+pub struct Lack {
+    pub why: String,
+    /// The newest whole state before it is in one of this many folders, from the oldest on.
+    pub folders: usize,
+}
+
+/// A state whose objects have all been read and found sound.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Whole {
+    pub up_to: UpTo,
+    /// None for a plain file.
+    pub last: Option<Point>,
+    pub bytes: u64,
+}
+
+/// The index of a folder.
+pub type Choice = Result<usize, Lack>;
+
+/// Without a moment: the newest state.
+pub fn choose(survey: &mut Survey, moment: Option<Moment>) -> Result<Choice, SourceError> {
+    let folders = survey.folders.len();
+    if let Some(why) = survey.tie() {
+        let why = format!("{why}: choose one with --up-to FOLDER");
+        return Ok(Err(Lack { why, folders: 0 }));
+    }
+    let Some(moment) = moment else {
+        let newest = survey.folders.last_mut().expect("an archive has a folder");
+        newest.examine()?;
+        let fault = newest.fault().or(survey.doubt.clone());
+        return Ok(fault.map_or(Ok(folders - 1), |why| Err(Lack { why, folders })));
+    };
+    let folders = in_effect(survey, moment)?;
+    let mut lack: Option<(u32, Lack)> = None;
+    let mut first = None;
+    for nth in (0..folders).rev() {
+        let is_last = nth + 1 == survey.folders.len();
+        let folder = &mut survey.folders[nth];
+        // Within a timeline, files overlap. An earlier timeline has other transactions with the same numbers.
+        if lack.as_ref().is_some_and(|(timeline, _)| *timeline != folder.name.timeline) {
+            break;
+        }
+        folder.examine()?;
+        let begins = folder.furthest().1.first;
+        if begins.is_some_and(|begins| is_before(moment, begins)) {
+            first = begins;
+            continue;
+        }
+        let fault = folder.fault();
+        if !folder.is_forked() && has(folder, moment) {
+            return Ok(Ok(nth));
+        }
+        let why = fault.or(survey.doubt.clone().filter(|_| is_last));
+        let why = why.unwrap_or_else(|| beyond(&survey.folders[nth], moment, first));
+        let timeline = survey.folders[nth].name.timeline;
+        lack.get_or_insert((timeline, Lack { why, folders: nth + 1 }));
+        if begins.is_some() && survey.folders[nth].fault().is_none() {
+            break;
+        }
+    }
+    Ok(Err(lack.map(|(_, lack)| lack).unwrap_or_else(|| {
+        let first = words::point(first.unwrap_or_default());
+        Lack { why: format!("the oldest available state is {first}"), folders: 0 }
+    })))
+}
+
+/// The number of folders, from the oldest on, whose timelines had begun at that moment. Until a rollback, the database
+/// had the commits that it then gave up.
+fn in_effect(survey: &mut Survey, moment: Moment) -> Result<usize, SourceError> {
+    let Moment::Time(time_us) = moment else { return Ok(survey.folders.len()) };
+    let mut folders = survey.folders.len();
+    for nth in (1..folders).rev() {
+        let (earlier, later) = survey.folders.split_at_mut(nth);
+        let timeline = earlier[nth - 1].name.timeline;
+        if timeline == later[0].name.timeline {
+            continue;
+        }
+        earlier[nth - 1].examine()?;
+        let last = earlier[nth - 1].furthest().1.last();
+        let since_us = earlier[nth - 1].read_next()?.ok().and_then(|next| next.since_us);
+        if since_us.or(last.map(|last| last.time_us + 1)).is_none_or(|since_us| since_us <= time_us)
+        {
+            break;
+        }
+        // The old folders of that timeline may be removed, while the new one still begins with their transactions.
+        let oldest = earlier.iter_mut().find(|folder| folder.name.timeline == timeline);
+        let oldest = oldest.expect("the timeline has a folder");
+        oldest.examine()?;
+        if !oldest.furthest().1.first.is_some_and(|first| is_before(moment, first)) {
+            folders = nth;
+        }
+    }
+    Ok(folders)
+}
+
+fn is_before(moment: Moment, point: Point) -> bool {
+    match moment {
+        Moment::Seq(seq) => seq.0 < point.seq,
+        Moment::Time(time_us) => time_us < point.time_us,
+    }
+}
+
+/// Whether the part of the file that is there reaches the moment.
+fn has(folder: &Folder, moment: Moment) -> bool {
+    let summary = folder.summary();
+    summary.last().is_some_and(|last| match moment {
+        Moment::Seq(seq) => seq.0 <= last.seq,
+        Moment::Time(time_us) => time_us <= last.time_us.max(summary.current_us.unwrap_or(0)),
+    })
+}
+
+/// Why a sound folder that begins before the moment does not have it. `next` is where the next folder begins.
+fn beyond(folder: &Folder, moment: Moment, next: Option<Point>) -> String {
+    let summary = folder.summary();
+    let Some(last) = summary.last() else {
+        return "the archive has a plain Durus file there, which contains neither seqs nor times"
+            .into();
+    };
+    let (moment, until) = match moment {
+        Moment::Seq(seq) => (format!("seq {seq}"), String::new()),
+        Moment::Time(time_us) => {
+            let current = summary.current_us.filter(|current_us| *current_us > last.time_us);
+            let until = current.map(|us| format!(", which was current at {}", words::time(us)));
+            (format!("the state at {}", words::time(time_us)), until.unwrap_or_default())
+        }
+    };
+    let last = words::point(last);
+    match next {
+        Some(next) => format!(
+            "the archive lacks {moment}: it has nothing between {last}{until} and {}",
+            words::point(next)
+        ),
+        None => {
+            format!(
+                "the archive lacks {moment}: timeline {} ends with {last}{until}",
+                folder.name.timeline
+            )
+        }
+    }
+}
+
+/// The newest state in these folders that is whole. Reads all of its objects.
+pub fn newest_whole(folders: &mut [Folder]) -> Result<Option<Whole>, ReplicaError> {
+    let mut best: Option<(u32, Whole)> = None;
+    for folder in folders.iter_mut().rev() {
+        // The file before a pack may go further than the remains of the file after it.
+        if let Some((timeline, whole)) = &best {
+            folder.examine()?;
+            let goes_further = seq_of(folder.summary().last()) > seq_of(whole.last);
+            if *timeline != folder.name.timeline || whole.last.is_none() || !goes_further {
+                break;
+            }
+        }
+        folder.examine()?;
+        folder.check_row()?;
+        let Some(whole) = whole_part(folder) else { continue };
+        if best.as_ref().is_none_or(|(_, best)| seq_of(whole.last) > seq_of(best.last)) {
+            best = Some((folder.name.timeline, whole));
+        }
+        if folder.fault().is_none() {
+            break;
+        }
+    }
+    Ok(best.map(|(_, whole)| whole))
+}
+
+fn seq_of(point: Option<Point>) -> Option<u64> {
+    point.map(|point| point.seq)
+}
+
+/// The state at the end of the row; None if that is before the seal, which alone proves the base.
+pub fn whole_part(folder: &Folder) -> Option<Whole> {
+    let summary = folder.summary();
+    let state = summary.state.as_ref()?;
+    if folder.name.base.generation.is_some() && state.chained.is_none() {
+        return None;
+    }
+    let up_to = UpTo { folder: folder.name.clone(), piece: folder.row().last().copied() };
+    Some(Whole {
+        up_to,
+        last: summary.last().filter(|_| state.foreign.is_none()),
+        bytes: state.end,
+    })
+}

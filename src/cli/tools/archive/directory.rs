@@ -1,0 +1,117 @@
+//! An archive in a directory.
+
+use std::fs;
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use packmaster_core::replica::SourceError;
+use packmaster_server::disk::private::{create_dir, create_file, parent, sync_dir};
+
+use super::names::FolderName;
+use super::store::Store;
+
+/// Ends the name of an object that is being written.
+const UNFINISHED: &str = ".part";
+/// An unfinished object that has not grown for this long was left by a writer that has died.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+
+pub struct Directory {
+    root: PathBuf,
+    tidies: bool,
+}
+
+impl Directory {
+    /// `tidies`: removes abandoned unfinished objects while it lists them.
+    pub fn new(root: PathBuf, tidies: bool) -> Directory {
+        Directory { root, tidies }
+    }
+
+    fn tidy(&self, path: &Path) {
+        let age = fs::metadata(path).and_then(|meta| meta.modified()).map(|time| time.elapsed());
+        if self.tidies && matches!(age, Ok(Ok(age)) if age > ABANDONED_AFTER) {
+            // The next listing tries again.
+            let _ = fs::remove_file(path);
+        }
+    }
+
+    fn write(&self, folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+        for dir in [&self.root, folder] {
+            if !dir.is_dir() {
+                create_dir(dir)?;
+                sync_dir(parent(dir))?;
+            }
+        }
+        let part = folder.join(format!(".{:016x}{UNFINISHED}", fastrand::u64(..)));
+        let mut file = create_file(&part)?;
+        let written = file
+            .write_all(bytes)
+            .and_then(|()| file.sync_all())
+            .and_then(|()| fs::rename(&part, folder.join(name)));
+        if written.is_err() {
+            // The first error is the one to report.
+            let _ = fs::remove_file(&part);
+        }
+        written.and_then(|()| sync_dir(folder))
+    }
+}
+
+/// The names in a directory; none if it is missing.
+fn names_in(dir: &Path) -> Result<Vec<String>, SourceError> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Ok(Vec::new());
+        }
+        entries => entries.map_err(failed("list", dir))?,
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.collect::<io::Result<_>>().map_err(failed("list", dir))
+}
+
+fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> SourceError {
+    let what = format!("cannot {verb} {}", path.display());
+    move |error| match error.kind() {
+        ErrorKind::PermissionDenied => SourceError::Refused(format!("{what}: {error}")),
+        _ => SourceError::Lost(format!("{what}: {error}")),
+    }
+}
+
+impl Store for Directory {
+    fn list(
+        &self,
+        folder: Option<&str>,
+        found: &mut dyn FnMut(&str, &str),
+    ) -> Result<(), SourceError> {
+        let mut folders = match folder {
+            Some(folder) => vec![folder.to_owned()],
+            None => names_in(&self.root)?,
+        };
+        // Other directories, such as lost+found, may not even be readable.
+        folders.retain(|name| FolderName::is_ours(name));
+        for folder in folders {
+            let dir = self.root.join(&folder);
+            for name in names_in(&dir)? {
+                if name.starts_with('.') && name.ends_with(UNFINISHED) {
+                    self.tidy(&dir.join(name));
+                } else {
+                    found(&folder, &name);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError> {
+        let path = self.root.join(folder).join(name);
+        match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => Ok(Some(read.map_err(failed("read", &path))?.into())),
+        }
+    }
+
+    fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError> {
+        let folder = self.root.join(folder);
+        self.write(&folder, name, &bytes).map_err(failed("write to", &folder))
+    }
+}

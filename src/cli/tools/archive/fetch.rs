@@ -1,0 +1,169 @@
+//! Reads a row of pieces like a file. Each piece is fetched whole and checked.
+//!
+//! While the reading is sequential, more and more pieces are fetched ahead, each on a thread of its own. So the time of
+//! a request hardly counts, and a short look at the file fetches little.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{JoinHandle, spawn};
+
+use bytes::Bytes;
+use packmaster_core::replica::SourceError;
+use packmaster_core::storage::view::{ReadOnly, View};
+use packmaster_core::storage::{DiskError, DiskFile};
+
+use super::names::{FolderName, Piece};
+use super::object::{ObjectError, get_piece};
+use super::store::Store;
+
+/// Limits of what is fetched ahead: pieces, and their bytes.
+const AHEAD_MAX: usize = 64;
+const AHEAD_BYTES_MAX: u64 = 32 << 20;
+/// Bytes of pieces that are kept after they were read, beside the last one. Scans step back a little.
+const KEPT_BYTES_MAX: u64 = 8 << 20;
+
+/// See the module.
+#[derive(Clone)]
+pub struct Fetcher(Arc<Shared>);
+
+struct Shared {
+    store: Arc<dyn Store>,
+    folder: FolderName,
+    row: Arc<[Piece]>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Consecutive pieces that were read, and the index of the one after them.
+    kept: VecDeque<Bytes>,
+    kept_bytes: u64,
+    next: usize,
+    /// The pieces from `next` on.
+    ahead: VecDeque<JoinHandle<Result<Bytes, ObjectError>>>,
+    /// Number of pieces that were read in a row.
+    run: usize,
+    /// Number of pieces from the first on that were found sound.
+    sound: usize,
+    bad: Option<(Piece, ObjectError)>,
+    has_failed: bool,
+}
+
+impl Fetcher {
+    /// The pieces cover a file from its first byte on, and may overlap.
+    pub fn new(store: Arc<dyn Store>, folder: FolderName, row: Arc<[Piece]>) -> Fetcher {
+        Fetcher(Arc::new(Shared { store, folder, row, state: Mutex::default() }))
+    }
+
+    pub fn len(&self) -> u64 {
+        self.0.row.last().map_or(0, |piece| piece.to)
+    }
+
+    pub fn as_file(&self) -> Arc<dyn DiskFile> {
+        Arc::new(ReadOnly(self.clone()))
+    }
+
+    /// The piece that has made a read fail.
+    pub fn take_bad(&self) -> Option<(Piece, ObjectError)> {
+        self.state().bad.take()
+    }
+
+    /// Whether a piece could not be fetched.
+    pub fn has_failed(&self) -> bool {
+        self.state().has_failed
+    }
+
+    /// The pieces from the first on that were found sound.
+    pub fn sound(&self) -> &[Piece] {
+        &self.0.row[..self.state().sound]
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn read(&self, mut offset: u64, mut buf: &mut [u8]) -> Result<(), SourceError> {
+        while !buf.is_empty() {
+            let nth = self.0.row.partition_point(|piece| piece.to <= offset);
+            let Some(piece) = self.0.row.get(nth) else {
+                let folder = &self.0.folder;
+                return Err(SourceError::Refused(format!("{folder} ends before offset {offset}")));
+            };
+            let bytes = self.piece(nth)?.slice((offset - piece.from) as usize..);
+            let (now, later) = buf.split_at_mut(bytes.len().min(buf.len()));
+            now.copy_from_slice(&bytes[..now.len()]);
+            offset += now.len() as u64;
+            buf = later;
+        }
+        Ok(())
+    }
+
+    /// The bytes of the piece with this index.
+    pub fn piece(&self, nth: usize) -> Result<Bytes, SourceError> {
+        let mut state = self.state();
+        let first_kept = state.next - state.kept.len();
+        if (first_kept..state.next).contains(&nth) {
+            return Ok(state.kept[nth - first_kept].clone());
+        }
+        if nth != state.next {
+            *state = State { next: nth, sound: state.sound, ..State::default() };
+        }
+        self.fetch_ahead(&mut state);
+        let fetching = state.ahead.pop_front().expect("the piece is in the row");
+        let bytes = match fetching.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                *state = State { sound: state.sound, has_failed: true, ..State::default() };
+                if let ObjectError::Store(error) = error {
+                    return Err(error);
+                }
+                let piece = self.0.row[nth];
+                let why = format!("{}/{piece} {error}", self.0.folder);
+                state.bad = Some((piece, error));
+                return Err(SourceError::Refused(why));
+            }
+        };
+        while state.kept_bytes > KEPT_BYTES_MAX {
+            state.kept_bytes -= state.kept.pop_front().map_or(0, |old| old.len() as u64);
+        }
+        state.kept_bytes += bytes.len() as u64;
+        state.kept.push_back(bytes.clone());
+        state.sound += usize::from(nth == state.sound);
+        (state.next, state.run) = (nth + 1, state.run + 1);
+        Ok(bytes)
+    }
+
+    fn fetch_ahead(&self, state: &mut State) {
+        let wanted = self.0.row[state.next..].iter().take((state.run + 1).min(AHEAD_MAX));
+        let mut bytes = 0;
+        for (nth, piece) in wanted.copied().enumerate() {
+            bytes += piece.len();
+            if nth > 0 && bytes > AHEAD_BYTES_MAX {
+                return;
+            }
+            if nth == state.ahead.len() {
+                let shared = self.0.clone();
+                let fetch = move || Ok(get_piece(&*shared.store, &shared.folder, &piece)?.1);
+                state.ahead.push_back(spawn(fetch));
+            }
+        }
+    }
+}
+
+impl View for Fetcher {
+    fn name(&self) -> &str {
+        self.0.folder.as_str()
+    }
+
+    fn size(&self) -> Result<u64, DiskError> {
+        Ok(self.len())
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        self.read(offset, buf).map_err(|error| DiskError::Io {
+            verb: "read",
+            name: self.0.folder.to_string(),
+            source: std::io::Error::other(error),
+        })
+    }
+}

@@ -1,0 +1,362 @@
+//! One folder of an archive: which of its pieces form its file, and whether that is all of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use packmaster_core::replica::{ReplicaError, SourceError};
+use packmaster_core::shelf::ShelfError;
+use packmaster_core::types::Chain;
+
+use super::fetch::Fetcher;
+use super::names::{FolderName, HEAD, NEXT, Piece};
+use super::object::{self, Head, Next, ObjectError, Summary, get_piece};
+use super::store::Store;
+use super::version_1;
+
+/// A folder as it is listed, and what has been read of it.
+pub struct Folder {
+    pub name: FolderName,
+    store: Arc<dyn Store>,
+    /// Without those that were found to be damaged or gone.
+    pub pieces: BTreeSet<Piece>,
+    pub lists_head: bool,
+    pub lists_next: bool,
+    /// The folder before it names it, so it has been complete.
+    pub is_named: bool,
+    /// The pieces that form the file from its first byte on, as far as that goes.
+    row: Arc<[Piece]>,
+    /// None before `examine`.
+    head: Option<Result<Head, ObjectError>>,
+    /// The pieces that were taken out, each with the rest of a sentence that says why.
+    bad: BTreeMap<Piece, String>,
+    /// The row is known to have reached this offset.
+    known_end: u64,
+    /// A piece beside the row that has other bytes than the row.
+    rival: Option<Piece>,
+    /// Of the last piece of the row.
+    summary: Summary,
+    /// Pieces that have been read and found sound.
+    sound: BTreeSet<Piece>,
+}
+
+impl Folder {
+    pub fn new(store: &Arc<dyn Store>, name: FolderName) -> Folder {
+        Folder {
+            name,
+            store: store.clone(),
+            pieces: BTreeSet::new(),
+            lists_head: false,
+            lists_next: false,
+            is_named: false,
+            row: Arc::new([]),
+            head: None,
+            bad: BTreeMap::new(),
+            known_end: 0,
+            rival: None,
+            summary: Summary::default(),
+            sound: BTreeSet::new(),
+        }
+    }
+
+    /// Takes an object's name from a listing. Names that are not ours are ignored.
+    pub fn add_listed(&mut self, name: &str) {
+        self.lists_head |= name == HEAD;
+        self.lists_next |= name == NEXT;
+        let is_ours = |piece: &Piece| piece.parent.is_none() == self.name.is_version_1();
+        let piece = Piece::parse(name).filter(is_ours);
+        self.pieces.extend(piece.filter(|piece| !self.bad.contains_key(piece)));
+    }
+
+    /// Whether its first upload has not ended. The first piece and the head come last.
+    pub fn is_unfinished(&self) -> bool {
+        let has_first = self.pieces.first().is_some_and(|piece| piece.from == 0);
+        let was_finished =
+            self.lists_head || self.lists_next || self.is_named || self.head.is_some();
+        !has_first && !was_finished && !self.name.is_version_1()
+    }
+
+    /// Reads the head, and finds the row. Does nothing the second time.
+    pub fn examine(&mut self) -> Result<(), SourceError> {
+        if self.head.is_some() {
+            return Ok(());
+        }
+        self.head = Some(self.read_head()?);
+        self.find_row()?;
+        if self.fault().is_some() && !self.name.is_version_1() {
+            // A writer may have gone on since the listing.
+            let (store, name) = (self.store.clone(), self.name.clone());
+            store.list(Some(name.as_str()), &mut |_, object| self.add_listed(object))?;
+            self.find_row()?;
+        }
+        Ok(())
+    }
+
+    /// The head as it is now. The outer error is that of the store.
+    pub fn read_head(&self) -> Result<Result<Head, ObjectError>, SourceError> {
+        if self.name.is_version_1() {
+            return Ok(Err(ObjectError::Missing));
+        }
+        of_object(object::get(&*self.store, &self.name, HEAD).map(|(head, _)| head))
+    }
+
+    pub fn read_next(&self) -> Result<Result<Next, ObjectError>, SourceError> {
+        of_object(object::get(&*self.store, &self.name, NEXT).map(|(next, _)| next))
+    }
+
+    pub fn head(&self) -> Option<&Head> {
+        self.head.as_ref()?.as_ref().ok()
+    }
+
+    pub fn head_piece(&self) -> Option<Piece> {
+        Piece::parse(&self.head()?.piece)
+    }
+
+    pub fn row(&self) -> &[Piece] {
+        &self.row
+    }
+
+    /// The length of the part of the file that is there.
+    pub fn end(&self) -> u64 {
+        self.row.last().map_or(0, |piece| piece.to)
+    }
+
+    /// About the part of the file that is there.
+    pub fn summary(&self) -> &Summary {
+        &self.summary
+    }
+
+    /// About the whole file, even if parts of it are lost, with its last piece.
+    pub fn furthest(&self) -> (Option<Piece>, &Summary) {
+        match (self.head_piece(), self.head()) {
+            (Some(piece), Some(head)) if piece.to > self.end() => (Some(piece), &head.summary),
+            _ => (self.row.last().copied(), &self.summary),
+        }
+    }
+
+    pub fn is_forked(&self) -> bool {
+        self.rival.is_some()
+    }
+
+    /// Why the row is not known to be the whole file.
+    pub fn fault(&self) -> Option<String> {
+        let name = &self.name;
+        if let Some(rival) = &self.rival {
+            return Some(format!(
+                "{name} has two histories: {rival} contradicts the objects that reach further"
+            ));
+        }
+        if self.end() < self.known_end || self.row.is_empty() {
+            return Some(self.gap());
+        }
+        // Nothing can be lost of a single object unnoticed, so that needs no head.
+        let is_single =
+            self.pieces.len() + self.bad.len() == 1 && self.summary.current_us.is_some();
+        match &self.head {
+            Some(Err(ObjectError::Missing)) if is_single || name.is_version_1() => None,
+            Some(Err(why)) => Some(format!(
+                "{name}/{HEAD} {why}, so it is unknown whether later objects are lost"
+            )),
+            _ => None,
+        }
+    }
+
+    /// Names what is missing after the row.
+    fn gap(&self) -> String {
+        let (name, from) = (&self.name, self.end());
+        if let Some((piece, why)) =
+            self.bad.iter().find(|(piece, _)| piece.from <= from && from < piece.to)
+        {
+            return format!("{name}/{piece} {why}");
+        }
+        let head = self.head_piece();
+        if let Some(head) = head.filter(|head| head.from == from) {
+            return format!("{name}/{head} is missing");
+        }
+        let Some(next) = self.pieces.iter().chain(&head).filter(|piece| piece.from > from).min()
+        else {
+            return format!("the objects of {name} from offset {from} on are missing");
+        };
+        let object = match next.parent {
+            Some(hash) => {
+                let parent = Some(self.row.last().map_or(Chain::ZERO, |last| last.hash));
+                Piece { from, to: next.from, parent, hash }.to_string()
+            }
+            None => format!("{from:015}-{:015}-*", next.from),
+        };
+        format!("{name}/{object} is missing, or the objects that had these bytes")
+    }
+
+    pub fn open(&self) -> Fetcher {
+        Fetcher::new(self.store.clone(), self.name.clone(), self.row.clone())
+    }
+
+    /// Takes note of what a reading has found, which has ended with this error. Returns the error unless the fault is
+    /// in the folder: then the row is another one now.
+    pub fn learn(&mut self, fetcher: &Fetcher, error: ReplicaError) -> Result<(), ReplicaError> {
+        self.note_sound(fetcher);
+        let (piece, why) = match (fetcher.take_bad(), &error) {
+            (Some((piece, why)), _) => (piece, why.to_string()),
+            (None, ReplicaError::Shelf(ShelfError::Corrupt { name, offset, why, .. }))
+                if name.ends_with(self.name.as_str()) =>
+            {
+                let piece = self.row.iter().find(|piece| piece.to > *offset).or(self.row.last());
+                let Some(piece) = piece else { return Err(error) };
+                (*piece, format!("has a transaction at offset {offset} that is damaged: {why}"))
+            }
+            _ => return Err(error),
+        };
+        self.take_out(piece, why);
+        Ok(self.find_row()?)
+    }
+
+    pub fn note_sound(&mut self, fetcher: &Fetcher) {
+        self.sound.extend(fetcher.sound());
+    }
+
+    fn take_out(&mut self, piece: Piece, why: String) {
+        self.pieces.remove(&piece);
+        self.bad.insert(piece, why);
+    }
+
+    /// Reads the pieces of the row that the head does not vouch for. Their writer may have died before it read them back.
+    pub fn check_beyond_head(&mut self) -> Result<(), ReplicaError> {
+        if self.name.is_version_1() {
+            return Ok(());
+        }
+        let parent = |piece: &Piece| {
+            let mut earlier = self.pieces.range(..piece).rev();
+            earlier.find(|other| piece.parent == Some(other.hash)).copied()
+        };
+        let vouched = match self.head_piece() {
+            Some(head) if head.to > self.end() => return Ok(()),
+            head => std::iter::successors(head, parent)
+                .find_map(|piece| self.row.binary_search(&piece).ok()),
+        };
+        self.check_from(vouched.map_or(0, |nth| self.row[nth].to))
+    }
+
+    /// Reads each piece of the row that has not been read yet.
+    pub fn check_row(&mut self) -> Result<(), ReplicaError> {
+        self.check_from(0)
+    }
+
+    fn check_from(&mut self, offset: u64) -> Result<(), ReplicaError> {
+        loop {
+            let (fetcher, row) = (self.open(), self.row.clone());
+            let read = row.iter().enumerate().try_for_each(|(nth, piece)| {
+                if piece.to > offset && !self.sound.contains(piece) {
+                    fetcher.piece(nth)?;
+                    self.sound.insert(*piece);
+                }
+                Ok(())
+            });
+            match read {
+                Ok(()) => return Ok(()),
+                Err(error) => self.learn(&fetcher, ReplicaError::Source(error))?,
+            }
+        }
+    }
+
+    /// Forgets everything but this piece and those before it. Returns false if there is no such piece.
+    pub fn end_at(&mut self, piece: &Piece) -> Result<bool, SourceError> {
+        if !self.pieces.contains(piece) {
+            return Ok(false);
+        }
+        self.pieces.retain(|other| other == piece || other.to < piece.to);
+        let summary = get_piece(&*self.store, &self.name, piece).map(|(summary, _)| summary);
+        let head =
+            Head { piece: piece.to_string(), summary: of_object(summary)?.unwrap_or_default() };
+        (self.head, self.known_end) = (Some(Ok(head)), 0);
+        self.find_row()?;
+        self.rival = None;
+        Ok(true)
+    }
+
+    /// Takes note of pieces that continue the row, and of the head that names the last of them.
+    pub fn extend(&mut self, pieces: &[Piece], summary: Summary, head: Option<Head>) {
+        self.pieces.extend(pieces);
+        self.bad.clear();
+        self.row = self.row.iter().chain(pieces).copied().collect();
+        (self.summary, self.known_end) = (summary, self.end());
+        self.head = Some(head.ok_or(ObjectError::Missing));
+    }
+
+    fn find_row(&mut self) -> Result<(), SourceError> {
+        loop {
+            let (row, beside) = if self.name.is_version_1() {
+                self.known_end =
+                    self.pieces.iter().fold(self.known_end, |end, piece| end.max(piece.to));
+                (version_1::row(&self.pieces), None)
+            } else {
+                linked_row(&self.pieces)
+            };
+            self.row = row.into();
+            let named = self.head_piece().map_or(0, |piece| piece.to);
+            self.known_end = self.known_end.max(named).max(self.end());
+            let fetcher = self.open();
+            let read = self.read_summary(&fetcher).and_then(|summary| {
+                Ok((summary, beside.map(|piece| is_in(&fetcher, &piece)).transpose()?))
+            });
+            match (read, fetcher.take_bad()) {
+                (Ok((summary, agrees)), _) => {
+                    (self.summary, self.rival) =
+                        (summary, beside.filter(|_| agrees == Some(false)));
+                    return Ok(());
+                }
+                (Err(_), Some((piece, why))) => self.take_out(piece, why.to_string()),
+                (Err(ObjectError::Store(error)), None) => return Err(error),
+                (Err(why), None) => {
+                    let last = *self.row.last().expect("an empty row has no object to read");
+                    self.take_out(last, why.to_string());
+                }
+            }
+        }
+    }
+
+    fn read_summary(&self, fetcher: &Fetcher) -> Result<Summary, ObjectError> {
+        let Some(last) = self.row.last() else { return Ok(Summary::default()) };
+        if self.name.is_version_1() {
+            return Ok(version_1::summary(&self.name, &self.row, fetcher)?);
+        }
+        let head = self.head().zip(self.head_piece());
+        let mut summary = match head {
+            Some((head, piece)) if piece == *last => return Ok(head.summary.clone()),
+            _ => get_piece(&*self.store, &self.name, last)?.0,
+        };
+        if let Some((head, _)) = head.filter(|(_, piece)| piece.to <= last.to) {
+            summary.current_us = summary.current_us.max(head.summary.current_us);
+        }
+        Ok(summary)
+    }
+}
+
+/// Separates the errors of the store from those of one object.
+fn of_object<T>(read: Result<T, ObjectError>) -> Result<Result<T, ObjectError>, SourceError> {
+    match read {
+        Err(ObjectError::Store(error)) => Err(error),
+        read => Ok(read),
+    }
+}
+
+fn is_in(fetcher: &Fetcher, piece: &Piece) -> Result<bool, SourceError> {
+    let mut bytes = vec![0; piece.len() as usize];
+    fetcher.read(piece.from, &mut bytes)?;
+    Ok(piece.has(&bytes))
+}
+
+/// The longest row in which each piece names the one before it, and the piece that reaches furthest beside it. Writers
+/// that overlap leave such branches.
+fn linked_row(pieces: &BTreeSet<Piece>) -> (Vec<Piece>, Option<Piece>) {
+    let mut reached: BTreeMap<(u64, Chain), Piece> = BTreeMap::new();
+    let parent_of = |piece: &Piece| (piece.from, piece.parent.unwrap_or_default());
+    for piece in pieces {
+        if piece.from == 0 || reached.contains_key(&parent_of(piece)) {
+            reached.insert((piece.to, piece.hash), *piece);
+        }
+    }
+    let last = reached.pop_last().map(|(_, piece)| piece);
+    let mut row: Vec<_> =
+        std::iter::successors(last, |piece| reached.remove(&parent_of(piece))).collect();
+    row.reverse();
+    (row, reached.pop_last().map(|(_, piece)| piece))
+}

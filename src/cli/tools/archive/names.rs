@@ -1,0 +1,163 @@
+//! The names of an archive's folders and objects (FORMAT.md).
+
+use std::fmt;
+
+use packmaster_core::types::Chain;
+use sha1::{Digest, Sha1};
+
+/// The version that this program writes, and the newest that it reads.
+pub const VERSION: u32 = 2;
+/// The object that says how far a folder goes.
+pub const HEAD: &str = "head";
+/// The object that names the folder after this one.
+pub const NEXT: &str = "next";
+
+/// The name of a folder, which holds one file of the database. They sort from the oldest to the newest.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct FolderName {
+    /// Each rollback begins the next one.
+    pub timeline: u32,
+    /// Counts the folders of the archive; 0 in version 1, whose names begin with the time.
+    pub number: u32,
+    text: String,
+    pub base: Base,
+    /// 16 hexadecimal digits; None in version 1.
+    pub database: Option<String>,
+}
+
+/// What a file begins with.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Base {
+    /// None if no seal follows the base directly.
+    pub generation: Option<u64>,
+    /// The first 16 hexadecimal digits of its hash.
+    pub hash: String,
+}
+
+fn short_hash(text: &str) -> Option<String> {
+    (text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit())).then(|| text.into())
+}
+
+impl Base {
+    fn parse(generation: &str, hash: &str) -> Option<Base> {
+        let generation = match generation {
+            "plain" => None,
+            number => Some(number.strip_prefix('g')?.parse().ok()?),
+        };
+        Some(Base { generation, hash: short_hash(hash)? })
+    }
+}
+
+impl FolderName {
+    pub fn new(timeline: u32, number: u32, base: Base, database: String) -> FolderName {
+        let generation =
+            base.generation.map_or("plain".to_owned(), |number| format!("g{number:08}"));
+        let text =
+            format!("v{VERSION}-t{timeline:04}-n{number:06}-{generation}-{}-{database}", base.hash);
+        FolderName { timeline, number, text, base, database: Some(database) }
+    }
+
+    /// None for the names of other folders, and of later versions.
+    pub fn parse(text: &str) -> Option<FolderName> {
+        match text.split('-').collect::<Vec<_>>()[..] {
+            [stamp, generation, hash] if stamp.len() == 16 && stamp.ends_with('Z') => {
+                let base = Base::parse(generation, hash)?;
+                Some(FolderName { timeline: 1, number: 0, text: text.into(), base, database: None })
+            }
+            [_, timeline, number, generation, hash, database] => {
+                let name = FolderName::new(
+                    timeline.strip_prefix('t')?.parse().ok()?,
+                    number.strip_prefix('n')?.parse().ok()?,
+                    Base::parse(generation, hash)?,
+                    short_hash(database)?,
+                );
+                (name.text == text).then_some(name)
+            }
+            _ => None,
+        }
+    }
+
+    /// The version of a folder that only a later program can read.
+    pub fn later_version(text: &str) -> Option<u32> {
+        let (version, rest) = text.strip_prefix('v')?.split_once("-t")?;
+        let is_folder = rest.starts_with(|digit: char| digit.is_ascii_digit());
+        version.parse().ok().filter(|version| is_folder && *version > VERSION)
+    }
+
+    /// Whether some version of packmaster has named it.
+    pub fn is_ours(text: &str) -> bool {
+        FolderName::parse(text).is_some() || FolderName::later_version(text).is_some()
+    }
+
+    pub fn is_version_1(&self) -> bool {
+        self.database.is_none()
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+}
+
+impl fmt::Display for FolderName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// An object with the bytes `from..to` of a file.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Piece {
+    pub from: u64,
+    pub to: u64,
+    /// The hash of the piece before it, or zeros for the first. None in version 1.
+    pub parent: Option<Chain>,
+    /// SHA-1 of the parent's hash and the bytes.
+    pub hash: Chain,
+}
+
+impl Piece {
+    /// The piece with these bytes that follows `before`.
+    pub fn after(before: Option<&Piece>, bytes: &[u8]) -> Piece {
+        let (from, parent) = before.map_or((0, Chain::ZERO), |before| (before.to, before.hash));
+        let parent = Some(parent);
+        Piece { from, to: from + bytes.len() as u64, parent, hash: hash_of(parent, bytes) }
+    }
+
+    /// None for the names of other objects.
+    pub fn parse(name: &str) -> Option<Piece> {
+        let (from, to, parent, hash) = match name.split('-').collect::<Vec<_>>()[..] {
+            [from, to, hash] => (from, to, None, hash),
+            [from, to, parent, hash] => (from, to, Some(Chain::from_hex(parent)?), hash),
+            _ => return None,
+        };
+        let (from, to) = (from.parse().ok()?, to.parse().ok()?);
+        let piece = Piece { from, to, parent, hash: Chain::from_hex(hash)? };
+        (from < to && piece.len() <= PIECE_BYTES_MAX).then_some(piece)
+    }
+
+    pub fn len(&self) -> u64 {
+        self.to - self.from
+    }
+
+    /// Whether these are its bytes.
+    pub fn has(&self, bytes: &[u8]) -> bool {
+        bytes.len() as u64 == self.len() && hash_of(self.parent, bytes) == self.hash
+    }
+}
+
+/// No version writes longer pieces.
+const PIECE_BYTES_MAX: u64 = 64 << 20;
+
+fn hash_of(parent: Option<Chain>, bytes: &[u8]) -> Chain {
+    let mut sha = Sha1::new();
+    parent.iter().for_each(|parent| sha.update(parent.0));
+    Chain(sha.chain_update(bytes).finalize().into())
+}
+
+impl fmt::Display for Piece {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:015}-{:015}-", self.from, self.to)?;
+        self.parent.iter().try_for_each(|parent| write!(f, "{parent}-"))?;
+        write!(f, "{}", self.hash)
+    }
+}

@@ -1,0 +1,213 @@
+//! The contents of an archive's objects (FORMAT.md), and their checks when they are read and written.
+
+use bytes::Bytes;
+use packmaster_core::admin::shell::printable;
+use packmaster_core::replica::SourceError;
+use packmaster_core::shelf::{Reached, SealInfo};
+use packmaster_core::types::{Chain, Epoch, Generation, Seq, Tip};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha1::{Digest, Sha1};
+
+use super::names::{FolderName, Piece};
+use super::store::Store;
+
+const FIRST_LINE: &[u8] = b"packmaster archive 2\n";
+/// The only encoding of a payload so far.
+const AS_IT_IS: &str = "identity";
+
+/// Why an object cannot be used.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ObjectError {
+    #[error("is missing")]
+    Missing,
+    #[error("is damaged: {0}")]
+    Damaged(String),
+    #[error(transparent)]
+    Store(#[from] SourceError),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Header<T> {
+    /// FOLDER/NAME, so that an object in the wrong place is noticed.
+    name: String,
+    encoding: String,
+    #[serde(flatten)]
+    fields: T,
+}
+
+/// What a piece says about its database, and about its file up to its end.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Summary {
+    /// Of the cluster; None if the source has never been a node.
+    pub origin: Option<String>,
+    pub cluster: Option<String>,
+    /// The seq of the first seal, and the first time that is not 0.
+    pub first: Option<Point>,
+    /// None inside the base.
+    pub state: Option<State>,
+    /// At this time the database had no later commit; 0 if that is unknown. None unless the piece ends an upload.
+    pub current_us: Option<u64>,
+}
+
+/// A transaction as people name it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Point {
+    pub seq: u64,
+    pub time_us: u64,
+}
+
+/// The last complete transaction.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct State {
+    pub end: u64,
+    /// Where transactions of stock Durus begin after the last seal.
+    pub foreign: Option<u64>,
+    pub chained: Option<Chained>,
+}
+
+/// The last seal, and the newest chained transaction.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Chained {
+    pub generation: u64,
+    pub cut: u64,
+    pub previous_chain: String,
+    pub epoch: u64,
+    pub seq: u64,
+    pub time_us: u64,
+    pub offset: u64,
+    pub chain: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Head {
+    /// Name of the last piece.
+    pub piece: String,
+    #[serde(flatten)]
+    pub summary: Summary,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Next {
+    pub folder: String,
+    /// If that folder begins a timeline: the time of its first transaction after the rollback.
+    pub since_us: Option<u64>,
+}
+
+impl Summary {
+    /// The newest chained transaction.
+    pub fn chained(&self) -> Option<&Chained> {
+        self.state.as_ref()?.chained.as_ref()
+    }
+
+    pub fn last(&self) -> Option<Point> {
+        self.chained().map(|last| Point { seq: last.seq, time_us: last.time_us })
+    }
+}
+
+impl State {
+    pub fn of(reached: &Reached) -> State {
+        let chained = reached.sealed.map(|(seal, tip)| Chained {
+            generation: seal.generation.0,
+            cut: seal.cut.0,
+            previous_chain: seal.previous_chain.to_string(),
+            epoch: tip.epoch.0,
+            seq: tip.seq.0,
+            time_us: reached.time_us,
+            offset: tip.offset,
+            chain: tip.chain.to_string(),
+        });
+        State { end: reached.end, foreign: reached.foreign, chained }
+    }
+
+    /// From where a scan can continue; None if a hash is malformed.
+    pub fn reached(&self) -> Option<Reached> {
+        let mut reached = Reached { end: self.end, foreign: self.foreign, ..Reached::default() };
+        if let Some(last) = &self.chained {
+            let previous_chain = Chain::from_hex(&last.previous_chain)?;
+            let (generation, cut) = (Generation(last.generation), Seq(last.cut));
+            let (epoch, seq, chain) =
+                (Epoch(last.epoch), Seq(last.seq), Chain::from_hex(&last.chain)?);
+            let tip = Tip { epoch, seq, offset: last.offset, chain };
+            reached.sealed = Some((SealInfo { generation, cut, previous_chain }, tip));
+            reached.time_us = last.time_us;
+        }
+        Some(reached)
+    }
+}
+
+pub fn encode(folder: &FolderName, name: &str, fields: &impl Serialize, payload: &[u8]) -> Bytes {
+    let header = Header { name: format!("{folder}/{name}"), encoding: AS_IT_IS.into(), fields };
+    let header = serde_json::to_vec(&header).expect("a header is always representable");
+    let mut bytes =
+        Vec::with_capacity(FIRST_LINE.len() + header.len() + 1 + payload.len() + Chain::LEN);
+    for part in [FIRST_LINE, &header, b"\n", payload] {
+        bytes.extend_from_slice(part);
+    }
+    bytes.extend_from_slice(&Sha1::digest(&bytes));
+    bytes.into()
+}
+
+/// Reads a whole object of version 2, and checks it. Returns its fields and its payload.
+pub fn get<T: DeserializeOwned>(
+    store: &dyn Store,
+    folder: &FolderName,
+    name: &str,
+) -> Result<(T, Bytes), ObjectError> {
+    let damaged = |why: &str| ObjectError::Damaged(why.to_owned());
+    let bytes = store.get(folder.as_str(), name)?.ok_or(ObjectError::Missing)?;
+    let (body, sum) = bytes.split_at(bytes.len().saturating_sub(Chain::LEN));
+    if Sha1::digest(body)[..] != *sum {
+        return Err(damaged("its checksum does not match"));
+    }
+    let rest = body.strip_prefix(FIRST_LINE).ok_or_else(|| damaged("it has another format"))?;
+    let line = rest.iter().position(|byte| *byte == b'\n');
+    let (header, payload) = rest.split_at(line.ok_or_else(|| damaged("it has no header"))? + 1);
+    let header: Header<T> =
+        serde_json::from_slice(header).map_err(|_| damaged("its header is not valid"))?;
+    if header.name != format!("{folder}/{name}") {
+        return Err(damaged("it is a copy of another object"));
+    }
+    if header.encoding != AS_IT_IS {
+        return Err(ObjectError::Store(SourceError::Refused(format!(
+            "{folder}/{name} has the encoding {}, which needs a later version of packmaster",
+            printable(&header.encoding)
+        ))));
+    }
+    Ok((header.fields, bytes.slice_ref(payload)))
+}
+
+/// Reads a whole piece of either version, and checks it. Version 1 has an empty summary.
+pub fn get_piece(
+    store: &dyn Store,
+    folder: &FolderName,
+    piece: &Piece,
+) -> Result<(Summary, Bytes), ObjectError> {
+    let name = piece.to_string();
+    let (summary, bytes) = if folder.is_version_1() {
+        (Summary::default(), store.get(folder.as_str(), &name)?.ok_or(ObjectError::Missing)?)
+    } else {
+        get(store, folder, &name)?
+    };
+    if !piece.has(&bytes) {
+        return Err(ObjectError::Damaged("its content does not match the hash in its name".into()));
+    }
+    Ok((summary, bytes))
+}
+
+/// Writes an object, and reads it back. Another writer may have replaced it meanwhile, so any sound object will do.
+pub fn put(
+    store: &dyn Store,
+    folder: &FolderName,
+    name: &str,
+    object: Bytes,
+) -> Result<(), SourceError> {
+    store.put(folder.as_str(), name, object)?;
+    match get::<serde_json::Map<_, _>>(store, folder, name) {
+        Ok(_) => Ok(()),
+        Err(ObjectError::Store(error)) => Err(error),
+        Err(wrong) => {
+            Err(SourceError::Lost(format!("{folder}/{name} was just written, and {wrong}")))
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! An archive as the source of a replica.
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::sleep;
+use std::time::Duration;
+
+use indicatif::HumanBytes;
+use packmaster_core::replica::{
+    Offered, Origin, Provenance, Replica, ReplicaError, Report, Shared, Source, SourceError,
+};
+use packmaster_core::shelf::Moment;
+use packmaster_core::types::Chain;
+use sha1::{Digest, Sha1};
+
+use super::choice::{self, Lack, UpTo, Whole};
+use super::fetch::Fetcher;
+use super::store::Store;
+use super::survey::Survey;
+use super::words;
+
+/// Bytes hashed at a time.
+const HASH_BYTES: u64 = 1 << 20;
+
+/// Which state of an archive to take; by default the newest.
+#[derive(Clone, Default)]
+pub struct Wish {
+    pub moment: Option<Moment>,
+    pub up_to: Option<UpTo>,
+    /// The replica exists, and may need the files from before packs.
+    pub with_older: bool,
+}
+
+/// Why a restore has failed.
+#[derive(Debug)]
+pub enum RestoreError {
+    /// The archive lacks the state. `whole` is the newest one before it that it has.
+    Lacks {
+        why: String,
+        whole: Option<Box<Whole>>,
+    },
+    Other(ReplicaError),
+}
+
+impl<E: Into<ReplicaError>> From<E> for RestoreError {
+    fn from(error: E) -> RestoreError {
+        RestoreError::Other(error.into())
+    }
+}
+
+/// See the module.
+pub struct Reader {
+    store: Arc<dyn Store>,
+    /// As the user has named it.
+    place: String,
+    wish: Wish,
+    /// None: the next list of files comes from a new listing.
+    survey: Option<Survey>,
+    /// The offered folders by their index in the survey, the newest first.
+    offered: Vec<(usize, Fetcher)>,
+    lack: Option<Lack>,
+}
+
+impl Reader {
+    pub fn new(store: Arc<dyn Store>, place: &str, wish: Wish) -> Arc<Mutex<Reader>> {
+        let (place, offered) = (place.to_owned(), Vec::new());
+        Arc::new(Mutex::new(Reader { store, place, wish, survey: None, offered, lack: None }))
+    }
+
+    fn refused(&self, why: &str) -> SourceError {
+        SourceError::Refused(format!("{}: {why}", self.place))
+    }
+
+    fn located(&self, error: SourceError) -> SourceError {
+        match error {
+            SourceError::Lost(why) => SourceError::Lost(format!("{}: {why}", self.place)),
+            SourceError::Refused(why) => self.refused(&why),
+        }
+    }
+
+    fn survey(&self) -> Result<Survey, SourceError> {
+        let refused = |why: String| Err(SourceError::Refused(why));
+        let mut survey = Survey::of(&self.store)?;
+        if survey.folders.is_empty() {
+            return refused(match survey.unfinished.first() {
+                Some(folder) => format!(
+                    "the first object of {} is missing, or its upload has not ended",
+                    folder.name
+                ),
+                None => "this is not an archive: replicate --archive creates one".to_owned(),
+            });
+        }
+        let Some(up_to) = &self.wish.up_to else { return Ok(survey) };
+        survey.folders.retain(|folder| folder.name == up_to.folder);
+        survey.doubt = None;
+        let exists = match (survey.folders.first_mut(), &up_to.piece) {
+            (Some(folder), Some(piece)) => folder.end_at(piece)?,
+            (folder, _) => folder.is_some(),
+        };
+        if exists { Ok(survey) } else { refused(format!("there is no {up_to}")) }
+    }
+
+    fn offer(&mut self) -> Result<(), SourceError> {
+        self.offered.clear();
+        let survey = match &mut self.survey {
+            Some(survey) => survey,
+            None => self.survey.insert(self.survey()?),
+        };
+        let chosen = match choice::choose(survey, self.wish.moment)? {
+            Ok(chosen) => chosen,
+            // A follower waits: the writer may be in the middle of an upload, or mend the archive.
+            Err(lack) => return Err(SourceError::Lost(self.lack.insert(lack).why.clone())),
+        };
+        let timeline = survey.folders[chosen].name.timeline;
+        let oldest = if self.wish.with_older { 0 } else { chosen };
+        for nth in (oldest..=chosen).rev() {
+            let folder = &mut survey.folders[nth];
+            if folder.name.timeline == timeline {
+                folder.examine()?;
+                if nth == chosen || choice::whole_part(folder).is_some() {
+                    self.offered.push((nth, folder.open()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the error unless it has shown a fault in the archive. Then the next list of files avoids that.
+    fn learn(&mut self, mut error: ReplicaError) -> Result<(), ReplicaError> {
+        let Some(survey) = &mut self.survey else { return Err(error) };
+        for (nth, fetcher) in &self.offered {
+            match survey.folders[*nth].learn(fetcher, error) {
+                Ok(()) => return Ok(()),
+                Err(other) => error = other,
+            }
+        }
+        Err(error)
+    }
+
+    fn fetcher(&self, file: u32) -> Result<&Fetcher, SourceError> {
+        let offered = self.offered.get(file as usize).map(|(_, fetcher)| fetcher);
+        offered.ok_or_else(|| self.refused("that file was not listed"))
+    }
+
+    /// What people should know about the state that was offered.
+    pub fn remark(&self) -> Option<String> {
+        let survey = self.survey.as_ref()?;
+        let (chosen, newest) =
+            (&survey.folders[self.offered.first()?.0].name, &survey.folders.last()?.name);
+        if chosen.timeline < newest.timeline {
+            return Some(format!(
+                "this state is of timeline {}; a rollback has since begun timeline {}, which may lack its last commits",
+                chosen.timeline, newest.timeline
+            ));
+        }
+        let later = survey.unfinished.iter().find(|folder| folder.name > *newest);
+        let later = later.filter(|_| self.wish.moment.is_none() && self.wish.up_to.is_none())?;
+        Some(format!("the database has later states, whose upload to {} has not ended", later.name))
+    }
+}
+
+pub fn locked(reader: &Mutex<Reader>) -> MutexGuard<'_, Reader> {
+    reader.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// One round with an archive as the source. If an object turns out to be damaged, the round is repeated without it.
+/// `tell` is called with the cause of a refusal, before the search for a whole state, which reads all of that.
+pub fn restore(
+    reader: &Arc<Mutex<Reader>>,
+    replica: &mut Replica,
+    tell: &mut dyn FnMut(&str),
+) -> Result<Report, RestoreError> {
+    let source: Shared = reader.clone();
+    let Lack { why, folders } = loop {
+        let error = match replica.round(&source) {
+            Ok(report) => return Ok(report),
+            Err(error) => error,
+        };
+        let mut reader = locked(reader);
+        match reader.lack.take() {
+            Some(lack) => break lack,
+            None => reader.learn(error)?,
+        }
+    };
+    replica.discard_part()?;
+    let mut reader = locked(reader);
+    let why = format!("{}: {why}", reader.place);
+    tell(&why);
+    let survey = reader.survey.as_mut().expect("a survey has shown the lack");
+    let whole = choice::newest_whole(&mut survey.folders[..folders])?;
+    Err(RestoreError::Lacks { why, whole: whole.map(Box::new) })
+}
+
+impl std::fmt::Display for Whole {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.last {
+            Some(last) => f.write_str(&words::point(last)),
+            None => write!(f, "the first {} of {}", HumanBytes(self.bytes), self.up_to.folder),
+        }
+    }
+}
+
+impl Source for Reader {
+    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+        self.offer().map_err(|error| self.located(error))?;
+        let folders = self.survey.as_ref().map_or(&[][..], |survey| &survey.folders);
+        let offered = |(id, (nth, fetcher)): (usize, &(usize, Fetcher))| Offered {
+            id: id as u32,
+            name: format!("{}/{}", self.place, folders[*nth].name),
+            identity: folders[*nth].name.to_string(),
+            len: fetcher.len(),
+        };
+        Ok(self.offered.iter().enumerate().map(offered).collect())
+    }
+
+    fn provenance(&self) -> Option<Provenance> {
+        let summary = self.survey.as_ref()?.folders[self.offered.first()?.0].summary();
+        // Without a list of generations, a later file could be of another timeline than the replica.
+        let is_first_timeline = self.survey.as_ref()?.folders.last()?.name.timeline == 1;
+        let origin =
+            summary.origin.as_deref().and_then(Origin::from_hex).filter(|_| is_first_timeline);
+        Some(Provenance { cluster: summary.cluster.clone()?, origin, ..Provenance::default() })
+    }
+
+    fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], _: u64) -> Result<(), SourceError> {
+        self.fetcher(file)?.read(offset, buf).map_err(|error| self.located(error))
+    }
+
+    fn hashes(
+        &mut self,
+        file: u32,
+        range: Range<u64>,
+        piece: u64,
+    ) -> Result<Option<Vec<Chain>>, SourceError> {
+        let mut hashes = Vec::new();
+        for from in range.clone().step_by(piece.max(1) as usize) {
+            let (mut sha, end) = (Sha1::new(), range.end.min(from + piece));
+            for at in (from..end).step_by(HASH_BYTES as usize) {
+                let mut bytes = vec![0; (end - at).min(HASH_BYTES) as usize];
+                self.read(file, at, &mut bytes, end)?;
+                sha.update(&bytes);
+            }
+            hashes.push(Chain(sha.finalize().into()));
+        }
+        Ok(Some(hashes))
+    }
+
+    fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
+        sleep(within);
+        (self.survey, self.offered) = (None, Vec::new());
+        Ok(())
+    }
+}

@@ -1,0 +1,159 @@
+//! Decides by hashes and positions how a replica's file is related to the newest folder of an archive.
+
+use std::sync::Arc;
+
+use packmaster_core::replica::{Held, ReplicaError, base_of, seal_of};
+use packmaster_core::shelf::{Found, Moment, Scan, SealInfo, rechain};
+use packmaster_core::storage::DiskFile;
+use packmaster_core::types::Seq;
+
+use super::folder::Folder;
+use super::names::{Base, FolderName, Piece};
+use super::object::Chained;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Relation {
+    /// The file begins with all that the folder has.
+    Continues,
+    /// The file has come from the folder's by one or more packs.
+    Follows,
+    /// The folder goes further.
+    Older,
+    /// The file has commits of an earlier timeline that the folder's has left behind.
+    GivenUp,
+    /// Nothing proves one of the others.
+    Unproved,
+}
+
+/// A file that is to be archived.
+pub struct Candidate<'a> {
+    pub held: &'a Held,
+    pub base: &'a Base,
+    /// As `Held::archived`, or a later object.
+    pub archived: Option<&'a str>,
+    /// The folder's pieces up to this offset have been compared with the file.
+    pub compared: u64,
+}
+
+pub fn base(file: &Arc<dyn DiskFile>) -> Result<Base, ReplicaError> {
+    let (generation, hash) = base_of(file)?;
+    Ok(Base { generation: generation.map(|number| number.0), hash: hash.to_string()[..16].into() })
+}
+
+/// Whether the file has the piece's bytes.
+pub fn contains(held: &Held, piece: &Piece) -> Result<bool, ReplicaError> {
+    if piece.to > held.end {
+        return Ok(false);
+    }
+    let mut bytes = vec![0; piece.len() as usize];
+    held.file.read_at(piece.from, &mut bytes)?;
+    Ok(piece.has(&bytes))
+}
+
+impl Candidate<'_> {
+    /// The identity of a timeline that this file begins.
+    pub fn database(&self) -> String {
+        self.held.origin.map_or(self.base.hash.clone(), |origin| origin.to_string()[..16].into())
+    }
+
+    /// Until a new timeline has commits of its own, the history that it has left behind seems to continue it.
+    pub fn was_given_up(&self, folder: &Folder) -> bool {
+        self.archived_object().filter(|(old, _)| old.timeline < folder.name.timeline).is_some_and(
+            |(old, piece)| {
+                let end = folder.furthest().0.map_or(0, |last| last.to);
+                let is_further = old.base == folder.name.base && piece.to > end;
+                is_further || old.base.generation > folder.name.base.generation
+            },
+        )
+    }
+
+    pub fn relation(&self, folder: &Folder) -> Result<Relation, ReplicaError> {
+        let (last_piece, summary) = folder.furthest();
+        let is_same_base = *self.base == folder.name.base;
+        let Some(last_piece) = last_piece else { return Ok(self.relation_by_name(&folder.name)) };
+        if is_same_base {
+            return self.compare(folder, &last_piece);
+        }
+        // The replica has had the folder's whole file, and has since only followed packs.
+        let has_had = self.archived == Some(&format!("{}/{last_piece}", folder.name));
+        let origin = self.held.origin.map(|origin| origin.to_string());
+        let is_same_cluster = origin.is_some() && origin == summary.origin;
+        let (Some((seal, meta, _)), Some(last)) = (seal_of(&self.held.file)?, summary.chained())
+        else {
+            return Ok(if has_had { Relation::Follows } else { Relation::Unproved });
+        };
+        let is_next = seal.generation.0 == last.generation + 1;
+        Ok(if seal.generation.0 < last.generation {
+            Relation::Older
+        } else if is_next && seal.cut.0 <= last.seq {
+            self.overlap(&seal, last)?
+        } else if seal.generation.0 > last.generation
+            && (seal.cut.0 >= last.seq && meta.epoch.0 >= last.epoch)
+            && (has_had || is_same_cluster)
+        {
+            Relation::Follows
+        } else {
+            Relation::Unproved
+        })
+    }
+
+    fn archived_object(&self) -> Option<(FolderName, Piece)> {
+        let (folder, piece) = self.archived?.split_once('/')?;
+        FolderName::parse(folder).zip(Piece::parse(piece))
+    }
+
+    /// For a folder of which nothing is left that could contradict the file.
+    fn relation_by_name(&self, name: &FolderName) -> Relation {
+        let was_in = self.archived_object().map(|(folder, _)| folder);
+        let was_in = was_in.filter(|folder| folder.timeline == name.timeline);
+        let is_ours = name.database == Some(self.database())
+            || was_in.as_ref().is_some_and(|folder| folder.database == name.database);
+        let (ours, theirs) = (self.base.generation, name.base.generation);
+        if *self.base == name.base && (is_ours || ours > Some(1)) {
+            Relation::Continues
+        } else if was_in.as_ref() == Some(name) || (is_ours && ours > theirs) {
+            Relation::Follows
+        } else {
+            Relation::Unproved
+        }
+    }
+
+    /// For a folder with the same base.
+    fn compare(&self, folder: &Folder, last_piece: &Piece) -> Result<Relation, ReplicaError> {
+        let held = self.held;
+        let summary = folder.furthest().1;
+        // A chain stands for all bytes before it.
+        let chain_end = summary.state.as_ref().filter(|state| state.foreign.is_none());
+        let chain_end = chain_end.and_then(|state| Some(state.chained.as_ref()?.offset));
+        let proved =
+            chain_end.filter(|end| *end <= held.end).map_or(0, |end| end.saturating_sub(20));
+        let row = folder.row();
+        let unread = &row[row.partition_point(|piece| piece.to <= proved.max(self.compared))..];
+        let beyond = (last_piece.to > folder.end()).then_some(last_piece);
+        for piece in unread.iter().chain(beyond).take_while(|piece| piece.to <= held.end) {
+            if !contains(held, piece)? {
+                return Ok(Relation::Unproved);
+            }
+        }
+        Ok(if last_piece.to <= held.end { Relation::Continues } else { Relation::Older })
+    }
+
+    /// For the generation after the folder's, if the folder reaches its cut. The transactions after the cut are in both
+    /// files. Chained onto the cut of the old one, they must give the folder's last chain.
+    fn overlap(&self, seal: &SealInfo, last: &Chained) -> Result<Relation, ReplicaError> {
+        let (mut seq, mut chain) = (seal.cut.0, seal.previous_chain);
+        let scan = Scan::up_to(self.held.file.clone(), self.held.end).skipping_base();
+        scan.at_moment(Some(Moment::Seq(Seq(last.seq)))).finish(&mut |found| {
+            if let Found::Chained { bytes, meta, .. } = found {
+                (seq, chain) = (meta.seq.0, rechain(&chain, bytes).chain);
+            }
+        })?;
+        Ok(if seq < last.seq {
+            Relation::Older
+        } else if chain.to_string() == last.chain {
+            Relation::Follows
+        } else {
+            Relation::Unproved
+        })
+    }
+}

@@ -1,0 +1,64 @@
+//! The place where an archive's objects are: a directory, or a prefix in an S3 bucket.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use packmaster_core::replica::SourceError;
+use reqwest::Url;
+
+use super::directory::Directory;
+use super::s3::S3;
+use crate::tools::destination::check_local;
+
+/// Objects by folder and name. Calls block, and several threads may make them at once.
+pub trait Store: Send + Sync {
+    /// Calls `found` with folder and name of each object in this folder, or in any folder directly below the root.
+    fn list(
+        &self,
+        folder: Option<&str>,
+        found: &mut dyn FnMut(&str, &str),
+    ) -> Result<(), SourceError>;
+    /// None if there is no such object.
+    fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError>;
+    /// Creates or replaces an object, durably and in one step.
+    fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError>;
+}
+
+/// Opens the place that a user has named. This checks the name and the settings, and sends no request.
+pub fn open(place: &str, writes: bool) -> Result<Arc<dyn Store>, SourceError> {
+    let refused = |why: &dyn std::fmt::Display| SourceError::Refused(format!("{place}: {why}"));
+    let url = Url::parse(place).ok().filter(|_| place.contains("://"));
+    let path = match &url {
+        Some(url) if url.scheme() == "file" => {
+            url.to_file_path().map_err(|()| refused(&"write a local directory as file:///PATH"))?
+        }
+        Some(url) if matches!(url.scheme(), "s3" | "s3a" | "https") => {
+            return Ok(Arc::new(S3::open(url).map_err(|why| refused(&why))?));
+        }
+        Some(_) => return Err(refused(&"an archive is a directory or s3://BUCKET/PREFIX")),
+        None if place.to_ascii_lowercase().starts_with("s3:") => {
+            return Err(refused(&"write a place in S3 as s3://BUCKET/PREFIX, with two slashes"));
+        }
+        None if place == "-" => {
+            return Err(refused(&"an archive is a directory or s3://BUCKET/PREFIX"));
+        }
+        None if place.is_empty() => {
+            return Err(SourceError::Refused("the name of the archive is empty".to_owned()));
+        }
+        None => PathBuf::from(place),
+    };
+    check_directory(&path, writes).map_err(|why| SourceError::Refused(why.to_string()))?;
+    Ok(Arc::new(Directory::new(path, writes)))
+}
+
+fn check_directory(path: &Path, writes: bool) -> anyhow::Result<()> {
+    // An archive that exists can be read, whatever its name looks like.
+    if writes || !path.is_dir() {
+        check_local(path)?;
+    }
+    if !path.is_dir() && (path.exists() || !writes) {
+        anyhow::bail!("{} is not a directory", path.display());
+    }
+    Ok(())
+}

@@ -1,0 +1,93 @@
+//! The folders of an archive, from one listing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use packmaster_core::replica::SourceError;
+
+use super::folder::Folder;
+use super::names::{FolderName, NEXT, VERSION};
+use super::object::ObjectError;
+use super::store::Store;
+
+pub struct Survey {
+    /// Oldest first. The newest may be one that is only named by the one before it, and has no objects.
+    pub folders: Vec<Folder>,
+    /// Those whose first upload has not ended. They are no part of the history.
+    pub unfinished: Vec<Folder>,
+    /// Number of objects that were listed.
+    pub objects: usize,
+    /// Why the last folder may not be the newest one.
+    pub doubt: Option<String>,
+}
+
+impl Survey {
+    pub fn of(store: &Arc<dyn Store>) -> Result<Survey, SourceError> {
+        let mut found: BTreeMap<String, Folder> = BTreeMap::new();
+        let (mut objects, mut later) = (0, None);
+        store.list(None, &mut |folder, object| {
+            objects += 1;
+            if !found.contains_key(folder) {
+                later = later.max(FolderName::later_version(folder));
+                let name = FolderName::parse(folder);
+                found.extend(name.map(|name| (folder.to_owned(), Folder::new(store, name))));
+            }
+            found.get_mut(folder).into_iter().for_each(|folder| folder.add_listed(object));
+        })?;
+        if let Some(version) = later {
+            return Err(SourceError::Refused(format!(
+                "the archive has format {version}, and this packmaster knows formats up to {VERSION}: install a later version"
+            )));
+        }
+        let is_empty =
+            |folder: &Folder| folder.pieces.is_empty() && !folder.lists_head && !folder.lists_next;
+        let (unfinished, mut folders): (Vec<_>, Vec<_>) =
+            found.into_values().filter(|folder| !is_empty(folder)).partition(Folder::is_unfinished);
+        folders.sort_by(|one, other| one.name.cmp(&other.name));
+        let mut survey = Survey { folders, unfinished, objects, doubt: None };
+        survey.find_lost_folder(store)?;
+        Ok(survey)
+    }
+
+    /// If the last folder names another one, that has been complete, whatever is left of it.
+    fn find_lost_folder(&mut self, store: &Arc<dyn Store>) -> Result<(), SourceError> {
+        let Some(last) = self.folders.last().filter(|last| last.lists_next) else { return Ok(()) };
+        let next = last.read_next()?.and_then(|next| {
+            let name = FolderName::parse(&next.folder).filter(|name| *name > last.name);
+            name.ok_or_else(|| ObjectError::Damaged("it names no later folder".to_owned()))
+        });
+        match next {
+            Ok(name) => {
+                let listed = self.unfinished.iter().position(|folder| folder.name == name);
+                let mut folder = match listed {
+                    Some(nth) => self.unfinished.remove(nth),
+                    None => Folder::new(store, name),
+                };
+                folder.is_named = true;
+                self.folders.push(folder);
+            }
+            Err(why) => {
+                self.doubt = Some(format!(
+                    "the folder after {} is missing, and {NEXT} there {why}",
+                    last.name
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Why it is unknown which history is the newest: two writers have begun folders at the same time.
+    pub fn tie(&self) -> Option<String> {
+        let last = &self.folders.last()?.name;
+        let is_rival = |other: &&FolderName| {
+            let is_same_place =
+                (other.number, other.base.generation) == (last.number, last.base.generation);
+            other.timeline == last.timeline
+                && !other.is_version_1()
+                && (is_same_place || other.database != last.database)
+        };
+        let earlier = self.folders.iter().rev().skip(1).map(|folder| &folder.name);
+        let rival = earlier.into_iter().find(is_rival)?;
+        Some(format!("{rival} and {last} are two histories that were begun at the same time"))
+    }
+}

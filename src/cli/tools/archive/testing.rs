@@ -1,0 +1,378 @@
+//! A store in memory, a database that commits, packs and is rolled back, and standbys that archive it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use packmaster_core::pack::{Build, Job};
+use packmaster_core::replica::{
+    Held, Offered, Options, Origin, Provenance, Replica, Shared, Source, SourceError,
+};
+use packmaster_core::shelf::testing::{get, plain_file, plain_transaction, put, record};
+use packmaster_core::shelf::{Kind, Shelf, TxMeta, build, rechain};
+use packmaster_core::storage::mem::MemDisk;
+use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
+use sha1::{Digest, Sha1};
+
+use super::reader::{Reader, RestoreError, Wish, locked, restore};
+use super::store::Store;
+use super::writer::{Current, Update, WriteError, Writer, Written};
+
+/// Precedes the number that each commit stores in the root.
+const MARK: &[u8] = b"value:";
+
+/// Objects by folder and name.
+pub type Objects = BTreeMap<(String, String), Bytes>;
+
+#[derive(Default)]
+pub struct MemStore {
+    objects: Mutex<Objects>,
+    /// What happens after this many more writes.
+    event: Mutex<Option<(usize, Event)>>,
+    pub listings: Mutex<usize>,
+}
+
+pub enum Event {
+    /// All further writes fail.
+    Outage,
+    /// The next write stores other bytes.
+    Garble,
+    Run(Box<dyn FnOnce() + Send>),
+}
+
+impl MemStore {
+    pub fn objects(&self) -> MutexGuard<'_, Objects> {
+        self.objects.lock().unwrap()
+    }
+
+    pub fn copy(&self) -> Arc<MemStore> {
+        Arc::new(MemStore { objects: Mutex::new(self.objects().clone()), ..MemStore::default() })
+    }
+
+    pub fn plan(&self, event: Option<(usize, Event)>) {
+        *self.event.lock().unwrap() = event;
+    }
+
+    pub fn flip(&self, key: &(String, String), bit: usize) {
+        let mut objects = self.objects();
+        let mut bytes = objects[key].to_vec();
+        let at = bit / 8 % bytes.len();
+        bytes[at] ^= 1 << (bit % 8);
+        objects.insert(key.clone(), bytes.into());
+    }
+
+    /// The restored file, and the remark about it.
+    pub fn restore(
+        self: &Arc<Self>,
+        wish: Wish,
+    ) -> Result<(Vec<u8>, Option<String>), RestoreError> {
+        let disk = MemDisk::new();
+        let options = Options { until: wish.moment, ..Options::default() };
+        let mut replica =
+            Replica::new(Arc::new(disk.clone()), "back", options, Box::new(|_, _| {}));
+        let reader = Reader::new(self.clone(), "archive", wish);
+        restore(&reader, &mut replica, &mut |_| {})?;
+        Ok((get(&disk, "back"), locked(&reader).remark()))
+    }
+}
+
+impl Store for MemStore {
+    fn list(
+        &self,
+        only: Option<&str>,
+        found: &mut dyn FnMut(&str, &str),
+    ) -> Result<(), SourceError> {
+        *self.listings.lock().unwrap() += usize::from(only.is_none());
+        for (folder, name) in self.objects().keys() {
+            if only.is_none_or(|only| only == folder) {
+                found(folder, name);
+            }
+        }
+        Ok(())
+    }
+
+    fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError> {
+        Ok(self.objects().get(&(folder.to_owned(), name.to_owned())).cloned())
+    }
+
+    fn put(&self, folder: &str, name: &str, mut bytes: Bytes) -> Result<(), SourceError> {
+        let event = self.event.lock().unwrap().take();
+        match event {
+            Some((0, Event::Outage)) => {
+                self.plan(event);
+                return Err(SourceError::Lost("outage".to_owned()));
+            }
+            Some((0, Event::Garble)) => bytes.truncate(bytes.len() - 1),
+            Some((0, Event::Run(run))) => run(),
+            Some((left, event)) => self.plan(Some((left - 1, event))),
+            None => {}
+        }
+        self.objects().insert((folder.to_owned(), name.to_owned()), bytes);
+        Ok(())
+    }
+}
+
+/// The number that the newest commit in a file has stored.
+pub fn value_in(file: &[u8]) -> Option<u64> {
+    let at = file.windows(MARK.len()).rposition(|bytes| bytes == MARK)? + MARK.len();
+    std::str::from_utf8(&file[at..at + 8]).ok()?.parse().ok()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Flavor {
+    /// A stock server's file.
+    Plain,
+    /// A file with a chain.
+    File,
+    Cluster,
+}
+
+/// A commit stores the time at which it is made, so its value is unique.
+#[derive(Clone)]
+pub struct Database {
+    pub flavor: Flavor,
+    /// The files since the first, each with its identity.
+    pub files: Vec<(String, Vec<u8>)>,
+    /// The values of all commits, from seq 1 on.
+    pub values: Vec<u64>,
+    /// The chained transactions of the newest file.
+    tail: Vec<Bytes>,
+    generation: u64,
+    epoch: u64,
+    pub said: Provenance,
+}
+
+impl Database {
+    pub fn new(flavor: Flavor, origin: u8) -> Database {
+        let disk = MemDisk::new();
+        Shelf::create(&disk, "f").unwrap();
+        let bytes = if flavor == Flavor::Plain { plain_file(&[], &[]) } else { get(&disk, "f") };
+        let (cluster, origin) = (format!("cluster{origin}"), Some(Origin([origin; 16])));
+        let said = Provenance { cluster, origin, confirmed: true, ..Provenance::default() };
+        let files = vec![("first".to_owned(), bytes)];
+        Database {
+            flavor,
+            files,
+            values: Vec::new(),
+            tail: Vec::new(),
+            generation: 1,
+            epoch: 1,
+            said,
+        }
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.files.last().unwrap().1
+    }
+
+    fn push(&mut self, transaction: &[u8]) {
+        self.files.last_mut().unwrap().1.extend_from_slice(transaction);
+    }
+
+    fn chain(&self) -> Chain {
+        Chain::from_slice(&self.bytes()[self.bytes().len() - Chain::LEN..]).unwrap()
+    }
+
+    fn root(value: u64, padding: usize) -> Vec<u8> {
+        [MARK, format!("{value:08}").as_bytes(), &vec![b'.'; padding]].concat()
+    }
+
+    pub fn commit(&mut self, time_us: u64, padding: usize) {
+        let root = Database::root(time_us, padding);
+        self.values.push(time_us);
+        if self.flavor == Flavor::Plain {
+            return self.push(&plain_transaction(&[(0, &root, &[])]));
+        }
+        let (epoch, seq) = (Epoch(self.epoch), Seq(self.values.len() as u64));
+        let meta = TxMeta { kind: Kind::Commit, epoch, seq, time_us, commit_id: CommitId::NONE };
+        let built = build(&self.chain(), &meta, &[(Oid(0), record(0, &root, &[]))]);
+        self.push(&built.bytes);
+        self.tail.push(built.bytes);
+    }
+
+    /// The cut is up to `back` transactions before the end.
+    pub fn pack(&mut self, back: usize) {
+        let value = *self.values.last().unwrap();
+        self.generation += 1;
+        let identity = format!("{}-{value}", self.generation);
+        if self.flavor == Flavor::Plain {
+            let at = self.bytes().windows(MARK.len()).rposition(|bytes| bytes == MARK).unwrap();
+            let padding =
+                self.bytes()[at + MARK.len() + 8..].iter().take_while(|byte| **byte == b'.');
+            let packed = plain_file(&[(0, &Database::root(value, padding.count()), &[])], &[]);
+            return self.files.push((identity, packed));
+        }
+        let back = back.min(self.tail.len()).min(self.values.len() - 1);
+        let (disk, cut) = (MemDisk::new(), Seq((self.values.len() - back) as u64));
+        put(&disk, "old", self.bytes());
+        let build = Build::new("old".into(), Generation(self.generation), cut, cut, "new".into());
+        assert!(Job::Build(build).run(&disk).is_ok());
+        self.files.push((identity, get(&disk, "new")));
+        self.tail.drain(..self.tail.len() - back);
+        for transaction in self.tail.clone() {
+            self.push(&rechain(&self.chain(), &transaction).bytes);
+        }
+    }
+
+    /// Goes back to an earlier state. A cluster either records that, as in a rescue, or is a new one.
+    pub fn roll_back(&mut self, to: &Database, is_recorded: bool, time_us: u64) {
+        let (epoch, mut said) = (self.epoch + 1, self.said.clone());
+        if is_recorded {
+            said.rollback = Some(Epoch(epoch));
+        } else {
+            (said.origin, said.rollback) = (Some(Origin(u128::from(time_us).to_le_bytes())), None);
+        }
+        *self = Database { epoch, said, ..to.clone() };
+        self.files.iter_mut().for_each(|(identity, _)| *identity += "'");
+        self.commit(time_us, 0);
+    }
+
+    /// As a source that still has this many files.
+    pub fn source(&self, kept: usize) -> Shared {
+        let files = self.files.iter().rev().take(kept).cloned().collect();
+        let said = (self.flavor == Flavor::Cluster).then(|| self.said.clone());
+        Arc::new(Mutex::new(Files { files, said }))
+    }
+}
+
+struct Files {
+    files: Vec<(String, Vec<u8>)>,
+    said: Option<Provenance>,
+}
+
+impl Source for Files {
+    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+        let offered = |(id, (identity, bytes)): (u32, &(String, Vec<u8>))| Offered {
+            id,
+            name: identity.clone(),
+            identity: identity.clone(),
+            len: bytes.len() as u64,
+        };
+        Ok((0..).zip(&self.files).map(offered).collect())
+    }
+
+    fn provenance(&self) -> Option<Provenance> {
+        self.said.clone()
+    }
+
+    fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], _: u64) -> Result<(), SourceError> {
+        buf.copy_from_slice(&self.files[file as usize].1[offset as usize..][..buf.len()]);
+        Ok(())
+    }
+
+    fn hashes(
+        &mut self,
+        file: u32,
+        range: Range<u64>,
+        piece: u64,
+    ) -> Result<Option<Vec<Chain>>, SourceError> {
+        let bytes = &self.files[file as usize].1[range.start as usize..range.end as usize];
+        let hashes =
+            bytes.chunks(piece.max(1) as usize).map(|piece| Chain(Sha1::digest(piece).into()));
+        Ok(self.said.is_none().then(|| hashes.collect()))
+    }
+
+    fn wait(&mut self, _: Duration) -> Result<(), SourceError> {
+        Ok(())
+    }
+}
+
+/// A replica with its writer.
+pub struct Standby {
+    pub disk: MemDisk,
+    store: Arc<MemStore>,
+    replica: Replica,
+    writer: Writer,
+    retired: Arc<Mutex<Vec<Held>>>,
+    rebase: bool,
+    update: Option<Update>,
+}
+
+impl Standby {
+    pub fn new(store: &Arc<MemStore>, piece_bytes: u64) -> Standby {
+        Standby::start(MemDisk::new(), store.clone(), Arc::default(), piece_bytes, false)
+    }
+
+    fn start(
+        disk: MemDisk,
+        store: Arc<MemStore>,
+        retired: Arc<Mutex<Vec<Held>>>,
+        piece_bytes: u64,
+        rebase: bool,
+    ) -> Standby {
+        let (options, queue) = (Options { rebase, ..Options::default() }, retired.clone());
+        let replica = Replica::new(Arc::new(disk.clone()), "replica", options, Box::new(|_, _| {}))
+            .retiring_to(Box::new(move |held| queue.lock().unwrap().push(held)));
+        let mut writer = Writer::new(store.clone());
+        (writer.piece_bytes, writer.lanes) = (piece_bytes, 1);
+        Standby { disk, store, replica, writer, retired, rebase, update: None }
+    }
+
+    /// A new process, which finds the old files that `Waiting` has linked.
+    pub fn restart(&mut self, rebase: bool) {
+        let copy = self.replica.held().map(|held| held.copy);
+        let mut retired = self.retired.lock().unwrap();
+        retired.retain(|held| Some(held.copy) == copy);
+        retired
+            .iter_mut()
+            .for_each(|held| (held.copy, held.origin, held.archived) = (0, None, None));
+        drop(retired);
+        let (disk, store, retired) = (self.disk.clone(), self.store.clone(), self.retired.clone());
+        *self = Standby::start(disk, store, retired, self.writer.piece_bytes, rebase);
+    }
+
+    /// Returns false if the replica has diverged.
+    pub fn follow(&mut self, source: &Shared, now_us: u64) -> bool {
+        let current = Some(Current { at: Instant::now(), wall_us: now_us });
+        match self.replica.round(source) {
+            Err(packmaster_core::replica::ReplicaError::Diverged(_)) => return false,
+            round => _ = round.unwrap(),
+        }
+        self.replica.keep_note().unwrap();
+        let said = packmaster_core::replica::locked(source).provenance();
+        let (cluster, rollback) =
+            (said.clone().map(|said| said.cluster), said.and_then(|said| said.rollback));
+        let (held, rebase) = (self.replica.held().unwrap(), self.rebase);
+        self.update = Some(Update { held, cluster, rollback, current, rebase, is_replaced: false });
+        true
+    }
+
+    /// Archives what the last `follow` has copied.
+    pub fn archive(&mut self) -> Result<Written, WriteError> {
+        let Some(update) = self.update.clone() else { return Ok(Written::Undecided) };
+        loop {
+            let Some(held) = self.retired.lock().unwrap().first().cloned() else { break };
+            let is_replaced = held.copy != update.held.copy;
+            let old = Update {
+                held,
+                cluster: None,
+                rollback: None,
+                current: None,
+                rebase: false,
+                is_replaced,
+            };
+            self.writer.update(&old, u64::MAX)?;
+            self.retired.lock().unwrap().remove(0);
+        }
+        let written = self.writer.update(&update, 0);
+        if let Some((copy, object)) = self.writer.archived() {
+            self.replica.note_archived(copy, object);
+        }
+        self.replica.keep_note().unwrap();
+        self.rebase &= !matches!(written, Ok(Written::Added(_)));
+        written
+    }
+
+    /// As `replicate --archive` does it. Returns the number of added bytes.
+    pub fn run(&mut self, source: &Shared, now_us: u64) -> Result<u64, WriteError> {
+        for _ in 0..2 {
+            assert!(self.follow(source, now_us), "the replica has diverged");
+            if let Written::Added(bytes) = self.archive()? {
+                return Ok(bytes);
+            }
+        }
+        panic!("the second round has decided nothing");
+    }
+}

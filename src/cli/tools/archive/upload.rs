@@ -1,0 +1,141 @@
+//! Cuts the new part of a file into pieces, and uploads them.
+//!
+//! The file is read twice. A scan first verifies all new bytes by their chain, and names the pieces. Each piece is then
+//! read again, compared with its name, written and read back.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use packmaster_core::replica::{Held, ReplicaError};
+use packmaster_core::shelf::{Found, Progress, Scan};
+
+use super::names::{FolderName, Piece};
+use super::object::{self, ObjectError, Point, State, Summary, get_piece};
+use super::store::Store;
+
+/// The pieces that a folder lacks.
+pub struct Plan {
+    pub pieces: Vec<(Piece, Summary)>,
+    /// The time of the first transaction that is later than the one that was asked about.
+    pub later_us: Option<u64>,
+}
+
+/// `after` is the last piece that the folder has. `summary` is its own, or that of an empty file. Pieces end at
+/// multiples of `piece_bytes`, so that an interrupted upload, or that of another writer, has the same ones.
+pub fn plan(
+    held: &Held,
+    after: Option<Piece>,
+    mut summary: Summary,
+    piece_bytes: u64,
+    later_than_us: u64,
+) -> Result<Plan, ReplicaError> {
+    let mut plan = Plan { pieces: Vec::new(), later_us: None };
+    let mut from = after.map_or(0, |piece| piece.to);
+    if from >= held.end {
+        return Ok(plan);
+    }
+    let mut scan = match summary.state.as_ref().and_then(State::reached) {
+        Some(reached) => Scan::going_on(held.file.clone(), held.end, &reached),
+        None => Scan::up_to(held.file.clone(), held.end).expecting_chain()?,
+    };
+    // The states before and after the scan's last step.
+    let (mut before, mut now) = (scan.reached(), scan.reached());
+    let (mut first, mut previous) = (summary.first, after);
+    while from < held.end {
+        let to = held.end.min((from / piece_bytes + 1) * piece_bytes);
+        while scan.position().0 < to {
+            // After the base, a step is one transaction.
+            let budget = if now.is_some() { 1 } else { to - scan.position().0 };
+            let progress = scan.step(budget, &mut |found| {
+                if let Found::Seal { meta, .. } | Found::Chained { meta, .. } = found {
+                    let first = first.get_or_insert(Point { seq: meta.seq.0, time_us: 0 });
+                    if first.time_us == 0 {
+                        first.time_us = meta.time_us;
+                    }
+                    if meta.time_us > later_than_us {
+                        plan.later_us.get_or_insert(meta.time_us);
+                    }
+                }
+            })?;
+            if !matches!(progress, Progress::More) && scan.position().0 < held.end {
+                return Err(scan.corrupt("a transaction is not complete any more").into());
+            }
+            (before, now) = (now, scan.reached());
+        }
+        let reached = [now, before].into_iter().flatten().find(|reached| reached.end <= to);
+        (summary.first, summary.state) = (first, reached.as_ref().map(State::of));
+        let piece = Piece::after(previous.as_ref(), &read(held, from, to)?);
+        let current_us = summary.current_us.filter(|_| to == held.end);
+        plan.pieces.push((piece, Summary { current_us, ..summary.clone() }));
+        (from, previous) = (to, Some(piece));
+    }
+    Ok(plan)
+}
+
+fn read(held: &Held, from: u64, to: u64) -> Result<Vec<u8>, ReplicaError> {
+    let mut bytes = vec![0; (to - from) as usize];
+    held.file.read_at(from, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Where pieces go.
+pub struct Upload<'a> {
+    pub store: &'a dyn Store,
+    pub folder: &'a FolderName,
+    /// Pieces that the folder lists. If one of them is sound, it is not written again.
+    pub listed: &'a BTreeSet<Piece>,
+    /// Number of pieces that are written at once.
+    pub lanes: usize,
+}
+
+impl Upload<'_> {
+    /// Returns the number of bytes that were new. The first piece of a file is written last.
+    pub fn run(&self, held: &Held, pieces: &[(Piece, Summary)]) -> Result<u64, ReplicaError> {
+        let (first, rest) = pieces.split_at(pieces.partition_point(|(piece, _)| piece.from == 0));
+        Ok(self.all(held, rest)? + self.all(held, first)?)
+    }
+
+    fn all(&self, held: &Held, pieces: &[(Piece, Summary)]) -> Result<u64, ReplicaError> {
+        let waiting = Mutex::new(pieces.iter());
+        let waiting = || waiting.lock().expect("nothing panics while it holds the lock");
+        let lane = || -> Result<u64, ReplicaError> {
+            let mut added = 0;
+            loop {
+                let Some((piece, summary)) = waiting().next() else { return Ok(added) };
+                added += self.one(held, piece, summary).inspect_err(|_| *waiting() = [].iter())?;
+            }
+        };
+        std::thread::scope(|scope| {
+            let others: Vec<_> =
+                (1..self.lanes.min(pieces.len())).map(|_| scope.spawn(lane)).collect();
+            let own = lane();
+            let others =
+                others.into_iter().map(|other| other.join().expect("a lane does not panic"));
+            others.chain([own]).sum()
+        })
+    }
+
+    fn one(&self, held: &Held, piece: &Piece, summary: &Summary) -> Result<u64, ReplicaError> {
+        if self.listed.contains(piece) {
+            match get_piece(self.store, self.folder, piece) {
+                Ok(_) => return Ok(0),
+                Err(ObjectError::Store(error)) => return Err(error.into()),
+                Err(ObjectError::Missing | ObjectError::Damaged(_)) => {}
+            }
+        }
+        let bytes = read(held, piece.from, piece.to)?;
+        if !piece.has(&bytes) {
+            let why = format!(
+                "{} has changed at offset {} while it was read",
+                held.file.name(),
+                piece.from
+            );
+            return Err(ReplicaError::Refused(why));
+        }
+        let name = piece.to_string();
+        let object = object::encode(self.folder, &name, summary, &bytes);
+        drop(bytes);
+        object::put(self.store, self.folder, &name, object)?;
+        Ok(piece.len())
+    }
+}

@@ -1,0 +1,54 @@
+//! Folders that version 0.2.0 has written. Their pieces are bare bytes, and do not name each other.
+
+use std::collections::BTreeSet;
+
+use packmaster_core::replica::{ReplicaError, SourceError, seal_of};
+
+use super::fetch::Fetcher;
+use super::names::{FolderName, Piece};
+use super::object::{Chained, Point, State, Summary};
+use crate::tools::last::Last;
+
+/// A piece of this length may end anywhere. All others end with a transaction.
+const FULL_BYTES: u64 = 64 << 20;
+
+/// The pieces that cover the file from its first byte on, as far as that goes. Those of two writers may overlap.
+pub fn row(pieces: &BTreeSet<Piece>) -> Vec<Piece> {
+    let (mut row, mut end) = (Vec::new(), 0);
+    let mut pieces = pieces.iter().peekable();
+    loop {
+        let touching = std::iter::from_fn(|| pieces.next_if(|piece| piece.from <= end));
+        match touching.max_by_key(|piece| piece.to) {
+            Some(piece) if piece.to > end => {
+                end = piece.to;
+                row.push(*piece);
+            }
+            _ => return row,
+        }
+    }
+}
+
+/// Reads from the file what a piece of version 2 says in its header.
+pub fn summary(name: &FolderName, row: &[Piece], file: &Fetcher) -> Result<Summary, SourceError> {
+    let seal = match seal_of(&file.as_file()) {
+        Ok(seal) => seal,
+        Err(ReplicaError::Source(error)) if file.has_failed() => return Err(error),
+        // The row ends inside the base.
+        Err(_) => return Ok(Summary::default()),
+    };
+    let last = row.iter().rev().find(|piece| piece.len() < FULL_BYTES).or(row.last());
+    let end = last.map_or(0, |piece| piece.to);
+    let chained = Last::read(end, |offset, buf| file.read(offset, buf))?.map(|last| Chained {
+        generation: name.base.generation.unwrap_or(1),
+        epoch: last.epoch.0,
+        seq: last.seq.0,
+        time_us: last.time_us,
+        offset: end,
+        chain: last.chain.to_string(),
+        ..Chained::default()
+    });
+    let state = State { end, foreign: None, chained };
+    let first = seal.map(|(_, meta, _)| Point { seq: meta.seq.0, time_us: meta.time_us });
+    let first = first.or(state.chained.as_ref().map(|_| Point::default()));
+    Ok(Summary { first, state: Some(state), ..Summary::default() })
+}

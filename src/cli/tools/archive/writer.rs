@@ -1,0 +1,461 @@
+//! Brings an archive up to date with a replica's file.
+//!
+//! Writers need no lock. Pieces are named by their content, so two writers of one history at worst store some bytes
+//! twice. Nothing is ever removed, and only a folder's head is replaced.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use packmaster_core::replica::{Held, ReplicaError, SourceError};
+use packmaster_core::storage::DiskFile;
+use packmaster_core::types::Epoch;
+
+use super::folder::Folder;
+use super::names::{Base, FolderName, HEAD, NEXT, Piece};
+use super::object::{self, Head, Next, Summary};
+use super::relation::{self, Candidate, Relation};
+use super::store::Store;
+use super::survey::Survey;
+use super::upload::{self, Upload};
+use super::words;
+
+const PIECE_BYTES: u64 = 4 << 20;
+const LANES: usize = 4;
+/// Objects in one page of a listing. The archive is listed so often that each update costs about one page.
+const PAGE: usize = 1000;
+
+/// A file to archive, and what is known about its source.
+#[derive(Clone)]
+pub struct Update {
+    pub held: Held,
+    pub cluster: Option<String>,
+    /// As in `Provenance`.
+    pub rollback: Option<Epoch>,
+    /// When the source had nothing more than the file.
+    pub current: Option<Current>,
+    /// The user has asked for a rollback.
+    pub rebase: bool,
+    /// The replica has since been replaced by another copy, so this one does not begin an archive.
+    pub is_replaced: bool,
+}
+
+#[derive(Clone, Copy)]
+pub struct Current {
+    pub at: Instant,
+    /// Microseconds since 1970-01-01 UTC.
+    pub wall_us: u64,
+}
+
+impl Current {
+    /// To be taken before the source is asked.
+    pub fn now() -> Current {
+        Current { at: Instant::now(), wall_us: crate::tools::shelf::past::now_us() }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Written {
+    /// The archive has the whole file; this many bytes were new.
+    Added(u64),
+    /// The file does not continue the archive, but another writer may just have been faster. The next call decides,
+    /// if its file was current after this one has returned.
+    Undecided,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum WriteError {
+    /// `--rebase` would begin a new timeline.
+    #[error("{0}")]
+    NeedsRebase(String),
+    #[error("{0}: give this database an archive of its own")]
+    OtherDatabase(String),
+    #[error(transparent)]
+    Failed(#[from] ReplicaError),
+}
+
+impl From<SourceError> for WriteError {
+    fn from(error: SourceError) -> WriteError {
+        WriteError::Failed(error.into())
+    }
+}
+
+/// See the module.
+pub struct Writer {
+    store: Arc<dyn Store>,
+    pub piece_bytes: u64,
+    pub lanes: usize,
+    /// Until an update has succeeded, all pieces of the newest folder are read, so that damaged ones are written again.
+    pub verifies_all: bool,
+    /// None: the next update lists the archive.
+    survey: Option<Survey>,
+    /// When the archive had all that the survey says.
+    seen: Instant,
+    updates_since_listing: usize,
+    is_undecided: bool,
+    has_failed: bool,
+    /// The last file, and its base.
+    base: Option<(Arc<dyn DiskFile>, Base)>,
+    /// The last piece of the archive that a file of the replica has had, with the number of its copy.
+    archived: Option<(u64, FolderName, Piece)>,
+    /// That was the last file, so it need not be compared again up to there.
+    is_compared: bool,
+    remarks: Vec<String>,
+}
+
+impl Writer {
+    pub fn new(store: Arc<dyn Store>) -> Writer {
+        Writer {
+            store,
+            piece_bytes: PIECE_BYTES,
+            lanes: LANES,
+            verifies_all: false,
+            survey: None,
+            seen: Instant::now(),
+            updates_since_listing: 0,
+            is_undecided: false,
+            has_failed: false,
+            base: None,
+            archived: None,
+            is_compared: false,
+            remarks: Vec::new(),
+        }
+    }
+
+    /// For `Replica::note_archived`.
+    pub fn archived(&self) -> Option<(u64, String)> {
+        self.archived.as_ref().map(|(copy, folder, piece)| (*copy, format!("{folder}/{piece}")))
+    }
+
+    /// Sentences for people about what updates have found.
+    pub fn take_remarks(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.remarks)
+    }
+
+    /// Adds what the archive lacks. If nothing is new, the head is written only to say that the archive is current at
+    /// least `idle_us` later than it says now.
+    pub fn update(&mut self, update: &Update, idle_us: u64) -> Result<Written, WriteError> {
+        let written =
+            self.look(update).and_then(|survey| self.update_with(survey, update, idle_us));
+        self.is_undecided = matches!(written, Ok(Written::Undecided));
+        self.verifies_all &= !matches!(written, Ok(Written::Added(_)));
+        self.has_failed = matches!(written, Err(WriteError::Failed(_)));
+        written
+    }
+
+    /// What the archive has now. While the last update is undecided, what it had then.
+    fn look(&mut self, update: &Update) -> Result<Survey, WriteError> {
+        self.updates_since_listing += 1;
+        if let Some(mut survey) = self.survey.take() {
+            let is_later = update.current.is_some_and(|current| current.at > self.seen);
+            if self.is_undecided && is_later {
+                return Ok(survey);
+            }
+            let is_due = self.updates_since_listing * PAGE >= survey.objects;
+            if !is_due && !self.is_undecided && look_at_head(&mut survey)? {
+                self.seen = Instant::now();
+                return Ok(survey);
+            }
+        }
+        let mut survey = Survey::of(&self.store)?;
+        if let Some(newest) = survey.folders.last_mut() {
+            newest.examine()?;
+            if self.verifies_all { newest.check_row()? } else { newest.check_beyond_head()? }
+        }
+        (self.seen, self.updates_since_listing) = (Instant::now(), 0);
+        Ok(survey)
+    }
+
+    fn update_with(
+        &mut self,
+        survey: Survey,
+        update: &Update,
+        idle_us: u64,
+    ) -> Result<Written, WriteError> {
+        let held = &update.held;
+        let base = self.base_of(held)?;
+        let archived = self.archived().filter(|(copy, _)| *copy == held.copy);
+        let archived = archived.map(|(_, name)| name).or(held.archived.clone());
+        let mut file = Candidate { held, base: &base, archived: archived.as_deref(), compared: 0 };
+        let Some(newest) = survey.folders.last() else {
+            if update.is_replaced {
+                return Ok(Written::Undecided);
+            }
+            if self.archived.is_some() {
+                self.remarks.push("its objects were removed, so it is begun again".to_owned());
+            }
+            let name = FolderName::new(1, 1, base.clone(), file.database());
+            return self.begin(survey, name, update);
+        };
+        if let Some((_, folder, piece)) = self.archived.as_ref().filter(|_| self.is_compared) {
+            let is_there = *folder == newest.name && newest.row().binary_search(piece).is_ok();
+            file.compared = if is_there { piece.to } else { 0 };
+        }
+        let summary = newest.furthest().1;
+        let origins = held.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
+        let is_other_cluster = origins.as_ref().is_some_and(|(ours, theirs)| ours != theirs);
+        let is_rolled_back = origins.is_some_and(|(ours, theirs)| ours == theirs)
+            && update.rollback.zip(summary.chained()).is_some_and(|(new, last)| new.0 > last.epoch);
+        let split = survey.tie().or(newest.fault().filter(|_| newest.is_forked()));
+        let is_given_up = file.was_given_up(newest);
+        let relation = if is_given_up { Relation::GivenUp } else { file.relation(newest)? };
+        let FolderName { timeline, number, .. } = newest.name;
+        let database = newest.name.database.clone().unwrap_or_else(|| file.database());
+        match relation {
+            _ if is_other_cluster || split.is_some() => {}
+            Relation::Continues if !newest.name.is_version_1() && survey.doubt.is_none() => {
+                return self.append(survey, update, idle_us);
+            }
+            Relation::Follows if is_rolled_back => {}
+            Relation::Continues | Relation::Follows => {
+                let name = FolderName::new(timeline, number + 1, base.clone(), database);
+                return self.begin(survey, name, update);
+            }
+            Relation::Older | Relation::GivenUp | Relation::Unproved => {}
+        }
+        if update.current.is_none_or(|current| current.at <= self.seen) {
+            self.survey = Some(survey);
+            return Ok(Written::Undecided);
+        }
+        if !is_rolled_back {
+            let why = split.unwrap_or_else(|| why_not(newest, relation, is_other_cluster));
+            if !self.is_related(&survey, &file, update)? {
+                let cluster =
+                    summary.cluster.as_deref().map(packmaster_core::admin::shell::printable);
+                let of = cluster.map(|name| format!(", that of the cluster {name}"));
+                let why = format!("the archive holds another database{}", of.unwrap_or_default());
+                return Err(WriteError::OtherDatabase(why));
+            }
+            if !update.rebase {
+                return Err(WriteError::NeedsRebase(why));
+            }
+        }
+        let name = FolderName::new(timeline + 1, number + 1, base.clone(), file.database());
+        let written = self.begin(survey, name, update)?;
+        self.remarks.push(format!("the source was rolled back: timeline {} begins", timeline + 1));
+        Ok(written)
+    }
+
+    fn base_of(&mut self, held: &Held) -> Result<Base, ReplicaError> {
+        match &self.base {
+            Some((file, base)) if Arc::ptr_eq(file, &held.file) => Ok(base.clone()),
+            _ => {
+                self.is_compared = false;
+                Ok(self.base.insert((held.file.clone(), relation::base(&held.file)?)).1.clone())
+            }
+        }
+    }
+
+    /// Whether the file may be an earlier state of the archive's database, or have come from one.
+    fn is_related(
+        &self,
+        survey: &Survey,
+        file: &Candidate<'_>,
+        update: &Update,
+    ) -> Result<bool, ReplicaError> {
+        let Some(newest) = survey.folders.last() else { return Ok(true) };
+        let (last_piece, summary) = newest.furthest();
+        let names = update.cluster.as_ref().zip(summary.cluster.as_ref());
+        let is_unknown =
+            newest.name.is_version_1() || last_piece.is_none() || survey.tie().is_some();
+        let mut folders = survey.folders.iter();
+        let was_here = self.archived.is_some()
+            || file
+                .archived
+                .is_some_and(|name| folders.any(|folder| name.starts_with(folder.name.as_str())));
+        if is_unknown || names.map_or(was_here, |(ours, theirs)| ours == theirs) {
+            return Ok(true);
+        }
+        // All databases that began empty have the same base. Clusters differ from their first transaction on.
+        let mut length = [0; 8];
+        file.held.file.read_at(8, &mut length)?;
+        for folder in survey.folders.iter().filter(|folder| folder.name.base == *file.base) {
+            let first = folder.pieces.first().filter(|piece| piece.from == 0);
+            let has_first = first.map(|piece| relation::contains(file.held, piece)).transpose()?;
+            if names.is_none() || length != [0; 8] || has_first == Some(true) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Continues the newest folder. If it has lost objects, everything after the first of them is written again.
+    fn append(
+        &mut self,
+        mut survey: Survey,
+        update: &Update,
+        idle_us: u64,
+    ) -> Result<Written, WriteError> {
+        let folder = survey.folders.last_mut().expect("the file continues this folder");
+        let fault = folder.fault();
+        let summary = summary_after(folder.summary(), folder.furthest().1, update);
+        let last = folder.row().last().copied();
+        let plan = upload::plan(&update.held, last, summary.clone(), self.piece_bytes, u64::MAX)?;
+        let said_us = folder.summary().current_us.unwrap_or(0);
+        let is_worth_saying = summary.current_us.unwrap_or(0) > said_us.saturating_add(idle_us);
+        let mut added = 0;
+        let is_head_behind = folder.head_piece().is_some_and(|head| head.to < folder.end());
+        if !plan.pieces.is_empty() || fault.is_some() || is_head_behind || is_worth_saying {
+            // From the second object on, a folder without a head counts as damaged.
+            let is_single = folder.head().is_none() && fault.is_none() && !plan.pieces.is_empty();
+            if let Some(last) = last.filter(|_| is_single) {
+                self.put_head(folder, &last, folder.summary())?;
+            }
+            added = self.upload(folder, update, &plan.pieces)?;
+            let (last, summary) = plan
+                .pieces
+                .last()
+                .cloned()
+                .or(last.map(|last| (last, summary)))
+                .expect("a file is not empty");
+            let head = self.put_head(folder, &last, &summary)?;
+            let pieces: Vec<_> = plan.pieces.iter().map(|(piece, _)| *piece).collect();
+            folder.extend(&pieces, summary, Some(head));
+        }
+        self.remarks
+            .extend(fault.map(|fault| format!("{fault}; it was written again from the replica")));
+        self.finish(survey, update, None)?;
+        Ok(Written::Added(added))
+    }
+
+    /// Writes the whole file into a new folder.
+    fn begin(
+        &mut self,
+        mut survey: Survey,
+        name: FolderName,
+        update: &Update,
+    ) -> Result<Written, WriteError> {
+        let before = survey.folders.last();
+        let is_rollback = before.is_some_and(|before| before.name.timeline != name.timeline);
+        let earlier = before.map(|before| before.furthest().1.clone()).unwrap_or_default();
+        let inherited = if is_rollback { Summary::default() } else { earlier.clone() };
+        let summary = summary_after(&Summary::default(), &inherited, update);
+        let last_us = earlier.last().map_or(0, |last| last.time_us);
+        let plan = upload::plan(&update.held, None, summary, self.piece_bytes, last_us)?;
+        let begun = survey.unfinished.iter().position(|folder| folder.name == name);
+        let mut folder = match begun {
+            Some(nth) => survey.unfinished.remove(nth),
+            None => Folder::new(&self.store, name),
+        };
+        let added = self.upload(&folder, update, &plan.pieces)?;
+        let (last, summary) = plan.pieces.last().cloned().expect("a file is not empty");
+        // Another writer may have begun the same folder meanwhile.
+        let mut objects = 0;
+        self.store.list(Some(folder.name.as_str()), &mut |_, _| objects += 1)?;
+        let head = (objects > 1).then(|| self.put_head(&folder, &last, &summary)).transpose()?;
+        let since_us = plan.later_us.or(summary.current_us).filter(|_| is_rollback);
+        if let Some((from, to)) = earlier
+            .last()
+            .zip(summary.first)
+            .filter(|(from, to)| !is_rollback && to.seq > from.seq + 1)
+        {
+            let (from, to) = (words::point(from), words::point(to));
+            self.remarks.push(format!(
+                "it lacks the states between {from} and {to}, which a pack has removed"
+            ));
+        }
+        let pieces: Vec<_> = plan.pieces.iter().map(|(piece, _)| *piece).collect();
+        folder.extend(&pieces, summary, head);
+        survey.folders.push(folder);
+        let is_doubtful = survey.doubt.take().is_some();
+        if let [.., before, _] = &mut survey.folders[..] {
+            before.lists_next &= !is_doubtful;
+        }
+        self.finish(survey, update, since_us)?;
+        // The next update looks for a rival folder.
+        self.survey = None;
+        Ok(Written::Added(added))
+    }
+
+    fn upload(
+        &self,
+        folder: &Folder,
+        update: &Update,
+        pieces: &[(Piece, Summary)],
+    ) -> Result<u64, ReplicaError> {
+        // On a very slow line, a piece arrives in time only if it has the line to itself.
+        let lanes = if self.has_failed { 1 } else { self.lanes };
+        Upload { store: &*self.store, folder: &folder.name, listed: &folder.pieces, lanes }
+            .run(&update.held, pieces)
+    }
+
+    /// Does not replace the head of a writer that has come further.
+    fn put_head(
+        &self,
+        folder: &Folder,
+        last: &Piece,
+        summary: &Summary,
+    ) -> Result<Head, SourceError> {
+        let head = Head { piece: last.to_string(), summary: summary.clone() };
+        let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.piece));
+        if there.is_none_or(|there| there.to <= last.to) {
+            let object = object::encode(&folder.name, HEAD, &head, &[]);
+            object::put(&*self.store, &folder.name, HEAD, object)?;
+        }
+        Ok(head)
+    }
+
+    /// Makes the folder before the newest name that one, so that its loss is noticed.
+    fn finish(
+        &mut self,
+        mut survey: Survey,
+        update: &Update,
+        since_us: Option<u64>,
+    ) -> Result<(), SourceError> {
+        if let [.., before, newest] = &mut survey.folders[..]
+            && !before.lists_next
+        {
+            let next = Next { folder: newest.name.to_string(), since_us };
+            let object = object::encode(&before.name, NEXT, &next, &[]);
+            object::put(&*self.store, &before.name, NEXT, object)?;
+            before.lists_next = true;
+        }
+        let newest = survey.folders.last().expect("a folder was written");
+        let last = *newest.row().last().expect("a file is not empty");
+        (self.archived, self.is_compared) =
+            (Some((update.held.copy, newest.name.clone(), last)), true);
+        self.survey = Some(survey);
+        Ok(())
+    }
+}
+
+/// Brings the survey of a large archive up to date without a listing. Returns false if that takes one.
+fn look_at_head(survey: &mut Survey) -> Result<bool, SourceError> {
+    let Some(folder) = survey.folders.last_mut() else { return Ok(false) };
+    let (Ok(head), Err(object::ObjectError::Missing)) = (folder.read_head()?, folder.read_next()?)
+    else {
+        return Ok(false);
+    };
+    match Piece::parse(&head.piece) {
+        Some(piece) if folder.row().last() == Some(&piece) => Ok(true),
+        // Another writer has gone on. Its chain stands for the pieces in between.
+        Some(piece)
+            if piece.to > folder.end()
+                && head.summary.chained().is_some_and(|last| last.offset == piece.to) =>
+        {
+            folder.extend(&[piece], head.summary.clone(), Some(head));
+            Ok(true)
+        }
+        _ => Ok(false),
+    }
+}
+
+/// The summary from which an upload starts: the position of `position`, and the database of the update or of `known`.
+fn summary_after(position: &Summary, known: &Summary, update: &Update) -> Summary {
+    Summary {
+        origin: update.held.origin.map(|origin| origin.to_string()).or(known.origin.clone()),
+        cluster: update.cluster.clone().or(known.cluster.clone()),
+        current_us: Some(update.current.map_or(0, |current| current.wall_us)),
+        ..position.clone()
+    }
+}
+
+fn why_not(newest: &Folder, relation: Relation, is_other_cluster: bool) -> String {
+    let last = newest.furthest().1.last().map(words::point);
+    let end = last.map(|last| format!(", which ends with {last}")).unwrap_or_default();
+    match relation {
+        _ if is_other_cluster => format!("another cluster has written the archive{end}"),
+        Relation::Older => format!("the replica is an older copy than the archive{end}"),
+        Relation::GivenUp => "the replica has commits that a rollback has given up".to_owned(),
+        _ => format!("the replica is not proved to continue the archive{end}"),
+    }
+}

@@ -1,0 +1,101 @@
+//! Checks the paths to which people send copies, so that none ends up in a place that was not meant.
+
+use std::path::Path;
+
+use anyhow::{Result, bail};
+use packmaster_core::admin::shell::quoted;
+use packmaster_server::disk::private::parent;
+
+/// Refuses a path that cannot be the name of a new file.
+pub(crate) fn check_new_file(path: &Path) -> Result<()> {
+    check_file(path)?;
+    if path.symlink_metadata().is_ok() {
+        bail!("{} already exists: choose another name, or move it away", path.display());
+    }
+    Ok(())
+}
+
+/// Refuses a path that cannot be the name of a file, which may exist.
+pub(crate) fn check_file(path: &Path) -> Result<()> {
+    check_local(path)?;
+    let text = path.to_string_lossy();
+    if text == "-" {
+        bail!("this command cannot write to standard output: give the name of a file");
+    }
+    if path.is_dir() || names_directory(path) {
+        let inside = path.join("site.durus");
+        bail!("{text} names a directory: give the name of a file, such as {}", inside.display());
+    }
+    Ok(())
+}
+
+/// Whether the path is written as that of a directory. `Path` itself ignores such an ending.
+pub(crate) fn names_directory(path: &Path) -> bool {
+    let text = path.to_string_lossy();
+    text.ends_with('/') || text.ends_with("/.")
+}
+
+/// Refuses a path that looks like a place on another host, or whose directory does not exist. A missing directory is
+/// often a share that is not mounted.
+pub(crate) fn check_local(path: &Path) -> Result<()> {
+    let text = path.to_string_lossy();
+    let first = text.split('/').next().unwrap_or_default();
+    if looks_remote(&text) {
+        bail!(
+            "{text} looks like a URL or a path on another host, and only a path on this host works here: mount that \
+             place, or write ./{text} if you mean a local name"
+        );
+    }
+    if first == "~" {
+        bail!("{text} begins with a ~ that the shell has not expanded: write the whole path");
+    }
+    let dir = parent(path);
+    if !dir.is_dir() {
+        let dir = dir.to_string_lossy();
+        bail!(
+            "{dir} is not a directory: mount it, or create it first with mkdir -p {}",
+            quoted(&dir)
+        );
+    }
+    Ok(())
+}
+
+/// As for scp, a colon before the first slash ends a host or a scheme. A colon between digits is that of a time.
+fn looks_remote(text: &str) -> bool {
+    let first = text.split('/').next().unwrap_or_default();
+    first.split_once(':').is_some_and(|(before, after)| {
+        let hour = before.chars().rev().take_while(char::is_ascii_digit).count();
+        let minute = after.chars().take_while(char::is_ascii_digit).count();
+        let is_time = hour >= 2 && minute == 2 && !before.contains('@');
+        !is_time
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_free_name_in_a_local_directory_is_a_new_file() {
+        for (path, why) in [
+            ("nas:/backup/site.durus", "another host"),
+            ("nas1:2026.durus", "another host"),
+            ("durus@10.0.0.12:site.durus", "another host"),
+            ("s3:/typo", "URL"),
+            ("memory:///", "URL"),
+            ("~/site.durus", "not expanded"),
+            ("not/mounted/site.durus", "mkdir -p not/mounted"),
+            ("backups/", "names a directory"),
+            ("backups/.", "names a directory"),
+            ("src", "names a directory"),
+            ("-", "standard output"),
+            ("Cargo.toml", "already exists"),
+        ] {
+            let error = check_new_file(Path::new(path)).unwrap_err().to_string();
+            assert!(error.contains(why), "{path}: {error}");
+        }
+        for path in ["site.durus", "./nas:site", "2026-12-19T14:00:00.durus", "src/a:b"] {
+            check_new_file(Path::new(path)).unwrap();
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! `packmaster drill`: a year in the life of a cluster, in minutes and on one machine.
+//!
+//! The `steps` type an operator's commands into a `shell`, against the real node processes of a `site`. Stock Python `clients`
+//! work all the time and record what they are told. After each step the database is read through every node, and `check`
+//! compares it with those records. The first step that fails ends the drill. Nothing here talks to a node directly.
+
+mod check;
+mod clients;
+mod report;
+mod shell;
+mod site;
+mod steps;
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::time::{Instant, SystemTime};
+
+use anyhow::{Context, Result, ensure};
+use clients::{Clients, Python};
+use report::{Report, StepReport, Verdict};
+use site::Site;
+use steps::{Cost, Drill, LONG, SHORT, STEPS, Step};
+
+use super::playground::{Home, Output, Stop, print};
+use super::{error_text, stamp};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The drill starts a cluster of its own, and touches no other. Its steps: deploy, load, rolling restart, replace a node, rotate
+certificates, pack, promote, lose a disk, grow to five, shrink to three, upgrade, rescue, restore a backup.
+Exit status: 0 passed; 1 failed, interrupted, or could not start; 2 usage.
+Examples: packmaster drill --short
+          packmaster drill --python venv/bin/python --from /usr/bin/packmaster --report drill.txt")]
+pub struct Args {
+    /// The same steps with little data and no rest between them: under a minute in place of seven
+    #[arg(long)]
+    short: bool,
+    /// The Python for the clients; it must have Durus
+    #[arg(long, default_value = "python3", value_name = "PATH")]
+    python: PathBuf,
+    /// Begin with this packmaster, and upgrade to the present one in the step `upgrade`
+    #[arg(long, value_name = "OLD_BINARY")]
+    from: Option<PathBuf>,
+    /// File for the report, with all commands [default: packmaster-drill-TIME.txt]
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// Work in this empty directory, and keep it; otherwise a temporary one is used, and kept only after a failure
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// The first of 18 ports on 127.0.0.1
+    #[arg(long, default_value_t = 7972, value_parser = clap::value_parser!(u16).range(1024..=65500))]
+    port_base: u16,
+    /// Format of the report on standard output
+    #[arg(long, value_enum, default_value_t = Output::Human)]
+    output: Output,
+}
+
+pub fn run(args: Args) -> ExitCode {
+    match drill_and_report(&args) {
+        Ok(Verdict::Passed) => ExitCode::SUCCESS,
+        Ok(Verdict::Failed | Verdict::Interrupted) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("packmaster drill: {}", error_text(&error));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn drill_and_report(args: &Args) -> Result<Verdict> {
+    let python = Python::find(&args.python)?;
+    let old_program = args.from.as_deref().map(old_program).transpose()?;
+    site::check_ports(args.port_base)?;
+    let stop = Stop::on_signals()?;
+    let mut home = Home::empty("drill", args.data.as_deref())?;
+    let path = args.report.clone();
+    let path = path.unwrap_or_else(|| format!("packmaster-drill-{}.txt", stamp()).into());
+    let unwritable = || format!("cannot write {} (--report names another file)", path.display());
+    let mut file = File::create(&path).with_context(unwritable)?;
+
+    let durus_version = python.durus_version.clone();
+    let drill = Drill {
+        clients: Clients::new(python, home.path())?,
+        site: Site::new(home.path(), args.port_base, &stop)?,
+        size: if args.short { SHORT } else { LONG },
+        this_program: std::env::current_exe().context("cannot find the path of this program")?,
+        old_program,
+    };
+    eprintln!("Drilling a cluster of its own in {}. Ctrl-C ends it.\n", home.path().display());
+    let mut report = take_steps(drill, &stop, args.short, durus_version);
+    if report.verdict == Verdict::Failed || args.data.is_some() {
+        report.directory = Some(home.keep().display().to_string());
+    }
+    eprintln!();
+    print(&match args.output {
+        Output::Human => report.text(),
+        Output::Json => serde_json::to_string(&report)?,
+    });
+    write!(file, "{}\n{}", report.text(), report.commands()).with_context(unwritable)?;
+    let verdict = format!("{:?}", report.verdict).to_uppercase();
+    eprintln!("{verdict}. The report, with all commands that were typed, is in {}", path.display());
+    Ok(report.verdict)
+}
+
+fn old_program(given: &Path) -> Result<PathBuf> {
+    let unusable =
+        || format!("--from needs the path of a packmaster binary, but {} is none", given.display());
+    let path = fs::canonicalize(given).with_context(unusable)?;
+    let version = Command::new(&path).arg("--version").output().with_context(unusable)?;
+    ensure!(version.stdout.starts_with(b"packmaster "), unusable());
+    Ok(path)
+}
+
+/// All processes have ended when this returns.
+fn take_steps(mut drill: Drill, stop: &Stop, short: bool, durus_version: String) -> Report {
+    let began = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    let clock = Instant::now();
+    let (mut steps, mut verdict) = (Vec::new(), Verdict::Passed);
+    for (index, step) in STEPS.iter().enumerate() {
+        eprint!("{:2}/{} {:20} ", index + 1, STEPS.len(), step.name);
+        let report = take_step(&mut drill, step);
+        eprintln!("{}", report.outcome());
+        if let Some(error) = &report.error {
+            let is_signal = stop.asked() && error == shell::INTERRUPTED;
+            verdict = if is_signal { Verdict::Interrupted } else { Verdict::Failed };
+        }
+        steps.push(report);
+        if verdict != Verdict::Passed {
+            break;
+        }
+    }
+    let total = drill.clients.tally_since(0);
+    Report {
+        verdict,
+        summary: report::summary(verdict, &steps, &total),
+        version: env!("CARGO_PKG_VERSION"),
+        durus_version,
+        short,
+        began,
+        seconds: clock.elapsed().as_secs_f64(),
+        total,
+        not_run: STEPS[steps.len()..].iter().map(|step| step.name).collect(),
+        steps,
+        directory: None,
+    }
+}
+
+fn take_step(drill: &mut Drill, step: &Step) -> StepReport {
+    let (from, began) = (drill.clients.checked_until, Instant::now());
+    let mut what_happened = None;
+    let mut result =
+        drill.clients.spread(&drill.site.shell, &drill.site.addresses()).and_then(|()| {
+            what_happened = Some((step.run)(drill)?);
+            drill.site.wait_until_healthy().map(drop)
+        });
+    let seconds = began.elapsed().as_secs_f64();
+    result =
+        result.and_then(|()| drill.work_for(drill.size.dwell)).and_then(|()| drill.check_data());
+    let tally = drill.clients.tally_since(from);
+    let result = result.and_then(|()| {
+        let may_break = step.cost != Cost::Pause;
+        ensure!(
+            may_break || tally.errors.is_empty(),
+            "clients have lost connections: {:?}",
+            tally.errors
+        );
+        Ok(())
+    });
+    StepReport {
+        name: step.name,
+        what_happened,
+        error: result.err().map(|error| error_text(&error)),
+        seconds,
+        may_lose_commits: step.cost == Cost::Commits,
+        tally,
+        commands: drill.site.shell.take_typed(),
+    }
+}

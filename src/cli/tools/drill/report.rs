@@ -1,0 +1,197 @@
+//! The report of a drill, for people who have not run it. Its JSON has the fields of these types.
+
+use comfy_table::CellAlignment;
+use packmaster_core::admin::render::plain_table;
+use packmaster_core::admin::wrap::paragraph;
+use serde::Serialize;
+
+use super::check::Tally;
+
+const WIDTH: usize = 100;
+
+#[derive(Debug, Serialize)]
+pub struct Report {
+    pub verdict: Verdict,
+    pub summary: String,
+    /// Of this program.
+    pub version: &'static str,
+    pub durus_version: String,
+    pub short: bool,
+    /// RFC 3339.
+    pub began: String,
+    pub seconds: f64,
+    pub total: Tally,
+    /// Those that were begun. Only the last one can have an `error`.
+    pub steps: Vec<StepReport>,
+    pub not_run: Vec<&'static str>,
+    /// The directory with logs, data and the records of the clients, if it was kept.
+    pub directory: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    Passed,
+    Failed,
+    Interrupted,
+}
+
+#[derive(Debug, Serialize)]
+pub struct StepReport {
+    pub name: &'static str,
+    pub what_happened: Option<String>,
+    pub error: Option<String>,
+    pub seconds: f64,
+    /// It gives up the newest commits on purpose.
+    pub may_lose_commits: bool,
+    #[serde(flatten)]
+    pub tally: Tally,
+    pub commands: Vec<String>,
+}
+
+impl StepReport {
+    fn missing(&self) -> u64 {
+        self.tally.acknowledged - self.tally.found
+    }
+
+    /// The end of its line of progress.
+    pub fn outcome(&self) -> String {
+        let Tally { acknowledged, found, .. } = self.tally;
+        let commits = match (&self.error, self.missing()) {
+            (Some(_), _) => return "not completed".to_owned(),
+            (None, 0) => format!("all {acknowledged} acknowledged commits found"),
+            (None, missing) => format!("{found} commits found, {missing} given up as expected"),
+        };
+        format!("ok {:5.1} s   {commits}", self.seconds)
+    }
+}
+
+/// The verdict in a few sentences.
+pub fn summary(verdict: Verdict, steps: &[StepReport], total: &Tally) -> String {
+    let (number, last) = (steps.len(), steps.last().expect("the first step is always begun"));
+    let (name, error) = (last.name, last.error.as_deref().unwrap_or_default());
+    match verdict {
+        Verdict::Failed => {
+            format!("FAILED in step {number}, {name}: {}", error.lines().next().unwrap_or(error))
+        }
+        Verdict::Interrupted => format!(
+            "INTERRUPTED in step {number}, {name}. Nothing had failed until then, but the drill is not complete."
+        ),
+        Verdict::Passed => {
+            let (disasters, others): (Vec<_>, Vec<_>) =
+                steps.iter().partition(|it| it.may_lose_commits);
+            let kept: u64 = others.iter().map(|step| step.tally.found).sum();
+            let pause =
+                others.iter().map(|step| step.tally.longest_pause_seconds).fold(0.0, f64::max);
+            let loss = |step: &&StepReport| format!("{} in \"{}\"", step.missing(), step.name);
+            format!(
+                "PASSED. All {number} steps worked.\n\
+                 In {} steps of maintenance and failures, none of {kept} acknowledged commits (saved changes) was lost, and no \
+                 client waited longer than {pause:.2} s.\n\
+                 The last {} steps are disasters, after which only an older copy of the data is left. As expected, they lost \
+                 the newest commits ({}), and no others.\n\
+                 No commit was stored twice, and none of {} reads was outdated or inconsistent.",
+                others.len(),
+                disasters.len(),
+                disasters.iter().map(loss).collect::<Vec<_>>().join(", "),
+                total.reads,
+            )
+        }
+    }
+}
+
+impl Report {
+    /// Everything but the commands.
+    pub fn text(&self) -> String {
+        let mut text: String = self.summary.lines().map(|line| paragraph(line, WIDTH)).collect();
+        text += &format!("\n{}\n\n", self.table());
+        text += &paragraph(
+            "LONGEST PAUSE is the longest time that any client had to wait from one commit to its next. ACKNOWLEDGED commits \
+             are those that a client was told are stored; FOUND are those that every node had after the step. CLIENT ERRORS \
+             are broken connections, after which the client connected to another node; `packmaster proxy` hides these from \
+             applications, except in the last two steps.",
+            WIDTH,
+        );
+        text += "\nWhat happened\n\n";
+        for (index, step) in self.steps.iter().enumerate() {
+            text += &format!("{:2}. {}\n", index + 1, step.name);
+            let error = step.error.iter().map(|error| format!("Not completed: {error}"));
+            for line in step.what_happened.iter().cloned().chain(error).flat_map(wrapped) {
+                text += &format!("    {line}\n");
+            }
+        }
+        if !self.not_run.is_empty() {
+            text += &format!(
+                "\n{}",
+                paragraph(&format!("Not run: {}.", self.not_run.join(", ")), WIDTH)
+            );
+        }
+        text += &format!("\n{}", paragraph(&self.conditions(), WIDTH));
+        if let Some(directory) = &self.directory {
+            text += &format!("\nThe logs and data of the nodes are kept in {directory}\n");
+        }
+        text
+    }
+
+    pub fn commands(&self) -> String {
+        let mut text =
+            "The commands (db1, db2, ... are directories that stand for hosts)\n".to_owned();
+        for (index, step) in self.steps.iter().enumerate().filter(|it| !it.1.commands.is_empty()) {
+            text += &format!("\n{:2}. {}\n", index + 1, step.name);
+            text.extend(step.commands.iter().map(|line| format!("    {line}\n")));
+        }
+        text
+    }
+
+    fn table(&self) -> String {
+        let mut table = plain_table();
+        table.set_header([
+            "STEP",
+            "TOOK",
+            "LONGEST PAUSE",
+            "ACKNOWLEDGED",
+            "FOUND",
+            "LOST",
+            "CLIENT ERRORS",
+        ]);
+        for (index, step) in self.steps.iter().enumerate() {
+            let tally = &step.tally;
+            let mut row =
+                vec![format!("{:2}. {}", index + 1, step.name), format!("{:.1} s", step.seconds)];
+            match step.error {
+                Some(_) => row.push("not completed".to_owned()),
+                None => row.extend([
+                    format!("{:.2} s", tally.longest_pause_seconds),
+                    tally.acknowledged.to_string(),
+                    tally.found.to_string(),
+                    step.missing().to_string(),
+                    tally.errors.values().sum::<u64>().to_string(),
+                ]),
+            }
+            table.add_row(row);
+        }
+        table.column_iter_mut().skip(1).for_each(|it| it.set_cell_alignment(CellAlignment::Right));
+        table.trim_fmt()
+    }
+
+    fn conditions(&self) -> String {
+        let Tally { conflicts, unanswered, unanswered_found, .. } = self.total;
+        format!(
+            "This was the {} drill of packmaster {}, with unchanged clients of Durus {}. It began at {} and took {:.0} s. \
+             Besides the acknowledged commits, {conflicts} were refused because another client was faster, and {unanswered} got \
+             no answer because their connection broke; {unanswered_found} of those are stored. All nodes ran on one machine, and \
+             a program typed the commands: the times do not include a network, or a person who must notice a failure and decide.",
+            if self.short { "short" } else { "long" },
+            self.version,
+            self.durus_version,
+            self.began,
+            self.seconds,
+        )
+    }
+}
+
+/// The lines of an indented text.
+fn wrapped(text: String) -> Vec<String> {
+    let filled: String = text.lines().map(|line| paragraph(line, WIDTH - 4)).collect();
+    filled.lines().map(str::to_owned).collect()
+}

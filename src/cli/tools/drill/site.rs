@@ -1,0 +1,261 @@
+//! The hosts of a drill. Each is a directory (db1, db2, ...) with a configuration, certificates, data and a log, and three
+//! ports of 127.0.0.1.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_server::config::{OneOrMore, RawConfig, RawListen, RawTls};
+
+use super::shell::Shell;
+use crate::tools::playground::Stop;
+use crate::tools::playground::nodes::{Node, NodePlan, stop_all};
+
+pub const CLUSTER: &str = "drill";
+/// Three hosts, one that replaces a lost one, and two more.
+const HOSTS: u16 = 6;
+const PORTS_PER_HOST: u16 = 3;
+/// Interval between two `ctl status`.
+const POLL: Duration = Duration::from_millis(100);
+/// At the end of the drill, nodes that have not stopped after this time are killed.
+const STOP_MAX: Duration = Duration::from_secs(10);
+
+/// All processes are stopped when this is dropped.
+pub struct Site {
+    pub shell: Shell,
+    /// The hosts that are in use, in the order of their nodes' ids.
+    pub hosts: Vec<Host>,
+    home: PathBuf,
+    port_base: u16,
+    hosts_made: u16,
+    stop: Stop,
+}
+
+pub struct Host {
+    /// Its directory, relative to that of the drill.
+    pub dir: String,
+    pub plan: NodePlan,
+    process: Option<Node>,
+}
+
+/// How a configuration describes the cluster.
+#[derive(Clone, Copy)]
+pub enum Start<'a> {
+    Listed,
+    Join,
+    Import(&'a str),
+}
+
+pub fn check_ports(base: u16) -> Result<()> {
+    for port in base..base + HOSTS * PORTS_PER_HOST {
+        TcpListener::bind(("127.0.0.1", port)).with_context(|| {
+            format!("port {port} cannot be used. Another drill may be running: choose other ports with --port-base")
+        })?;
+    }
+    Ok(())
+}
+
+impl Site {
+    pub fn new(home: &Path, port_base: u16, stop: &Stop) -> Result<Site> {
+        let shell = Shell::new(home, stop.clone())?;
+        let (home, stop) = (home.to_owned(), stop.clone());
+        Ok(Site { shell, hosts: Vec::new(), home, port_base, hosts_made: 0, stop })
+    }
+
+    /// A new host for the node with this id. It takes the place of the one that the node had before.
+    pub fn add_host(&mut self, id: usize) -> Result<usize> {
+        let first_port = self.port_base + self.hosts_made * PORTS_PER_HOST;
+        let address = |offset: u16| format!("127.0.0.1:{}", first_port + offset);
+        self.hosts_made += 1;
+        let dir = format!("db{}", self.hosts_made);
+        let path = self.home.join(&dir);
+        packmaster_server::disk::private::create_dir(&path)
+            .with_context(|| format!("cannot create {}", path.display()))?;
+        let plan = NodePlan {
+            id: id as u64,
+            name: format!("n{id}"),
+            durus: address(0),
+            peer: address(1),
+            http: address(2),
+            data: path.join("data"),
+            config: path.join("packmaster.toml"),
+            log: path.join("node.log"),
+            program: Some(self.home.join("bin/packmaster")),
+            is_restarted: false,
+        };
+        let host = Host { dir, plan, process: None };
+        match self.hosts.get_mut(id - 1) {
+            Some(old) => *old = host,
+            None => self.hosts.push(host),
+        }
+        Ok(id - 1)
+    }
+
+    pub fn configure(&mut self, host: usize, start: Start<'_>) -> Result<()> {
+        let Host { dir, plan, .. } = &self.hosts[host];
+        let tls = |file: &str| Some(self.home.join(dir).join("tls").join(file));
+        let mut config = RawConfig {
+            cluster: CLUSTER.to_owned(),
+            node: plan.name.clone(),
+            data: plan.data.clone(),
+            tls: RawTls {
+                mode: None,
+                ca: tls("ca.pem"),
+                cert: tls("cert.pem"),
+                key: tls("key.pem"),
+            },
+            member: self.hosts.iter().map(|host| host.plan.member()).collect(),
+            ..RawConfig::default()
+        };
+        let what = match start {
+            Start::Listed => "the list of members".to_owned(),
+            Start::Import(file) => {
+                config.import = Some(self.home.join(file));
+                format!("import = {file}")
+            }
+            Start::Join => {
+                let others = config.member.drain(..).filter(|member| member.id != plan.id);
+                config.join = Some(others.map(|member| member.peer).collect());
+                config.listen = RawListen {
+                    durus: Some(OneOrMore(vec![plan.durus.clone()])),
+                    peer: Some(plan.peer.clone()),
+                    http: Some(plan.http.clone()),
+                    ..RawListen::default()
+                };
+                "join".to_owned()
+            }
+        };
+        fs::write(&plan.config, config.to_toml())?;
+        self.shell.note(format!("# write {dir}/packmaster.toml, with {what}"));
+        Ok(())
+    }
+
+    /// Tells `ctl` where the nodes are.
+    pub fn export_nodes(&mut self) {
+        let peers: Vec<&str> = self.hosts.iter().map(|host| host.plan.peer.as_str()).collect();
+        self.shell.export("PACKMASTER_NODES", &peers.join(","));
+    }
+
+    pub fn name(&self, host: usize) -> String {
+        self.hosts[host].plan.name.clone()
+    }
+
+    pub fn dir(&self, host: usize) -> String {
+        self.hosts[host].dir.clone()
+    }
+
+    pub fn all(&self) -> std::ops::Range<usize> {
+        0..self.hosts.len()
+    }
+
+    fn running(&self) -> Vec<usize> {
+        self.all().filter(|host| self.hosts[*host].process.is_some()).collect()
+    }
+
+    /// The addresses for clients of the nodes that run.
+    pub fn addresses(&self) -> Vec<String> {
+        self.running().into_iter().map(|host| self.hosts[host].plan.durus.clone()).collect()
+    }
+
+    pub fn start(&mut self, host: usize) -> Result<()> {
+        let host = &mut self.hosts[host];
+        self.shell.note(format!("packmaster node --config {}/packmaster.toml &", host.dir));
+        host.process = Some(Node::start(&host.plan)?);
+        Ok(())
+    }
+
+    pub fn signal(&mut self, signal: &str, hosts: &[usize]) -> Result<()> {
+        let processes = hosts.iter().filter_map(|host| self.hosts[*host].process.as_ref());
+        let (pids, names): (Vec<_>, Vec<_>) =
+            processes.map(|node| (node.pid().to_string(), node.plan.name.clone())).unzip();
+        self.shell.type_line(&format!(
+            "kill -{signal} {}  # {}",
+            pids.join(" "),
+            names.join(", ")
+        ))?;
+        Ok(())
+    }
+
+    /// Sends a signal that ends these nodes, and waits for that.
+    pub fn end(&mut self, signal: &str, hosts: &[usize]) -> Result<()> {
+        self.signal(signal, hosts)?;
+        hosts.iter().try_for_each(|host| self.wait_for_end(*host))
+    }
+
+    pub fn wait_for_end(&mut self, host: usize) -> Result<()> {
+        let what = format!("the end of {}", self.name(host));
+        let mut wait = self.shell.wait(&what, Duration::from_millis(5));
+        let process = &mut self.hosts[host].process;
+        while process.as_mut().is_some_and(Node::is_alive) {
+            wait.pause("")?;
+        }
+        *process = None;
+        Ok(())
+    }
+
+    /// Asks one node for the status, with these further options of ctl, until `find` finds something in it.
+    pub fn wait_for<T>(
+        &mut self,
+        what: &str,
+        (host, options): (usize, &str),
+        find: impl Fn(&Status) -> Option<T>,
+    ) -> Result<T> {
+        let peer = &self.hosts[host].plan.peer;
+        let line = format!("packmaster ctl --node {peer} {options} status --output json");
+        let mut wait = self.shell.wait(what, POLL);
+        loop {
+            self.check_processes()?;
+            let ended = self.shell.try_line(&line)?;
+            let present = match serde_json::from_str::<Status>(&ended.stdout) {
+                Ok(status) => match find(&status) {
+                    Some(found) => return Ok(found),
+                    None => status.summary,
+                },
+                Err(error) if ended.succeeded => bail!("`{line}` has printed no status: {error}"),
+                Err(_) => ended.stderr,
+            };
+            wait.pause(&format!("{} says: {present}", self.name(host)))?;
+        }
+    }
+
+    fn check_processes(&mut self) -> Result<()> {
+        for node in self.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
+            if let Some(how) = node.newly_dead()? {
+                let (name, last) = (&node.plan.name, node.last_words());
+                bail!("{name} has ended unexpectedly ({how}). The end of its log:\n{last}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until every node says that the cluster is healthy, and that exactly these hosts are its voters.
+    pub fn wait_until_healthy(&mut self) -> Result<Status> {
+        let count = self.hosts.len();
+        let healthy = |status: &Status| {
+            let counts = status.nodes.iter().all(|node| node.in_step && node.raft_voter);
+            let is_healthy = status.verdict == Verdict::Healthy && status.master.is_some();
+            (is_healthy && counts && status.nodes.len() == count).then(|| status.clone())
+        };
+        for host in 1..count {
+            self.wait_for("a healthy cluster", (host, ""), healthy)?;
+        }
+        self.wait_for("a healthy cluster", (0, ""), healthy)
+    }
+
+    /// The host of the master, once the cluster is healthy.
+    pub fn master(&mut self) -> Result<usize> {
+        let master = self.wait_until_healthy()?.master;
+        let host = self.all().find(|host| Some(self.name(*host)) == master);
+        host.context("the master is none of the drill's nodes")
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        let mut nodes: Vec<Node> = self.hosts.drain(..).filter_map(|host| host.process).collect();
+        stop_all(&mut nodes, STOP_MAX, || self.stop.count() > 1);
+    }
+}

@@ -1,0 +1,103 @@
+//! All commands except `node` and `ctl`.
+
+pub mod archive;
+pub mod bench;
+pub(crate) mod destination;
+pub mod drill;
+pub(crate) mod last;
+pub mod manual;
+pub mod playground;
+pub mod replay;
+pub mod replicate;
+pub mod shelf;
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use indicatif::{ProgressBar, ProgressStyle};
+use packmaster_core::admin::shell::quoted;
+use time::OffsetDateTime;
+use time::macros::format_description;
+
+/// Splits the path of a file into its directory and its name.
+pub(crate) fn place(file: &Path) -> Result<(&Path, &str)> {
+    let name = file.file_name().and_then(|name| name.to_str());
+    let name = name.with_context(|| format!("{} is not the name of a file", file.display()))?;
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+    Ok((dir.unwrap_or(Path::new(".")), name))
+}
+
+/// An error and its causes in one line. Some errors repeat their cause in their own text: then the cause is left out.
+pub(crate) fn error_text(error: &anyhow::Error) -> String {
+    let mut text = String::new();
+    for cause in error.chain().map(ToString::to_string) {
+        if !text.ends_with(&cause) {
+            text += if text.is_empty() { "" } else { ": " };
+            text += &cause;
+        }
+    }
+    text
+}
+
+/// The command line of this process with one more flag, for advice that loses none of the others.
+pub(crate) fn command_with(flag: &str) -> String {
+    command_replacing(&[], flag)
+}
+
+/// The same without these long options and their values.
+pub(crate) fn command_replacing(options: &[&str], flag: &str) -> String {
+    let mut given = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+    let mut words = Vec::new();
+    while let Some(word) = given.next() {
+        if options.contains(&word.as_str()) {
+            given.next();
+        } else if !word.split_once('=').is_some_and(|(option, _)| options.contains(&option)) {
+            words.push(quoted(&word));
+        }
+    }
+    let end_of_flags = words.iter().position(|word| word == "--").unwrap_or(words.len());
+    words.insert(end_of_flags, flag.to_owned());
+    format!("packmaster {}", words.join(" "))
+}
+
+/// The present time for file names, such as 20261219T140000Z. Sorting these sorts them by time.
+pub(crate) fn stamp() -> String {
+    let format = format_description!("[year][month][day]T[hour][minute][second]Z");
+    OffsetDateTime::now_utc().format(&format).unwrap_or_default()
+}
+
+/// A progress bar for bytes. It is only visible on a terminal.
+pub(crate) fn progress_bar() -> Result<ProgressBar> {
+    Ok(ProgressBar::new(0).with_style(
+        ProgressStyle::with_template("{bar:40} {bytes}/{total_bytes} {bytes_per_sec}")
+            .context("the progress bar's template")?,
+    ))
+}
+
+/// The same as a function that takes the bytes done and the total.
+pub(crate) fn progress() -> Result<Box<dyn FnMut(u64, u64) + Send>> {
+    let bar = progress_bar()?;
+    Ok(Box::new(move |done, whole| {
+        bar.set_length(whole);
+        bar.set_position(done);
+        if done == whole {
+            bar.finish_and_clear();
+        }
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::storage::DiskError;
+
+    use super::*;
+
+    #[test]
+    fn an_error_names_its_cause_once() {
+        let source = std::io::Error::other("another process has it open for writing");
+        let error = DiskError::Io { verb: "lock", name: "site.durus".into(), source };
+        let error = anyhow::Error::from(error).context("pack site.durus");
+        let wanted = "pack site.durus: lock site.durus: another process has it open for writing";
+        assert_eq!(error_text(&error), wanted);
+    }
+}

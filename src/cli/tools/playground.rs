@@ -1,0 +1,421 @@
+//! `packmaster playground`: a whole cluster on one machine, to try things out and for tests.
+//!
+//! The nodes are real processes of this program with their own configuration files, sockets and disks. The playground
+//! starts them, restarts them when they die, and stops them. It holds the writing end of their standard input: when the
+//! playground ends for any reason, they read the end of file and stop as well.
+
+mod chaos;
+mod home;
+pub(super) mod nodes;
+mod relay;
+mod stop;
+mod words;
+mod writers;
+
+use std::io::{IsTerminal, Write};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::mpsc::{self, Receiver};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use chaos::Event;
+pub(super) use home::Home;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use nodes::{Node, Plan};
+use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_server::security::Published;
+use relay::Relays;
+pub(super) use stop::Stop;
+
+use crate::client::Client;
+use crate::tools::error_text;
+
+/// Interval between checks of the processes.
+const TICK: Duration = Duration::from_millis(50);
+/// Interval between status requests.
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// Time limit for one status request, including all nodes that are tried.
+const ASK_MAX: Duration = Duration::from_secs(5);
+/// While the cluster is not open, a message repeats at this interval.
+const STILL_WAITING: Duration = Duration::from_secs(5);
+/// Nodes that have not stopped after this time are killed.
+const STOP_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Node i (n1 is 0) has its Durus port at base+i, its peer port at base+1000+i and its HTTP port at base+2000+i.
+Ctrl-C stops all nodes; pressed again, it kills them.
+Examples: packmaster playground
+          packmaster playground --data ./play --import site.durus
+          packmaster playground --chaos --seed 7 --rounds 20
+          packmaster playground --output json --restart-after never   # for scripts")]
+pub struct Args {
+    /// Number of nodes; 3 survive the loss of one, 5 the loss of two
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(nodes::NODES_MAX)))]
+    nodes: u16,
+    /// Keep the data in this directory and continue with it the next time; otherwise it is temporary
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Durus port of the first node
+    #[arg(long, default_value_t = 2972, value_parser = clap::value_parser!(u16).range(1024..=63500))]
+    port_base: u16,
+    /// Start with a copy of this Durus file
+    #[arg(long, value_name = "FILE.durus")]
+    import: Option<PathBuf>,
+    /// Protect the peer ports with TLS. `packmaster ctl` on this machine finds the certificate by itself
+    #[arg(long)]
+    tls: bool,
+    /// Restart a node that died after this time, or never
+    #[arg(long, default_value = "5s", value_name = "5s|never", value_parser = restart_after)]
+    restart_after: RestartAfter,
+    /// Kill, freeze, cut off and pack at random while clients commit, and count whether a commit is lost; then the exit
+    /// status is 1
+    #[arg(long, conflicts_with = "import")]
+    chaos: bool,
+    /// Repeat the faults of an earlier --chaos [default: a random seed]
+    #[arg(long, requires = "chaos")]
+    seed: Option<u64>,
+    /// End after this many faults [default: at Ctrl-C]
+    #[arg(long, requires = "chaos", value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: Option<u32>,
+    /// json: one line on standard output as soon as the cluster takes commits; with --chaos, one more for each round
+    #[arg(long, value_enum, default_value_t = Output::Human)]
+    output: Output,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Output {
+    Human,
+    Json,
+}
+
+/// `None` means never.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct RestartAfter(Option<Duration>);
+
+fn restart_after(text: &str) -> anyhow::Result<RestartAfter> {
+    if text == "never" {
+        return Ok(RestartAfter(None));
+    }
+    let time = humantime::parse_duration(text);
+    time.map(|time| RestartAfter(Some(time)))
+        .map_err(|_| anyhow::anyhow!("expected a time such as 5s, or never"))
+}
+
+/// Runs until a signal arrives. Exit status: 0 stopped as requested, 1 could not start, or `--chaos` has found a fault.
+pub fn run(args: Args) -> ExitCode {
+    match play(&args) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("packmaster playground: {}", error_text(&error));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn play(args: &Args) -> anyhow::Result<()> {
+    let restarts = args.restart_after.0.is_some();
+    anyhow::ensure!(restarts || !args.chaos, "--chaos kills nodes, so give --restart-after a time");
+    let stop = Stop::on_signals()?;
+    let mut home = match args.chaos {
+        true => Home::empty("chaos", args.data.as_deref())?,
+        false => Home::of("playground", args.data.as_deref())?,
+    };
+    let mut plan = Plan::new(args.nodes, args.port_base, home.path(), args.import.as_deref())?;
+    plan.check_ports()?;
+    let certificate = args.tls.then(|| plan.certify(home.path())).transpose()?;
+    let peers: Vec<&str> = plan.nodes.iter().map(|node| node.peer.as_str()).collect();
+    let published = Published::new(&peers, certificate.as_deref());
+    let _published = published.context("cannot leave the certificate where ctl finds it")?;
+    let relays = args.chaos.then(|| Relays::start(&plan.nodes).map(Arc::new)).transpose()?;
+    plan.is_relayed = args.chaos;
+    plan.nodes.iter_mut().for_each(|node| node.is_restarted = restarts);
+    plan.write_configurations()?;
+    let mut nodes = Vec::new();
+    let mut play = Play::new(args, &plan, &stop, relays);
+    let result = start(&plan, &mut nodes).and_then(|()| play.run(&mut nodes));
+    nodes::stop_all(&mut nodes, STOP_MAX, || stop.count() > 1);
+    if result.is_err() && play.chaos.is_some() {
+        eprintln!("The logs and data of the nodes are kept in {}", home.keep().display());
+    }
+    result
+}
+
+/// Adds each started node to `nodes`, even if a later one cannot be started.
+fn start(plan: &Plan, nodes: &mut Vec<Node>) -> anyhow::Result<()> {
+    for node in &plan.nodes {
+        nodes.push(Node::start(node)?);
+    }
+    Ok(())
+}
+
+/// Requests the status in a separate thread, since a suspended node may delay the answer.
+fn observe(mut peers: Vec<String>, stop: Stop) -> Receiver<Option<Status>> {
+    let (tell, told) = mpsc::channel();
+    std::thread::spawn(move || {
+        while !stop.asked() {
+            let asked = Instant::now();
+            let status = Client::new(peers.clone(), ASK_MAX).status().ok();
+            if asked.elapsed() > POLL_EVERY {
+                // The first node answers slowly, so the next request begins with another one.
+                peers.rotate_left(1);
+            }
+            if tell.send(status).is_err() {
+                return;
+            }
+            std::thread::sleep(POLL_EVERY);
+        }
+    });
+    told
+}
+
+/// Watches the nodes after their start.
+struct Play<'a> {
+    args: &'a Args,
+    plan: &'a Plan,
+    stop: &'a Stop,
+    screen: Screen,
+    opened: bool,
+    waiting_since: Instant,
+    /// With `--chaos`. The nodes need them until they have stopped.
+    relays: Option<Arc<Relays>>,
+    /// With `--chaos`, once the cluster has opened.
+    chaos: Option<Receiver<Event>>,
+}
+
+impl<'a> Play<'a> {
+    fn new(
+        args: &'a Args,
+        plan: &'a Plan,
+        stop: &'a Stop,
+        relays: Option<Arc<Relays>>,
+    ) -> Play<'a> {
+        let screen = Screen::new(args.output == Output::Human);
+        Play {
+            args,
+            plan,
+            stop,
+            screen,
+            opened: false,
+            waiting_since: Instant::now(),
+            relays,
+            chaos: None,
+        }
+    }
+
+    /// Runs until asked to stop. Returns an error if the cluster never opened.
+    fn run(&mut self, nodes: &mut [Node]) -> anyhow::Result<()> {
+        let peers = self.plan.nodes.iter().map(|node| node.peer.clone()).collect();
+        let told = observe(peers, self.stop.clone());
+        // The chaos counts the commits once more after a signal, and then ends by itself.
+        while !self.stop.asked() || self.chaos.is_some() {
+            for node in nodes.iter_mut() {
+                self.look_after(node)?;
+            }
+            while let Ok(status) = told.try_recv() {
+                self.on_status(status, nodes)?;
+            }
+            if let Some(ended) = self.follow_chaos(nodes) {
+                self.screen.done("stopping ...");
+                return ended;
+            }
+            self.still_waiting();
+            std::thread::sleep(TICK);
+        }
+        self.screen.done("stopping ...");
+        Ok(())
+    }
+
+    /// Does what the chaos asks for. Returns its result when it has ended.
+    fn follow_chaos(&self, nodes: &mut [Node]) -> Option<anyhow::Result<()>> {
+        for event in self.chaos.as_ref()?.try_iter() {
+            match event {
+                Event::Signal(node, signal) => nodes[node].signal(signal),
+                Event::Line(line) => self.screen.bar.suspend(|| print(&line)),
+                Event::Ended(result) => return Some(result),
+            }
+        }
+        (self.stop.count() > 1)
+            .then(|| Err(anyhow::anyhow!("stopped before the last count of the commits")))
+    }
+
+    fn start_chaos(&mut self) -> anyhow::Result<()> {
+        let Some(relays) = self.relays.clone() else { return Ok(()) };
+        let options = chaos::Options {
+            seed: self.args.seed.unwrap_or_else(|| fastrand::u64(..1_000_000)),
+            rounds: self.args.rounds.map(|rounds| rounds as usize),
+            restart_after: self.args.restart_after.0.unwrap_or_default(),
+            output: self.args.output,
+        };
+        self.chaos = Some(chaos::start(options, &self.plan.nodes, relays, self.stop.clone())?);
+        Ok(())
+    }
+
+    /// Restarts a dead node after the configured time. If a node dies before the cluster has opened, the playground
+    /// ends.
+    fn look_after(&mut self, node: &mut Node) -> anyhow::Result<()> {
+        if let Some(how) = node.newly_dead()? {
+            let name = &node.plan.name;
+            if !self.opened && !node.removed {
+                let (log, last) = (node.plan.log.display(), node.last_words());
+                anyhow::bail!(
+                    "{name} died during the start ({how}). The end of its log {log}:\n{last}"
+                );
+            }
+            if node.removed {
+                self.screen.event(&format!("{name} was removed from the cluster, and has ended"));
+                return Ok(());
+            }
+            let then = match self.args.restart_after.0 {
+                Some(time) => format!("restarting in {}", humantime::format_duration(time)),
+                None => "not restarted".to_owned(),
+            };
+            // The chaos reports its own kills.
+            if !node.was_killed {
+                self.screen.event(&format!("{name} died ({how}); {then}"));
+            }
+        }
+        let is_awaited = self.chaos.is_some() && self.stop.asked();
+        let after = if is_awaited { Some(Duration::ZERO) } else { self.args.restart_after.0 };
+        let is_due = after.is_some_and(|after| node.dead_for() >= Some(after));
+        if is_due && !node.removed && !node.runs_elsewhere() {
+            let is_news = !node.was_killed;
+            node.start_again()?;
+            if is_news {
+                self.screen.event(&format!("{} restarted, pid {}", node.plan.name, node.pid()));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_status(&mut self, status: Option<Status>, nodes: &[Node]) -> anyhow::Result<()> {
+        let Some(status) = status else {
+            if self.opened {
+                self.screen.live("no node answers", "no node answers");
+            }
+            return Ok(());
+        };
+        if !self.opened && status.verdict != Verdict::Unavailable {
+            self.opened = true;
+            // Its clients create the root, so they come before all others.
+            self.start_chaos()?;
+            let text = match self.args.output {
+                Output::Json => words::json(nodes),
+                Output::Human if self.args.chaos => words::chaos_welcome(nodes, &status),
+                Output::Human => {
+                    words::welcome(nodes, &status, self.args.data.is_some(), self.args.tls)
+                }
+            };
+            print(&text);
+        }
+        // In a log, a line for each change would bury the rounds of the chaos.
+        if self.opened && !(self.args.chaos && self.screen.bar.is_hidden()) {
+            self.screen.status(&status);
+        }
+        Ok(())
+    }
+
+    fn still_waiting(&mut self) {
+        if !self.opened && self.waiting_since.elapsed() > STILL_WAITING {
+            self.waiting_since = Instant::now();
+            let home = self.plan.nodes[0].log.display();
+            self.screen.event(&format!("still waiting for the cluster to open; see {home}"));
+        }
+    }
+}
+
+/// Prints to standard output. It is no error if the reader has closed the pipe.
+pub(super) fn print(text: &str) {
+    let mut out = std::io::stdout().lock();
+    let _ = writeln!(out, "{text}").and_then(|()| out.flush());
+}
+
+/// Standard error: on a terminal one line that is refreshed in place, otherwise a line for each change.
+struct Screen {
+    bar: ProgressBar,
+    /// The `gist` of the last line that was written outside a terminal.
+    shown: String,
+}
+
+impl Screen {
+    fn new(human: bool) -> Screen {
+        static STYLE: OnceLock<ProgressStyle> = OnceLock::new();
+        let style = STYLE.get_or_init(|| {
+            ProgressStyle::with_template("{wide_msg}").expect("the template is right")
+        });
+        let target = match human && std::io::stderr().is_terminal() {
+            true => ProgressDrawTarget::stderr(),
+            false => ProgressDrawTarget::hidden(),
+        };
+        let bar = ProgressBar::with_draw_target(None, target).with_style(style.clone());
+        Screen { bar, shown: String::new() }
+    }
+
+    fn status(&mut self, status: &Status) {
+        self.live(&packmaster_core::admin::render::line(status), &words::gist(status));
+    }
+
+    /// Outside a terminal, another line is written only if `gist` has changed.
+    fn live(&mut self, line: &str, gist: &str) {
+        if !self.bar.is_hidden() {
+            self.bar.set_message(line.to_owned());
+            self.bar.tick();
+        } else if self.shown != gist {
+            self.shown = gist.to_owned();
+            eprintln!("{line}");
+        }
+    }
+
+    fn event(&self, text: &str) {
+        self.bar.suspend(|| eprintln!("{text}"));
+    }
+
+    fn done(&self, text: &str) {
+        self.bar.finish_and_clear();
+        eprintln!("{text}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Cli {
+        #[command(flatten)]
+        playground: Args,
+    }
+
+    fn parse(line: &str) -> Result<Args, clap::Error> {
+        let words = std::iter::once("playground").chain(line.split_whitespace());
+        Cli::try_parse_from(words).map(|cli| cli.playground)
+    }
+
+    #[test]
+    fn the_defaults_are_those_of_the_interface() {
+        let args = parse("").unwrap();
+        assert_eq!((args.nodes, args.port_base, args.output), (3, 2972, Output::Human));
+        assert_eq!(args.restart_after, RestartAfter(Some(Duration::from_secs(5))));
+        assert!(args.data.is_none() && args.import.is_none());
+        let args = parse("--restart-after never --output json --nodes 5").unwrap();
+        assert_eq!((args.nodes, args.restart_after), (5, RestartAfter(None)));
+    }
+
+    #[test]
+    fn invalid_arguments_are_usage_errors() {
+        for line in [
+            "--nodes 0",
+            "--nodes 8",
+            "--restart-after soon",
+            "--port-base 80",
+            "--fast",
+            "--seed 1",
+        ] {
+            assert_eq!(parse(line).unwrap_err().exit_code(), 2, "{line}");
+        }
+    }
+}

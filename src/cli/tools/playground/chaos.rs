@@ -1,0 +1,335 @@
+//! `playground --chaos`: one fault after the other, chosen by a seed, while the `writers` commit.
+//!
+//! A round has one fault. When the cluster is healthy again, every node is asked for all commits that were ever acknowledged.
+//! The rounds run in a thread of their own, which sends `Event`s to the playground, since that owns the processes and the screen.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use fastrand::Rng;
+use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{Pack, PackVerb};
+use rustix::process::Signal;
+use serde::Serialize;
+use serde_json::json;
+
+use super::nodes::NodePlan;
+use super::relay::Relays;
+use super::writers::{Tally, Writers};
+use super::{ASK_MAX, Output, Stop, TICK};
+use crate::client::Client;
+
+/// How long a node stays stopped, or a line cut, in milliseconds.
+const FAULT_MS: std::ops::Range<u64> = 1000..3000;
+/// Time between two rounds.
+const REST: Duration = Duration::from_secs(1);
+/// A cluster that is not healthy this long after a fault has failed.
+const RECOVERY_MAX: Duration = Duration::from_secs(120);
+
+pub enum Event {
+    /// For the node with this index.
+    Signal(usize, Signal),
+    /// A line for standard output.
+    Line(String),
+    Ended(Result<()>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Fault {
+    Kill,
+    Stop,
+    /// Cuts a node off from all others.
+    Isolate,
+    /// Cuts the line between two nodes.
+    Cut,
+    Pack,
+}
+
+/// The random part of a round. It does not depend on the cluster, so a seed always gives the same ones.
+#[derive(Debug, PartialEq)]
+struct Draw {
+    fault: Fault,
+    /// Counted from the master, which is 0.
+    victim: usize,
+    /// The other end of a cut line, counted from the victim.
+    partner: usize,
+    lasts: Duration,
+}
+
+/// Deals the faults like cards, so that each comes once before any comes again.
+fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = Draw> {
+    let (mut rng, mut deck) = (Rng::with_seed(seed), Vec::new());
+    std::iter::from_fn(move || {
+        if deck.is_empty() {
+            deck = vec![Fault::Kill, Fault::Stop, Fault::Pack];
+            if nodes > 1 {
+                deck.extend([Fault::Isolate, Fault::Cut]);
+            }
+            rng.shuffle(&mut deck);
+        }
+        let victim = if rng.bool() { 0 } else { rng.usize(..nodes) };
+        let (partner, lasts) =
+            (rng.usize(1..nodes.max(2)), Duration::from_millis(rng.u64(FAULT_MS)));
+        Some(Draw { fault: deck.pop()?, victim, partner, lasts })
+    })
+}
+
+pub struct Options {
+    pub seed: u64,
+    /// `None`: until a signal.
+    pub rounds: Option<usize>,
+    pub restart_after: Duration,
+    pub output: Output,
+}
+
+struct Chaos {
+    options: Options,
+    nodes: Vec<NodePlan>,
+    relays: Arc<Relays>,
+    writers: Writers,
+    stop: Stop,
+    events: Sender<Event>,
+}
+
+/// The cluster must be open, and empty.
+pub fn start(
+    options: Options,
+    nodes: &[NodePlan],
+    relays: Arc<Relays>,
+    stop: Stop,
+) -> Result<Receiver<Event>> {
+    let writers = Writers::start(nodes.iter().map(|node| node.durus.clone()).collect());
+    let writers = writers.context("cannot start the clients of --chaos")?;
+    let (events, received) = mpsc::channel();
+    let chaos = Chaos { options, nodes: nodes.to_vec(), relays, writers, stop, events };
+    std::thread::Builder::new().name("chaos".to_owned()).spawn(move || {
+        let seed = chaos.options.seed;
+        let result = chaos.run().with_context(|| format!("chaos with --seed {seed} has failed"));
+        chaos.send(Event::Ended(result));
+    })?;
+    Ok(received)
+}
+
+impl Chaos {
+    fn run(&self) -> Result<()> {
+        let Options { seed, rounds, .. } = self.options;
+        let heading = format!(
+            "Chaos with --seed {seed}. {} clients commit all the time. After each fault, every node is searched for every commit \
+             that\nwas ever acknowledged. PAUSE is the longest time in the round without any commit.\n\n\
+             ROUND  {:44}  MASTER  {:>7}  {:>12}  {:>8}",
+            self.nodes.len(),
+            "FAULT",
+            "PAUSE",
+            "ACKNOWLEDGED",
+            "FOUND"
+        );
+        self.print(heading, json!({"seed": seed}));
+        let (mut done, mut tally) = (0, Tally::default());
+        for draw in draws(seed, self.nodes.len()).take(rounds.unwrap_or(usize::MAX)) {
+            self.sleep(REST);
+            if self.stop.asked() {
+                self.until_healthy()?;
+                tally = self.count()?;
+                break;
+            }
+            let before = self.until_healthy()?;
+            self.writers.take_longest_pause();
+            let what = self.inflict(&draw, &before)?;
+            let Status { master, epoch, .. } = self.until_healthy()?;
+            let master = master.unwrap_or_default();
+            (done, tally) = (done + 1, self.count()?);
+            let Tally { acknowledged, found, stored_twice } = tally;
+            let pause = self.writers.take_longest_pause().as_secs_f64();
+            self.print(
+                format!("{done:5}  {what:44}  {master:6}  {pause:5.2} s  {acknowledged:12}  {found:8}"),
+                json!({"round": done, "fault": draw.fault, "what": what, "master": master, "epoch": epoch, "pause_seconds": pause,
+                    "acknowledged": acknowledged, "found": found, "stored_twice": stored_twice}),
+            );
+            if judge(tally).is_err() {
+                break;
+            }
+        }
+        let Tally { acknowledged, found, stored_twice } = tally;
+        self.print(
+            format!("\n{found} of {acknowledged} acknowledged commits were found, and {stored_twice} twice. Rounds: {done}."),
+            json!({"rounds": done, "acknowledged": acknowledged, "found": found, "stored_twice": stored_twice}),
+        );
+        judge(tally)
+    }
+
+    /// Returns when the fault is over, with its description.
+    fn inflict(&self, draw: &Draw, status: &Status) -> Result<String> {
+        let master = self.nodes.iter().position(|node| status.master.as_ref() == Some(&node.name));
+        let victim = (master.unwrap_or(0) + draw.victim) % self.nodes.len();
+        let partner = (victim + draw.partner) % self.nodes.len();
+        let name = |node: usize| {
+            format!(
+                "{}{}",
+                self.nodes[node].name,
+                if Some(node) == master { " (master)" } else { "" }
+            )
+        };
+        let line = |other: &NodePlan| [self.nodes[victim].id, other.id];
+        let cut = |lines, replaced| {
+            self.relays.cut(lines);
+            let lasted = self.hold(draw.lasts, replaced);
+            self.relays.cut(Vec::new());
+            lasted
+        };
+        let is_replaced = Some(victim) == master && self.nodes.len() > 2;
+        let replaced = is_replaced.then_some((partner, status.epoch));
+        Ok(match draw.fault {
+            Fault::Kill => {
+                self.send(Event::Signal(victim, Signal::KILL));
+                self.sleep(self.options.restart_after.max(REST));
+                format!("kill {}", name(victim))
+            }
+            Fault::Stop => {
+                self.send(Event::Signal(victim, Signal::STOP));
+                let lasted = self.hold(draw.lasts, replaced);
+                self.send(Event::Signal(victim, Signal::CONT));
+                format!("freeze {} {}", name(victim), lasted?)
+            }
+            Fault::Isolate => {
+                let lasted = cut(self.nodes.iter().map(line).collect(), replaced)?;
+                format!("cut {} from all others {lasted}", name(victim))
+            }
+            Fault::Cut => {
+                let lasted = cut(vec![line(&self.nodes[partner])], None)?;
+                format!("cut {} from {} {lasted}", name(victim), name(partner))
+            }
+            Fault::Pack => self.pack(status)?,
+        })
+    }
+
+    /// Lets a fault last for `time`, and says how long that was. If the master is to be `replaced`, it lasts until this
+    /// node has a master of a later epoch than that one.
+    fn hold(&self, time: Duration, replaced: Option<(usize, u64)>) -> Result<String> {
+        let began = Instant::now();
+        self.sleep(time);
+        if let Some((node, epoch)) = replaced {
+            self.retry("replaced its master", || {
+                let status = Client::new(vec![self.nodes[node].peer.clone()], ASK_MAX).status()?;
+                let has_new = status.epoch > epoch && status.master.is_some();
+                ensure!(has_new || status.paused || self.stop.asked(), status.summary);
+                Ok(())
+            })?;
+        }
+        Ok(format!("for {:.1} s", began.elapsed().as_secs_f64()))
+    }
+
+    fn pack(&self, before: &Status) -> Result<String> {
+        let generation = |status: &Status| status.generation.as_ref().map_or(0, |it| it.number);
+        let client =
+            Client::new(self.nodes.iter().map(|node| node.peer.clone()).collect(), ASK_MAX);
+        // Somebody may play with the cluster as well, and have begun a pack.
+        if let Err(refusal) = client.change(Verb::Pack(Pack { verb: PackVerb::Start.into() })) {
+            return Ok(format!("pack, which has not begun: {refusal}"));
+        }
+        self.retry("finished its pack", || {
+            let status = client.status()?;
+            ensure!(generation(&status) > generation(before), status.summary);
+            Ok(format!("pack, to generation {}", generation(&status)))
+        })
+    }
+
+    /// The worst tally of all nodes, once the cluster has taken another commit.
+    fn count(&self) -> Result<Tally> {
+        let began = Instant::now();
+        self.retry("taken a commit", || {
+            self.writers.have_committed_since(began).then_some(()).context("no client was answered")
+        })?;
+        let mut tally = Tally::default();
+        for node in &self.nodes {
+            let what = format!("served a client at {}", node.name);
+            tally = self.retry(&what, || Ok(self.writers.count_at(&node.durus)?))?;
+            if judge(tally).is_err() {
+                break;
+            }
+        }
+        Ok(tally)
+    }
+
+    fn until_healthy(&self) -> Result<Status> {
+        self.retry("become healthy", || {
+            let mut last = Err(anyhow!("there is no node"));
+            for node in &self.nodes {
+                let status = Client::new(vec![node.peer.clone()], ASK_MAX).status()?;
+                ensure!(
+                    status.verdict == Verdict::Healthy,
+                    "{} says: {}",
+                    node.name,
+                    status.summary
+                );
+                last = Ok(status);
+            }
+            last
+        })
+    }
+
+    fn retry<T>(&self, what: &str, attempt: impl Fn() -> Result<T>) -> Result<T> {
+        let began = Instant::now();
+        loop {
+            match attempt() {
+                Ok(done) => return Ok(done),
+                Err(error) if began.elapsed() > RECOVERY_MAX + self.options.restart_after => {
+                    bail!(
+                        "the cluster has not {what} within {} s: {error}",
+                        began.elapsed().as_secs()
+                    );
+                }
+                Err(_) => std::thread::sleep(TICK),
+            }
+        }
+    }
+
+    /// Returns early after a signal.
+    fn sleep(&self, time: Duration) {
+        let began = Instant::now();
+        while began.elapsed() < time && !self.stop.asked() {
+            std::thread::sleep(TICK);
+        }
+    }
+
+    fn print(&self, text: String, json: serde_json::Value) {
+        self.send(Event::Line(match self.options.output {
+            Output::Human => text,
+            Output::Json => json.to_string(),
+        }));
+    }
+
+    fn send(&self, event: Event) {
+        // Fails only while the playground ends.
+        let _ = self.events.send(event);
+    }
+}
+
+fn judge(Tally { acknowledged, found, stored_twice }: Tally) -> Result<()> {
+    let missing = acknowledged - found;
+    ensure!(missing == 0, "{missing} of {acknowledged} acknowledged commits are missing");
+    ensure!(stored_twice == 0, "{stored_twice} commits are stored twice");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_seed_determines_the_faults_and_every_kind_comes_in_five_rounds() {
+        let rounds = |seed, nodes| draws(seed, nodes).take(20).collect::<Vec<_>>();
+        assert_eq!(rounds(7, 3), rounds(7, 3));
+        assert_ne!(rounds(7, 3), rounds(8, 3));
+        for five in rounds(7, 3).chunks(5) {
+            let kinds = [Fault::Kill, Fault::Stop, Fault::Isolate, Fault::Cut, Fault::Pack];
+            assert!(kinds.iter().all(|kind| five.iter().any(|draw| draw.fault == *kind)));
+        }
+        assert!(
+            rounds(7, 1).iter().all(|draw| ![Fault::Cut, Fault::Isolate].contains(&draw.fault))
+        );
+    }
+}

@@ -1,0 +1,85 @@
+//! The directory of a playground or a drill.
+
+use std::fs::{DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use packmaster_server::disk::posix::{DirLock, PosixDisk};
+
+/// A temporary one is removed when this is dropped.
+pub enum Home {
+    Kept { path: PathBuf, _lock: DirLock },
+    Temporary(tempfile::TempDir),
+}
+
+impl Home {
+    /// `data`, or else a temporary directory with the name of the `command`.
+    pub fn of(command: &str, data: Option<&Path>) -> anyhow::Result<Home> {
+        let Some(path) = data else {
+            let made = tempfile::Builder::new()
+                .prefix(&format!("packmaster-{command}-"))
+                .permissions(Permissions::from_mode(0o700))
+                .tempdir();
+            return Ok(Home::Temporary(made.context("cannot create a temporary directory")?));
+        };
+        let name = path.display();
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)
+            .with_context(|| format!("cannot create {name}"))?;
+        let path = path.canonicalize().with_context(|| format!("cannot open {name}"))?;
+        // Taken before anything is written, since another playground may run here.
+        let lock = PosixDisk::new(&path).lock()?;
+        Ok(Home::Kept { path, _lock: lock })
+    }
+
+    /// The same for commands that overwrite data.
+    pub fn empty(command: &str, data: Option<&Path>) -> anyhow::Result<Home> {
+        if let Some(path) = data {
+            let is_used = std::fs::read_dir(path).is_ok_and(|mut files| files.next().is_some());
+            let name = path.display();
+            ensure!(
+                !is_used,
+                "{name} is not empty, and the {command} needs a new cluster: use another --data directory"
+            );
+        }
+        Home::of(command, data)
+    }
+
+    pub fn path(&self) -> &Path {
+        match self {
+            Home::Kept { path, .. } => path,
+            Home::Temporary(dir) => dir.path(),
+        }
+    }
+
+    /// Leaves even a temporary directory in place.
+    pub fn keep(&mut self) -> &Path {
+        if let Home::Temporary(dir) = self {
+            dir.disable_cleanup(true);
+        }
+        self.path()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_temporary_directory_is_removed_and_a_given_one_stays() {
+        let kept = tempfile::tempdir().unwrap();
+        let wanted = kept.path().join("a/b");
+        assert!(Home::of("test", Some(&wanted)).unwrap().path().is_dir());
+        assert!(wanted.is_dir());
+        let home = Home::of("test", None).unwrap();
+        let path = home.path().to_owned();
+        for dir in [&path, &wanted] {
+            assert_eq!(dir.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+        }
+        drop(home);
+        assert!(!path.exists());
+    }
+}

@@ -1,0 +1,451 @@
+//! The node processes of a playground: planned, started, watched and stopped.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::io::{Read, Seek, SeekFrom};
+use std::net::TcpListener;
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use packmaster_core::node::REMOVED;
+use packmaster_server::config::{RawConfig, RawMember, RawTls};
+use packmaster_server::runtime::whereabouts::{IN_PLAYGROUND, PLAYGROUND_RESTARTS};
+use packmaster_server::security::{Authority, DAY, Files, Role, SecurityError, certificate_of};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::relay;
+
+pub const CLUSTER: &str = "playground";
+const HOST: &str = "127.0.0.1";
+/// Whom the history names.
+const ADMINISTRATOR: &str = "playground";
+const CERTIFIED: Duration = DAY.saturating_mul(365);
+/// How much of a log is shown: at most this many lines and bytes.
+const LAST_WORDS_LINES: usize = 8;
+const LAST_WORDS_BYTES: u64 = 8192;
+
+/// Everything about the nodes, decided before any is started.
+#[derive(Debug)]
+pub struct Plan {
+    pub nodes: Vec<NodePlan>,
+    import: Option<PathBuf>,
+    /// The directory of the authority; None: without TLS.
+    authority: Option<PathBuf>,
+    /// The nodes reach each other through relays.
+    pub is_relayed: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct NodePlan {
+    pub id: u64,
+    pub name: String,
+    pub durus: String,
+    pub peer: String,
+    pub http: String,
+    pub data: PathBuf,
+    pub config: PathBuf,
+    pub log: PathBuf,
+    /// None: this program.
+    pub program: Option<PathBuf>,
+    /// The playground starts it again when it ends, and the status says so.
+    pub is_restarted: bool,
+}
+
+/// The greatest number of nodes.
+pub const NODES_MAX: u16 = 7;
+
+impl Plan {
+    /// `home` is absolute. Refuses an import if the nodes already have data.
+    pub fn new(
+        count: u16,
+        port_base: u16,
+        home: &Path,
+        import: Option<&Path>,
+    ) -> anyhow::Result<Plan> {
+        let nodes: Vec<NodePlan> =
+            (0..count).map(|index| NodePlan::new(index, port_base, home)).collect();
+        let had = (1..=NODES_MAX).rfind(|node| home.join(format!("n{node}")).exists());
+        // More nodes than before ask to join.
+        if let Some(had) = had.filter(|had| *had > count) {
+            bail!(
+                "{} has a cluster of {had} nodes: continue with --nodes {had}, or use another --data directory",
+                home.display()
+            );
+        }
+        let import = match import {
+            Some(file) => {
+                let name = file.display();
+                if let Some(old) = nodes.iter().find(|node| node.data.exists()) {
+                    bail!(
+                        "{} already has data: import into a new --data directory",
+                        old.data.display()
+                    );
+                }
+                File::open(file).with_context(|| format!("cannot read {name}"))?;
+                Some(file.canonicalize().with_context(|| format!("cannot read {name}"))?)
+            }
+            None => None,
+        };
+        Ok(Plan { nodes, import, authority: None, is_relayed: false })
+    }
+
+    /// Makes certificates for all nodes and for an administrator. Returns the directory of the latter.
+    pub fn certify(&mut self, home: &Path) -> Result<PathBuf, SecurityError> {
+        let directory = home.join("certs");
+        if !directory.exists() {
+            Authority::create(&directory, CLUSTER)?;
+        }
+        let authority = Authority::open(&directory)?;
+        for node in &self.nodes {
+            authority.certify(Role::Node, &node.name, CERTIFIED)?;
+        }
+        authority.certify(Role::Proxy, "app", CERTIFIED)?;
+        self.authority = Some(directory);
+        Ok(authority.certify(Role::Admin, ADMINISTRATOR, CERTIFIED)?.directory)
+    }
+
+    /// Checks all ports before anything is started, since a partial cluster would be confusing.
+    pub fn check_ports(&self) -> anyhow::Result<()> {
+        for node in &self.nodes {
+            for address in [&node.durus, &node.peer, &node.http] {
+                TcpListener::bind(address).with_context(|| {
+                    format!(
+                        "port {address} of {} cannot be used. Another playground may be running: choose other ports with \
+                         --port-base",
+                        node.name
+                    )
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn write_configurations(&self) -> anyhow::Result<()> {
+        for node in &self.nodes {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&node.data)
+                .with_context(|| format!("cannot create {}", node.data.display()))?;
+            fs::write(&node.config, self.configuration(node).to_toml())
+                .with_context(|| format!("cannot write {}", node.config.display()))?;
+        }
+        Ok(())
+    }
+
+    fn configuration(&self, node: &NodePlan) -> RawConfig {
+        let member = |other: &NodePlan| match self.is_relayed && other.id != node.id {
+            true => RawMember { peer: relay::address(node, other), ..other.member() },
+            false => other.member(),
+        };
+        RawConfig {
+            cluster: CLUSTER.to_owned(),
+            node: node.name.clone(),
+            data: node.data.clone(),
+            import: self.import.clone(),
+            tls: self.authority.as_deref().map_or_else(RawTls::default, |authority| {
+                let Files { ca, cert, key } = certificate_of(authority, Role::Node, &node.name);
+                RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) }
+            }),
+            member: self.nodes.iter().map(member).collect(),
+            ..RawConfig::default()
+        }
+    }
+}
+
+impl NodePlan {
+    fn new(index: u16, port_base: u16, home: &Path) -> NodePlan {
+        let name = format!("n{}", index + 1);
+        let address = |offset: u16| format!("{HOST}:{}", port_base + offset + index);
+        NodePlan {
+            id: u64::from(index) + 1,
+            durus: address(0),
+            peer: address(1000),
+            http: address(2000),
+            data: home.join(&name),
+            config: home.join(format!("{name}.toml")),
+            log: home.join(&name).join("node.log"),
+            name,
+            program: None,
+            is_restarted: false,
+        }
+    }
+
+    /// Its entry in a list of members.
+    pub fn member(&self) -> RawMember {
+        RawMember {
+            id: self.id,
+            name: self.name.clone(),
+            durus: self.durus.clone(),
+            peer: self.peer.clone(),
+            http: self.http.clone(),
+            ..RawMember::default()
+        }
+    }
+}
+
+/// A node's process, running or dead.
+pub struct Node {
+    pub plan: NodePlan,
+    child: Child,
+    /// When the playground noticed that it had died.
+    died: Option<Instant>,
+    /// It has ended because it was removed from the cluster.
+    pub removed: bool,
+    /// The playground itself has killed the present process.
+    pub was_killed: bool,
+}
+
+impl Node {
+    pub fn start(plan: &NodePlan) -> anyhow::Result<Node> {
+        Ok(Node {
+            plan: plan.clone(),
+            child: spawn(plan)?,
+            died: None,
+            removed: false,
+            was_killed: false,
+        })
+    }
+
+    pub fn start_again(&mut self) -> anyhow::Result<()> {
+        self.child = spawn(&self.plan)?;
+        (self.died, self.was_killed) = (None, false);
+        Ok(())
+    }
+
+    /// Whether another process holds its directory, such as a node that somebody has started by hand.
+    pub fn runs_elsewhere(&self) -> bool {
+        let lock = File::open(self.plan.data.join("lock"));
+        lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Returns how the process died, only once.
+    pub fn newly_dead(&mut self) -> anyhow::Result<Option<String>> {
+        if self.died.is_some() {
+            return Ok(None);
+        }
+        let status =
+            self.child.try_wait().with_context(|| format!("waiting for {}", self.plan.name))?;
+        self.died = status.map(|_| Instant::now());
+        self.removed = status.is_some_and(|it| it.success()) && self.last_words().contains(REMOVED);
+        Ok(status.map(how))
+    }
+
+    /// `None` while it runs.
+    pub fn dead_for(&self) -> Option<Duration> {
+        self.died.map(|died| died.elapsed())
+    }
+
+    /// The end of its log.
+    pub fn last_words(&self) -> String {
+        tail(&self.plan.log).unwrap_or_else(|error| format!("(cannot read its log: {error})"))
+    }
+
+    pub fn signal(&mut self, signal: Signal) {
+        // The pid of a process that has been waited for may belong to another one by now.
+        if self.is_alive() {
+            self.was_killed |= signal == Signal::KILL;
+            let _ = kill_process(Pid::from_child(&self.child), signal);
+        }
+    }
+
+    pub fn is_alive(&mut self) -> bool {
+        self.died.is_none() && matches!(self.child.try_wait(), Ok(None))
+    }
+}
+
+/// Starts a process in its own process group, so that Ctrl-C on the terminal only reaches the playground.
+fn spawn(plan: &NodePlan) -> anyhow::Result<Child> {
+    // Somebody may have removed the directory, to see what happens.
+    let make = || DirBuilder::new().recursive(true).mode(0o700).create(&plan.data);
+    make().with_context(|| format!("cannot create {}", plan.data.display()))?;
+    let program = plan
+        .program
+        .clone()
+        .map_or_else(std::env::current_exe, Ok)
+        .context("cannot find the path of this program")?;
+    let open = || OpenOptions::new().append(true).create(true).open(&plan.log);
+    let log = open().with_context(|| format!("cannot open {}", plan.log.display()))?;
+    let mut command = Command::new(program);
+    command.arg("node").arg("--config").arg(&plan.config).arg("--exit-with-stdin");
+    command.env(IN_PLAYGROUND, "1");
+    if plan.is_restarted {
+        command.env(PLAYGROUND_RESTARTS, "1");
+    }
+    command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0);
+    command.spawn().with_context(|| format!("cannot start {}", plan.name))
+}
+
+fn how(status: ExitStatus) -> String {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit status {code}"),
+        (None, Some(signal)) => format!("signal {signal}"),
+        (None, None) => "no status".to_owned(),
+    }
+}
+
+fn tail(path: &Path) -> std::io::Result<String> {
+    let mut file = File::open(path)?;
+    let len = file.metadata()?.len();
+    file.seek(SeekFrom::Start(len.saturating_sub(LAST_WORDS_BYTES)))?;
+    let mut bytes = Vec::new();
+    file.take(LAST_WORDS_BYTES).read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
+    if lines.is_empty() {
+        return Ok("(nothing)".to_owned());
+    }
+    Ok(lines[lines.len().saturating_sub(LAST_WORDS_LINES)..].join("\n"))
+}
+
+/// Asks all processes to stop, and kills those that still run after `within`, or as soon as `hurry` returns true.
+pub fn stop_all(nodes: &mut [Node], within: Duration, hurry: impl Fn() -> bool) {
+    for node in nodes.iter_mut().filter(|node| node.died.is_none()) {
+        node.signal(Signal::TERM);
+        // A suspended process reacts only to this.
+        node.signal(Signal::CONT);
+    }
+    let deadline = Instant::now() + within;
+    while Instant::now() < deadline && !hurry() && nodes.iter_mut().any(Node::is_alive) {
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    for node in nodes {
+        if node.is_alive() {
+            eprintln!(
+                "{} did not stop and was killed (see {})",
+                node.plan.name,
+                node.plan.log.display()
+            );
+            node.signal(Signal::KILL);
+        }
+        let _ = node.child.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_server::config::Config;
+
+    use super::*;
+
+    fn plan(home: &Path, port_base: u16) -> Plan {
+        Plan::new(3, port_base, home, None).unwrap()
+    }
+
+    #[test]
+    fn ports_are_those_of_the_interface() {
+        let plan = plan(Path::new("/home"), 2972);
+        let n3 = &plan.nodes[2];
+        assert_eq!((n3.name.as_str(), n3.durus.as_str()), ("n3", "127.0.0.1:2974"));
+        assert_eq!((n3.peer.as_str(), n3.http.as_str()), ("127.0.0.1:3974", "127.0.0.1:4974"));
+        assert_eq!(n3.log, Path::new("/home/n3/node.log"));
+    }
+
+    #[test]
+    fn the_configurations_are_valid() {
+        let home = tempfile::tempdir().unwrap();
+        let plan = plan(home.path(), 2972);
+        plan.write_configurations().unwrap();
+        for node in &plan.nodes {
+            let config = Config::load(&node.config, &[]).unwrap();
+            assert_eq!((config.me().name.as_str(), config.members.len()), (node.name.as_str(), 3));
+            assert_eq!(config.listen.durus[0].to_string(), node.durus);
+            assert_eq!(config.data, node.data);
+        }
+    }
+
+    #[test]
+    fn a_port_in_use_is_named_with_the_remedy() {
+        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = taken.local_addr().unwrap().port();
+        // It must be the first one that is checked, since other tests may use the neighbours.
+        let why = plan(Path::new("/home"), port).check_ports().unwrap_err().to_string();
+        assert!(why.contains(&port.to_string()) && why.contains("--port-base"), "{why}");
+    }
+
+    #[test]
+    fn an_import_needs_a_file_and_an_empty_home() {
+        let home = tempfile::tempdir().unwrap();
+        let file = home.path().join("old.durus");
+        assert!(Plan::new(1, 2972, home.path(), Some(&file)).is_err(), "no such file");
+        fs::write(&file, "SHELF-1\n").unwrap();
+        let plan = Plan::new(1, 2972, home.path(), Some(&file)).unwrap();
+        plan.write_configurations().unwrap();
+        let written = fs::read_to_string(home.path().join("n1.toml")).unwrap();
+        assert!(written.contains("old.durus"), "{written}");
+        let why = Plan::new(1, 2972, home.path(), Some(&file)).unwrap_err().to_string();
+        assert!(why.contains("already has data"), "{why}");
+        assert!(Plan::new(3, 2972, home.path(), None).is_ok(), "the two others ask to join");
+        fs::create_dir(home.path().join("n3")).unwrap();
+        let why = Plan::new(1, 2972, home.path(), None).unwrap_err().to_string();
+        assert!(why.contains("continue with --nodes 3"), "{why}");
+    }
+
+    #[test]
+    fn last_words_are_the_last_lines() {
+        let home = tempfile::tempdir().unwrap();
+        let log = home.path().join("log");
+        fs::write(&log, "").unwrap();
+        assert_eq!(tail(&log).unwrap(), "(nothing)");
+        let lines: Vec<String> = (0..5000).map(|n| format!("line {n}\n")).collect();
+        fs::write(&log, lines.concat()).unwrap();
+        let words = tail(&log).unwrap();
+        assert!(words.starts_with("line 4992\n") && words.ends_with("line 4999"), "{words}");
+    }
+
+    fn process(script: &str) -> Node {
+        let child = Command::new("sh").args(["-c", script]).stdin(Stdio::piped()).spawn().unwrap();
+        Node {
+            plan: NodePlan::new(0, 2972, Path::new("/home")),
+            child,
+            died: None,
+            removed: false,
+            was_killed: false,
+        }
+    }
+
+    #[test]
+    fn a_death_is_reported_once_with_its_cause() {
+        let mut node = process("exit 3");
+        let how = loop {
+            if let Some(how) = node.newly_dead().unwrap() {
+                break how;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        };
+        assert_eq!(how, "exit status 3");
+        assert!(node.dead_for().is_some());
+        assert_eq!(node.newly_dead().unwrap(), None);
+    }
+
+    #[test]
+    fn a_node_that_was_started_by_hand_is_noticed() {
+        let home = tempfile::tempdir().unwrap();
+        let mut node = process("exit 0");
+        node.child.wait().unwrap();
+        node.plan.data = home.path().to_owned();
+        assert!(!node.runs_elsewhere(), "the directory is empty");
+        let lock = packmaster_server::disk::posix::PosixDisk::new(home.path()).lock().unwrap();
+        assert!(node.runs_elsewhere());
+        drop(lock);
+        assert!(!node.runs_elsewhere());
+    }
+
+    #[test]
+    fn processes_that_do_not_stop_are_killed() {
+        let stubborn = process("trap '' TERM; while :; do sleep 0.1; done");
+        let docile = process("exec sleep 100");
+        std::thread::sleep(Duration::from_millis(100));
+        let mut nodes = [stubborn, docile];
+        stop_all(&mut nodes, Duration::from_millis(300), || false);
+        let signals = nodes.map(|mut node| node.child.wait().unwrap().signal());
+        assert_eq!(signals, [Some(9), Some(15)]);
+    }
+}

@@ -1,0 +1,190 @@
+//! The texts of the playground.
+
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::shell::quoted;
+use serde_json::json;
+
+use super::nodes::{CLUSTER, Node, NodePlan};
+
+/// The line that scripts wait for.
+pub fn json(nodes: &[Node]) -> String {
+    let told: Vec<_> = nodes.iter().map(|node| line(&node.plan, node.pid())).collect();
+    json!({"cluster": CLUSTER, "nodes": told}).to_string()
+}
+
+fn line(plan: &NodePlan, pid: u32) -> serde_json::Value {
+    json!({
+        "name": plan.name, "durus": plan.durus, "peer": plan.peer, "http": plan.http, "pid": pid,
+        "data": plan.data.display().to_string()
+    })
+}
+
+/// The nodes, how to connect, and what to try next.
+pub fn welcome(nodes: &[Node], status: &Status, kept: bool, tls: bool) -> String {
+    let present = nodes.iter().filter(|node| !node.removed);
+    let told: Vec<(&NodePlan, u32)> = present.map(|node| (&node.plan, node.pid())).collect();
+    let mut text = text(&told, status, kept);
+    if tls {
+        text.push_str(
+            "\nThe peer ports use TLS. ctl finds its certificate by itself, as long as the same user runs it on this \
+             machine.\n",
+        );
+    }
+    text
+}
+
+/// With `--chaos`, process ids and the master change too soon for advice.
+pub fn chaos_welcome(nodes: &[Node], status: &Status) -> String {
+    let told: Vec<(&NodePlan, u32)> = nodes.iter().map(|node| (&node.plan, node.pid())).collect();
+    let node = node_option(&told);
+    format!(
+        "{}\nWatch it with: packmaster ctl {node}status --watch\nCtrl-C counts the commits a last time, and stops all nodes.\n",
+        list(&told, status)
+    )
+}
+
+fn list(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
+    let master = status.master.as_deref().unwrap_or("nobody");
+    let mut out = format!("A cluster of {} is up; {master} is master.\n\n", nodes.len());
+    for (plan, pid) in nodes {
+        let (name, durus, http) = (&plan.name, &plan.durus, &plan.http);
+        out.push_str(&format!(
+            "  {name}  durus {durus}  http://{http}/  pid {pid}  {}\n",
+            plan.data.display()
+        ));
+    }
+    out
+}
+
+fn text(nodes: &[(&NodePlan, u32)], status: &Status, kept: bool) -> String {
+    let mut out = list(nodes, status);
+    let (host, port) = nodes[0].0.durus.split_once(':').expect("we made it");
+    out.push_str(&format!(
+        "
+From Python (pip install durus); every node serves every client:
+
+  from durus.client_storage import ClientStorage
+  from durus.connection import Connection
+  connection = Connection(ClientStorage(address=(\"{host}\", {port})))
+  root = connection.get_root()
+  root[\"greeting\"] = \"hello\"
+  connection.commit()
+
+Try next:
+
+"
+    ));
+    out.push_str(&next(nodes, status));
+    if !kept {
+        out.push_str("\nThe data is deleted when the playground ends; --data DIR keeps it. ");
+    }
+    out.push_str("\nCtrl-C stops all nodes.\n");
+    out
+}
+
+/// What `ctl` needs to find these nodes.
+fn node_option(nodes: &[(&NodePlan, u32)]) -> String {
+    let peers: Vec<&str> = nodes.iter().map(|(plan, _)| plan.peer.as_str()).collect();
+    // ctl tries the first three default ports by itself.
+    let usual = ["127.0.0.1:3972", "127.0.0.1:3973", "127.0.0.1:3974"];
+    match peers.iter().all(|peer| usual.contains(peer)) {
+        true => String::new(),
+        false => format!("--node {} ", peers.join(",")),
+    }
+}
+
+fn next(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
+    let node = node_option(nodes);
+    let mut tries = vec![
+        (format!("packmaster ctl {node}status --watch"), "show the cluster, every second"),
+        (format!("packmaster ctl {node}pack --wait"), "remove garbage while clients continue"),
+        (format!("packmaster ctl {node}history"), "show what was decided, and why"),
+    ];
+    let is_master = |plan: &NodePlan| status.master.as_ref() == Some(&plan.name);
+    let master = nodes.iter().find(|(plan, _)| is_master(plan));
+    // The last slave, since another one may become master after the `kill` in the line above.
+    let slave = nodes.iter().rev().find(|(plan, _)| !is_master(plan));
+    if let (Some((_, pid)), Some((plan, slave_pid))) = (master, slave) {
+        let lose = format!("kill -9 {slave_pid}; rm -rf {}", quoted(&plan.data.to_string_lossy()));
+        tries.insert(1, (lose, "lose a slave's disk; the status says what to type then"));
+        let promote = format!("packmaster ctl {node}promote {}", plan.name);
+        tries.insert(1, (promote, "hand the mastership over"));
+        tries.insert(1, (format!("kill -9 {pid}"), "kill the master; another node takes over"));
+    }
+    let width = tries.iter().map(|(command, _)| command.len()).max().unwrap_or(0);
+    tries.iter().map(|(command, what)| format!("  {command:width$}  # {what}\n")).collect()
+}
+
+/// The part of a status that must change before another line is written outside a terminal.
+pub fn gist(status: &Status) -> String {
+    let nodes: Vec<_> =
+        status.nodes.iter().map(|node| (&node.name, node.answering, node.in_step)).collect();
+    let generation = status.generation.as_ref().map(|generation| generation.number);
+    let pack = status.pack.as_ref().map(|pack| &pack.phase);
+    let (master, epoch, paused) = (&status.master, status.epoch, status.paused);
+    format!("{:?} {master:?} {epoch} {generation:?} {nodes:?} {paused} {pack:?}", status.verdict)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use packmaster_core::admin::status::status;
+    use packmaster_core::admin::view::ClusterView;
+
+    use super::super::nodes::Plan;
+    use super::*;
+
+    fn told(port_base: u16, master: &str) -> String {
+        let plan = Plan::new(3, port_base, Path::new("/play"), None).unwrap();
+        let nodes: Vec<(&NodePlan, u32)> = plan.nodes.iter().zip(501..).collect();
+        let mut status = status(&ClusterView::default());
+        status.master = Some(master.to_owned());
+        text(&nodes, &status, false)
+    }
+
+    #[test]
+    fn the_welcome_shows_how_to_connect_and_what_to_try() {
+        let text = told(2972, "n2");
+        for part in [
+            "n2 is master",
+            "n3  durus 127.0.0.1:2974  http://127.0.0.1:4974/  pid 503",
+            "address=(\"127.0.0.1\", 2972)",
+            "kill -9 502 ",
+            "ctl promote n3",
+            "kill -9 503; rm -rf /play/n3 ",
+            "packmaster ctl pack --wait",
+        ] {
+            assert!(text.contains(part), "{part} is missing in\n{text}");
+        }
+        assert!(!text.contains("--node"), "ctl finds these by itself");
+    }
+
+    #[test]
+    fn the_commands_name_other_ports() {
+        let text = told(12972, "n1");
+        let wanted = "ctl --node 127.0.0.1:13972,127.0.0.1:13973,127.0.0.1:13974 promote n3";
+        assert!(text.contains(wanted), "{text}");
+    }
+
+    #[test]
+    fn the_json_line_has_the_promised_fields() {
+        let plan = Plan::new(1, 2972, Path::new("/play"), None).unwrap();
+        let told = line(&plan.nodes[0], 7);
+        assert_eq!(
+            told,
+            json!({"name": "n1", "durus": "127.0.0.1:2972", "peer": "127.0.0.1:3972", "http": "127.0.0.1:4972",
+                   "pid": 7, "data": "/play/n1"})
+        );
+    }
+
+    #[test]
+    fn new_transactions_alone_cause_no_line() {
+        let mut told = status(&ClusterView::default());
+        let before = gist(&told);
+        told.decisions += 1;
+        assert_eq!(gist(&told), before);
+        told.epoch += 1;
+        assert_ne!(gist(&told), before);
+    }
+}

@@ -1,0 +1,112 @@
+//! `packmaster replay`: runs a flight recording through the core again, and prints what happened.
+
+use std::fmt::{self, Write as _};
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::mpsc::{Sender, channel};
+
+use anyhow::Context;
+use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::shell::printable;
+use packmaster_core::recorder::{Outcome, Recording, Replayed, Shown};
+use slog::{Drain, KV, Level, Logger, OwnedKVList, Record, o};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+It needs no cluster and no data file. Use the binary that made the recording, or one with a fix that leaves the core's types as they are.
+The output has lengths and checksums in place of the data of objects.
+Exit status: 0 every step did the same again, or a recorded panic is gone; 1 a step differs or panics, or the file cannot be read.
+Example: packmaster ctl record n2 && packmaster replay n2.rec")]
+pub struct Args {
+    /// A file from `packmaster ctl record`, or from the directory `recordings` of a node
+    recording: PathBuf,
+    /// Also show ordinary steps: heartbeats, loads and commits
+    #[arg(long)]
+    all: bool,
+}
+
+pub fn run(args: &Args) -> ExitCode {
+    let file = std::fs::read(&args.recording)
+        .with_context(|| format!("read {}", args.recording.display()));
+    match file.and_then(|file| trace(file, args.all, &mut io::BufWriter::new(io::stdout()))) {
+        Ok(Outcome::Same | Outcome::Survived) => ExitCode::SUCCESS,
+        Ok(_) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("packmaster replay: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Writes the trace of a recording. It is no error if the reader has gone (`| head`).
+pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Outcome> {
+    let recording = Recording::parse(file.into())?;
+    let mut line = |text: String| _ = writeln!(to, "{}", printable(&text));
+    let head = &recording.head;
+    line(format!(
+        "Recording of {}, packmaster {}, saved on {}",
+        head.node, head.version, head.reason
+    ));
+    let ((lines, logged), mut times, mut previous) = (channel(), None, String::new());
+    let level = if all { Level::Debug } else { Level::Info };
+    let log = Logger::root(Lines(lines).filter_level(level).ignore_res(), o!());
+    let time = |wall_us| rfc3339(wall_us).unwrap_or_default();
+    let Replayed { first, last, steps, outcome } = recording.replay(&log, &mut |step| {
+        let Shown { number, now, gap, input, actions, is_routine } = step;
+        times.get_or_insert((now.wall_us, 0)).1 = now.wall_us;
+        if gap > 0 {
+            line(format!("({gap} steps were not recorded)"));
+        }
+        let logged: Vec<String> = logged.try_iter().collect();
+        // A node that is down is dialled again and again.
+        let is_news = !is_routine && (input != previous || !actions.is_empty());
+        if all || is_news || !logged.is_empty() {
+            previous.clone_from(&input);
+            line(format!("{:<24} step {number}: {input}", time(now.wall_us)));
+            logged.into_iter().for_each(|it| line(format!("    {it}")));
+            actions.into_iter().for_each(|it| line(format!("    -> {it}")));
+        }
+    })?;
+    let (from, to) = times.context(
+        "the recording has no steps: raise limits.recording_bytes_max in the node's configuration",
+    )?;
+    line(format!(
+        "Replayed {steps} steps, {first} to {last}, from {} to {}.",
+        time(from),
+        time(to)
+    ));
+    line(match &outcome {
+        Outcome::Same => "All actions are the same as recorded.".into(),
+        Outcome::Panicked(why) => format!("Step {last} panics: {why}"),
+        Outcome::Survived => {
+            format!("Step {last} panicked when it was recorded. With this build it does not.")
+        }
+        Outcome::Diverged => format!(
+            "Step {last} differs from the recorded one. If this binary made the recording, please report that."
+        ),
+    });
+    Ok(outcome)
+}
+
+/// Takes the core's log, one line for each record.
+struct Lines(Sender<String>);
+
+struct Line(String);
+
+impl Drain for Lines {
+    type Ok = ();
+    type Err = slog::Error;
+
+    fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> slog::Result {
+        let mut line = Line(format!("{} {}", record.level().as_str(), record.msg()));
+        record.kv().serialize(record, &mut line)?;
+        self.0.send(line.0).map_err(|_| slog::Error::Other)
+    }
+}
+
+impl slog::Serializer for Line {
+    fn emit_arguments(&mut self, key: slog::Key, value: &fmt::Arguments<'_>) -> slog::Result {
+        Ok(write!(self.0, ", {key}: {value}")?)
+    }
+}

@@ -1,0 +1,299 @@
+//! `packmaster replicate`: keeps a copy of a Durus file up to date, without a cluster.
+//!
+//! The module `replica` compares and writes the files. This command reaches the source (on this machine, on another one
+//! by ssh, a node of a cluster, or an archive), decides when to check it, and reports to people and scripts.
+
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use archiving::Archiver;
+use local::LocalFiles;
+use nodes::Nodes;
+use packmaster_core::replica::{Options, Replica, ReplicaError, Shared, SourceError};
+use packmaster_core::storage::task::CURRENT;
+use packmaster_server::disk::HashBehind;
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::security::{SecurityError, TlsOption};
+use remote::Remote;
+use serde_json::json;
+
+use crate::tools::archive::{self, Reader, UpTo, Wish};
+use crate::tools::destination::check_file;
+use crate::tools::shelf::past::At;
+use crate::tools::{command_with, place, progress};
+
+mod archiving;
+mod changes;
+mod follow;
+mod lag;
+mod local;
+pub(crate) mod nodes;
+mod once;
+pub(crate) mod remote;
+pub mod serve;
+mod tell;
+mod waiting;
+
+/// Exit status if the files are not proved to be the same database.
+const DIVERGED: u8 = 5;
+/// How long a follower waits for the nodes that it was given, before it turns to the other members.
+const GIVEN_NODES_WITHIN: Duration = Duration::from_secs(20);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The replica is a Durus file like its source. The small file REPLICA.replica beside it records its position and the hash that
+the next run compares. While a new replica is being written, it is called REPLICA.part.
+
+Exit status: 0 in step; 1 refused or failed; 2 usage; 5 the files are not proved to be the same database; nothing was changed.
+Examples: packmaster replicate -s /srv/site.durus -d /backup/site.durus
+          packmaster replicate -s /srv/site.durus -d /backup/site.durus -n durus@db1 --follow
+          packmaster replicate -s node:db1:3972 -d /backup/site.durus --follow --archive s3://bucket/site
+          packmaster replicate -s archive:s3://bucket/site -d restored.durus --at-time 24h")]
+pub struct Args {
+    /// Source: a Durus file, which a server may be using; node:HOST:PORT,... for a cluster, by the peer address of one
+    /// or more of its nodes; or archive:DIR-OR-URL for an archive that --archive has created
+    #[arg(short, long)]
+    source: String,
+    /// The replica, which is created, or updated by appending what is missing
+    #[arg(short, long, value_name = "REPLICA")]
+    dest: PathBuf,
+    /// The source file is on this host, which must be reachable by ssh and have packmaster in its PATH
+    #[arg(short = 'n', long = "host", value_name = "USER@HOST")]
+    host: Option<String>,
+    /// Keep running: the replica follows within a second, and continues through packs, restarts and lost connections
+    #[arg(long)]
+    follow: bool,
+    /// Take the source even if it is not proved to be the same database, or was rolled back; the old replica is kept
+    /// beside the new one, and the archive begins a new timeline
+    #[arg(long)]
+    rebase: bool,
+    /// If no majority of the nodes answers, take all that one node holds, although it may be old
+    #[arg(long, conflicts_with_all = ["follow", "archive", "host"])]
+    allow_stale: bool,
+    /// Read and compare both files from the beginning, instead of only their last bytes. Also read the newest folder of
+    /// the archive, and write its damaged objects again
+    #[arg(long)]
+    verify_all: bool,
+    /// Also store the replica's data in an archive: a directory, or s3://BUCKET/PREFIX (with
+    /// AWS_ENDPOINT, AWS_ACCESS_KEY_ID and so on in the environment)
+    #[arg(long, value_name = "DIR-OR-URL")]
+    archive: Option<String>,
+    /// How often a follower updates the archive, such as 1m
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = interval, requires_all = ["archive", "follow"])]
+    archive_every: Duration,
+    /// With an archive as source: take the file in this folder, and end it with this object
+    #[arg(long, value_name = "FOLDER[/OBJECT]", conflicts_with_all = ["follow", "host"])]
+    up_to: Option<UpTo>,
+    /// Only for a new replica.
+    #[command(flatten)]
+    at: At,
+    /// Serve metrics for Prometheus at /metrics on this address, including how far the replica and its archive are behind
+    #[arg(long, value_name = "ADDRESS", requires = "follow")]
+    http: Option<String>,
+    /// Command for ssh with its options, such as "ssh -p 2222"
+    #[arg(long, value_name = "COMMAND", default_value = "ssh", requires = "host")]
+    ssh: String,
+    /// Path of packmaster on that host
+    #[arg(long, value_name = "PATH", default_value = "packmaster", requires = "host")]
+    remote_command: String,
+    /// For a node as source
+    #[command(flatten)]
+    tls: TlsOption,
+    /// Format of standard output; json prints one object per line
+    #[arg(long, value_enum, default_value_t = Output::Text)]
+    output: Output,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Output {
+    /// For people
+    Text,
+    /// For scripts
+    Json,
+}
+
+/// Why the command ends without success.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    /// `advice` is for standard error only. If it has a command, that is on a line that begins with "next: ".
+    #[error("{why}")]
+    Advised { why: String, advice: String },
+}
+
+impl Failure {
+    /// Whether the source is gone, and nothing speaks against the replica.
+    fn is_of_source(&self) -> bool {
+        matches!(self, Failure::Replica(ReplicaError::Source(_)) | Failure::Advised { .. })
+    }
+}
+
+pub fn run(mut args: Args) -> ExitCode {
+    // A pack renames a new file over the replica, which would replace a link and leave its target behind.
+    if args.dest.is_symlink()
+        && let Ok(target) = args.dest.canonicalize()
+    {
+        args.dest = target;
+    }
+    let output = args.output;
+    let unchanged = format!(
+        "{} was not changed. To copy the source anyway, and keep the present replica beside the new one:\nnext: {}",
+        args.dest.display(),
+        command_with("--rebase")
+    );
+    let ended = match prepare(&args) {
+        Ok((replica, archiver)) if args.follow => follow::run(args, replica, archiver),
+        Ok((replica, archiver)) => once::run(&args, replica, archiver),
+        Err(why) => Err(ReplicaError::Refused(why.to_string()).into()),
+    };
+    let Err(failure) = ended else { return ExitCode::SUCCESS };
+    let is_diverged = matches!(failure, Failure::Replica(ReplicaError::Diverged(_)));
+    match &failure {
+        // Its cause has been printed as soon as it was known.
+        Failure::Advised { advice, .. } => eprintln!("{advice}"),
+        _ if is_diverged => eprintln!("packmaster replicate: {failure}\n{unchanged}"),
+        _ => eprintln!("packmaster replicate: {failure}"),
+    }
+    if output == Output::Json {
+        let outcome = if is_diverged { "diverged" } else { "failed" };
+        print(&json!({"outcome": outcome, "message": failure.to_string()}).to_string());
+    }
+    ExitCode::from(if is_diverged { DIVERGED } else { 1 })
+}
+
+fn interval(text: &str) -> anyhow::Result<Duration> {
+    let limits = Duration::from_millis(100)..=Duration::from_secs(86_400);
+    let interval =
+        humantime::parse_duration(text).ok().filter(|interval| limits.contains(interval));
+    interval.ok_or_else(|| anyhow!("expected a duration from 100ms to 24h, such as 10s or 5m"))
+}
+
+fn check(args: &Args) -> anyhow::Result<()> {
+    check_file(&args.dest)?;
+    if args.dest.is_symlink() {
+        bail!(
+            "{} is a link to a file that does not exist: mount its place, or name that file itself",
+            args.dest.display()
+        );
+    }
+    let (dir, _) = place(&args.dest)?;
+    if dir.join(CURRENT).exists() {
+        bail!(
+            "{} is the data directory of a node: choose another directory for the replica",
+            dir.display()
+        );
+    }
+    if args.at.moment().is_some() && (args.follow || args.dest.exists()) {
+        bail!(
+            "--at-time and --at-seq need a new replica and no --follow: give the name of a file that does not exist"
+        );
+    }
+    if args.up_to.is_some() && args.dest.exists() {
+        bail!("--up-to needs a new replica: give the name of a file that does not exist");
+    }
+    if args.up_to.is_some() && archived(args).is_none() {
+        bail!("--up-to needs an archive as the source: -s archive:DIR-OR-URL");
+    }
+    if args.allow_stale && node(args).is_none() {
+        bail!("--allow-stale needs a cluster as the source: -s node:HOST:PORT");
+    }
+    if args.archive.is_some() && (args.at.moment().is_some() || args.up_to.is_some()) {
+        bail!(
+            "an archive holds the present database: leave out --archive when you take an earlier state"
+        );
+    }
+    let is_local = args.host.is_none() && node(args).is_none() && archived(args).is_none();
+    let real = args.dest.canonicalize().ok();
+    if is_local && real.is_some() && real == Path::new(&args.source).canonicalize().ok() {
+        bail!("{} is the source itself", args.dest.display());
+    }
+    Ok(())
+}
+
+fn prepare(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
+    check(args)?;
+    let (dir, name) = place(&args.dest)?;
+    let progress = if args.follow { Box::new(|_, _| {}) } else { progress()? };
+    let Args { rebase, verify_all, .. } = *args;
+    let options = Options { rebase, verify_all, until: args.at.moment() };
+    let disk = PosixDisk::new(dir).for_copies().writing_behind();
+    let dest = args.dest.clone();
+    let replica = Replica::new(Arc::new(disk), name, options, progress)
+        .hashed_by(HashBehind::start)
+        .stamped_by(Box::new(move || stamp(&dest)));
+    let Some(place) = &args.archive else { return Ok((replica, None)) };
+    let archiver = Archiver::new(place, &args.dest, rebase, verify_all)?;
+    let waiting = archiver.handover().waiting;
+    Ok((replica.retiring_to(Box::new(move |held| waiting.retire(held))), Some(archiver)))
+}
+
+/// Changes with each write to the file. A program can set the mtime back, but not the ctime.
+fn stamp(file: &Path) -> Option<String> {
+    let meta = file.metadata().ok()?;
+    let (changed, modified) =
+        ((meta.ctime(), meta.ctime_nsec()), (meta.mtime(), meta.mtime_nsec()));
+    Some(format!(
+        "{}:{}:{}.{}:{}.{}",
+        meta.ino(),
+        meta.len(),
+        changed.0,
+        changed.1,
+        modified.0,
+        modified.1
+    ))
+}
+
+/// The peer addresses, if the source is a cluster.
+fn node(args: &Args) -> Option<&str> {
+    args.source.strip_prefix("node:").filter(|_| args.host.is_none())
+}
+
+/// The directory or URL, if the source is an archive.
+fn archived(args: &Args) -> Option<&str> {
+    args.source.strip_prefix("archive:").filter(|_| args.host.is_none())
+}
+
+fn read_archive(args: &Args, place: &str) -> Result<Arc<Mutex<Reader>>, SourceError> {
+    let with_older = args.follow || args.dest.exists();
+    let wish = Wish { moment: args.at.moment(), up_to: args.up_to.clone(), with_older };
+    Ok(Reader::new(archive::open(place, false)?, place, wish))
+}
+
+fn reach(args: &Args) -> Result<Shared, SourceError> {
+    if let Some(place) = archived(args) {
+        return Ok(read_archive(args, place)?);
+    }
+    if let Some(addresses) = node(args) {
+        let refused = |error: SecurityError| SourceError::Refused(error.to_string());
+        let addresses = addresses.split(',').map(str::trim).filter(|address| !address.is_empty());
+        let addresses = addresses.map(|address| address.trim_start_matches("node:").to_owned());
+        let addresses: Vec<_> = addresses.collect();
+        if addresses.is_empty() {
+            return Err(SourceError::Refused("give a peer address: -s node:HOST:PORT".to_owned()));
+        }
+        let credentials = args.tls.credentials().map_err(refused)?;
+        let patience = if args.follow { GIVEN_NODES_WITHIN } else { Duration::ZERO };
+        let nodes =
+            Nodes::new(addresses, credentials, args.allow_stale).waiting_for_given(patience);
+        return Ok(Arc::new(Mutex::new(nodes)));
+    }
+    Ok(match &args.host {
+        None => Arc::new(Mutex::new(LocalFiles::new(Path::new(&args.source)))),
+        Some(host) => {
+            let remote = Remote::ssh(&args.ssh, host, &args.remote_command, &args.source)?;
+            Arc::new(Mutex::new(remote))
+        }
+    })
+}
+
+/// Prints to standard output. It is no error if the reader has closed the pipe.
+pub(crate) fn print(line: &str) {
+    let mut out = io::stdout().lock();
+    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
+}

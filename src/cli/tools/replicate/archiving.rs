@@ -1,0 +1,208 @@
+//! Runs the archive's writer for a replica: once, or on a thread of its own beside a follower.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use indicatif::HumanBytes;
+use packmaster_core::replica::{Provenance, Replica, ReplicaError};
+
+use super::Failure;
+use super::lag::Lag;
+use super::waiting::{Call, Next, Waiting};
+use crate::tools::archive::{self, Current, Update, WriteError, Writer, Written};
+use crate::tools::command_with;
+
+/// While nobody commits, the archive is told this often that it is still current.
+const IDLE_EVERY: Duration = Duration::from_secs(60);
+/// A failed update is repeated after this time at most.
+const RETRY_WITHIN: Duration = Duration::from_secs(10);
+/// Within this time, a follower has asked its source again.
+const DECIDE_AFTER: Duration = Duration::from_millis(1500);
+
+/// The writer's side.
+pub struct Archiver {
+    /// As the user has named it.
+    place: String,
+    writer: Writer,
+    /// The user has asked for a rollback. That counts once for each copy of the replica, or two writers would take the
+    /// archive from each other again and again.
+    rebase: bool,
+    /// The copy that the archive has accepted last.
+    accepted: Option<u64>,
+    handover: Handover,
+    /// Bytes added since `take_added`.
+    added: u64,
+}
+
+/// The replica's side.
+#[derive(Clone)]
+pub struct Handover {
+    pub waiting: Waiting,
+    /// The writer's last `Writer::archived`.
+    archived: Arc<Mutex<Option<(u64, String)>>>,
+}
+
+impl Handover {
+    /// Offers the replica's file to the writer. `said` and `current` are of the last round that has succeeded.
+    pub fn offer(&self, replica: &Replica, said: Option<&Provenance>, current: Option<Current>) {
+        let Some(held) = replica.held() else { return };
+        let cluster = said.map(|said| said.cluster.clone());
+        let rollback = said.filter(|said| said.confirmed).and_then(|said| said.rollback);
+        self.waiting.offer(Update {
+            held,
+            cluster,
+            rollback,
+            current,
+            rebase: false,
+            is_replaced: false,
+        });
+    }
+
+    /// Tells the replica how far it is archived, for its note.
+    pub fn inform(&self, replica: &mut Replica) {
+        if let Some((copy, object)) =
+            self.archived.lock().unwrap_or_else(PoisonError::into_inner).take()
+        {
+            replica.note_archived(copy, object);
+        }
+    }
+}
+
+impl Archiver {
+    /// Checks the name of the archive and its settings, and sends no request.
+    pub fn new(
+        place: &str,
+        replica: &Path,
+        rebase: bool,
+        verify_all: bool,
+    ) -> anyhow::Result<Archiver> {
+        let place = place.strip_prefix("archive:").unwrap_or(place);
+        let mut writer = Writer::new(archive::open(place, true)?);
+        writer.verifies_all = verify_all;
+        let handover = Handover { waiting: Waiting::beside(replica)?, archived: Arc::default() };
+        Ok(Archiver { place: place.to_owned(), writer, rebase, accepted: None, handover, added: 0 })
+    }
+
+    pub fn handover(&self) -> Handover {
+        self.handover.clone()
+    }
+
+    /// Gives the archive all files that wait. Returns whether it has the present one; None if none was offered.
+    pub fn update(&mut self, idle: Duration) -> Result<Option<bool>, WriteError> {
+        loop {
+            match self.handover.waiting.next() {
+                None => return Ok(None),
+                Some(Next::Retired(number, update)) => {
+                    match self.write(&update, Duration::MAX) {
+                        Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
+                            eprintln!(
+                                "{}: a file from before a pack is left out: {error}",
+                                self.place
+                            );
+                        }
+                        written => _ = written?,
+                    }
+                    self.handover.waiting.done(number);
+                }
+                Some(Next::Present(update)) => {
+                    let copy = Some(update.held.copy);
+                    let rebase = self.rebase && self.accepted != copy;
+                    let has_it = self.write(&Update { rebase, ..update }, idle)?;
+                    self.accepted = if has_it { copy } else { self.accepted };
+                    return Ok(Some(has_it));
+                }
+            }
+        }
+    }
+
+    fn write(&mut self, update: &Update, idle: Duration) -> Result<bool, WriteError> {
+        let written = self.writer.update(update, idle.as_micros().try_into().unwrap_or(u64::MAX));
+        for remark in self.writer.take_remarks() {
+            eprintln!("{}: {remark}", self.place);
+        }
+        *self.handover.archived.lock().unwrap_or_else(PoisonError::into_inner) =
+            self.writer.archived();
+        let Written::Added(bytes) = written? else { return Ok(false) };
+        self.added += bytes;
+        Ok(true)
+    }
+
+    /// Reports the bytes that were added since the last time.
+    pub fn tell_added(&mut self) {
+        eprintln!("{}: {} added", self.place, HumanBytes(std::mem::take(&mut self.added)));
+    }
+
+    /// Prints the cause of an error.
+    pub(super) fn failure(&self, error: &WriteError) -> Failure {
+        let why = format!("{}: {error}", self.place);
+        eprintln!("packmaster replicate: {why}");
+        let advice = match error {
+            WriteError::NeedsRebase(_) => format!(
+                "The replica was not archived. If the source was rolled back on purpose, let it begin a new timeline; \
+                 the old one is kept:\nnext: {}",
+                command_with("--rebase")
+            ),
+            WriteError::OtherDatabase(_) => "The replica was not archived.".to_owned(),
+            WriteError::Failed(_) => {
+                "The archive lacks the newest commits; the next update adds them.".to_owned()
+            }
+        };
+        Failure::Advised { why, advice }
+    }
+
+    /// Updates the archive at this interval until `Call::Last`. The result is that of the last update.
+    pub(super) fn spawn(mut self, every: Duration, lag: Lag) -> JoinHandle<Result<(), Failure>> {
+        lag.with_archive(every);
+        std::thread::spawn(move || {
+            let (mut due, mut was_undecided, mut is_told) = (Instant::now() + every, false, false);
+            let mut trouble: Option<String> = None;
+            loop {
+                let call = self.handover.waiting.wait(due);
+                let is_last = call == Some(Call::Last);
+                let began = Instant::now();
+                let updated = self.update(if call >= Some(Call::SourceLost) {
+                    Duration::ZERO
+                } else {
+                    IDLE_EVERY
+                });
+                due = began + every;
+                match &updated {
+                    Ok(None) => {}
+                    Ok(Some(true)) => {
+                        lag.archived(began, self.added);
+                        if trouble.take().is_some() || !is_told {
+                            self.tell_added();
+                        }
+                        (self.added, is_told) = (0, true);
+                    }
+                    Ok(Some(false)) if was_undecided => {}
+                    Ok(Some(false)) => due = due.min(Instant::now() + DECIDE_AFTER),
+                    Err(error) if is_last => return Err(self.failure(error)),
+                    Err(error) => {
+                        lag.archive_failed();
+                        due = due.min(Instant::now() + RETRY_WITHIN);
+                        self.tell_once(error, &mut trouble);
+                    }
+                }
+                if is_last {
+                    return Ok(());
+                }
+                was_undecided = matches!(updated, Ok(Some(false)));
+            }
+        })
+    }
+
+    /// Reports an error unless it is of the same kind as the last one.
+    fn tell_once(&self, error: &WriteError, last: &mut Option<String>) {
+        let text = error.to_string();
+        // What follows differs from one request to the next.
+        let kind = text.split(['(', ',', '/']).next().unwrap_or_default().to_owned();
+        if last.replace(kind.clone()) != Some(kind)
+            && let Failure::Advised { advice, .. } = self.failure(error)
+        {
+            eprintln!("{advice}");
+        }
+    }
+}

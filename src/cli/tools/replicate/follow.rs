@@ -1,0 +1,259 @@
+//! `replicate --follow`: rounds until a signal arrives.
+//!
+//! The rounds and the archive's writer each have a thread. The main thread only waits for a signal, so that the archive
+//! gets its last update even while a round hangs on a dead source.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use packmaster_core::replica::{
+    Provenance, Replica, ReplicaError, Report, Shared, SourceError, Way, locked,
+};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::{flag, low_level};
+
+use super::archiving::{Archiver, Handover};
+use super::lag::Lag;
+use super::tell::tell;
+use super::waiting::Call;
+use super::{Args, Failure, node, reach};
+use crate::tools::archive::Current;
+
+/// Shortest time between two updates. Changes in between are copied together.
+const ROUNDS_APART: Duration = Duration::from_millis(50);
+/// The source is checked at least this often, even without a notification about changes.
+const POLL_AT_LEAST: Duration = Duration::from_secs(1);
+/// Shortest and longest pause between attempts to reach a lost source.
+const AGAIN_AFTER: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
+/// How often the durable position of the replica is recorded.
+const NOTE_EVERY: Duration = Duration::from_secs(5);
+/// Bytes per second at which the replica is read again.
+const REREAD_RATE: f64 = (8 << 20) as f64;
+/// After a pass over the replica, the next one waits this many times as long as it took, and at least this long.
+const REREAD_REST: (u32, Duration) = (10, Duration::from_secs(20));
+/// How long the round under way may take after a signal.
+const STOP_WITHIN: Duration = Duration::from_secs(2);
+
+struct Follower {
+    args: Args,
+    replica: Replica,
+    archive: Option<Handover>,
+    lag: Lag,
+    stops: Arc<AtomicBool>,
+    source: Option<Shared>,
+    /// Of the last round that has succeeded.
+    said: Option<Provenance>,
+    current: Option<Current>,
+    /// Some while the source is lost: the next pause.
+    pause: Option<Duration>,
+    /// The source has had less than the replica in the last round.
+    is_ahead: bool,
+    noted: Instant,
+    rereading: Rereading,
+}
+
+enum Rereading {
+    Resting { until: Instant },
+    Reading { began: Instant, last_step: Instant },
+}
+
+pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> Result<(), Failure> {
+    let refused = |why: &dyn std::fmt::Display| ReplicaError::Refused(why.to_string());
+    let lag = Lag::default();
+    if let Some(address) = &args.http {
+        lag.serve(address).map_err(|why| refused(&why))?;
+    }
+    let (stops, signal) = catch_signals().map_err(|why| refused(&why))?;
+    let archive = archiver.as_ref().map(Archiver::handover);
+    let writer = archiver.map(|archiver| archiver.spawn(args.archive_every, lag.clone()));
+    let mut follower = Follower {
+        args,
+        replica,
+        archive: archive.clone(),
+        lag,
+        stops: stops.clone(),
+        source: None,
+        said: None,
+        current: None,
+        pause: None,
+        is_ahead: false,
+        noted: Instant::now(),
+        rereading: Rereading::Resting { until: Instant::now() + REREAD_REST.1 },
+    };
+    let (end, ended) = channel();
+    std::thread::spawn(move || end.send((follower.follow(), follower.replica)).is_ok());
+    let ended = loop {
+        let is_stopping = stops.load(Ordering::SeqCst);
+        match ended.recv_timeout(if is_stopping { STOP_WITHIN } else { ROUNDS_APART }) {
+            Ok(ended) => break Some(ended),
+            Err(RecvTimeoutError::Timeout) if is_stopping => break None,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => panic!("the rounds have ended with a panic"),
+        }
+    };
+    if let Some(archive) = &archive {
+        eprintln!(
+            "packmaster replicate: updating the archive a last time; another signal ends this at once"
+        );
+        archive.waiting.call(Call::Last);
+    }
+    let archived =
+        writer.map_or(Ok(()), |writer| writer.join().expect("the writer does not panic"));
+    if let Some((followed, mut replica)) = ended {
+        archive.iter().for_each(|archive| archive.inform(&mut replica));
+        followed.and(replica.keep_note().map_err(ReplicaError::from))?;
+    }
+    archived?;
+    // The exit status says that the command was stopped, not that the replica is current.
+    let signal = signal.load(Ordering::SeqCst) as i32;
+    Ok(low_level::emulate_default_handler(signal).map_err(|why| refused(&why))?)
+}
+
+/// Whether a signal has arrived, and which. A second one ends the process at once.
+fn catch_signals() -> std::io::Result<(Arc<AtomicBool>, Arc<AtomicUsize>)> {
+    let (stops, which) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    for signal in [SIGINT, SIGTERM] {
+        flag::register_conditional_default(signal, stops.clone())?;
+        flag::register_usize(signal, which.clone(), signal as usize)?;
+        flag::register(signal, stops.clone())?;
+    }
+    Ok((stops, which))
+}
+
+impl Follower {
+    fn is_stopped(&self) -> bool {
+        self.stops.load(Ordering::SeqCst)
+    }
+
+    fn follow(&mut self) -> Result<(), ReplicaError> {
+        // What the replica has is archived even if the source never answers. The first round reports an error.
+        if self.archive.is_some() && self.replica.load().is_ok() {
+            self.offer();
+        }
+        while !self.is_stopped() {
+            match self.round() {
+                Err(ReplicaError::Source(SourceError::Lost(why))) => self.on_lost(&why),
+                ended => ended?,
+            }
+            if self.noted.elapsed() >= NOTE_EVERY {
+                self.archive.iter().for_each(|archive| archive.inform(&mut self.replica));
+                self.replica.keep_note()?;
+                self.noted = Instant::now();
+            }
+        }
+        Ok(())
+    }
+
+    fn offer(&self) {
+        if let Some(archive) = &self.archive {
+            archive.offer(&self.replica, self.said.as_ref(), self.current);
+        }
+    }
+
+    fn round(&mut self) -> Result<(), ReplicaError> {
+        let current = Current::now();
+        let source = match &self.source {
+            Some(source) => source.clone(),
+            None => self.source.insert(reach(&self.args)?).clone(),
+        };
+        let round = self.replica.round(&source);
+        if let Some(remark) = self.replica.take_remark() {
+            eprintln!("packmaster replicate: {remark}");
+        }
+        let said = locked(&source).provenance();
+        self.on_in_step(&round?, said, current);
+        self.reread(&source)?;
+        sleep(ROUNDS_APART.saturating_sub(current.at.elapsed()));
+        if !self.is_stopped() && locked(&source).wait(POLL_AT_LEAST).is_err() {
+            // The next attempt reports the reason.
+            self.drop_source();
+        }
+        Ok(())
+    }
+
+    fn on_in_step(&mut self, report: &Report, said: Option<Provenance>, current: Current) {
+        // A source that was put back has not what the replica has, so the replica is not known to be current.
+        let was_ahead = std::mem::replace(&mut self.is_ahead, report.way == Way::Ahead);
+        if self.is_ahead {
+            self.lag.lost();
+            if !was_ahead {
+                tell(&self.args, report, said.as_ref(), current.at.elapsed());
+            }
+            return;
+        }
+        self.lag.in_step(report, current.at);
+        let node = |said: &Option<Provenance>| said.as_ref().map(|said| said.node.clone());
+        if let Some((before, now)) =
+            node(&self.said).zip(node(&said)).filter(|(before, now)| before != now)
+        {
+            let [before, now] =
+                [before, now].map(|name| packmaster_core::admin::shell::printable(&name));
+            eprintln!(
+                "packmaster replicate: {before} provides no current copy; following {now} instead"
+            );
+        }
+        // After the first round, appended transactions are not reported one by one.
+        let is_news = !matches!(report.way, Way::InStep | Way::Appended) || was_ahead;
+        if is_news || report.cut.is_some() || self.pause.is_some() || self.current.is_none() {
+            tell(&self.args, report, said.as_ref(), current.at.elapsed());
+        }
+        let is_first = self.current.is_none();
+        (self.said, self.current, self.pause) = (said, Some(current), None);
+        self.offer();
+        self.archive
+            .iter()
+            .filter(|_| is_first)
+            .for_each(|archive| archive.waiting.call(Call::Soon));
+    }
+
+    fn on_lost(&mut self, why: &str) {
+        self.lag.lost();
+        if self.pause.is_none() {
+            eprintln!("packmaster replicate: {why}; retrying until the source answers");
+        }
+        // The round may have come some way. The next one reports an error.
+        if self.archive.is_some() && self.replica.load().is_ok() {
+            self.offer();
+        }
+        self.archive
+            .iter()
+            .filter(|_| self.pause.is_none())
+            .for_each(|archive| archive.waiting.call(Call::SourceLost));
+        self.drop_source();
+        let pause = self.pause.unwrap_or(AGAIN_AFTER.0);
+        self.pause = Some((pause * 2).min(AGAIN_AFTER.1));
+        let until = Instant::now() + pause;
+        while !self.is_stopped() && Instant::now() < until {
+            sleep(ROUNDS_APART);
+        }
+    }
+
+    /// A cluster connects again by itself, and remembers its members.
+    fn drop_source(&mut self) {
+        self.source = self.source.take().filter(|_| node(&self.args).is_some());
+    }
+
+    /// Reads as much of the replica as is due.
+    fn reread(&mut self, source: &Shared) -> Result<(), ReplicaError> {
+        let now = Instant::now();
+        self.rereading = match self.rereading {
+            Rereading::Resting { until } if now < until && !self.replica.is_doubtful() => {
+                return Ok(());
+            }
+            Rereading::Resting { .. } => Rereading::Reading { began: now, last_step: now },
+            Rereading::Reading { began, last_step } => {
+                let budget = (now - last_step).min(POLL_AT_LEAST).as_secs_f64() * REREAD_RATE;
+                if self.replica.reread(source, budget as u64 + 1)? {
+                    let rest = (began.elapsed() * REREAD_REST.0).max(REREAD_REST.1);
+                    Rereading::Resting { until: now + rest }
+                } else {
+                    Rereading::Reading { began, last_step: now }
+                }
+            }
+        };
+        Ok(())
+    }
+}

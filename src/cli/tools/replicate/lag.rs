@@ -1,0 +1,193 @@
+//! Metrics for Prometheus: how far a replica and its archive are behind.
+
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::Router;
+use axum::http::header;
+use axum::routing::get;
+use packmaster_core::replica::{Report, Way};
+
+const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Shared by the replica and the HTTP server.
+#[derive(Clone, Default)]
+pub struct Lag(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    /// When the replica last had everything.
+    in_step: Option<Instant>,
+    is_reached: bool,
+    bytes: u64,
+    newest: Option<(u64, u64)>,
+    transactions: u64,
+    packs: u64,
+    archive: Option<Archive>,
+}
+
+struct Archive {
+    every: Duration,
+    /// When it last had everything that the replica had, or when this process began.
+    in_step: Instant,
+    is_up: bool,
+    failures: u64,
+    bytes: u64,
+}
+
+impl Lag {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// `asked` is when the round has asked the source what it has.
+    pub fn in_step(&self, report: &Report, asked: Instant) {
+        let mut state = self.state();
+        state.in_step = Some(asked);
+        state.is_reached = true;
+        state.bytes = report.len;
+        state.newest = report.newest;
+        state.transactions += report.transactions;
+        state.packs += u64::from(report.way == Way::Rebased);
+    }
+
+    pub fn lost(&self) {
+        self.state().is_reached = false;
+    }
+
+    /// Adds the metrics of an archive that is updated at this interval.
+    pub fn with_archive(&self, every: Duration) {
+        let in_step = Instant::now();
+        self.state().archive =
+            Some(Archive { every, in_step, is_up: false, failures: 0, bytes: 0 });
+    }
+
+    /// The archive has what the replica had at `at`.
+    pub fn archived(&self, at: Instant, bytes: u64) {
+        if let Some(archive) = &mut self.state().archive {
+            (archive.in_step, archive.is_up) = (at, true);
+            archive.bytes += bytes;
+        }
+    }
+
+    pub fn archive_failed(&self) {
+        if let Some(archive) = &mut self.state().archive {
+            archive.is_up = false;
+            archive.failures += 1;
+        }
+    }
+
+    /// Starts to serve /metrics at HOST:PORT.
+    pub fn serve(&self, address: &str) -> anyhow::Result<()> {
+        let failed = |error: std::io::Error| anyhow::anyhow!("cannot listen on {address}: {error}");
+        let listener = TcpListener::bind(address).map_err(failed)?;
+        listener.set_nonblocking(true).map_err(failed)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(failed)?;
+        let lag = self.clone();
+        let page = async move || ([(header::CONTENT_TYPE, PROMETHEUS)], lag.metrics());
+        std::thread::spawn(move || {
+            runtime.block_on(async {
+                let listener = tokio::net::TcpListener::from_std(listener)?;
+                axum::serve(listener, Router::new().route("/metrics", get(page))).await
+            })
+        });
+        Ok(())
+    }
+
+    fn metrics(&self) -> String {
+        let state = self.state();
+        let mut text = String::new();
+        let mut line = |name: &str, kind: &str, help: &str, value: f64| {
+            text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
+        };
+        let reached = f64::from(u8::from(state.is_reached));
+        line(
+            "packmaster_replica_source_up",
+            "gauge",
+            "1 if the source answers, and a majority confirms it",
+            reached,
+        );
+        if let Some(at) = state.in_step {
+            let help = "Seconds since the replica had everything that the source had";
+            line("packmaster_replica_lag_seconds", "gauge", help, at.elapsed().as_secs_f64());
+        }
+        line("packmaster_replica_bytes", "gauge", "Bytes of the replica", state.bytes as f64);
+        if let Some((seq, time_us)) = state.newest {
+            line(
+                "packmaster_replica_seq",
+                "gauge",
+                "Seq of the replica's newest transaction",
+                seq as f64,
+            );
+            let help = "When the newest transaction was committed, in seconds since 1970";
+            line("packmaster_replica_time_seconds", "gauge", help, time_us as f64 / 1e6);
+        }
+        let help = "Transactions appended by this process";
+        line("packmaster_replica_transactions_total", "counter", help, state.transactions as f64);
+        let help = "Packs of the source that the replica has followed";
+        line("packmaster_replica_packs_total", "counter", help, state.packs as f64);
+        if let Some(archive) = &state.archive {
+            let help = "1 if the last update of the archive has succeeded";
+            line(
+                "packmaster_replica_archive_up",
+                "gauge",
+                help,
+                f64::from(u8::from(archive.is_up)),
+            );
+            let help = "Seconds since the archive had everything that the replica had";
+            let lag = archive.in_step.elapsed().as_secs_f64();
+            line("packmaster_replica_archive_lag_seconds", "gauge", help, lag);
+            let help = "Seconds between two updates of the archive";
+            line(
+                "packmaster_replica_archive_interval_seconds",
+                "gauge",
+                help,
+                archive.every.as_secs_f64(),
+            );
+            let help = "Updates of the archive that have failed or were refused";
+            line(
+                "packmaster_replica_archive_failures_total",
+                "counter",
+                help,
+                archive.failures as f64,
+            );
+            let help = "Bytes of the replica that this process has added to the archive";
+            line("packmaster_replica_archive_bytes_total", "counter", help, archive.bytes as f64);
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_alerts_name_only_metrics_that_exist() {
+        let lag = Lag::default();
+        lag.with_archive(Duration::ZERO);
+        lag.in_step(&Report::default(), Instant::now());
+        let alerts = include_str!("../../../../deploy/monitoring/alerts.yml").split_whitespace();
+        let used: Vec<_> = alerts.filter(|word| word.starts_with("packmaster_replica_")).collect();
+        assert!(!used.is_empty());
+        for name in used {
+            assert!(lag.metrics().contains(&format!("\n{name} ")), "{name}");
+        }
+    }
+
+    #[test]
+    fn metrics_show_how_long_ago_the_replica_was_in_step() {
+        let lag = Lag::default();
+        assert!(!lag.metrics().contains("lag_seconds"), "it never was");
+        let report = Report { newest: Some((7, 2_500_000)), len: 99, ..Report::default() };
+        lag.in_step(&report, Instant::now());
+        let text = lag.metrics();
+        assert!(text.contains("\npackmaster_replica_seq 7\n"), "{text}");
+        assert!(text.contains("\npackmaster_replica_time_seconds 2.5\n"), "{text}");
+        assert!(text.contains("\npackmaster_replica_source_up 1\n"), "{text}");
+        lag.lost();
+        assert!(lag.metrics().contains("\npackmaster_replica_source_up 0\n"));
+    }
+}

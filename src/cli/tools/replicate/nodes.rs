@@ -1,0 +1,338 @@
+//! A cluster as a source: the first of its nodes that can offer current files.
+//!
+//! Files are current if a majority has confirmed their end. A node that is unreachable, silent, a witness or without a
+//! majority is passed over. The nodes name the other members, so one address is enough to find them all. Such a
+//! learned address counts only if the node there has the same origin, since it may mean another host from here.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use packmaster_core::replica::{Offered, Origin, Provenance, Source, SourceError};
+use packmaster_core::types::Chain;
+use packmaster_proto::control::Hello;
+use packmaster_server::config::host_and_port;
+use packmaster_server::security::Credentials;
+
+use super::remote::Remote;
+use crate::tools::last::Last;
+
+mod old_version;
+#[cfg(test)]
+mod tests;
+
+/// See the module. Each list of files may come from another node; reads go to the node of the last list.
+pub struct Nodes {
+    /// Peer addresses that the user has named.
+    given: Vec<String>,
+    /// Peer addresses of the members with data, as a node of `origin` has named them.
+    learned: Vec<String>,
+    origin: Option<Origin>,
+    /// Addresses that have failed, the most recent last. They are tried after the others.
+    failed: Vec<String>,
+    credentials: Credentials,
+    allow_stale: bool,
+    /// See `waiting_for_given`.
+    patience: Duration,
+    /// When a node that the user has named has last listed its files.
+    given_listed: Option<Instant>,
+    current: Option<Node>,
+    provenance: Option<Provenance>,
+}
+
+/// Why no node has offered its files.
+#[derive(Debug, Default)]
+pub struct NoNode {
+    /// For each node, its address and the cause.
+    causes: Vec<String>,
+    /// A node has accepted the connection.
+    pub was_reached: bool,
+    /// A node accepts no requests from here.
+    pub was_turned_away: bool,
+}
+
+struct Node {
+    address: String,
+    remote: Remote,
+    /// For a node of version 0.2.0: connections to the other members.
+    others: old_version::Others,
+}
+
+/// A node's list of files.
+struct Listing {
+    files: Vec<Offered>,
+    provenance: Provenance,
+}
+
+impl Nodes {
+    /// With `allow_stale`, the files of the node that holds most are taken if no node can confirm its files with a
+    /// majority.
+    pub fn new(addresses: Vec<String>, credentials: Credentials, allow_stale: bool) -> Nodes {
+        Nodes {
+            given: addresses,
+            learned: Vec::new(),
+            origin: None,
+            failed: Vec::new(),
+            credentials,
+            allow_stale,
+            patience: Duration::ZERO,
+            given_listed: None,
+            current: None,
+            provenance: None,
+        }
+    }
+
+    /// Tries learned addresses only when the given nodes have offered nothing for this long. A follower is pointed at a
+    /// node for a reason, such as a near one, and stays with the next for good: a mere restart should not move it.
+    pub fn waiting_for_given(self, patience: Duration) -> Nodes {
+        Nodes { patience, ..self }
+    }
+
+    /// As `Source::files`, with the details of a failure.
+    pub fn list(&mut self) -> Result<Vec<Offered>, NoNode> {
+        if let Some(node) = &mut self.current {
+            match node.list(&self.credentials, false) {
+                Ok(listing) => return Ok(self.accept(listing)),
+                // It may still be the one that holds most.
+                Err(_) if self.allow_stale => self.current = None,
+                Err(_) => self.pass_over(),
+            }
+        }
+        let (node, listing) = self.search()?;
+        self.failed.retain(|address| *address != node.address);
+        self.current = Some(node);
+        Ok(self.accept(listing))
+    }
+
+    /// Leaves the node of the last list. The next list comes from it only if no other node has one.
+    pub fn pass_over(&mut self) {
+        if let Some(node) = self.current.take() {
+            self.failed.push(node.address);
+        }
+    }
+
+    /// The number of nodes that are known.
+    pub fn count(&self) -> usize {
+        self.given.len().max(self.learned.len())
+    }
+
+    fn accept(&mut self, listing: Listing) -> Vec<Offered> {
+        let Listing { files, provenance } = listing;
+        if let (Some(origin), Some(node)) = (provenance.origin, &self.current) {
+            let peers = usable(&node.address, provenance.peers.iter());
+            // A node that was reached by its public address still has the loopback addresses that another has named.
+            if self.origin != Some(origin) || !peers.is_empty() {
+                (self.origin, self.learned) = (Some(origin), peers);
+            }
+        }
+        if self.current.as_ref().is_some_and(|node| self.given.contains(&node.address)) {
+            self.given_listed = Some(Instant::now());
+        }
+        self.provenance = Some(provenance);
+        files
+    }
+
+    /// Asks one node after the other.
+    fn search(&mut self) -> Result<(Node, Listing), NoNode> {
+        let (mut no_node, mut tried, mut met) = (NoNode::default(), Vec::new(), BTreeSet::new());
+        let (mut unconfirmed, mut other_database, mut has_met_own) = (Vec::new(), None, false);
+        while let Some(address) = self.next_address(&tried) {
+            tried.push(address.clone());
+            let mut node = match Node::connect(&address, &self.credentials) {
+                Ok(node) => node,
+                Err(error) => {
+                    no_node.was_turned_away |=
+                        self.given.contains(&address) && matches!(error, SourceError::Refused(_));
+                    no_node.causes.push(error.to_string());
+                    continue;
+                }
+            };
+            no_node.was_reached = true;
+            let hello = node.remote.hello();
+            // One node may have several addresses.
+            if !met.insert((hello.node, hello.boot)) {
+                continue;
+            }
+            self.learn(&address, hello);
+            has_met_own |= self.origin.is_some() && origin_of(hello) == self.origin;
+            match node.list(&self.credentials, false) {
+                Ok(listing) if self.is_own(&listing) => return Ok((node, listing)),
+                Ok(listing) => {
+                    no_node.causes.push(format!("{address}: belongs to another cluster"));
+                    if self.given.contains(&address) {
+                        other_database.get_or_insert((node, listing));
+                    }
+                }
+                Err(error) => {
+                    no_node.causes.push(error.to_string());
+                    unconfirmed.push(address);
+                }
+            }
+        }
+        match other_database {
+            // The cluster was replaced, as by a restore. The caller compares its copy with the new one.
+            Some(found) if !has_met_own => Ok(found),
+            _ if self.allow_stale && !unconfirmed.is_empty() => self.fullest(&unconfirmed),
+            _ => Err(no_node),
+        }
+    }
+
+    fn next_address(&self, tried: &[String]) -> Option<String> {
+        let waits = self.given_listed.is_some_and(|listed| listed.elapsed() < self.patience);
+        let learned = if waits { &[][..] } else { &self.learned };
+        let untried = self.given.iter().chain(learned).filter(|at| !tried.contains(at));
+        untried.min_by_key(|at| self.failed.iter().position(|failed| failed == *at)).cloned()
+    }
+
+    /// Takes the members from the first hello that has some: a node that cannot list its files still knows who can.
+    fn learn(&mut self, address: &str, hello: &Hello) {
+        let origin = origin_of(hello);
+        if self.origin.is_none() && origin.is_some() {
+            let with_data = hello.members.iter().filter(|member| member.role != "witness");
+            self.learned = usable(address, with_data.map(|member| &member.peer));
+            self.origin = origin;
+        }
+    }
+
+    fn is_own(&self, listing: &Listing) -> bool {
+        self.origin.is_none() || listing.provenance.origin == self.origin
+    }
+
+    /// The node that holds most, with all its files. One whose file could not be read comes last.
+    fn fullest(&self, addresses: &[String]) -> Result<(Node, Listing), NoNode> {
+        let mut no_node = NoNode { was_reached: true, ..NoNode::default() };
+        let mut found = Vec::new();
+        for address in addresses {
+            let listed = Node::connect(address, &self.credentials).and_then(|mut node| {
+                let listing = node.list(&self.credentials, true)?;
+                let newest = &listing.files[0];
+                let last = Last::offered(&mut node.remote, newest, newest.len)?;
+                let is_readable = !self.failed.contains(address);
+                Ok(((is_readable, last.map(|last| (last.epoch, last.seq))), node, listing))
+            });
+            match listed {
+                // A node that has lost its Raft log knows no origin, and may have the only data that is left.
+                Ok((.., listing))
+                    if !self.is_own(&listing)
+                        && (listing.provenance.origin.is_some()
+                            || !self.given.contains(address)) =>
+                {
+                    no_node.causes.push(format!("{address}: belongs to another cluster"));
+                }
+                Ok(listed) => found.push(listed),
+                Err(error) => no_node.causes.push(error.to_string()),
+            }
+        }
+        // Of equal ones the first, which `max_by_key` takes if it comes last.
+        let fullest = found.into_iter().rev().max_by_key(|(holds, ..)| *holds);
+        fullest.map(|(_, node, listing)| (node, listing)).ok_or(no_node)
+    }
+
+    /// Runs a request on the node of the last list. After a failure the connection may be out of step, so it is closed.
+    fn on_current<T>(
+        &mut self,
+        request: impl FnOnce(&mut Remote) -> Result<T, SourceError>,
+    ) -> Result<T, SourceError> {
+        let node = self.current.as_mut();
+        let node = node.ok_or_else(|| SourceError::Lost("no node is connected".to_owned()))?;
+        request(&mut node.remote).inspect_err(|_| self.pass_over())
+    }
+}
+
+impl Node {
+    fn connect(address: &str, credentials: &Credentials) -> Result<Node, SourceError> {
+        let remote = Remote::node(address, credentials)?;
+        Ok(Node { address: address.to_owned(), remote, others: Default::default() })
+    }
+
+    /// The list has at least one file. It is confirmed, unless `allow_stale` is given.
+    fn list(
+        &mut self,
+        credentials: &Credentials,
+        allow_stale: bool,
+    ) -> Result<Listing, SourceError> {
+        self.remote.allow_stale(allow_stale);
+        let files = self.remote.files()?;
+        let listing = match self.remote.provenance() {
+            Some(provenance) => Listing { files, provenance },
+            None if allow_stale => old_version::list_stale(self)?,
+            None => old_version::list_confirmed(self, credentials)?,
+        };
+        if listing.files.is_empty() {
+            return Err(self.remote.lost("has no file"));
+        }
+        if !listing.provenance.confirmed && !allow_stale {
+            return Err(self.remote.lost("no majority has confirmed that its file is current"));
+        }
+        Ok(listing)
+    }
+}
+
+fn origin_of(hello: &Hello) -> Option<Origin> {
+    hello.origin[..].try_into().ok().map(Origin)
+}
+
+/// Those `peers` that the node at `teacher` has named and that mean the same from here.
+fn usable<'a>(teacher: &str, peers: impl Iterator<Item = &'a String>) -> Vec<String> {
+    let is_teacher_here = teacher.starts_with('/') || is_loopback(teacher);
+    let peers = peers.filter(|peer| host_and_port(peer).is_some());
+    peers.filter(|peer| is_teacher_here || !is_loopback(peer)).cloned().collect()
+}
+
+fn is_loopback(address: &str) -> bool {
+    host_and_port(address).is_some_and(|(host, _)| {
+        let ip = host.parse::<IpAddr>();
+        host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
+    })
+}
+
+impl fmt::Display for NoNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.causes.join("; "))
+    }
+}
+
+impl From<NoNode> for SourceError {
+    fn from(no_node: NoNode) -> SourceError {
+        if no_node.was_turned_away && !no_node.was_reached {
+            SourceError::Refused(no_node.to_string())
+        } else {
+            SourceError::Lost(no_node.to_string())
+        }
+    }
+}
+
+impl Source for Nodes {
+    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+        Ok(self.list()?)
+    }
+
+    fn provenance(&self) -> Option<Provenance> {
+        self.provenance.clone()
+    }
+
+    fn read(
+        &mut self,
+        file: u32,
+        offset: u64,
+        buf: &mut [u8],
+        upto: u64,
+    ) -> Result<(), SourceError> {
+        self.on_current(|node| node.read(file, offset, buf, upto))
+    }
+
+    fn hashes(
+        &mut self,
+        file: u32,
+        range: Range<u64>,
+        piece: u64,
+    ) -> Result<Option<Vec<Chain>>, SourceError> {
+        self.on_current(|node| node.hashes(file, range, piece))
+    }
+
+    fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
+        self.on_current(|node| node.wait(within))
+    }
+}

@@ -1,0 +1,147 @@
+//! Confirms the files of a node of version 0.2.0, which lists what it knows to be committed and asks nobody.
+//!
+//! The tool asks in its place, and uses only what each node says about itself. The master says how far it has
+//! acknowledged commits. A majority of the voters says that they know of no later epoch, so no other master has
+//! acknowledged any. When the node has committed as much, its next list has them all.
+
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::replica::{Origin, Provenance, Source, SourceError};
+use packmaster_server::security::Credentials;
+
+use super::{Listing, Node, origin_of, usable};
+use crate::tools::replicate::remote::Remote;
+
+/// How long a node may take to commit what the master has acknowledged, and how often it is asked.
+const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+const POLL_EVERY: Duration = Duration::from_millis(10);
+
+/// Connections by the names of members. A follower asks many times a second.
+pub(super) type Others = BTreeMap<String, Remote>;
+
+pub(super) fn list_confirmed(
+    node: &mut Node,
+    credentials: &Credentials,
+) -> Result<Listing, SourceError> {
+    let mut status = node.remote.status()?;
+    let acknowledged = acknowledged_seq(node, &status, credentials).map_err(|why| {
+        node.remote.lost(&format!(
+            "runs version 0.2.0 or older, so this command must ask the master and a majority itself, and {why} (an \
+             upgraded node asks them on its own)"
+        ))
+    })?;
+    let until = Instant::now() + CATCH_UP_MAX;
+    while status.own().is_none_or(|own| own.committed_seq.min(own.durable_seq) < acknowledged) {
+        if Instant::now() >= until {
+            return Err(node.remote.lost(&format!("does not have seq {acknowledged} yet")));
+        }
+        sleep(POLL_EVERY);
+        status = node.remote.status()?;
+    }
+    let provenance = Provenance { confirmed: true, ..provenance(node, &status) };
+    Ok(Listing { files: node.remote.files()?, provenance })
+}
+
+pub(super) fn list_stale(node: &mut Node) -> Result<Listing, SourceError> {
+    let status = node.remote.status()?;
+    let files = node.remote.files()?;
+    if let Some((own, newest)) = status.own().zip(files.first())
+        && u64::from(newest.id) == own.generation
+        && newest.len < own.offset
+    {
+        let file = format!("{}/current.durus", own.data_dir.as_deref().unwrap_or("DATA"));
+        return Err(node.remote.lost(&format!(
+            "runs version 0.2.0 or older, which offers only {} of the {} bytes that it holds: upgrade it, or copy its \
+             file on its host with `packmaster replicate -s {} -d copy.durus`",
+            newest.len,
+            own.offset,
+            quoted(&file)
+        )));
+    }
+    Ok(Listing { files, provenance: provenance(node, &status) })
+}
+
+/// The newest transaction that any client may know to be stored.
+fn acknowledged_seq(
+    node: &mut Node,
+    status: &Status,
+    credentials: &Credentials,
+) -> Result<u64, String> {
+    let master = status.master.as_ref().ok_or("it has no master")?;
+    let of_master = status_of(node, status, master, credentials)?;
+    let is_open =
+        of_master.master.as_ref() == Some(master) && of_master.verdict != Verdict::Unavailable;
+    let own = of_master.own().filter(|_| is_open);
+    let own = own.ok_or_else(|| format!("{master} is no master with a majority"))?;
+    let mut voters: Vec<_> = of_master.nodes.iter().filter(|row| row.raft_voter).collect();
+    // A dead host costs a timeout, so those come first that the master hears.
+    voters.sort_by_key(|voter| (voter.name != *master, !voter.answering));
+    let (mut agreeing, mut causes) = (0, Vec::new());
+    for voter in &voters {
+        let name = &voter.name;
+        let theirs = if name == master {
+            Ok(of_master.clone())
+        } else {
+            status_of(node, status, name, credentials)
+        };
+        match theirs {
+            Ok(theirs) if is_in_epoch(&theirs, of_master.epoch) => agreeing += 1,
+            Ok(_) => causes.push(format!("{name} is not in the epoch of {master}")),
+            Err(why) => causes.push(why),
+        }
+        if agreeing > voters.len() / 2 {
+            return Ok(own.committed_seq + of_master.durability_now.only_on_master);
+        }
+    }
+    Err(format!("no majority answers: {}", causes.join(", ")))
+}
+
+/// Whether the answering node has neither seen nor promised a later epoch, and would remember if it had.
+fn is_in_epoch(status: &Status, epoch: u64) -> bool {
+    status.epoch == epoch && status.own().is_some_and(|own| own.epoch <= epoch && !own.has_no_votes)
+}
+
+/// Asks a member for its own status. `status` is that of `node`, and was read after the request began.
+fn status_of(
+    node: &mut Node,
+    status: &Status,
+    name: &str,
+    credentials: &Credentials,
+) -> Result<Status, String> {
+    if name == status.answered_by {
+        return Ok(status.clone());
+    }
+    let mut ask = |mut remote: Remote| Ok::<_, SourceError>((remote.status()?, remote));
+    let (theirs, remote) = match node.others.remove(name).map(&mut ask) {
+        Some(Ok(answered)) => answered,
+        _ => {
+            let peer = status.node(name).map(|row| &row.addresses.peer);
+            let address = usable(&node.address, peer.into_iter()).pop();
+            let address = address.ok_or_else(|| format!("{name} has no address for this host"))?;
+            let answered = Remote::node(&address, credentials).and_then(ask);
+            answered.map_err(|error| format!("{name} does not answer at {error}"))?
+        }
+    };
+    if theirs.answered_by != name || theirs.cluster_id != status.cluster_id {
+        return Err(format!("another node answers at the address of {name}"));
+    }
+    node.others.insert(name.to_owned(), remote);
+    Ok(theirs)
+}
+
+fn provenance(node: &Node, status: &Status) -> Provenance {
+    let with_data = status.nodes.iter().filter(|row| row.role != "witness");
+    // The id is the origin until a rescue, and after one the hello always has the origin.
+    let by_id = || Origin::from_hex(status.cluster_id.as_ref()?);
+    Provenance {
+        cluster: status.cluster.clone(),
+        origin: origin_of(node.remote.hello()).or_else(by_id),
+        node: status.answered_by.clone(),
+        peers: with_data.map(|row| row.addresses.peer.clone()).collect(),
+        ..Provenance::default()
+    }
+}

@@ -1,0 +1,164 @@
+//! `replicate` without `--follow`: one round, and one update of the archive.
+
+use std::time::Duration;
+
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::replica::{Replica, ReplicaError, Report, Shared, SourceError, Way, locked};
+
+use super::archiving::Archiver;
+use super::tell::tell;
+use super::{Args, Failure, archived, node, reach, read_archive};
+use crate::tools::archive::{self, Current, RestoreError, Whole};
+use crate::tools::command_replacing;
+
+/// Number of nodes that are tried, if each is lost in the middle of the copy.
+const ATTEMPTS: usize = 3;
+
+pub(super) fn run(
+    args: &Args,
+    mut replica: Replica,
+    archiver: Option<Archiver>,
+) -> Result<(), Failure> {
+    let current = Current::now();
+    let copied = match archived(args) {
+        Some(place) => restore(args, place, &mut replica),
+        None => copy(args, &mut replica),
+    };
+    if let Some(remark) = replica.take_remark() {
+        eprintln!("packmaster replicate: {remark}");
+    }
+    let (source, report) = match copied {
+        Ok(copied) => copied,
+        Err(failure) => {
+            if let Some(archiver) = archiver.filter(|_| failure.is_of_source()) {
+                save_the_rest(&mut replica, archiver);
+            }
+            return Err(failure);
+        }
+    };
+    replica.keep_note().map_err(ReplicaError::from)?;
+    let is_confirmed = locked(&source).provenance().is_some_and(|said| said.confirmed);
+    // A file may merely lag behind another source of the replica. A majority cannot, and no archive must go on from it.
+    if report.way == Way::Ahead && (is_confirmed || archiver.is_some()) {
+        let why =
+            format!("{} is older than the replica: it lacks its last transactions", args.source);
+        return Err(ReplicaError::Diverged(why).into());
+    }
+    tell(args, &report, locked(&source).provenance().as_ref(), current.at.elapsed());
+    archiver.map_or(Ok(()), |archiver| update_archive(&source, &mut replica, archiver, current))
+}
+
+fn copy(args: &Args, replica: &mut Replica) -> Result<(Shared, Report), Failure> {
+    let source = reach(args).map_err(ReplicaError::from)?;
+    let mut attempts = 1;
+    loop {
+        let round = replica.round(&source);
+        let has_listed = locked(&source).provenance().is_some();
+        match round {
+            Err(ReplicaError::Source(SourceError::Lost(_)))
+                if has_listed && attempts < ATTEMPTS =>
+            {
+                attempts += 1;
+            }
+            Err(ReplicaError::Source(SourceError::Lost(why)))
+                if node(args).is_some() && !args.allow_stale =>
+            {
+                return Err(no_majority(args, &why));
+            }
+            round => return Ok((source, round?)),
+        }
+    }
+}
+
+fn no_majority(args: &Args, causes: &str) -> Failure {
+    let unarchived = if args.archive.is_some() { " and is therefore not archived" } else { "" };
+    let why = format!("no node provides a current copy ({causes})");
+    eprintln!("packmaster replicate: {why}");
+    let advice = format!(
+        "Try again when a majority of the nodes runs. If that cannot be had, take what one running node holds, which \
+         may be old{unarchived}:\nnext: {}",
+        command_replacing(&["--archive"], "--allow-stale")
+    );
+    Failure::Advised { why, advice }
+}
+
+fn restore(args: &Args, place: &str, replica: &mut Replica) -> Result<(Shared, Report), Failure> {
+    let reader = read_archive(args, place).map_err(ReplicaError::from)?;
+    match archive::restore(&reader, replica, &mut |why| eprintln!("packmaster replicate: {why}")) {
+        Ok(report) => {
+            if let Some(remark) = archive::locked(&reader).remark() {
+                eprintln!("packmaster replicate: {remark}");
+            }
+            Ok((reader, report))
+        }
+        Err(RestoreError::Lacks { why, whole }) => {
+            Err(Failure::Advised { why, advice: advice(args, place, whole.as_deref()) })
+        }
+        Err(RestoreError::Other(error)) => Err(error.into()),
+    }
+}
+
+/// The way on from a restore that was refused.
+fn advice(args: &Args, place: &str, whole: Option<&Whole>) -> String {
+    let Some(whole) = whole else {
+        let place = quoted(place);
+        return format!(
+            "Nothing was restored. To see what can be:\nnext: packmaster archive list {place}"
+        );
+    };
+    let seq = whole.last.map(|last| format!(" --at-seq {}", last.seq));
+    let mut flags = format!("--up-to {}{}", whole.up_to, seq.unwrap_or_default());
+    let mut replaced = vec!["--at-seq", "--at-time", "--up-to", "--archive"];
+    if args.dest.exists() {
+        flags += &format!(" -d {}", quoted(&format!("{}.whole", args.dest.display())));
+        replaced.extend(["-d", "--dest"]);
+    }
+    let command = command_replacing(&replaced, &flags);
+    format!(
+        "Nothing was restored. The newest whole state before that is {whole}. To take it:\nnext: {command}"
+    )
+}
+
+fn update_archive(
+    source: &Shared,
+    replica: &mut Replica,
+    mut archiver: Archiver,
+    mut current: Current,
+) -> Result<(), Failure> {
+    let handover = archiver.handover();
+    loop {
+        handover.offer(replica, locked(source).provenance().as_ref(), Some(current));
+        let updated = archiver.update(Duration::ZERO);
+        handover.inform(replica);
+        replica.keep_note().map_err(ReplicaError::from)?;
+        match updated.map_err(|error| archiver.failure(&error))? {
+            Some(true) => break,
+            // Either the source is older than the archive, or another writer has been faster. A second round tells.
+            Some(false) => {
+                current = Current::now();
+                replica.round(source)?;
+            }
+            None => {
+                return Err(ReplicaError::Refused(
+                    "the replica is damaged, and was not archived".into(),
+                )
+                .into());
+            }
+        }
+    }
+    archiver.tell_added();
+    Ok(())
+}
+
+/// The source is lost, so the replica may have the only copy of its last commits.
+fn save_the_rest(replica: &mut Replica, mut archiver: Archiver) {
+    if replica.load().is_err() {
+        return;
+    }
+    archiver.handover().offer(replica, None, None);
+    match archiver.update(Duration::MAX) {
+        Ok(Some(true)) => archiver.tell_added(),
+        Ok(_) => {}
+        Err(error) => _ = archiver.failure(&error),
+    }
+}

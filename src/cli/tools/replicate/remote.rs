@@ -1,0 +1,401 @@
+//! A source on another host: a node of a cluster, or `packmaster source` started by ssh.
+//!
+//! Both use the protocol of ctl: a hello in each direction, then requests and replies. Several reads are open at a
+//! time, so that distance does not slow the copy down.
+
+use std::collections::VecDeque;
+use std::io::{Read, Write};
+use std::ops::Range;
+use std::process::{Child, Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::replica::{Offered, Provenance, Source, SourceError};
+use packmaster_core::types::Chain;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{
+    AdminReply, AdminRequest, HashFile, ListFiles, Outcome, ReadFile, WaitFiles,
+};
+use packmaster_proto::control::Hello;
+use packmaster_server::security::{Credentials, Stream};
+
+use crate::client;
+use crate::client::NoGreeting;
+
+/// Length of one read in bytes.
+pub const READ_BYTES: u32 = 1 << 20;
+/// Bytes that are requested in advance.
+const AHEAD_BYTES: u64 = 8 << 20;
+/// How often a node is asked whether it has new data.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// A node that does not greet within this time counts as unreachable.
+const GREETING_MAX: Duration = Duration::from_secs(10);
+/// A node that sends nothing for this long after a read counts as lost. Its disk may be busy.
+const READ_SILENCE_MAX: Duration = Duration::from_secs(15);
+/// The same for other requests. A node that cannot reach a majority says so within about 2 s.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// How long a process may take to end after its input was closed.
+const GOING_MAX: Duration = Duration::from_secs(2);
+
+/// The connection that carries the messages.
+enum Line {
+    Node(Stream),
+    Ssh(Child),
+}
+
+impl Read for Line {
+    fn read(&mut self, buf: &mut [u8]) -> std::io::Result<usize> {
+        match self {
+            Line::Node(stream) => stream.read(buf),
+            Line::Ssh(child) => child.stdout.as_mut().map_or(Ok(0), |out| out.read(buf)),
+        }
+    }
+}
+
+impl Write for Line {
+    fn write(&mut self, buf: &[u8]) -> std::io::Result<usize> {
+        match self {
+            Line::Node(stream) => stream.write(buf),
+            Line::Ssh(child) => child.stdin.as_mut().map_or(Ok(0), |input| input.write(buf)),
+        }
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        match self {
+            Line::Node(stream) => stream.flush(),
+            Line::Ssh(child) => child.stdin.as_mut().map_or(Ok(()), Write::flush),
+        }
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        match self {
+            Line::Node(stream) => stream.close(),
+            Line::Ssh(child) => {
+                drop(child.stdin.take());
+                if ended(child, GOING_MAX).is_none() {
+                    // The process hangs on a dead connection.
+                    let _ = child.kill();
+                    let _ = child.wait();
+                }
+            }
+        }
+    }
+}
+
+/// The exit status, if the process ends within that time.
+fn ended(child: &mut Child, within: Duration) -> Option<i32> {
+    let until = Instant::now() + within;
+    loop {
+        match child.try_wait() {
+            Ok(Some(status)) => return Some(status.code().unwrap_or(-1)),
+            Ok(None) if Instant::now() < until => sleep(Duration::from_millis(5)),
+            _ => return None,
+        }
+    }
+}
+
+/// See the module.
+pub struct Remote {
+    line: Line,
+    /// Name of the source in messages.
+    name: String,
+    /// How a node has introduced itself.
+    hello: Hello,
+    count: u64,
+    /// Open reads: number of the request, offset and length.
+    under_way: VecDeque<(u64, u64, u32)>,
+    /// File and offset of the next byte to be received.
+    at: (u32, u64),
+    /// Received bytes that were not returned yet.
+    have: Bytes,
+    allow_stale: bool,
+    provenance: Option<Provenance>,
+}
+
+impl Remote {
+    /// Connects to a node, by its peer address.
+    pub fn node(address: &str, credentials: &Credentials) -> Result<Remote, SourceError> {
+        let lost = |why: String| SourceError::Lost(format!("{address}: {why}"));
+        let greeted = client::greet(address, Instant::now() + GREETING_MAX, credentials);
+        let (stream, hello) = greeted.map_err(|why| match why {
+            NoGreeting::Unreachable(why) | NoGreeting::Failed(why) => lost(why),
+            NoGreeting::TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
+        })?;
+        Ok(Remote { hello, ..Remote::on(Line::Node(stream), address) })
+    }
+
+    /// Opens a file on another host. `ssh` is the system's command with its options, and `packmaster` the command to
+    /// run on that host.
+    pub fn ssh(ssh: &str, host: &str, packmaster: &str, file: &str) -> Result<Remote, SourceError> {
+        let mut words = command_words(ssh)?.into_iter();
+        let program = words.next().unwrap_or_else(|| "ssh".to_owned());
+        let mut command = Command::new(&program);
+        command.args(words);
+        if program.rsplit('/').next() == Some("ssh") {
+            // A dead connection is noticed after 15 s.
+            command.args(["-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3"]);
+        }
+        command.args(["--", host]).arg(format!("{packmaster} source {}", remote_path(file)));
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let child = child
+            .map_err(|error| SourceError::Refused(format!("cannot run {program}: {error}")))?;
+        let mut line = Line::Ssh(child);
+        if let Err(why) = client::hello(&mut line) {
+            return Err(no_greeting(&mut line, host, packmaster, &why.to_string()));
+        }
+        Ok(Remote::on(line, host))
+    }
+
+    fn on(line: Line, name: &str) -> Remote {
+        Remote {
+            line,
+            name: name.to_owned(),
+            hello: Hello::default(),
+            count: 0,
+            under_way: VecDeque::new(),
+            at: (0, 0),
+            have: Bytes::new(),
+            allow_stale: false,
+            provenance: None,
+        }
+    }
+
+    /// Whether a node offers all that it holds from now on, without asking a majority.
+    pub fn allow_stale(&mut self, allow: bool) {
+        self.allow_stale = allow;
+    }
+
+    /// How the node has introduced itself.
+    pub(super) fn hello(&self) -> &Hello {
+        &self.hello
+    }
+
+    /// The cluster as the node sees it.
+    pub(super) fn status(&mut self) -> Result<Status, SourceError> {
+        let reply = self.ask(Verb::Status(Default::default()))?;
+        serde_json::from_slice(&reply.json)
+            .map_err(|error| self.lost(&format!("cannot read its status ({error})")))
+    }
+
+    pub(super) fn lost(&self, why: &str) -> SourceError {
+        SourceError::Lost(format!("{}: {why}", self.name))
+    }
+
+    fn send(&mut self, verb: Verb) -> Result<u64, SourceError> {
+        self.count += 1;
+        let request = AdminRequest { id: self.count, verb: Some(verb), ..Default::default() };
+        client::send(&mut self.line, &request).map_err(|why| self.lost(&why.to_string()))?;
+        Ok(self.count)
+    }
+
+    fn receive(&mut self, id: u64, silence_max: Duration) -> Result<AdminReply, SourceError> {
+        if let Line::Node(stream) = &self.line {
+            stream.set_read_timeout(silence_max).map_err(|error| self.lost(&error.to_string()))?;
+        }
+        let reply: AdminReply =
+            client::receive(&mut self.line).map_err(|why| self.lost(&why.to_string()))?;
+        if reply.id != id {
+            return Err(self.lost("answered another request"));
+        }
+        match reply.outcome() {
+            Outcome::Done => Ok(reply),
+            Outcome::Refused => Err(SourceError::Refused(reply.message)),
+            Outcome::Unknown | Outcome::Elsewhere => Err(self.lost(&reply.message)),
+        }
+    }
+
+    fn ask(&mut self, verb: Verb) -> Result<AdminReply, SourceError> {
+        self.forget()?;
+        let id = self.send(verb)?;
+        self.receive(id, SILENCE_MAX)
+    }
+
+    /// Reads and drops the answers to all open reads.
+    fn forget(&mut self) -> Result<(), SourceError> {
+        self.have = Bytes::new();
+        while let Some((id, ..)) = self.under_way.pop_front() {
+            self.receive(id, READ_SILENCE_MAX)?;
+        }
+        Ok(())
+    }
+
+    /// Sends more reads until enough are open.
+    fn ask_ahead(&mut self, upto: u64) -> Result<(), SourceError> {
+        let (file, next) = self.at;
+        loop {
+            let last = self.under_way.back();
+            let offset = last.map_or(next, |(_, offset, len)| offset + u64::from(*len));
+            if offset >= upto || offset >= next + AHEAD_BYTES {
+                return Ok(());
+            }
+            let len = (upto - offset).min(u64::from(READ_BYTES)) as u32;
+            let id =
+                self.send(Verb::ReadFile(ReadFile { file, offset, len, ..ReadFile::default() }))?;
+            self.under_way.push_back((id, offset, len));
+        }
+    }
+}
+
+/// Splits the value of `--ssh` as a shell does. No shell sees it, so a leading `~/` is expanded here.
+fn command_words(command: &str) -> Result<Vec<String>, SourceError> {
+    let words = shlex::split(command).ok_or_else(|| {
+        SourceError::Refused(format!("--ssh has a quote that is not closed: {command}"))
+    })?;
+    let expand = |word: String| match (word.strip_prefix("~/"), std::env::home_dir()) {
+        (Some(below), Some(home)) => home.join(below).to_string_lossy().into_owned(),
+        _ => word,
+    };
+    Ok(words.into_iter().map(expand).collect())
+}
+
+/// A path as one word for the remote shell, which expands a leading `~/` or `~user/` and nothing else.
+fn remote_path(path: &str) -> String {
+    let is_home = |first: &str| {
+        let user = first.strip_prefix('~');
+        user.is_some_and(|user| {
+            user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+        })
+    };
+    match path.split_once('/') {
+        Some((home, below)) if is_home(home) => format!("{home}/{}", quoted(below)),
+        _ if path.starts_with('-') => quoted(&format!("./{path}")),
+        _ => quoted(path),
+    }
+}
+
+/// Why the other side did not greet.
+fn no_greeting(line: &mut Line, host: &str, packmaster: &str, why: &str) -> SourceError {
+    let status = match line {
+        Line::Ssh(child) => ended(child, GOING_MAX),
+        Line::Node(_) => None,
+    };
+    match status {
+        Some(127) => SourceError::Refused(format!(
+            "there is no {packmaster} on {host}: install it there, or give its path with --remote-command \
+             /PATH/packmaster"
+        )),
+        Some(1 | 2 | 126) => {
+            SourceError::Refused(format!("{packmaster} on {host} refused, see above"))
+        }
+        // ssh itself has reported the reason, or one of the processes was killed.
+        Some(_) => SourceError::Lost(format!("ssh could not reach packmaster on {host}")),
+        None => SourceError::Refused(format!(
+            "the answer from {host} is not from packmaster ({why}): check whether its shell prints something at every \
+             login"
+        )),
+    }
+}
+
+impl Source for Remote {
+    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+        let list = ListFiles { allow_stale: self.allow_stale, ..ListFiles::default() };
+        let reply = self.ask(Verb::ListFiles(list))?;
+        self.provenance = reply.provenance.map(Provenance::from);
+        let files = reply.files.into_iter();
+        let offered = |file: packmaster_proto::admin::OfferedFile| Offered {
+            id: file.id,
+            name: file.name,
+            identity: file.identity,
+            len: file.len,
+        };
+        Ok(files.map(offered).collect())
+    }
+
+    fn provenance(&self) -> Option<Provenance> {
+        self.provenance.clone()
+    }
+
+    fn read(
+        &mut self,
+        file: u32,
+        offset: u64,
+        mut buf: &mut [u8],
+        upto: u64,
+    ) -> Result<(), SourceError> {
+        if self.at != (file, offset) {
+            self.forget()?;
+            self.at = (file, offset);
+        }
+        let upto = upto.max(offset + buf.len() as u64);
+        while !buf.is_empty() {
+            if self.have.is_empty() {
+                // An earlier answer was shorter than requested, so this one begins too late.
+                if self.under_way.front().is_some_and(|(_, offset, _)| *offset != self.at.1) {
+                    self.forget()?;
+                }
+                self.ask_ahead(upto)?;
+                let (id, ..) = self.under_way.pop_front().expect("there is something to read");
+                self.have = self.receive(id, READ_SILENCE_MAX)?.data;
+                if self.have.is_empty() {
+                    return Err(self.lost("has less data than it reported"));
+                }
+            }
+            let len = buf.len().min(self.have.len());
+            let (now, later) = buf.split_at_mut(len);
+            self.have.copy_to_slice(now);
+            self.at.1 += len as u64;
+            buf = later;
+        }
+        Ok(())
+    }
+
+    fn hashes(
+        &mut self,
+        file: u32,
+        range: Range<u64>,
+        piece: u64,
+    ) -> Result<Option<Vec<Chain>>, SourceError> {
+        let (from, to) = (range.start, range.end);
+        let data = self.ask(Verb::HashFile(HashFile { file, from, to, piece }))?.data;
+        let (hashes, rest) = data.as_chunks::<{ Chain::LEN }>();
+        if from < to && data.is_empty() {
+            return Ok(None);
+        }
+        match rest.is_empty() && hashes.len() as u64 == (to - from).div_ceil(piece.max(1)) {
+            true => Ok(Some(hashes.iter().map(|hash| Chain(*hash)).collect())),
+            false => Err(self.lost("sent other hashes than requested")),
+        }
+    }
+
+    fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
+        match &self.line {
+            Line::Node(_) => sleep(POLL_EVERY.min(within)),
+            Line::Ssh(_) => {
+                let within_ms = within.as_millis().min(u32::MAX.into()) as u32;
+                self.ask(Verb::WaitFiles(WaitFiles { within_ms }))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_remote_shell_expands_only_a_home_directory() {
+        for (path, word) in [
+            ("~/site.durus", "~/site.durus"),
+            ("~durus/my site", "~durus/'my site'"),
+            ("/srv/~/a b", "'/srv/~/a b'"),
+            ("~a b/site", "'~a b/site'"),
+            ("-site", "./-site"),
+        ] {
+            assert_eq!(remote_path(path), word);
+        }
+    }
+
+    #[test]
+    fn the_ssh_command_is_split_as_by_a_shell() {
+        let words = command_words("ssh -o 'ConnectTimeout 5' -F ~/config").unwrap();
+        let config = std::env::home_dir().unwrap().join("config");
+        assert_eq!(words, ["ssh", "-o", "ConnectTimeout 5", "-F", config.to_str().unwrap()]);
+        assert!(command_words("ssh -o 'Port").unwrap_err().to_string().contains("not closed"));
+    }
+}

@@ -1,0 +1,99 @@
+//! Reports a round to people and scripts.
+
+use std::time::Duration;
+
+use indicatif::{HumanBytes, HumanDuration};
+use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::shell::printable;
+use packmaster_core::replica::{Provenance, Report, Way};
+use serde_json::json;
+
+use super::{Args, Output, print};
+use crate::tools::command_with;
+use crate::tools::shelf::past::now_us;
+
+/// `said` is what a node has said with its files.
+pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took: Duration) {
+    let stale = said.filter(|said| args.allow_stale && !said.confirmed);
+    let newest = report.newest;
+    let time = newest.and_then(|(_, time_us)| rfc3339(time_us));
+    if let Some(said) = stale {
+        eprintln!(
+            "packmaster replicate: {}",
+            warning(said, newest.map_or(0, |(_, time_us)| time_us))
+        );
+    }
+    if args.output == Output::Json {
+        let (way, kept) = match &report.way {
+            Way::InStep => ("in step", None),
+            Way::Ahead => ("ahead", None),
+            Way::Begun => ("begun", None),
+            Way::Appended => ("appended", None),
+            Way::Rebased => ("rebased", None),
+            Way::Replaced { kept } => ("replaced", Some(kept)),
+        };
+        let line = json!({
+            "outcome": if stale.is_some() { "stale" } else { "in step" }, "stale": stale.is_some(),
+            "node": said.map(|said| &said.node).filter(|node| !node.is_empty()), "way": way, "kept": kept, "transactions": report.transactions,
+            "moved_bytes": report.moved, "file_bytes": report.len, "unfinished_bytes": report.unfinished,
+            "seq": newest.map(|(seq, _)| seq), "time": time, "cut": report.cut, "seconds": took.as_secs_f64(),
+        });
+        return print(&line.to_string());
+    }
+    let how = match &report.way {
+        Way::InStep if stale.is_some() => "unchanged".to_owned(),
+        Way::InStep => "already in step".to_owned(),
+        Way::Ahead => format!("has everything that {} has, and more", args.source),
+        Way::Begun => "created".to_owned(),
+        Way::Appended if report.transactions == 1 => "1 transaction appended".to_owned(),
+        Way::Appended => format!("{} transactions appended", report.transactions),
+        Way::Rebased => format!("{} was packed, and the replica has followed", args.source),
+        Way::Replaced { kept } => format!("created again; the old replica is {kept}"),
+    };
+    let newest = match (newest, time) {
+        (Some((seq, _)), Some(time)) => format!(", seq {seq} of {time}"),
+        (Some((seq, _)), None) => format!(", seq {seq}"),
+        _ => String::new(),
+    };
+    let saved = report.len.saturating_sub(report.moved);
+    print(&format!(
+        "{}: {how}; {}{newest}; {} moved, {} saved, {:.2} s",
+        args.dest.display(),
+        HumanBytes(report.len),
+        HumanBytes(report.moved),
+        HumanBytes(saved),
+        took.as_secs_f64(),
+    ));
+    if report.way == Way::Ahead && !args.allow_stale {
+        eprintln!(
+            "if the source was put back on purpose, take its state, and keep the present replica beside it:\nnext: {}",
+            command_with("--rebase")
+        );
+    }
+    if report.unfinished > 0 && !args.follow {
+        eprintln!(
+            "the last {} bytes of {} are an incomplete transaction and were not copied: a server is writing it, or \
+             was interrupted",
+            report.unfinished, args.source
+        );
+    }
+    if let Some(cut) = &report.cut {
+        eprintln!(
+            "the end of the replica had other bytes than its source, which are kept as {cut}"
+        );
+    }
+}
+
+/// How old a copy may be whose last transaction has this time.
+fn warning(said: &Provenance, time_us: u64) -> String {
+    let age = HumanDuration(Duration::from_micros(now_us().saturating_sub(time_us)));
+    let lacks = match rfc3339(time_us) {
+        Some(time) => format!("it may lack the commits of the last {age}, since {time}"),
+        None => "it may lack all commits".to_owned(),
+    };
+    format!(
+        "the copy is stale: no majority has confirmed what {} holds, so {lacks}, and may end with commits that were \
+         never acknowledged",
+        printable(&said.node)
+    )
+}

@@ -1,0 +1,177 @@
+//! The files that wait for the archive's writer. The replica adds them, and never waits for that writer.
+//!
+//! A pack gives the replica a new file, and the old one has transactions that the new one lacks. So the old one keeps a
+//! name, REPLICA.unarchived-N, until the archive has it. Where links are impossible, it only stays open.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use packmaster_core::replica::Held;
+use packmaster_core::storage::Disk;
+use packmaster_server::disk::posix::PosixDisk;
+
+use crate::tools::archive::Update;
+use crate::tools::place;
+
+/// Number of old files that wait. They also yield if the disk has no room for two more files of the replica.
+const RETIRED_MAX: usize = 16;
+
+/// See the module.
+#[derive(Clone)]
+pub struct Waiting(Arc<Shared>);
+
+struct Shared {
+    replica: PathBuf,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// Oldest first.
+    retired: VecDeque<Retired>,
+    /// The number of the last of them.
+    count: u64,
+    present: Option<Update>,
+    call: Option<Call>,
+}
+
+/// Why the writer is not to wait for its interval. A later variant includes the earlier ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Call {
+    Soon,
+    /// The archive must also learn until when it was current, since no later time may follow.
+    SourceLost,
+    /// After this update, the writer ends.
+    Last,
+}
+
+struct Retired {
+    number: u64,
+    held: Held,
+    link: Option<PathBuf>,
+}
+
+/// What the writer takes next.
+pub enum Next {
+    /// With its number, for `done`.
+    Retired(u64, Update),
+    Present(Update),
+}
+
+impl Retired {
+    fn unlink(&mut self) {
+        if let Some(link) = self.link.take() {
+            // If it stays, the next run finds that the archive does not need it.
+            let _ = fs::remove_file(link);
+        }
+    }
+}
+
+impl Waiting {
+    /// Finds the old files that an earlier run has left.
+    pub fn beside(replica: &Path) -> anyhow::Result<Waiting> {
+        let (dir, name) = place(replica)?;
+        let prefix = format!("{name}.unarchived-");
+        let mut left = Vec::new();
+        for entry in fs::read_dir(dir)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            if let Some(number) = name.strip_prefix(&prefix).and_then(|number| number.parse().ok())
+            {
+                let file = PosixDisk::read_only(dir).open(&name)?;
+                let held = Held { end: file.len()?, file, origin: None, copy: 0, archived: None };
+                left.push(Retired { number, held, link: Some(dir.join(name)) });
+            }
+        }
+        left.sort_by_key(|retired| retired.number);
+        let count = left.last().map_or(0, |last| last.number);
+        let state = Mutex::new(State { retired: left.into(), count, ..State::default() });
+        Ok(Waiting(Arc::new(Shared {
+            replica: replica.to_owned(),
+            state,
+            changed: Condvar::new(),
+        })))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes the replica's file just before it loses its name.
+    pub fn retire(&self, held: Held) {
+        let mut state = self.state();
+        let free = place(&self.0.replica)
+            .ok()
+            .and_then(|(dir, _)| PosixDisk::read_only(dir).free_bytes().ok());
+        let is_short = free.is_some_and(|free| free < 2 * held.end);
+        if let Some(mut oldest) = (is_short || state.retired.len() >= RETIRED_MAX)
+            .then(|| state.retired.pop_front())
+            .flatten()
+        {
+            eprintln!(
+                "packmaster replicate: too many files from before packs wait for the archive, so the oldest is given \
+                 up: the archive may have a gap"
+            );
+            oldest.unlink();
+        }
+        state.count += 1;
+        let mut link = self.0.replica.clone().into_os_string();
+        link.push(format!(".unarchived-{}", state.count));
+        let link = fs::hard_link(&self.0.replica, &link).ok().map(|()| link.into());
+        let number = state.count;
+        state.retired.push_back(Retired { number, held, link });
+        state.present = None;
+    }
+
+    /// Takes the replica's present file.
+    pub fn offer(&self, update: Update) {
+        let mut state = self.state();
+        // A later run could not tell that these are of another history than the replica.
+        let replaced =
+            state.retired.iter_mut().filter(|retired| retired.held.copy != update.held.copy);
+        replaced.for_each(Retired::unlink);
+        if state.present.replace(update).is_none() {
+            state.call = state.call.max(Some(Call::Soon));
+            self.0.changed.notify_all();
+        }
+    }
+
+    pub fn call(&self, call: Call) {
+        let mut state = self.state();
+        state.call = state.call.max(Some(call));
+        self.0.changed.notify_all();
+    }
+
+    /// Returns at `until`, or earlier with a call.
+    pub fn wait(&self, until: Instant) -> Option<Call> {
+        let left = until.saturating_duration_since(Instant::now());
+        let waited =
+            self.0.changed.wait_timeout_while(self.state(), left, |state| state.call.is_none());
+        waited.unwrap_or_else(PoisonError::into_inner).0.call.take()
+    }
+
+    /// None if there is no replica yet.
+    pub fn next(&self) -> Option<Next> {
+        let state = self.state();
+        let present = state.present.clone();
+        let Some(Retired { number, held, .. }) = state.retired.front() else {
+            return present.map(Next::Present);
+        };
+        let is_replaced = present.as_ref().is_some_and(|present| present.held.copy != held.copy);
+        let cluster = present.and_then(|present| present.cluster).filter(|_| !is_replaced);
+        let held = held.clone();
+        let update =
+            Update { held, cluster, rollback: None, current: None, rebase: false, is_replaced };
+        Some(Next::Retired(*number, update))
+    }
+
+    /// The archive has this old file, or cannot use it.
+    pub fn done(&self, number: u64) {
+        let done = self.state().retired.pop_front_if(|oldest| oldest.number == number);
+        // Freeing a large file takes a while, so this is outside of the lock.
+        done.into_iter().for_each(|mut done| done.unlink());
+    }
+}

@@ -1,0 +1,170 @@
+//! `packmaster shelf`: work on database files without a cluster.
+//!
+//! There is one file for each command. Commands that only read take no lock, so they also work on the file of a running
+//! node. `adopt`, `pack` and `repair` write, and hold the same lock as a stock Durus server. Results go to standard
+//! output, messages to standard error.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::Result;
+use indicatif::ProgressBar;
+use packmaster_core::shelf::{End, Found, Progress, Scan};
+use packmaster_core::storage::DiskFile;
+use past::At;
+
+use crate::tools::{error_text, progress_bar};
+
+/// Bytes read between two updates of the progress bar.
+const STEP_BYTES: u64 = 16 << 20;
+
+mod adopt;
+mod diff;
+pub mod export;
+pub mod import;
+mod log;
+mod pack;
+pub(crate) mod past;
+mod proof;
+mod repair;
+mod salvage;
+pub(crate) mod serve;
+mod verify;
+mod versions;
+
+pub use verify::{Examined, Next, examine};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Exit status: 0 done; 1 refused or failed; 2 usage; `verify` has others, see its help.
+Example: packmaster shelf verify /var/lib/site/site.durus")]
+pub struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Read a whole file, verify its hash chain, and report its state
+    #[command(after_help = "\
+Exit status: 0 complete and verified; 1 unreadable, or not a Durus file; 3 ends with an incomplete transaction; 4 stock
+Durus has appended to it; 5 a healthy Durus file without a hash chain, which a node can import; 6 damaged, or
+(--restore-check) an object is missing.
+
+Example: packmaster shelf verify --restore-check backup.durus")]
+    Verify(verify::Args),
+    /// List the transactions of a file
+    #[command(after_help = "\
+Examples: packmaster shelf log --limit 20 site.durus
+          packmaster shelf log site.durus --class Page --since 2h")]
+    Log(log::Args),
+    /// Repair a damaged file from a copy or by its own hashes; the old bytes are kept
+    #[command(after_help = "Example: packmaster shelf repair site.durus --from backup.durus")]
+    Repair(repair::Args),
+    /// List what is lost in a damaged file that no copy can repair, and write everything else to a new file
+    #[command(after_help = "\
+With only FILE, it lists the objects that are or may be affected, and prints the command that writes the new file.
+Examples: packmaster shelf salvage site.durus
+          packmaster shelf salvage site.durus new.durus --accept-loss 2-or-more")]
+    Salvage(salvage::Args),
+    /// Add the hash chain to a plain Durus file, in place, by appending a seal
+    #[command(after_help = "Example: packmaster shelf adopt site.durus")]
+    Adopt {
+        file: PathBuf,
+        /// If the file ends with an incomplete transaction, keep that piece in FILE.torn-OFFSET and cut it off
+        #[arg(long)]
+        cut_torn: bool,
+    },
+    /// Show one object: its class and state as text, without running any code
+    #[command(after_help = "Example: packmaster shelf show site.durus 0")]
+    Show(versions::Args),
+    /// List every state that an object has had, and when
+    #[command(after_help = "Example: packmaster shelf history site.durus 12")]
+    History(versions::Args),
+    /// Show each line of an object's state with the transaction that stored it
+    #[command(after_help = "Example: packmaster shelf blame site.durus 12")]
+    Blame(versions::Args),
+    /// Show which objects are new, changed or gone between two files, or two moments of one file
+    #[command(after_help = "\
+Examples: packmaster shelf diff backup.durus site.durus
+          packmaster shelf diff site.durus --at-time 2h")]
+    Diff(diff::Args),
+    /// Write a plain Durus file without chain and garbage, as of now or of an earlier moment
+    #[command(
+        after_help = "Example: packmaster shelf export site.durus yesterday.durus --at-time 24h"
+    )]
+    Export(export::Args),
+    /// Create a Durus file from a running server, an SQLite storage, or a file of Durus 3.7 or older
+    #[command(after_help = "\
+Examples: packmaster shelf import old.durus site.durus
+          packmaster shelf import 127.0.0.1:2972 site.durus")]
+    Import(import::Args),
+    /// Serve a file read-only, as it is or as it was, to any Durus client
+    #[command(
+        after_help = "Example: packmaster shelf serve site.durus --at-time 24h --listen 127.0.0.1:2999"
+    )]
+    Serve(serve::Args),
+    /// Remove objects that the root does not reach, in a file that no server uses; the old file is kept as FILE.prepack
+    #[command(after_help = "Example: packmaster shelf pack site.durus")]
+    Pack { file: PathBuf },
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Output {
+    /// For people
+    #[default]
+    Table,
+    /// For scripts
+    Json,
+}
+
+pub fn run(args: Args) -> ExitCode {
+    let result = match args.verb {
+        Verb::Verify(args) => verify::verify(&args),
+        Verb::Log(args) => log::log(&args).map(|()| 0),
+        Verb::Repair(args) => repair::repair(&args).map(|()| 0),
+        Verb::Salvage(args) => salvage::salvage(&args).map(|()| 0),
+        Verb::Adopt { file, cut_torn } => adopt::adopt(&file, cut_torn).map(|()| 0),
+        Verb::Pack { file } => pack::pack(&file).map(|()| 0),
+        Verb::Show(args) => versions::show(&args).map(|()| 0),
+        Verb::History(args) => versions::history(&args).map(|()| 0),
+        Verb::Blame(args) => versions::blame(&args).map(|()| 0),
+        Verb::Diff(args) => diff::diff(&args).map(|()| 0),
+        Verb::Export(args) => export::export(&args).map(|()| 0),
+        Verb::Import(args) => import::import(&args).map(|()| 0),
+        Verb::Serve(args) => serve::serve(&args).map(|()| 0),
+    };
+    match result {
+        Ok(status) => ExitCode::from(status),
+        Err(error) => match error.downcast_ref::<io::Error>().map(io::Error::kind) {
+            // The reader has closed the pipe (`| head`).
+            Some(io::ErrorKind::BrokenPipe) => ExitCode::SUCCESS,
+            _ => {
+                eprintln!("{}", error_text(&error));
+                ExitCode::FAILURE
+            }
+        },
+    }
+}
+
+/// Scans a file up to a moment, with a progress bar.
+fn scan_at(
+    file: &Arc<dyn DiskFile>,
+    at: &At,
+    bar: &ProgressBar,
+    visit: &mut dyn FnMut(Found<'_>),
+) -> Result<(Scan, End)> {
+    let mut scan = Scan::new(file.clone(), None)?.at_moment(at.moment());
+    bar.set_length(scan.position().1);
+    let end = loop {
+        match scan.step(STEP_BYTES, visit)? {
+            Progress::More => bar.set_position(scan.position().0),
+            Progress::Stopped => break End { torn: None, foreign: None },
+            Progress::End(end) => break end,
+        }
+    };
+    bar.finish_and_clear();
+    Ok((scan, end))
+}

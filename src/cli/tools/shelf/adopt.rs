@@ -1,0 +1,71 @@
+//! `packmaster shelf adopt`: adds the hash chain to a plain Durus file, in place.
+
+use std::path::Path;
+
+use anyhow::Result;
+use packmaster_core::shelf;
+use packmaster_core::shelf::{Adopted, Shelf, ShelfError, Torn};
+use packmaster_core::storage::Disk;
+use packmaster_core::types::Seq;
+use packmaster_server::disk::posix::PosixDisk;
+
+use crate::tools::place;
+
+pub fn adopt(file: &Path, cut_torn: bool) -> Result<()> {
+    let (dir, name) = place(file)?;
+    let disk = PosixDisk::new(dir).for_copies();
+    // Kept open to the end, since it holds the lock of the file.
+    let _open = disk.open(name)?;
+    let adopted = match shelf::adopt(&disk, name) {
+        Err(ShelfError::Torn { offset, len, .. }) if cut_torn => {
+            let keep_as = format!("{name}.torn-{offset}");
+            Shelf::cut_torn(&disk, name, &Torn { offset, len }, &keep_as)?;
+            eprintln!("{len} bytes from offset {offset} on were cut off and kept as {keep_as}");
+            match shelf::adopt(&disk, name) {
+                Err(ShelfError::AlreadyChained { .. }) => {
+                    println!("{name}: cut; the file already has its chain");
+                    return Ok(());
+                }
+                adopted => adopted?,
+            }
+        }
+        adopted => adopted?,
+    };
+    let Adopted { generation, tip, base_objects, plain_transactions } = adopted;
+    println!(
+        "{name}: adopted as generation {generation}: base hash {}, {base_objects} objects in the base and \
+         {plain_transactions} transactions of stock Durus below it",
+        tip.chain
+    );
+    if tip.seq != Seq(0) {
+        eprintln!(
+            "From seq {} on its history differs from that of its old cluster: use it only to start a new cluster.",
+            tip.seq
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use packmaster_core::shelf::testing::plain_file;
+
+    use super::*;
+
+    #[test]
+    fn an_incomplete_transaction_is_cut_only_on_request_and_kept() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let file = dir.path().join("site.durus");
+        let whole = plain_file(&[(0, b"root", &[])], &[]);
+        fs::write(&file, [&whole[..], b"\0\0\0\0\0\0\0\x50piece"].concat())?;
+        assert!(adopt(&file, false).unwrap_err().to_string().contains("--cut-torn"));
+        adopt(&file, true)?;
+        let kept = dir.path().join(format!("site.durus.torn-{}", whole.len()));
+        assert_eq!(fs::read(kept)?, b"\0\0\0\0\0\0\0\x50piece");
+        let refused = adopt(&file, false).unwrap_err();
+        assert!(refused.to_string().contains("has its chain already"), "{refused}");
+        Ok(())
+    }
+}

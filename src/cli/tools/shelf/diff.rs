@@ -1,0 +1,147 @@
+//! `packmaster shelf diff`: what has changed between two files, or two moments of one file.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::PathBuf;
+
+use anyhow::Result;
+use packmaster_core::pack::layout::Objects;
+use packmaster_core::types::Oid;
+use serde_json::json;
+
+use super::Output;
+use super::past::{self, At, class_of};
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The older file
+    #[arg(value_name = "A")]
+    old: PathBuf,
+    /// The newer file; without it, the present state of A is compared with the given moment
+    #[arg(value_name = "B", required_unless_present_any = ["at_seq", "at_time"])]
+    new: Option<PathBuf>,
+    /// The moment in A.
+    #[command(flatten)]
+    at: At,
+    /// List each object, not only the numbers
+    #[arg(long)]
+    objects: bool,
+    /// Format of standard output; json prints one object per line
+    #[arg(long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    Added,
+    Changed,
+    Gone,
+}
+
+impl Change {
+    const ALL: [Change; 3] = [Change::Added, Change::Changed, Change::Gone];
+
+    fn name(self) -> &'static str {
+        ["added", "changed", "gone"][self as usize]
+    }
+}
+
+pub fn diff(args: &Args) -> Result<()> {
+    let mut old = past::open(&args.old, &args.at)?;
+    let mut new = past::open(args.new.as_ref().unwrap_or(&args.old), &At::default())?;
+    if args.output == Output::Table {
+        eprintln!("from {} to {}", past::describe(&old), past::describe(&new));
+    }
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    let mut classes: BTreeMap<String, [u64; 3]> = BTreeMap::new();
+    compare(&mut old, &mut new, &mut |oid, change, class| {
+        classes.entry(class.clone()).or_default()[change as usize] += 1;
+        match (args.objects, args.output) {
+            (false, _) => Ok(()),
+            (true, Output::Json) => {
+                let row = json!({"oid": oid.0, "change": change.name(), "class": class});
+                Ok(writeln!(out, "{row}")?)
+            }
+            (true, Output::Table) => Ok(writeln!(out, "{:<8} {oid} {class}", change.name())?),
+        }
+    })?;
+    if !args.objects {
+        print(&mut out, &classes, args.output)?;
+    }
+    Ok(out.flush()?)
+}
+
+fn compare(
+    old: &mut Objects,
+    new: &mut Objects,
+    tell: &mut dyn FnMut(Oid, Change, String) -> Result<()>,
+) -> Result<()> {
+    let mut oids: Vec<Oid> = old.oids().chain(new.oids()).collect();
+    oids.sort_unstable();
+    oids.dedup();
+    for oid in oids {
+        let change = match (old.record(oid)?, new.record(oid)?) {
+            (None, Some(after)) => Some((Change::Added, class_of(after)?)),
+            (Some(before), None) => Some((Change::Gone, class_of(before)?)),
+            (Some(before), Some(after)) if before != after => {
+                Some((Change::Changed, class_of(after)?))
+            }
+            _ => None,
+        };
+        if let Some((change, class)) = change {
+            tell(oid, change, class)?;
+        }
+    }
+    Ok(())
+}
+
+fn print(out: &mut dyn Write, classes: &BTreeMap<String, [u64; 3]>, output: Output) -> Result<()> {
+    if output == Output::Json {
+        for (class, counts) in classes {
+            let mut row = json!({"class": class});
+            for change in Change::ALL {
+                row[change.name()] = counts[change as usize].into();
+            }
+            writeln!(out, "{row}")?;
+        }
+        return Ok(());
+    }
+    if classes.is_empty() {
+        return Ok(writeln!(out, "no object differs")?);
+    }
+    writeln!(out, "{:>8} {:>8} {:>8}  CLASS", "ADDED", "CHANGED", "GONE")?;
+    for (class, [added, changed, gone]) in classes {
+        writeln!(out, "{added:>8} {changed:>8} {gone:>8}  {class}")?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::shelf::testing::plain_file;
+    use packmaster_core::storage::Disk;
+    use packmaster_core::storage::mem::MemDisk;
+
+    use super::*;
+
+    #[test]
+    fn every_kind_of_change_is_told_once() {
+        let disk = MemDisk::new();
+        let objects = |name: &str, bytes: Vec<u8>| {
+            let file = disk.create(name).unwrap();
+            file.write_at(0, &bytes).unwrap();
+            Objects::of(file, None, &mut |_, _| {}).unwrap()
+        };
+        let a = &[(0, &b"root"[..], &[][..]), (1, b"\x80\x02cm\nA\n.", &[]), (2, b"gone", &[])];
+        let b = &[(0, &b"root"[..], &[][..]), (1, b"\x80\x02cm\nB\n.", &[]), (3, b"new", &[])];
+        let mut told = Vec::new();
+        let (mut old, mut new) =
+            (objects("a", plain_file(a, &[])), objects("b", plain_file(b, &[])));
+        compare(&mut old, &mut new, &mut |oid, change, class| {
+            told.push(format!("{} {oid} {class}", change.name()));
+            Ok(())
+        })
+        .unwrap();
+        assert_eq!(told, ["changed 1 m.B", "gone 2 ?", "added 3 ?"]);
+    }
+}

@@ -1,0 +1,91 @@
+//! `packmaster shelf export`: writes a plain Durus file, as stock Durus itself would have packed it.
+//!
+//! The file has no chain records. So it can be used where objects are copied one by one, for example into an SQLite
+//! storage of Durus 4, which has no place for the reserved oid of those records. A server may be using the source.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use packmaster_core::pack::{Build, Built, Job, JobOutcome, Step};
+use packmaster_core::storage::view::{Beginning, WithFile};
+use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_server::disk::posix::PosixDisk;
+
+use super::past::{self, At};
+use crate::tools::destination::check_new_file;
+use crate::tools::place;
+
+/// Name of the source while it is read. No file can have this name.
+const SOURCE: &str = "";
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    file: PathBuf,
+    /// The new file, which must not exist
+    dest: PathBuf,
+    #[command(flatten)]
+    at: At,
+}
+
+pub fn export(args: &Args) -> Result<()> {
+    check_new_file(&args.dest)?;
+    let (dir, name) = place(&args.dest)?;
+    let dest = args.dest.display();
+    let objects = past::open(&args.file, &args.at)?;
+    let (from, from_name) = place(&args.file)?;
+    let file = PosixDisk::read_only(from).open(from_name)?;
+    let disk = PosixDisk::new(dir).for_copies().writing_behind();
+    let built = write(&Beginning::of(file, objects.reached().end), &disk, name)
+        .with_context(|| format!("export {}", args.file.display()))?;
+    println!(
+        "{dest}: {}, a plain Durus file of {}; left out {} objects that nothing refers to",
+        HumanBytes(built.base_len),
+        past::describe(&objects),
+        built.removed.len()
+    );
+    Ok(())
+}
+
+/// Packs `from` into a new plain file. The file gets its name when it is complete and durable.
+pub fn write(from: &Arc<dyn DiskFile>, disk: &dyn Disk, name: &str) -> Result<Built> {
+    let reading = WithFile { disk, name: SOURCE, file: from.clone() };
+    finish(Build::plain(SOURCE.to_owned(), part(name)), &reading, name)
+}
+
+/// Name of a new file until it is complete.
+pub(super) fn part(name: &str) -> String {
+    format!("{name}.part")
+}
+
+/// Runs a build into `part(name)`, and renames the result to `name`.
+pub(super) fn finish(build: Build, disk: &dyn Disk, name: &str) -> Result<Built> {
+    let part = part(name);
+    let built = run(build, disk).inspect_err(|_| {
+        // The partial file is useless. If it cannot be removed, the next run replaces it.
+        let _ = disk.remove(&part);
+    })?;
+    disk.rename(&part, name)?;
+    disk.sync_dir()?;
+    Ok(built)
+}
+
+/// Writes a base, with a progress bar.
+pub fn run(build: Build, disk: &dyn Disk) -> Result<Built> {
+    let bar = ProgressBar::new(1000).with_style(
+        ProgressStyle::with_template("{bar:40} {percent}% {elapsed}, {eta} left")
+            .context("the progress bar's template")?,
+    );
+    let mut job = Job::Build(build);
+    loop {
+        match job.step(disk)? {
+            Step::More { permille } => bar.set_position(u64::from(permille)),
+            Step::Done(JobOutcome::Built(built)) => {
+                bar.finish_and_clear();
+                return Ok(built);
+            }
+            Step::Done(_) => bail!("the build ended without a base"),
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! `packmaster shelf import`: creates a Durus file of the present format from other storages of a Durus database.
+//!
+//! A running server is asked for its objects through the Durus protocol, so its kind of storage does not matter.
+//! Commits may continue: objects that change are loaded again, until all are from one moment. SQLite storages, and
+//! files of Durus 3.7 and older (DFS20), are read directly. In all cases the objects are written as stock Durus would
+//! pack them, byte for byte.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use indicatif::HumanBytes;
+use packmaster_core::pack::{Build, Built};
+use packmaster_core::shelf::{MapShape, PREFIX, check_record, refs};
+use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::types::Oid;
+use packmaster_server::config::host_and_port;
+use packmaster_server::disk::posix::PosixDisk;
+use roaring::RoaringTreemap;
+
+use super::export::{finish, part};
+use crate::tools::bench::client::{Answer, Client};
+use crate::tools::destination::check_new_file;
+use crate::tools::place;
+
+mod sqlite;
+
+/// The first bytes of the older file format, and the offset of its first record.
+const DFS20: &[u8; 6] = b"DFS20\0";
+const DFS20_RECORDS: u64 = 14;
+const SQLITE: &[u8; 6] = b"SQLite";
+/// Number of objects requested at once.
+const BATCH: usize = 500;
+/// Length of a transaction in the intermediate file, in bytes.
+const GATHER_BYTES: usize = 1 << 20;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// HOST:PORT or the socket of a running Durus server, an SQLite storage of Durus 4, or a DFS20 file
+    source: String,
+    /// The new file, which must not exist
+    dest: PathBuf,
+}
+
+pub fn import(args: &Args) -> Result<()> {
+    check_new_file(&args.dest)?;
+    let (dir, name) = place(&args.dest)?;
+    let dest = args.dest.display();
+    let disk = PosixDisk::new(dir).for_copies().writing_behind();
+    let built =
+        write(&args.source, &disk, name).with_context(|| format!("import {}", args.source))?;
+    println!("{dest}: a plain Durus file, {}", HumanBytes(built.base_len));
+    Ok(())
+}
+
+/// Creates a plain file with the objects of `source`. The file gets its name when it is complete and durable.
+pub fn write(source: &str, disk: &dyn Disk, name: &str) -> Result<Built> {
+    let loose = format!("{name}.loose");
+    let built = gather(source, disk, &loose)
+        .and_then(|()| finish(Build::plain(loose.clone(), part(name)), disk, name));
+    match disk.remove(&loose) {
+        Err(error) if built.is_ok() => return Err(error.into()),
+        _ => {}
+    }
+    built
+}
+
+/// Writes all objects of the source into a file, in any order. It may contain several versions of an object.
+fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
+    let is_socket = |path: &Path| {
+        use std::os::unix::fs::FileTypeExt;
+        path.metadata().is_ok_and(|meta| meta.file_type().is_socket())
+    };
+    let path = Path::new(source);
+    let is_server = source.starts_with('@') || is_socket(path);
+    let create = || Loose::create(disk, name);
+    if is_server || (!path.exists() && host_and_port(source).is_some()) {
+        let mut loose = create()?;
+        from_server(&mut Client::connect(source)?, &mut loose)?;
+        return loose.finish();
+    }
+    let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
+    let mut head = [0; 6];
+    let _ = file.read(&mut head)?;
+    match &head {
+        DFS20 => {
+            let mut loose = create()?;
+            from_dfs20(file, &mut loose)?;
+            loose.finish()
+        }
+        SQLITE => sqlite::read(path, create)?.finish(),
+        _ if head.starts_with(&PREFIX[..6]) => {
+            bail!("it already has the present Durus format: there is nothing to import")
+        }
+        _ => bail!("it is not a Durus storage of any kind"),
+    }
+}
+
+/// Loads every object that the root reaches, all from one moment: that of the last sync after which no load was
+/// refused.
+fn from_server(client: &mut Client, to: &mut Loose) -> Result<()> {
+    let (mut seen, mut todo) = (RoaringTreemap::new(), BTreeSet::from([Oid::ROOT.0]));
+    seen.insert(Oid::ROOT.0);
+    // Objects that do not exist even after a sync. Stock Durus can store references to such objects.
+    let mut missing = BTreeSet::new();
+    loop {
+        let (mut is_changed, mut gone) = (false, BTreeSet::new());
+        while !todo.is_empty() {
+            let batch: Vec<u64> = std::iter::from_fn(|| todo.pop_first()).take(BATCH).collect();
+            client.load_all(&batch, |oid, answer, record| {
+                match answer {
+                    Answer::Invalid => is_changed = true,
+                    // The object may have been packed away. Then the objects that referred to it have changed.
+                    Answer::Missing => _ = gone.insert(oid),
+                    Answer::Record => {
+                        to.put(oid, record).map_err(io::Error::other)?;
+                        let refs = refs(record).map_err(io::Error::other)?;
+                        todo.extend(refs.map(|oid| oid.0).filter(|oid| seen.insert(*oid)));
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        if !is_changed && gone.is_subset(&missing) {
+            return Ok(());
+        }
+        todo.extend(client.sync()?.into_iter().filter(|oid| seen.contains(*oid)));
+        todo.extend(&gone);
+        missing = gone;
+    }
+}
+
+/// Reads files of Durus 3.7 and older: records with a length of 4 bytes, a 0 after each transaction, and an index
+/// somewhere between them.
+fn from_dfs20(mut file: BufReader<File>, to: &mut Loose) -> Result<()> {
+    let number = |file: &mut BufReader<File>, len: usize| -> io::Result<u64> {
+        let mut bytes = [0; 8];
+        file.read_exact(&mut bytes[8 - len..])?;
+        Ok(u64::from_be_bytes(bytes))
+    };
+    let index = number(&mut file, 8)?;
+    let end = file.get_ref().metadata()?.len();
+    let (mut at, mut record): (u64, Vec<u8>) = (DFS20_RECORDS, Vec::new());
+    // A transaction counts only when it is complete.
+    let mut transaction: Vec<(u64, Vec<u8>)> = Vec::new();
+    while at < end {
+        if at == index {
+            let len = number(&mut file, 8)?;
+            file.seek_relative(i64::try_from(len)?)?;
+            at += 8 + len;
+            continue;
+        }
+        let len = match number(&mut file, 4) {
+            Ok(len) if at + 4 + len <= end => len,
+            _ => break,
+        };
+        at += 4 + len;
+        if len == 0 {
+            for (oid, record) in transaction.drain(..) {
+                to.put(oid, &record)?;
+            }
+            continue;
+        }
+        record.resize(len as usize, 0);
+        file.read_exact(&mut record)?;
+        let oid = record.first_chunk().map(|oid| u64::from_be_bytes(*oid));
+        transaction.push((oid.context("a record has no oid")?, record.clone()));
+    }
+    if !transaction.is_empty() || at < end {
+        eprintln!("the source ends with an incomplete transaction, which is left out");
+    }
+    Ok(())
+}
+
+/// A file with an empty base, to which objects are appended as they arrive.
+struct Loose {
+    file: Arc<dyn DiskFile>,
+    at: u64,
+    /// A transaction that is not written yet, beginning with its length.
+    gathered: Vec<u8>,
+}
+
+impl Loose {
+    fn create(disk: &dyn Disk, name: &str) -> Result<Loose> {
+        let file = disk.create(name)?;
+        let map = MapShape::new(16, None).context("an empty map")?;
+        file.write_at(0, &[&PREFIX[..], &[0; 8], &map.head()].concat())?;
+        Ok(Loose { file, at: map.end(), gathered: vec![0; 8] })
+    }
+
+    fn put(&mut self, oid: u64, record: &[u8]) -> Result<()> {
+        check_record(Oid(oid), record).with_context(|| format!("object {oid}"))?;
+        self.gathered.extend_from_slice(&(8 + record.len() as u64).to_be_bytes());
+        self.gathered.extend_from_slice(&oid.to_be_bytes());
+        self.gathered.extend_from_slice(record);
+        if self.gathered.len() >= GATHER_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        let len = self.gathered.len() as u64 - 8;
+        self.gathered[..8].copy_from_slice(&len.to_be_bytes());
+        self.file.write_at(self.at, &self.gathered)?;
+        self.at += self.gathered.len() as u64;
+        self.gathered.truncate(8);
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<()> {
+        if self.gathered.len() > 8 { self.flush() } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use packmaster_core::pack::layout::Objects;
+    use packmaster_core::shelf::testing::{plain_file, record};
+
+    use super::*;
+
+    /// A file as `FileStorage2` of Durus 4.3 writes it: a record, the index, another transaction, and an incomplete
+    /// one.
+    #[test]
+    fn dfs20_files_are_converted() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        let put = |oid: u64, data: &[u8], refs: &[u64]| {
+            let record = record(oid, data, refs);
+            [&(record.len() as u32).to_be_bytes()[..], &record].concat()
+        };
+        let first = [put(0, b"root", &[1]), put(1, b"one", &[]), vec![0; 4]].concat();
+        let index = 14 + first.len() as u64;
+        let mut bytes = [&DFS20[..], &index.to_be_bytes(), &first].concat();
+        bytes.extend([&5_u64.to_be_bytes()[..], b"index"].concat());
+        bytes.extend([put(1, b"uno", &[]), vec![0; 4], put(1, b"torn", &[])].concat());
+        fs::write(&old, bytes)?;
+        let args = Args { source: old.display().to_string(), dest: new.clone() };
+        import(&args)?;
+        assert_eq!(fs::read(&new)?, plain_file(&[(0, b"root", &[1]), (1, b"uno", &[])], &[]));
+        assert!(import(&args).unwrap_err().to_string().contains("already exists"));
+        assert_eq!(fs::read_dir(dir.path())?.count(), 2);
+        Ok(())
+    }
+
+    #[test]
+    fn objects_of_a_server_are_from_one_moment() -> Result<()> {
+        use packmaster_core::storage::mem::MemDisk;
+
+        use crate::tools::shelf::serve;
+        let disk = MemDisk::new();
+        let bytes = plain_file(&[(0, b"root", &[2]), (1, b"garbage", &[]), (2, b"two", &[0])], &[]);
+        disk.create("f")?.write_at(0, &bytes)?;
+        let objects = Objects::of(disk.open("f")?, None, &mut |_, _| {})?;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let address = listener.local_addr()?.to_string();
+        std::thread::spawn(move || serve::run(&listener, objects, "a test"));
+        let dir = tempfile::tempdir()?;
+        let new = dir.path().join("new");
+        import(&Args { source: address, dest: new.clone() })?;
+        let wanted = plain_file(&[(0, b"root", &[2]), (2, b"two", &[0])], &[]);
+        assert_eq!(fs::read(&new)?, wanted);
+        Ok(())
+    }
+}

@@ -1,0 +1,241 @@
+//! `packmaster shelf log`: lists the transactions of a file, optionally only some of them.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use packmaster_core::admin::rfc3339;
+use packmaster_core::shelf::{Found, Kind, RecordAt, Torn, TxMeta};
+use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::types::Tip;
+use packmaster_server::disk::posix::PosixDisk;
+use serde::Serialize;
+
+use super::past::{At, class_of, oid, time_us};
+use super::{Output, progress_bar, scan_at};
+use crate::tools::place;
+
+/// Bytes that are read of a record to find its class.
+const CLASS_BYTES: u64 = 512;
+
+#[derive(Debug, Default, clap::Args)]
+pub struct Args {
+    pub file: PathBuf,
+    /// Show only the newest N
+    #[arg(long, value_name = "N")]
+    pub limit: Option<usize>,
+    /// Show only transactions from this time on: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00" (UTC), or a time ago
+    /// such as 2h
+    #[arg(long, value_name = "T", value_parser = time_us)]
+    pub since: Option<u64>,
+    /// Show only transactions up to this time
+    #[arg(long, value_name = "T", value_parser = time_us)]
+    pub until: Option<u64>,
+    /// Show only transactions that stored this object
+    #[arg(long, value_parser = oid)]
+    pub oid: Option<u64>,
+    /// Show only transactions that stored an object of this class, with or without its module
+    #[arg(long)]
+    pub class: Option<String>,
+    /// Format of standard output; json prints one object per line
+    #[arg(long, value_enum, default_value_t)]
+    pub output: Output,
+}
+
+impl Args {
+    fn wants_time(&self, meta: Option<&TxMeta>) -> bool {
+        let Some(meta) = meta else { return self.since.is_none() && self.until.is_none() };
+        self.since.is_none_or(|since| meta.time_us >= since)
+            && self.until.is_none_or(|until| meta.time_us <= until)
+    }
+
+    /// `offset` is that of the transaction.
+    fn wants_one_of(&self, file: &Arc<dyn DiskFile>, offset: u64, records: &[RecordAt]) -> bool {
+        let is_of_class = |at: &RecordAt| {
+            let Some(wanted) = &self.class else { return true };
+            let mut record = vec![0; at.len.saturating_sub(8).min(CLASS_BYTES) as usize];
+            // The scan reports read errors.
+            let read = file.read_at(offset + at.offset + 16, &mut record);
+            let class = read.ok().and_then(|()| class_of(&record).ok()).unwrap_or_default();
+            class == *wanted || class.strip_suffix(wanted).is_some_and(|rest| rest.ends_with('.'))
+        };
+        let is_wanted =
+            |at: &RecordAt| self.oid.is_none_or(|oid| at.oid.0 == oid) && is_of_class(at);
+        (self.oid.is_none() && self.class.is_none()) || records.iter().any(is_wanted)
+    }
+}
+
+/// One transaction in the JSON output. Fields may be added, never changed.
+#[derive(Serialize)]
+struct Row {
+    /// Missing for transactions of stock Durus.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seq: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    epoch: Option<u64>,
+    kind: String,
+    /// RFC 3339; missing if the transaction has no time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<String>,
+    objects: u64,
+    /// Offset of its first byte, and its whole length.
+    offset: u64,
+    bytes: u64,
+    /// 40 hex digits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    chain: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    generation: Option<u64>,
+}
+
+impl Row {
+    fn chained(offset: u64, objects: usize, meta: &TxMeta, tip: &Tip) -> Row {
+        let generation = match meta.kind {
+            Kind::Seal(info) => Some(info.generation.0),
+            _ => None,
+        };
+        Row {
+            seq: Some(meta.seq.0),
+            epoch: Some(meta.epoch.0),
+            kind: meta.kind.to_string(),
+            time: rfc3339(meta.time_us),
+            objects: objects as u64,
+            offset,
+            bytes: tip.offset - offset,
+            chain: Some(tip.chain.to_string()),
+            generation,
+        }
+    }
+
+    fn plain(offset: u64, bytes: u64, objects: usize) -> Row {
+        Row {
+            seq: None,
+            epoch: None,
+            kind: "plain".to_owned(),
+            time: None,
+            objects: objects as u64,
+            offset,
+            bytes,
+            chain: None,
+            generation: None,
+        }
+    }
+
+    fn cells(&self) -> [String; 7] {
+        let number = |number: Option<u64>| number.map_or("-".to_owned(), |n| n.to_string());
+        let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
+        let kind = match self.generation {
+            Some(generation) => format!("{} {generation}", self.kind),
+            None => self.kind.clone(),
+        };
+        let (objects, bytes) = (self.objects.to_string(), self.bytes.to_string());
+        let (seq, epoch) = (number(self.seq), number(self.epoch));
+        [seq, epoch, kind, text(&self.time), objects, bytes, text(&self.chain)]
+    }
+}
+
+pub fn log(args: &Args) -> Result<()> {
+    let limit = args.limit.unwrap_or(usize::MAX);
+    let (dir, name) = place(&args.file)?;
+    let file = PosixDisk::read_only(dir).open(name)?;
+    let mut rows = VecDeque::new();
+    let scanned = scan_at(&file, &At::default(), &progress_bar()?, &mut |found| {
+        let (row, meta, records) = match &found {
+            Found::Base { .. } => return,
+            Found::Plain { offset, bytes, records } => {
+                (Row::plain(*offset, *bytes, records.len()), None, *records)
+            }
+            Found::Seal { offset, meta, tip } => {
+                (Row::chained(*offset, 0, meta, tip), Some(meta), &[][..])
+            }
+            Found::Chained { offset, records, meta, tip, .. } => {
+                (Row::chained(*offset, records.len(), meta, tip), Some(meta), *records)
+            }
+        };
+        if !args.wants_time(meta) || !args.wants_one_of(&file, row.offset, records) {
+            return;
+        }
+        if rows.len() == limit {
+            rows.pop_front();
+        }
+        if limit > 0 {
+            rows.push_back(row);
+        }
+    });
+    print(rows.iter(), args.output)?;
+    // Everything that could be read is shown before an error.
+    let (_, end) = scanned?;
+    if let Some(Torn { offset, len }) = end.torn {
+        bail!("the file ends with an incomplete transaction: {len} bytes from offset {offset} on");
+    }
+    Ok(())
+}
+
+fn print<'a>(rows: impl Iterator<Item = &'a Row>, output: Output) -> Result<()> {
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    match output {
+        Output::Json => {
+            for row in rows {
+                let line = serde_json::to_string(row).context("write a row as JSON")?;
+                writeln!(out, "{line}")?;
+            }
+        }
+        Output::Table => {
+            let mut table = comfy_table::Table::new();
+            table.load_preset(comfy_table::presets::NOTHING);
+            table.set_header(["SEQ", "EPOCH", "KIND", "TIME", "OBJECTS", "BYTES", "CHAIN"]);
+            for row in rows {
+                table.add_row(row.cells());
+            }
+            for line in table.lines() {
+                writeln!(out, "{}", line.trim_end())?;
+            }
+        }
+    }
+    Ok(out.flush()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::shelf::testing::plain_file;
+    use packmaster_core::storage::mem::MemDisk;
+    use packmaster_core::types::Oid;
+
+    use super::*;
+
+    #[test]
+    fn rows_leave_out_what_stock_transactions_do_not_have() -> Result<()> {
+        let row = serde_json::to_string(&Row::plain(40, 8, 0))?;
+        assert_eq!(row, r#"{"kind":"plain","objects":0,"offset":40,"bytes":8}"#);
+        assert_eq!(rfc3339(1_700_000_000_000_000).as_deref(), Some("2023-11-14T22:13:20Z"));
+        Ok(())
+    }
+
+    #[test]
+    fn transactions_are_found_by_object_and_class() {
+        let disk = MemDisk::new();
+        let file = disk.create("f").unwrap();
+        let stored = [(7, &b"\x80\x02capp.pages\nPage\n."[..], &[][..])];
+        file.write_at(0, &plain_file(&[], &[&stored])).unwrap();
+        let (mut offset, mut records) = (0, Vec::new());
+        let mut scan = packmaster_core::shelf::Scan::new(file.clone(), None).unwrap();
+        scan.finish(&mut |found| {
+            if let Found::Plain { offset: at, records: found, .. } = found {
+                (offset, records) = (at, found.to_vec());
+            }
+        })
+        .unwrap();
+        assert_eq!(records[0].oid, Oid(7));
+        let wants = |oid, class: Option<&str>| {
+            let args = Args { oid, class: class.map(str::to_owned), ..Args::default() };
+            args.wants_one_of(&file, offset, &records)
+        };
+        assert!(wants(None, None) && wants(Some(7), None) && !wants(Some(8), None));
+        assert!(wants(None, Some("Page")) && wants(Some(7), Some("app.pages.Page")));
+        assert!(!wants(None, Some("age")) && !wants(Some(8), Some("Page")));
+        let late = Args { since: Some(1), ..Args::default() };
+        assert!(!late.wants_time(None), "stock Durus does not say when");
+    }
+}

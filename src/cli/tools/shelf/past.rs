@@ -1,0 +1,199 @@
+//! A file as it is, or as it was at an earlier moment.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, anyhow, bail};
+use packmaster_core::admin::rfc3339;
+use packmaster_core::pack::layout::Objects;
+use packmaster_core::shelf::{Moment, Reached, Scan};
+use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::types::Seq;
+use packmaster_server::disk::HashBehind;
+use packmaster_server::disk::posix::PosixDisk;
+use time::format_description::well_known::Rfc3339;
+use time::macros::format_description;
+use time::{Date, OffsetDateTime, PrimitiveDateTime, Time};
+
+use super::progress_bar;
+use crate::tools::place;
+
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct At {
+    /// State after this transaction
+    #[arg(long, value_name = "N", conflicts_with = "at_time")]
+    at_seq: Option<u64>,
+    /// State at this time: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00" (UTC), or a time ago such as 2h
+    #[arg(long, value_name = "T", value_parser = past_time_us)]
+    at_time: Option<u64>,
+}
+
+impl At {
+    #[cfg(test)]
+    pub fn at_seq(seq: u64) -> At {
+        At { at_seq: Some(seq), at_time: None }
+    }
+
+    pub fn moment(&self) -> Option<Moment> {
+        let seq = self.at_seq.map(|seq| Moment::Seq(Seq(seq)));
+        seq.or(self.at_time.map(Moment::Time))
+    }
+
+    /// Refuses unless a scan of `file` up to this moment has `reached` exactly the state of that moment.
+    pub fn check(&self, file: &Path, reached: &Reached) -> Result<()> {
+        let Some(moment) = self.moment() else { return Ok(()) };
+        if reached.sealed.is_none() {
+            bail!("{}", no_such_moment(file)?);
+        }
+        check_reached(moment, reached).map_err(|why| anyhow!("{} {why}", file.display()))
+    }
+}
+
+/// Why the state at which a scan up to `moment` has ended is not that of the moment. The text follows a file's name.
+pub(crate) fn check_reached(moment: Moment, reached: &Reached) -> Result<()> {
+    let Some((_, tip)) = reached.sealed else { bail!("begins after that moment") };
+    let seq = tip.seq;
+    match moment {
+        Moment::Seq(wanted) if wanted > seq => {
+            bail!("ends with seq {seq}, and has no seq {wanted}")
+        }
+        // The seal of a first generation has no time, so every time seems to be after it.
+        Moment::Time(_) if reached.time_us == 0 => {
+            bail!(
+                "has no transaction of that time or before: --at-seq {seq} names the state with which it begins"
+            )
+        }
+        _ if reached.foreign.is_some() => bail!(
+            "continues after seq {seq} with transactions of stock Durus, which have neither seqs nor times: name an \
+             earlier moment, or none"
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Nobody knows the state of a time that has not come yet.
+fn past_time_us(text: &str) -> Result<u64> {
+    let (time, now) = (time_us(text)?, now_us());
+    if time > now {
+        let now = rfc3339(now).unwrap_or_default();
+        bail!(
+            "that time is in the future: it is now {now}, and a time without a zone counts as UTC"
+        );
+    }
+    Ok(time)
+}
+
+/// The present time, in microseconds since 1970-01-01 UTC.
+pub(crate) fn now_us() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
+}
+
+/// Microseconds since 1970-01-01 UTC.
+pub fn time_us(text: &str) -> Result<u64> {
+    let now = OffsetDateTime::from(SystemTime::now());
+    let minutes = format_description!("[year]-[month]-[day] [hour]:[minute]");
+    let seconds = format_description!("[year]-[month]-[day] [hour]:[minute]:[second]");
+    let day = format_description!("[year]-[month]-[day]");
+    let utc = |time: PrimitiveDateTime| time.assume_utc();
+    let time = OffsetDateTime::parse(text, &Rfc3339)
+        .or_else(|_| PrimitiveDateTime::parse(text, &minutes).map(utc))
+        .or_else(|_| PrimitiveDateTime::parse(text, &seconds).map(utc))
+        .or_else(|_| Date::parse(text, &day).map(|day| day.with_time(Time::MIDNIGHT).assume_utc()))
+        .ok()
+        .or_else(|| now.checked_sub(humantime::parse_duration(text).ok()?.try_into().ok()?));
+    let time_us = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1000).ok());
+    time_us.ok_or_else(|| {
+        anyhow::anyhow!("expected a time: 2026-12-19T14:00:00Z, \"2026-12-19 14:00\" (UTC), or a time ago such as 2h")
+    })
+}
+
+/// Reads a file with its objects as of that moment.
+pub fn open(file: &Path, at: &At) -> Result<Objects> {
+    let (dir, name) = place(file)?;
+    let objects = objects(PosixDisk::read_only(dir).open(name)?, at.moment())?;
+    at.check(file, objects.reached())?;
+    Ok(objects)
+}
+
+/// Reads the objects of an open file, up to a moment or to its end.
+pub(crate) fn objects(file: Arc<dyn DiskFile>, moment: Option<Moment>) -> Result<Objects> {
+    let bar = progress_bar()?;
+    let scan = Scan::new(file, None)?.expecting_chain()?.hashed_by(HashBehind::start());
+    let objects = Objects::found_by(scan.at_moment(moment), &mut |done, whole| {
+        bar.set_length(whole);
+        bar.set_position(done);
+    })?;
+    bar.finish_and_clear();
+    Ok(objects)
+}
+
+/// Why the file cannot be shown as of the requested moment.
+fn no_such_moment(file: &Path) -> Result<String> {
+    let now = open(file, &At::default())?;
+    let name = file.display();
+    let Some((seal, _)) = now.reached().sealed else {
+        return Ok(format!(
+            "{name} is a plain Durus file without times: it can only be shown as it is now"
+        ));
+    };
+    Ok(format!(
+        "{name} begins with seq {}: earlier states are in the file of the previous generation, if that is kept",
+        seal.cut
+    ))
+}
+
+/// "seq 12 of 2026-12-19T14:00:00Z", or the part of it that is known.
+pub fn describe(objects: &Objects) -> String {
+    let reached = objects.reached();
+    match (reached.sealed, rfc3339(reached.time_us)) {
+        (Some((_, tip)), Some(time)) => format!("seq {} of {time}", tip.seq),
+        (Some((_, tip)), None) => format!("seq {}", tip.seq),
+        (None, _) => "a plain Durus file".to_owned(),
+    }
+}
+
+/// Reads an oid such as 12 or 0x0c.
+pub fn oid(text: &str) -> Result<u64> {
+    let parsed = match text.strip_prefix("0x") {
+        Some(digits) => u64::from_str_radix(digits, 16),
+        None => text.parse(),
+    };
+    parsed.map_err(|_| anyhow::anyhow!("expected an oid: a number such as 12 or 0x0c"))
+}
+
+/// The class in a record's first pickle, such as "durus.persistent_dict.PersistentDict".
+pub fn class_of(record: &[u8]) -> Result<String> {
+    record.get(12..).context("the record has no data")?;
+    Ok(packmaster_core::admin::top::class_of(record).unwrap_or_else(|| "?".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_as_people_write_them() {
+        assert_eq!(time_us("1970-01-01T00:00:02Z").unwrap(), 2_000_000);
+        assert_eq!(time_us("1970-01-01T01:00:00+01:00").unwrap(), 0);
+        assert_eq!(time_us("1970-01-02 00:01").unwrap(), (86400 + 60) * 1_000_000);
+        assert_eq!(time_us("1970-01-02").unwrap(), 86400 * 1_000_000);
+        let hour_ago = time_us("1h").unwrap();
+        assert!(time_us("59m").unwrap() > hour_ago);
+        assert!(time_us("yesterday").is_err());
+        assert!(time_us("100000years").is_err());
+    }
+
+    #[test]
+    fn a_moment_in_the_future_is_refused() {
+        assert!(past_time_us("0s").is_ok());
+        assert!(past_time_us("2999-01-01").unwrap_err().to_string().contains("in the future"));
+    }
+
+    #[test]
+    fn classes_are_named_with_their_module() {
+        let root = crate::tools::bench::client::root();
+        assert_eq!(class_of(&root).unwrap(), "durus.persistent_dict.PersistentDict");
+        assert_eq!(class_of(&root[..12]).unwrap(), "?");
+    }
+}

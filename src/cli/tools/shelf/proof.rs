@@ -1,0 +1,266 @@
+//! Verifies a whole file on all processors.
+//!
+//! A seal's hash covers every byte before it, so a single thread must hash the file from the beginning. A transaction's
+//! hash covers its own bytes and the chain before it, which is in the file. So other threads verify runs of
+//! transactions independently, and one damaged transaction does not make others look damaged. Meanwhile the calling
+//! thread reads the structure of the file and trusts its hashes.
+
+use std::num::NonZero;
+use std::ops::Range;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+
+use anyhow::Result;
+use indicatif::ProgressBar;
+use packmaster_core::shelf::{End, Found, Progress, Scan, check_chain, split_transactions};
+use packmaster_core::storage::{DiskError, DiskFile};
+use packmaster_core::types::{Chain, Tip};
+use sha1::{Digest, Sha1};
+
+/// Bytes read and hashed at a time, few enough for the processor's cache.
+const HASH_BYTES: u64 = 256 << 10;
+/// Length of a run of transactions in bytes.
+const RUN_BYTES: u64 = 4 << 20;
+/// Bytes read between two messages to the other threads.
+const STEP_BYTES: u64 = 4 << 20;
+
+/// The result for a whole file.
+pub struct Proved {
+    pub scan: Scan,
+    pub end: End,
+    /// The parts that do not match their hashes, in the order of the file.
+    pub bad: Vec<Bad>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Bad {
+    /// Something before this seal is damaged.
+    Base {
+        seal: Range<u64>,
+    },
+    Transaction {
+        offset: u64,
+    },
+}
+
+impl Bad {
+    fn offset(&self) -> u64 {
+        match self {
+            Bad::Base { seal } => seal.start,
+            Bad::Transaction { offset } => *offset,
+        }
+    }
+}
+
+/// Messages to the thread that hashes everything.
+enum Before {
+    /// The next seal comes after this offset.
+    Offset(u64),
+    Seal(u64, Tip),
+}
+
+/// Successive transactions, and the chain before the first one.
+struct Run {
+    range: Range<u64>,
+    before: Chain,
+}
+
+/// Returns an error if the file cannot be read, or its structure is invalid.
+pub fn prove(
+    file: &Arc<dyn DiskFile>,
+    bar: &ProgressBar,
+    visit: &mut dyn FnMut(Found<'_>),
+) -> Result<Proved> {
+    let mut still = Scan::still(file.clone())?;
+    let ends_in_chain = still.whole_hash().is_some();
+    let mut scan = still.believing();
+    bar.set_length(scan.position().1);
+    let (seals, of_seals) = channel();
+    let (runs, of_runs) = channel();
+    let of_runs = Mutex::new(of_runs);
+    let cores = thread::available_parallelism().map_or(2, NonZero::get);
+    let (end, mut bad) = thread::scope(|scope| {
+        let mut threads = vec![scope.spawn(move || prove_seals(file, &of_seals, bar))];
+        threads.extend((1..cores.max(2)).map(|_| scope.spawn(|| prove_runs(file, &of_runs, bar))));
+        let end = read(&mut scan, ends_in_chain, &seals, &runs, visit);
+        drop((seals, runs));
+        let mut bad = Vec::new();
+        for thread in threads {
+            bad.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+        }
+        Ok::<_, anyhow::Error>((end?, bad))
+    })?;
+    bar.finish_and_clear();
+    bad.sort_by_key(Bad::offset);
+    Ok(Proved { scan, end, bad })
+}
+
+/// Reads the file and distributes the work.
+fn read(
+    scan: &mut Scan,
+    ends_in_chain: bool,
+    seals: &Sender<Before>,
+    runs: &Sender<Run>,
+    visit: &mut dyn FnMut(Found<'_>),
+) -> Result<End> {
+    let mut run = Run { range: 0..0, before: Chain::ZERO };
+    // Sending fails if a thread has ended with an error, which is reported when it is joined.
+    let hand_out = |run: &mut Run, tip: &Tip| {
+        let whole =
+            std::mem::replace(run, Run { range: tip.offset..tip.offset, before: tip.chain });
+        if !whole.range.is_empty() {
+            let _ = runs.send(whole);
+        }
+    };
+    let mut last = Tip::default();
+    loop {
+        let progress = scan.step(STEP_BYTES, &mut |found| {
+            match &found {
+                Found::Seal { offset, tip, .. } => {
+                    hand_out(&mut run, tip);
+                    let _ = seals.send(Before::Seal(*offset, *tip));
+                    last = *tip;
+                }
+                Found::Chained { tip, .. } => {
+                    run.range.end = tip.offset;
+                    last = *tip;
+                    if tip.offset - run.range.start >= RUN_BYTES {
+                        hand_out(&mut run, tip);
+                    }
+                }
+                Found::Base { .. } | Found::Plain { .. } => {}
+            }
+            visit(found);
+        });
+        if scan.sealed().is_none() && ends_in_chain {
+            let _ = seals.send(Before::Offset(scan.position().0));
+        }
+        match progress {
+            Ok(Progress::More) => {}
+            Ok(Progress::Stopped) => unreachable!("it was not told to stop"),
+            Ok(Progress::End(end)) => {
+                hand_out(&mut run, &last);
+                return Ok(end);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+fn prove_seals(
+    file: &Arc<dyn DiskFile>,
+    seals: &Receiver<Before>,
+    bar: &ProgressBar,
+) -> Result<Vec<Bad>, DiskError> {
+    let (mut sha, mut at, mut bad) = (Sha1::new(), 0, Vec::new());
+    let mut bytes = vec![0; HASH_BYTES as usize];
+    for before in seals {
+        let upto = match &before {
+            Before::Offset(offset) | Before::Seal(offset, _) => *offset,
+        };
+        while at < upto {
+            let piece = &mut bytes[..(upto - at).min(HASH_BYTES) as usize];
+            file.read_at(at, piece)?;
+            sha.update(&*piece);
+            at += piece.len() as u64;
+            bar.inc(piece.len() as u64);
+        }
+        if let Before::Seal(offset, tip) = before {
+            let mut seal = vec![0; (tip.offset - offset) as usize];
+            file.read_at(offset, &mut seal)?;
+            let hash = Chain(sha.clone().finalize().into());
+            if check_chain(&hash, &seal, &tip.chain).is_err() {
+                bad.push(Bad::Base { seal: offset..tip.offset });
+            }
+        }
+    }
+    Ok(bad)
+}
+
+fn prove_runs(
+    file: &Arc<dyn DiskFile>,
+    runs: &Mutex<Receiver<Run>>,
+    bar: &ProgressBar,
+) -> Result<Vec<Bad>, DiskError> {
+    let mut bad = Vec::new();
+    loop {
+        let next = runs.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let Ok(Run { range, mut before }) = next else { return Ok(bad) };
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        file.read_at(range.start, &mut bytes)?;
+        let mut offset = range.start;
+        for transaction in split_transactions(&bytes) {
+            let chain = transaction.ok().and_then(|tx| Some((tx, Chain(*tx.last_chunk()?))));
+            let Some((tx, chain)) = chain else { break };
+            if check_chain(&before, tx, &chain).is_err() {
+                bad.push(Bad::Transaction { offset });
+            }
+            (before, offset) = (chain, offset + tx.len() as u64);
+        }
+        bar.inc(bytes.len() as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::shelf::testing::{commit, get, put};
+    use packmaster_core::shelf::{Shelf, adopt};
+    use packmaster_core::storage::Disk;
+    use packmaster_core::storage::mem::MemDisk;
+
+    use super::*;
+
+    #[test]
+    fn damaged_parts_are_found_separately() {
+        let disk = MemDisk::new();
+        let mut shelf = Shelf::create(&disk, "f").unwrap();
+        let mut ends = vec![shelf.base_end()];
+        for nth in 0..5 {
+            commit(&mut shelf, &[(nth, &[nth as u8; 300], &[])]);
+            ends.push(shelf.tip().offset);
+        }
+        drop(shelf);
+        let prove = |bytes: &[u8]| {
+            put(&disk, "f", bytes);
+            let mut found = 0;
+            let file = disk.open("f").unwrap();
+            let proved = prove(&file, &ProgressBar::hidden(), &mut |_| found += 1).unwrap();
+            assert_eq!(found, 6, "a seal and five commits");
+            proved.bad
+        };
+        let good = get(&disk, "f");
+        assert_eq!(prove(&good), []);
+        let mut bad = good.clone();
+        for nth in [1, 3] {
+            bad[ends[nth] as usize + 100] ^= 4;
+        }
+        let at = |nth: usize| Bad::Transaction { offset: ends[nth] };
+        assert_eq!(prove(&bad), [at(1), at(3)]);
+        // A damaged chain affects its own transaction and the next one.
+        let mut bad = good.clone();
+        bad[ends[2] as usize - 1] ^= 1;
+        assert_eq!(prove(&bad), [at(1), at(2)]);
+        let mut bad = good.clone();
+        bad[ends[0] as usize - 1] ^= 1;
+        assert!(matches!(prove(&bad)[..], [Bad::Base { .. }, Bad::Transaction { .. }]));
+    }
+
+    /// Stock Durus has appended to the file, and it was adopted again. The second seal covers everything before it.
+    #[test]
+    fn every_seal_is_verified() {
+        use packmaster_core::shelf::testing::plain_transaction;
+        let disk = MemDisk::new();
+        drop(Shelf::create(&disk, "f").unwrap());
+        put(&disk, "f", &[get(&disk, "f"), plain_transaction(&[(0, b"root", &[])])].concat());
+        adopt(&disk, "f").unwrap();
+        let file = disk.open("f").unwrap();
+        assert_eq!(prove(&file, &ProgressBar::hidden(), &mut |_| {}).unwrap().bad, []);
+        let at = file.len().unwrap() - 400;
+        let mut byte = [0];
+        file.read_at(at, &mut byte).unwrap();
+        file.write_at(at, &[byte[0] ^ 1]).unwrap();
+        let proved = prove(&file, &ProgressBar::hidden(), &mut |_| {});
+        assert!(proved.is_err() || !proved.unwrap().bad.is_empty());
+    }
+}

@@ -1,0 +1,105 @@
+//! `packmaster shelf repair`: repairs a damaged file that no server uses, with bytes that hashes prove to be right.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow, bail};
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::shelf;
+use packmaster_core::shelf::restore::Merged;
+use packmaster_core::shelf::{Repaired, ShelfError, restore};
+use packmaster_core::storage::kept::Kept;
+use packmaster_core::storage::task::CURRENT;
+use packmaster_core::storage::{Disk, DiskFile, kept};
+use packmaster_server::disk::posix::PosixDisk;
+
+use crate::tools::place;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    pub file: PathBuf,
+    /// Another copy of this file, which may be damaged elsewhere: from a node, a replica or a backup
+    #[arg(long, value_name = "COPY")]
+    pub from: Option<PathBuf>,
+}
+
+pub fn repair(args: &Args) -> Result<()> {
+    let (dir, name) = place(&args.file)?;
+    let shown = args.file.display();
+    let disk = PosixDisk::new(dir);
+    let is_of_node = disk.read_link(CURRENT)?.is_some();
+    let disk = if is_of_node { disk.private() } else { disk.for_copies() };
+    if is_of_node && args.from.is_none() {
+        bail!(
+            "{shown} is in the data directory of a node, which repairs it from the other nodes: start the node. If all nodes \
+             have the same damage, stop this one, and add --from BACKUP. Without a backup: packmaster ctl salvage"
+        );
+    }
+    let _lock = is_of_node.then(|| disk.lock()).transpose().context("stop the node first")?;
+    let copy = match &args.from {
+        Some(copy) => {
+            let (dir, name) = place(copy)?;
+            Some(PosixDisk::read_only(dir).open(name)?)
+        }
+        None => None,
+    };
+    if (name == CURRENT || disk.read_link(CURRENT)?.as_deref() == Some(name))
+        && let Some(kept) = kept::read(&disk)?.filter(|kept| kept.is_all)
+        && let Some(copy) = &copy
+    {
+        return restore_kept(&disk, &kept, copy, &shown.to_string());
+    }
+    let repair = if is_of_node { shelf::repair_uncut } else { shelf::repair };
+    let repaired = repair(&disk, name, copy.as_ref());
+    let Repaired { written, cut, kept } = repaired.map_err(|error| match (&error, &args.from) {
+        (ShelfError::Corrupt { .. }, None) => anyhow!(
+            "{error}\nnext: packmaster shelf repair {0} --from COPY  # another copy of this file, such as a backup\n\
+             next: packmaster shelf salvage {0}  # without a copy: lists what is lost",
+            quoted(&shown.to_string())
+        ),
+        (ShelfError::Corrupt { .. }, Some(copy)) => anyhow!(
+            "{error}\n{} has no bytes that match the hashes there: try another copy. Without one, `packmaster shelf salvage` \
+             lists what is lost",
+            copy.display()
+        ),
+        _ => error.into(),
+    })?;
+    if written.is_empty() && cut.is_none() {
+        println!("{shown}: there is nothing to repair");
+        return Ok(());
+    }
+    for range in &written {
+        println!("{shown}: repaired {} bytes at offset {}", range.end - range.start, range.start);
+    }
+    if let Some(cut) = cut {
+        println!(
+            "{shown}: cut off an incomplete transaction of {} bytes at offset {}",
+            cut.len, cut.offset
+        );
+    }
+    println!("{shown}: the file is intact now; the old bytes are kept in: {}", kept.join(" "));
+    Ok(())
+}
+
+/// For a node that has started with the damage, and has put its file aside from there on.
+fn restore_kept(disk: &dyn Disk, kept: &Kept, copy: &Arc<dyn DiskFile>, shown: &str) -> Result<()> {
+    let piece = &kept.pieces[0].name;
+    let merged =
+        restore::from_copies(disk, kept, std::slice::from_ref(copy)).with_context(|| {
+            format!("restore {shown} with {piece}, where the node has kept its damaged part")
+        })?;
+    match merged {
+        Merged::Whole(restored) => {
+            println!(
+                "{shown}: restored up to seq {} with {piece}; the node takes the result when it starts",
+                restored.tip.seq
+            );
+            Ok(())
+        }
+        Merged::Lacks(offset) => bail!(
+            "{shown} is damaged after offset {offset}, and {} has no bytes that match the hashes there: try another \
+             copy. Nothing was changed",
+            copy.name()
+        ),
+    }
+}

@@ -1,0 +1,97 @@
+//! `packmaster shelf salvage`: writes what is sound in a damaged file to a new one, after the loss was typed.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, bail};
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::storage::Disk;
+use packmaster_core::storage::task::CURRENT;
+use packmaster_core::types::Generation;
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::salvage::{Plan, Source};
+use serde_json::json;
+
+use super::Output;
+use super::export::part;
+use crate::tools::destination::check_new_file;
+use crate::tools::place;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The damaged file, which is never changed
+    file: PathBuf,
+    /// The new file, which must not exist [default with --accept-loss: FILE.salvaged]
+    dest: Option<PathBuf>,
+    /// What is given up, as the list says it
+    #[arg(long, value_name = "LOSS")]
+    accept_loss: Option<String>,
+    /// Format of standard output
+    #[arg(long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+pub fn salvage(args: &Args) -> Result<()> {
+    let (dir, name) = place(&args.file)?;
+    let writes = args.dest.is_some() || args.accept_loss.is_some();
+    let dest =
+        args.dest.clone().unwrap_or_else(|| args.file.with_file_name(format!("{name}.salvaged")));
+    if writes {
+        check_new_file(&dest)?;
+    }
+    let disk = PosixDisk::read_only(dir);
+    let current = disk.read_link(CURRENT)?;
+    let is_of_node = current.is_some_and(|target| name == CURRENT || name == target);
+    let plan =
+        Plan::of(if is_of_node { Source::of_node(&disk)? } else { Source::file(&disk, name)? })?;
+    let report = plan.report(usize::MAX)?;
+    let shown = |path: &Path| quoted(&path.to_string_lossy());
+    let mut command = format!("packmaster shelf salvage {} {}", shown(&args.file), shown(&dest));
+    if report.has_loss() {
+        command += &format!(" --accept-loss {}", report.accept_loss);
+    }
+    let mut text = report.text(&args.file.to_string_lossy());
+    let mut json = serde_json::to_value(&report)?;
+    let is_accepted = args.accept_loss.as_deref().unwrap_or("0") == report.accept_loss;
+    let is_done = writes && is_accepted;
+    let next = (!is_done && (writes || !report.damage.is_empty())).then_some(&command);
+    if is_done {
+        write(&plan, &dest)?;
+        text += &format!("\n{}: the salvaged file is written", dest.display());
+        json["dest"] = json!(dest.to_string_lossy());
+    }
+    if is_of_node && !report.damage.is_empty() {
+        text += "\nThis is the file of a node. To bring its cluster back, use `packmaster ctl salvage` instead.";
+    }
+    if let Some(next) = next {
+        text += &format!("\nnext: {next}");
+    }
+    json["outcome"] = json!(if is_done {
+        "done"
+    } else if writes {
+        "refused"
+    } else {
+        "listed"
+    });
+    json["next"] = json!(next);
+    match args.output {
+        Output::Table => writeln!(io::stdout().lock(), "{text}")?,
+        Output::Json => writeln!(io::stdout().lock(), "{json:#}")?,
+    }
+    if writes && !is_accepted {
+        bail!(
+            "nothing was written, because the loss is {}. To accept that, type: {command}",
+            report.accept_loss
+        );
+    }
+    Ok(())
+}
+
+/// The file gets its name when it is complete and durable.
+fn write(plan: &Plan, dest: &Path) -> Result<()> {
+    let (dir, name) = place(dest)?;
+    let disk = PosixDisk::new(dir).for_copies();
+    plan.write(&disk, &part(name), Generation(plan.generation() + 1))?;
+    disk.rename(&part(name), name)?;
+    Ok(disk.sync_dir()?)
+}

@@ -1,0 +1,181 @@
+//! `packmaster shelf serve`: a read-only Durus server for a file, as it is or as it was at an earlier moment.
+//!
+//! Ordinary clients can read an earlier state beside the live server. Everything they read is from one moment and never
+//! changes, so nothing is ever invalidated. The answer to a commit is a conflict, which tells the client that nothing
+//! was stored.
+
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+
+use anyhow::{Context, Result};
+use bytes::{BufMut, BytesMut};
+use packmaster_core::durus::wire::{
+    Command, INVALID, KEY_ERROR, OKAY, PROTOCOL_VERSION, put_record_header,
+};
+use packmaster_core::durus::{Limits, wire};
+use packmaster_core::pack::layout::Objects;
+use packmaster_core::types::Oid;
+
+use super::past::{self, At};
+
+/// Bytes read from a client at a time.
+const READ_BYTES: usize = 64 << 10;
+/// An answer that has reached this length is sent before it continues.
+const SEND_BYTES: usize = 1 << 20;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    file: PathBuf,
+    #[command(flatten)]
+    at: At,
+    /// HOST:PORT for Durus clients
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2999")]
+    listen: String,
+}
+
+/// What all clients share.
+struct Served {
+    objects: Mutex<Objects>,
+    /// Oids for new objects of clients, which are never stored.
+    next_oid: AtomicU64,
+    has_refused: AtomicBool,
+}
+
+pub fn serve(args: &Args) -> Result<()> {
+    let listener = TcpListener::bind(&args.listen)
+        .with_context(|| format!("cannot listen on {}", args.listen))?;
+    run(&listener, past::open(&args.file, &args.at)?, &args.file.display().to_string())
+}
+
+/// Reports what is served and where, and serves it until the process ends.
+pub fn run(listener: &TcpListener, objects: Objects, whose: &str) -> Result<()> {
+    let (what, address) = (past::describe(&objects), listener.local_addr()?);
+    println!("{whose} as of {what}, read-only, at {address}");
+    accept(listener, objects)
+}
+
+fn accept(listener: &TcpListener, objects: Objects) -> Result<()> {
+    let next_oid = objects.oids().last().map_or(0, |oid| oid.0 + 1).into();
+    let has_refused = AtomicBool::new(false);
+    let served = Arc::new(Served { objects: Mutex::new(objects), next_oid, has_refused });
+    loop {
+        let (stream, from) = listener.accept().context("accept a client")?;
+        let served = served.clone();
+        let serving = thread::Builder::new().name("client".to_owned()).spawn(move || {
+            if let Err(error) = answer(&served, stream) {
+                eprintln!("lost the client at {from}: {error}");
+            }
+        });
+        if let Err(error) = serving {
+            eprintln!("too many clients: {error}");
+        }
+    }
+}
+
+fn answer(served: &Served, mut stream: TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let limits = Limits::default();
+    let broken = |reason: packmaster_core::durus::CloseReason| io::Error::other(reason.to_string());
+    let (mut heard, mut told) = (BytesMut::new(), BytesMut::new());
+    let mut read = vec![0; READ_BYTES];
+    let mut is_committing = false;
+    loop {
+        if is_committing {
+            if let Some(data) = wire::take_commit_data(&mut heard, &limits).map_err(broken)? {
+                is_committing = false;
+                if !data.is_empty() {
+                    told.put_u8(INVALID);
+                    if !served.has_refused.swap(true, Ordering::Relaxed) {
+                        eprintln!(
+                            "a client tried to commit and got a conflict as its answer: this server is read-only"
+                        );
+                    }
+                }
+                continue;
+            }
+        } else if let Some(command) = wire::take_command(&mut heard, &limits).map_err(broken)? {
+            match command {
+                Command::Version(version) => {
+                    told.put_u32(PROTOCOL_VERSION);
+                    if version != PROTOCOL_VERSION {
+                        return stream.write_all(&told);
+                    }
+                }
+                Command::NewOids(count) => {
+                    let first = served.next_oid.fetch_add(count.into(), Ordering::Relaxed);
+                    (first..first + u64::from(count)).for_each(|oid| told.put_u64(oid));
+                }
+                Command::Load(oid) => load(served, oid, &mut told)?,
+                Command::Bulk(oids) => {
+                    for oid in oids {
+                        load(served, oid, &mut told)?;
+                        if told.len() >= SEND_BYTES {
+                            stream.write_all(&told.split())?;
+                        }
+                    }
+                }
+                // Nothing has changed.
+                Command::Sync => told.put_u32(0),
+                Command::Commit => {
+                    told.put_u32(0);
+                    is_committing = true;
+                }
+                Command::Pack => told.put_u8(OKAY),
+                Command::Quit | Command::Goodbye => return Ok(()),
+            }
+            continue;
+        }
+        stream.write_all(&told.split())?;
+        match stream.read(&mut read)? {
+            0 => return Ok(()),
+            len => heard.extend_from_slice(&read[..len]),
+        }
+    }
+}
+
+fn load(served: &Served, oid: Oid, told: &mut BytesMut) -> io::Result<()> {
+    let mut objects = served.objects.lock().unwrap_or_else(PoisonError::into_inner);
+    match objects.record(oid).map_err(|error| io::Error::other(error.to_string()))? {
+        Some(record) => {
+            put_record_header(told, record);
+            told.put_slice(record);
+        }
+        None => told.put_u8(KEY_ERROR),
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::shelf::testing::commit;
+    use packmaster_core::shelf::{Moment, Shelf};
+    use packmaster_core::storage::mem::MemDisk;
+    use packmaster_core::types::Seq;
+
+    use super::*;
+    use crate::tools::bench::client::{Client, Committed, record};
+
+    #[test]
+    fn clients_read_an_earlier_state_and_cannot_change_it() {
+        let disk = MemDisk::new();
+        let mut shelf = Shelf::create(&disk, "f").unwrap();
+        commit(&mut shelf, &[(0, b"root", &[1]), (1, b"as it was", &[])]);
+        commit(&mut shelf, &[(1, b"as it is", &[]), (2, b"new", &[])]);
+        let then = Some(Moment::Seq(Seq(1)));
+        let objects = Objects::of(shelf.file(), then, &mut |_, _| {}).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        thread::spawn(move || accept(&listener, objects));
+        let mut client = Client::connect(&address).unwrap();
+        assert_eq!(client.load(1).unwrap(), Some(12 + 9));
+        assert_eq!(client.load(2).unwrap(), None);
+        assert_eq!(client.new_oids(2).unwrap(), [2, 3]);
+        assert_eq!(client.commit(&[(1, record(1, 3, &[]))]).unwrap(), Committed::Conflict);
+        assert_eq!(client.load(1).unwrap(), Some(12 + 9));
+        assert!(client.sync().unwrap().is_empty());
+    }
+}

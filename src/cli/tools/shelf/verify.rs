@@ -1,0 +1,387 @@
+//! `packmaster shelf verify`: reports the state of a file, where it is damaged, and which command helps.
+
+use std::io::{self, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Result;
+use indicatif::ProgressBar;
+use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::shelf::{
+    End, Found, OffsetMap, Scan, Shelf, ShelfError, Torn, announced_len, parse, turned_bit,
+};
+use packmaster_core::storage::checked::CheckedDisk;
+use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile};
+use packmaster_core::types::{Chain, Oid, Seq};
+use packmaster_server::disk::posix::PosixDisk;
+
+use super::past::{self, At, class_of};
+use super::proof::{Bad, Proved, prove};
+use super::{progress_bar, scan_at};
+use crate::tools::{error_text, place};
+
+/// Exit statuses.
+const TORN: u8 = 3;
+const APPENDED_TO: u8 = 4;
+/// The file is healthy but has no hash chain.
+pub const NO_CHAIN: u8 = 5;
+const DAMAGED: u8 = 6;
+/// Only this many entries of a long list are shown, and the others counted.
+const SHOWN: usize = 10;
+/// The command that adds the chain after stock Durus has appended.
+const ADOPT: &str = "adopt";
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    pub file: PathBuf,
+    /// Open the file as a client would, follow every reference from the root, and report from which moment it is
+    #[arg(long)]
+    pub restore_check: bool,
+}
+
+/// The result of `verify`.
+#[derive(Debug)]
+pub struct Examined {
+    /// In a few words.
+    pub verdict: String,
+    /// What the file contains.
+    pub state: String,
+    pub next: Option<Next>,
+}
+
+/// What to do with a file that is damaged or has no chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// The command of `shelf` that repairs it.
+    Mend(&'static str),
+    /// Nothing is wrong with it, and a node can import it.
+    Import,
+}
+
+/// The content of a file in numbers.
+#[derive(Default)]
+struct Counts {
+    transactions: u64,
+    objects: u64,
+    /// Base hash of the last seal.
+    base_hash: Option<Chain>,
+}
+
+impl Counts {
+    fn add(&mut self, found: &Found<'_>) {
+        match found {
+            Found::Base { .. } => self.objects += 1,
+            Found::Plain { records, .. } => self.objects += records.len() as u64,
+            Found::Seal { tip, .. } => {
+                self.base_hash = Some(tip.chain);
+                self.transactions = 0;
+            }
+            Found::Chained { records, .. } => {
+                self.transactions += 1;
+                self.objects += records.len() as u64;
+            }
+        }
+    }
+}
+
+/// Reads and judges a whole file. Returns an error if it cannot be read or is corrupt.
+pub fn examine(disk: &dyn Disk, name: &str) -> Result<Examined> {
+    examined(&disk.open(name)?, &ProgressBar::hidden())
+}
+
+fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<Examined> {
+    let mut counts = Counts::default();
+    let (scan, end) = match prove(file, bar, &mut |found| counts.add(&found)) {
+        Ok(Proved { scan, end, bad }) if bad.is_empty() => (scan, end),
+        // To distinguish damage from an incomplete write at the end, the file is read again from the beginning, step by
+        // step.
+        _ => {
+            counts = Counts::default();
+            bar.reset();
+            scan_at(file, &At::default(), bar, &mut |found| counts.add(&found))?
+        }
+    };
+    let Counts { transactions, objects, base_hash } = counts;
+    let state = match (scan.sealed(), base_hash) {
+        (Some((info, tip)), Some(base_hash)) => format!(
+            "generation {} (base hash {base_hash}, cut {}), {transactions} transactions after its seal, \
+             {objects} object records; {tip}",
+            info.generation, info.cut
+        ),
+        _ => format!("a plain Durus file, {objects} object records"),
+    };
+    let (verdict, next) = judge(&scan, &end);
+    Ok(Examined { verdict, state, next })
+}
+
+/// The state of a file in a few words, and what to do with it.
+fn judge(scan: &Scan, end: &End) -> (String, Option<Next>) {
+    if let Some(Torn { offset, len }) = &end.torn {
+        let what = format!(
+            "incomplete, {len} bytes from offset {offset} on are an unfinished transaction"
+        );
+        return (what, Some(Next::Mend("adopt --cut-torn")));
+    }
+    if let Some(offset) = end.foreign {
+        let what = format!("stock Durus has appended from offset {offset} on");
+        return (what, Some(Next::Mend(ADOPT)));
+    }
+    match scan.sealed() {
+        Some(_) => ("complete and verified".to_owned(), None),
+        None => ("a healthy Durus file without a hash chain".to_owned(), Some(Next::Import)),
+    }
+}
+
+/// Prints the result and returns the exit status.
+pub fn verify(args: &Args) -> Result<u8> {
+    let Args { file: path, restore_check } = args;
+    let (dir, name) = place(path)?;
+    let file = PosixDisk::read_only(dir).open(name)?;
+    let mut out = io::stdout().lock();
+    let Examined { verdict, state, next } = match examined(&file, &progress_bar()?) {
+        Err(error) => match error.downcast_ref() {
+            Some(ShelfError::Corrupt { offset, seq, .. }) => {
+                eprintln!("{}", error_text(&error));
+                tell_damage(path, &file, (*offset, *seq), &mut out)?;
+                return Ok(DAMAGED);
+            }
+            _ => return Err(error),
+        },
+        Ok(examined) => examined,
+    };
+    let shown = path.display().to_string();
+    writeln!(out, "{shown}: {verdict}: {state}")?;
+    match next {
+        None if *restore_check => check_restore(path, &mut out),
+        None => Ok(0),
+        Some(Next::Mend(verb)) => {
+            writeln!(out, "next: packmaster shelf {verb} {}", quoted(&shown))?;
+            Ok(if verb == ADOPT { APPENDED_TO } else { TORN })
+        }
+        Some(Next::Import) => {
+            writeln!(
+                out,
+                "next: packmaster config single --file {}  # prints a configuration for a node that serves a copy of \
+                 it; for a cluster, add to the configuration: import = {shown:?}",
+                quoted(&shown)
+            )?;
+            let restored = if *restore_check { check_restore(path, &mut out)? } else { 0 };
+            Ok(if restored == 0 { NO_CHAIN } else { restored })
+        }
+    }
+}
+
+/// Follows every reference, as the clients of a restored file would do sooner or later.
+fn check_restore(file: &Path, out: &mut dyn Write) -> Result<u8> {
+    let objects = past::open(file, &At::default())?;
+    let mut dangling = Vec::new();
+    let reached = objects.walk(&mut |from, to| dangling.push((from, to)))?;
+    let all = objects.oids().count();
+    // A master has served this database, and no client has stored anything yet.
+    let is_empty = all == 0 && objects.reached().sealed.is_some_and(|(_, tip)| tip.seq > Seq(0));
+    if !reached.contains(Oid::ROOT.0) && !is_empty {
+        writeln!(out, "the file has no root object: nothing was ever stored in it")?;
+        return Ok(DAMAGED);
+    }
+    writeln!(
+        out,
+        "restore check: {}; {} objects, {} of them in use",
+        past::describe(&objects),
+        all,
+        reached.len()
+    )?;
+    let line =
+        |(from, to): &(Oid, Oid)| format!("object {from} refers to {to}, which does not exist");
+    tell_some(&dangling.iter().map(line).collect::<Vec<_>>(), out)?;
+    Ok(if dangling.is_empty() { 0 } else { DAMAGED })
+}
+
+fn tell_some(lines: &[String], out: &mut dyn Write) -> Result<()> {
+    for line in lines.iter().take(SHOWN) {
+        writeln!(out, "{line}")?;
+    }
+    if lines.len() > SHOWN {
+        writeln!(out, "and {} more", lines.len() - SHOWN)?;
+    }
+    Ok(())
+}
+
+// ---- where it is damaged ----
+
+/// Describes the damage: which part is affected, which objects it contains, and what is intact. `first` is the first
+/// fault from the beginning of the file.
+fn tell_damage(
+    path: &Path,
+    file: &Arc<dyn DiskFile>,
+    first: (u64, Seq),
+    out: &mut dyn Write,
+) -> Result<()> {
+    let mut transactions = 0;
+    let proved = prove(file, &ProgressBar::hidden(), &mut |found| {
+        transactions += u64::from(matches!(found, Found::Chained { .. }));
+    });
+    let mut repairs_itself = false;
+    match proved {
+        Ok(Proved { bad, .. }) if !bad.is_empty() => {
+            let mut lines = Vec::new();
+            repairs_itself = true;
+            for bad in &bad {
+                let (line, is_one_bit) = match bad {
+                    Bad::Transaction { offset } => tell_transaction(file, *offset)?,
+                    Bad::Base { seal } => (tell_base(path, file, seal)?, false),
+                };
+                repairs_itself &= is_one_bit;
+                lines.push(line);
+            }
+            tell_some(&lines, out)?;
+            let base = bad.iter().any(|bad| matches!(bad, Bad::Base { .. }));
+            let good = transactions - (bad.len() - usize::from(base)) as u64;
+            let base = if base { "" } else { "the packed part and " };
+            if transactions > 0 {
+                writeln!(out, "intact: {base}{good} of {transactions} transactions")?;
+            }
+        }
+        _ if first.1 > Seq(0) => {
+            writeln!(out, "everything before offset {} is intact", first.0)?;
+        }
+        // The file has no chain, or the damage is before it.
+        _ => {}
+    }
+    let name = quoted(&path.display().to_string());
+    match repairs_itself {
+        true => writeln!(out, "next: packmaster shelf repair {name}")?,
+        false => writeln!(
+            out,
+            "next: packmaster shelf repair {name} --from COPY  # a copy from another node, a replica or a backup. (A \
+             file without a hash chain cannot be repaired: use the copy itself.) Without a copy: packmaster shelf salvage {name}"
+        )?,
+    }
+    Ok(())
+}
+
+/// Describes a damaged transaction. Also returns whether a single flipped bit is all that is wrong.
+fn tell_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result<(String, bool)> {
+    let mut before = Chain::ZERO;
+    file.read_at(offset - Chain::LEN as u64, &mut before.0)?;
+    let mut head = [0; 8];
+    file.read_at(offset, &mut head)?;
+    let mut bytes = vec![0; announced_len(&head).unwrap_or_default() as usize];
+    file.read_at(offset, &mut bytes)?;
+    let turned = turned_bit(&before, &bytes);
+    let place = match turned {
+        Some((at, _)) => {
+            format!("one bit of the byte at offset {} is wrong", offset + at as u64)
+        }
+        None => "is damaged".to_owned(),
+    };
+    let what = match parse(&bytes) {
+        Ok(tx) => {
+            let named = |at: &packmaster_core::shelf::RecordAt| {
+                format!("{} ({})", at.oid, class_of(at.record(&bytes)).unwrap_or_default())
+            };
+            let objects: Vec<String> = tx.records.iter().take(SHOWN).map(named).collect();
+            let more = match tx.records.len().saturating_sub(SHOWN) {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            let time = rfc3339(tx.meta.time_us).unwrap_or_default();
+            format!("seq {} of {time}, which stored {}{more}", tx.meta.seq, objects.join(", "))
+        }
+        Err(_) => "a transaction".to_owned(),
+    };
+    Ok((format!("{what}: {} bytes at offset {offset}: {place}", bytes.len()), turned.is_some()))
+}
+
+/// The base has a single hash. The table of checksums that a node keeps beside its file shows the damaged blocks.
+fn tell_base(path: &Path, file: &Arc<dyn DiskFile>, seal: &Range<u64>) -> Result<String> {
+    let (dir, name) = place(path)?;
+    let packed = format!("the packed part of {} bytes is damaged", seal.start);
+    let disk = CheckedDisk::new(Arc::new(PosixDisk::read_only(dir)));
+    let Ok(Some(shelf)) = Shelf::open_with_bad_base(&disk, name) else {
+        return Ok(format!(
+            "{packed}. The file {name}.crc, which a node keeps beside its file, would show where, but it is missing \
+             or too short"
+        ));
+    };
+    let blocks = shelf.take_doubts();
+    let mut start = [0; 8];
+    file.read_at(8, &mut start)?;
+    let map = OffsetMap::open(file, 16 + u64::from_be_bytes(start))?;
+    let places = map.map_or_else(|| Ok(Vec::new()), |map| map.places())?;
+    let objects = |block: u64| {
+        // The last object before the block may extend into it.
+        let first = places.partition_point(|(offset, _)| *offset <= block).saturating_sub(1);
+        let inside = places[first..].iter().take_while(|(offset, _)| *offset < block + CHECK_BLOCK);
+        inside.take(SHOWN).map(|(_, oid)| oid.to_string()).collect::<Vec<_>>().join(" ")
+    };
+    let told = blocks.iter().take(SHOWN).map(|block| {
+        format!(
+            "\n  {CHECK_BLOCK} bytes at offset {block}, which contain the objects {}",
+            objects(*block)
+        )
+    });
+    Ok(format!("{packed}; damaged blocks: {}{}", blocks.len(), told.collect::<String>()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use packmaster_core::shelf::testing::{commit, plain_file};
+
+    use super::*;
+    use crate::tools::shelf::adopt::adopt;
+
+    fn status(file: &Path) -> Result<u8> {
+        verify(&Args { file: file.to_owned(), restore_check: false })
+    }
+
+    #[test]
+    fn every_state_has_its_status() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let file = dir.path().join("site.durus");
+        let plain = plain_file(&[(0, b"root", &[])], &[&[(1, b"one", &[0])]]);
+        fs::write(&file, &plain)?;
+        assert_eq!(status(&file)?, NO_CHAIN);
+        fs::write(&file, [&plain[..], b"\0\0\0\0\0\0\0\x50piece"].concat())?;
+        assert_eq!(status(&file)?, TORN);
+        fs::write(&file, &plain)?;
+        adopt(&file, false)?;
+        assert_eq!(status(&file)?, 0);
+        let whole = fs::read(&file)?;
+        let stock = packmaster_core::shelf::testing::plain_transaction(&[(1, b"stock", &[])]);
+        fs::write(&file, [&whole[..], &stock].concat())?;
+        assert_eq!(status(&file)?, APPENDED_TO);
+        let mut bad = whole.clone();
+        bad[60] ^= 1;
+        fs::write(&file, &bad)?;
+        assert_eq!(status(&file)?, DAMAGED);
+        Ok(())
+    }
+
+    #[test]
+    fn damage_is_shown_with_its_place_and_objects() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("site.durus");
+        let disk = PosixDisk::new(dir.path());
+        let mut shelf = Shelf::create(&disk, "site.durus")?;
+        for nth in 0..3 {
+            commit(&mut shelf, &[(nth, b"\x80\x02capp\nPage\n.", &[])]);
+        }
+        let at = shelf.tip_at(Seq(1))?.expect("a tip").offset + 48;
+        drop(shelf);
+        let mut bytes = fs::read(&path)?;
+        bytes[at as usize] ^= 16;
+        fs::write(&path, bytes)?;
+        let mut told = Vec::new();
+        tell_damage(&path, &disk.open("site.durus")?, (0, Seq(2)), &mut told)?;
+        let told = String::from_utf8(told)?;
+        assert!(told.contains(&format!("one bit of the byte at offset {at} is wrong")), "{told}");
+        assert!(told.contains("seq 2 of") && told.contains("stored 1 (app.Page)"), "{told}");
+        assert!(told.contains("the packed part and 2 of 3 transactions"), "{told}");
+        assert!(told.contains("next: packmaster shelf repair "), "{told}");
+        Ok(())
+    }
+}

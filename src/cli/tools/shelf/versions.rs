@@ -1,0 +1,213 @@
+//! `packmaster shelf show`, `history` and `blame`: the states of one object, and which transactions changed it.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+
+use anyhow::{Result, bail};
+use packmaster_core::admin::rfc3339;
+use packmaster_core::shelf::{Found, refs};
+use packmaster_core::storage::Disk;
+use packmaster_core::types::Oid;
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::pickle::Reader;
+use serde_json::json;
+
+use super::past::{At, class_of, oid};
+use super::{Output, progress_bar, scan_at};
+use crate::tools::place;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    file: PathBuf,
+    /// The object's id, such as 12 or 0x0c; 0 is the root
+    #[arg(value_parser = oid)]
+    oid: u64,
+    #[command(flatten)]
+    at: At,
+    /// Format of standard output
+    #[arg(long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+/// One state of an object.
+struct Version {
+    /// None if it is in the base, or was stored by stock Durus.
+    seq: Option<u64>,
+    epoch: Option<u64>,
+    time: Option<String>,
+    /// Begins with the oid.
+    record: Vec<u8>,
+}
+
+impl Version {
+    fn by(&self) -> String {
+        match (self.seq, &self.time) {
+            (Some(seq), Some(time)) => format!("by seq {seq} of {time}"),
+            (Some(seq), None) => format!("by seq {seq}"),
+            _ => "before the history in this file".to_owned(),
+        }
+    }
+
+    /// The class, and one line for each entry of its state.
+    fn lines(&self) -> (String, Vec<String>) {
+        let class = class_of(&self.record).unwrap_or_default();
+        let data_len = self.record[8..12].iter().fold(0, |n, byte| n << 8 | usize::from(*byte));
+        let mut reader = Reader::default();
+        let state = reader.read(&self.record[12..12 + data_len]).and_then(|(_, state)| {
+            let unpacked = match state.first() {
+                // The first byte of zlib data; no pickle begins with it.
+                Some(b'x') => miniz_oxide::inflate::decompress_to_vec_zlib(state).ok()?,
+                _ => state.to_vec(),
+            };
+            let (state, _) = reader.read(&unpacked)?;
+            Some(reader.lines(state))
+        });
+        let unread = || vec![format!("<{data_len} bytes that are not a known kind of pickle>")];
+        (class, state.unwrap_or_else(unread))
+    }
+}
+
+/// Every state of the object in the file, the oldest first.
+fn versions(args: &Args) -> Result<Vec<Version>> {
+    let (dir, name) = place(&args.file)?;
+    let file = PosixDisk::read_only(dir).open(name)?;
+    let (oid, mut places) = (Oid(args.oid), Vec::new());
+    let (scan, _) = scan_at(&file, &args.at, &progress_bar()?, &mut |found| match found {
+        Found::Base { oid: its, offset } if its == oid => places.push((offset, None)),
+        Found::Plain { offset, records, .. } => {
+            let of = records.iter().filter(|at| at.oid == oid);
+            places.extend(of.map(|at| (offset + at.offset, None)));
+        }
+        Found::Chained { offset, records, meta, .. } => {
+            let of = records.iter().filter(|at| at.oid == oid);
+            places.extend(of.map(|at| (offset + at.offset, Some(meta))));
+        }
+        _ => {}
+    })?;
+    args.at.check(&args.file, &scan.reached().unwrap_or_default())?;
+    let mut versions = Vec::new();
+    for (offset, meta) in places {
+        let mut len = [0; 8];
+        file.read_at(offset, &mut len)?;
+        let mut record = vec![0; u64::from_be_bytes(len) as usize - 8];
+        file.read_at(offset + 16, &mut record)?;
+        versions.push(Version {
+            seq: meta.map(|meta| meta.seq.0),
+            epoch: meta.map(|meta| meta.epoch.0),
+            time: meta.and_then(|meta| rfc3339(meta.time_us)),
+            record,
+        });
+    }
+    if versions.is_empty() {
+        bail!("{} has no object {}", args.file.display(), args.oid);
+    }
+    Ok(versions)
+}
+
+pub fn show(args: &Args) -> Result<()> {
+    let versions = versions(args)?;
+    let version = versions.last().expect("there is at least one");
+    let (class, lines) = version.lines();
+    let refs: Vec<u64> = refs(&version.record)?.map(|oid| oid.0).collect();
+    let mut out = io::stdout().lock();
+    if args.output == Output::Json {
+        let (seq, time, bytes) = (version.seq, &version.time, version.record.len());
+        let object = json!({
+            "oid": args.oid, "class": class, "seq": seq, "time": time, "bytes": bytes, "refs": refs, "state": lines,
+        });
+        return Ok(writeln!(out, "{object}")?);
+    }
+    writeln!(
+        out,
+        "oid {}: {class}, {} bytes, stored {}",
+        args.oid,
+        version.record.len(),
+        version.by()
+    )?;
+    for line in lines {
+        writeln!(out, "  {line}")?;
+    }
+    if !refs.is_empty() {
+        let refs: Vec<String> = refs.iter().map(u64::to_string).collect();
+        writeln!(out, "refers to {}", refs.join(" "))?;
+    }
+    Ok(())
+}
+
+pub fn history(args: &Args) -> Result<()> {
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    for version in versions(args)? {
+        let (class, bytes) = (class_of(&version.record)?, version.record.len());
+        if args.output == Output::Json {
+            let (seq, epoch, time) = (version.seq, version.epoch, &version.time);
+            let row = json!({"oid": args.oid, "class": class, "seq": seq, "epoch": epoch, "time": time, "bytes": bytes});
+            writeln!(out, "{row}")?;
+        } else {
+            writeln!(out, "{class}, {bytes} bytes, stored {}", version.by())?;
+        }
+    }
+    Ok(out.flush()?)
+}
+
+/// Shows each line of the newest state with the transaction that stored it.
+pub fn blame(args: &Args) -> Result<()> {
+    let versions = versions(args)?;
+    let mut blamed: Vec<(usize, String)> = Vec::new();
+    for (nth, version) in versions.iter().enumerate() {
+        let mut before = std::mem::take(&mut blamed);
+        for line in version.lines().1 {
+            // The same line may occur several times.
+            let known = before.iter().position(|(_, its)| *its == line);
+            blamed.push(known.map_or((nth, line), |known| before.remove(known)));
+        }
+    }
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    for (nth, line) in blamed {
+        let version = &versions[nth];
+        if args.output == Output::Json {
+            let row = json!({"seq": version.seq, "time": version.time, "line": line});
+            writeln!(out, "{row}")?;
+        } else {
+            writeln!(out, "{:<50}  {line}", version.by())?;
+        }
+    }
+    Ok(out.flush()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::shelf::Shelf;
+    use packmaster_core::shelf::testing::commit;
+
+    use super::*;
+
+    #[test]
+    fn an_objects_versions_are_found_with_their_seqs() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let disk = PosixDisk::new(dir.path());
+        let mut shelf = Shelf::create(&disk, "site.durus")?;
+        let dict = |data: &[u8]| [&b"\x80\x02cm\nC\n.\x80\x02}("[..], data, b"u."].concat();
+        commit(&mut shelf, &[(0, &dict(b"U\x01aK\x01U\x01bK\x02"), &[])]);
+        commit(&mut shelf, &[(1, b"other", &[])]);
+        commit(&mut shelf, &[(0, &dict(b"U\x01aK\x01U\x01bK\x03"), &[])]);
+        let args = |at_seq| Args {
+            file: dir.path().join("site.durus"),
+            oid: 0,
+            at: At::at_seq(at_seq),
+            output: Output::Table,
+        };
+        let found = versions(&args(3))?;
+        assert_eq!(found.iter().map(|version| version.seq).collect::<Vec<_>>(), [Some(1), Some(3)]);
+        assert_eq!(
+            found[1].lines(),
+            ("m.C".to_owned(), vec!["a: 1".to_owned(), "b: 3".to_owned()])
+        );
+        assert_eq!(versions(&args(2))?.len(), 1);
+        for verb in [show, history, blame] {
+            verb(&args(3))?;
+        }
+        let missing = Args { oid: 9, ..args(3) };
+        assert!(show(&missing).unwrap_err().to_string().contains("has no object 9"));
+        Ok(())
+    }
+}

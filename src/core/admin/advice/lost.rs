@@ -1,0 +1,104 @@
+//! Advice for a cluster that has lost disks, blocks or votes.
+
+use packmaster_proto::control::{Beat, Member, QuarantineCause};
+
+use super::{Advice, At};
+use crate::admin::model::{NodeStatus, Status};
+use crate::admin::view::ClusterView;
+use crate::control::is_successor;
+use crate::policy::eligible;
+use crate::policy::quorums::{self, Voters};
+use crate::types::NodeId;
+
+/// Whether `ctl rescue` has begun a new cluster from the one that the answering node knows.
+pub fn has_successor(view: &ClusterView) -> bool {
+    let mut beats = view.state.members.iter().filter_map(|it| view.fresh_beat(NodeId(it.id)));
+    beats.any(|beat| is_successor(&beat.rescues, &view.state.rescues) && beat.raft_leader != 0)
+}
+
+/// Whether no node that answers shows a sign of an earlier cluster.
+pub(super) fn is_first_start(view: &ClusterView) -> bool {
+    let mut beats = view.state.members.iter().filter_map(|it| view.fresh_beat(NodeId(it.id)));
+    view.state.epoch == 0
+        && beats.all(|beat| beat.promised == 0 && (beat.raft_blank || !beat.rejoins))
+}
+
+/// Whether a majority can elect a Raft leader without this member, which has lost its memory.
+pub(super) fn others_suffice(view: &ClusterView, member: &Member) -> bool {
+    let remembers = |id: &NodeId| {
+        let forgotten = |beat: &Beat| {
+            let quarantined = beat.quarantined.as_ref();
+            beat.rejoins || quarantined.is_some_and(|it| it.cause() == QuarantineCause::Forgotten)
+        };
+        id.0 != member.id && view.fresh_beat(*id).is_some_and(|beat| !forgotten(beat))
+    };
+    let voters = view.raft_voters();
+    2 * voters.iter().filter(|id| remembers(id)).count() > voters.len()
+}
+
+/// Whether the member runs, and nothing is known against its disk: it is frozen, or TLS or the versions keep the two nodes apart.
+fn runs_unheard(view: &ClusterView, id: NodeId) -> bool {
+    view.accepting.contains(&id)
+        && view.fresh_beat(id).is_none()
+        && !view.other_disks.contains_key(&id)
+}
+
+/// The last resort, if the nodes that answer cannot elect a Raft leader or a master, and the other voters do not run.
+pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
+    if view.raft_voters().into_iter().any(|id| runs_unheard(view, id)) {
+        return None;
+    }
+    let raft = Voters::count(&view.raft_voters(), |id| view.takes_part(*id));
+    let has_data =
+        |id: &NodeId| view.fresh_beat(*id).is_some_and(|beat| beat.quarantined.is_none());
+    let data = Voters::count(&view.voters(), has_data);
+    let is_stuck = match &view.state.mastership {
+        Some(_) => quorums::survives(raft, data, view.has_witness()).is_none(),
+        // There was a cluster, but no Raft log remembers it.
+        None => {
+            view.raft_leader.is_none()
+                && view.beat(view.own).is_some_and(|it| it.rejoins && !it.raft_blank)
+        }
+    };
+    let peer = view.member(view.own)?.peer.clone();
+    (is_stuck && !has_successor(view)).then_some(Advice::Rescue { peer })
+}
+
+/// For a cluster that is stuck: a shorter way than a rescue, if two data nodes and a witness still have a Raft leader.
+pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice> {
+    let dropped = status.nodes.iter().find(|node| node.role == "dropped")?;
+    let is_possible = view.raft_leader.is_some() && view.raft_voters().len() == 3;
+    let has_more =
+        |it: &NodeStatus| it.answering && (it.tip_epoch, it.seq) > (dropped.tip_epoch, dropped.seq);
+    (is_possible && !status.nodes.iter().any(has_more))
+        .then(|| Advice::AcceptLoss { name: dropped.name.clone() })
+}
+
+/// For a node whose file was damaged or lost. Only a master with an undamaged file is certain to end that.
+pub(super) fn recovering(view: &ClusterView, member: &Member) -> Option<Advice> {
+    let is_stuck = |member: &&Member| view.is_unrestored(NodeId(member.id));
+    if is_stuck(&member) {
+        // One repaired file is enough for all that have the same damage.
+        let first = view.data_members().find(is_stuck)?;
+        return (first.id == member.id)
+            .then(|| Advice::RepairFromBackup { at: At::new(view, member) });
+    }
+    let master = view.open_master().and_then(|id| view.fresh_beat(id));
+    if master.is_some_and(|beat| eligible::damage(beat).is_none()) {
+        return Some(Advice::Watch { at: At::new(view, member) });
+    }
+    let name = member.name.clone();
+    let why = format!(
+        "{name}'s file was damaged or lost, and there is no master with an undamaged one: shows what it has found, and whether \
+         the other nodes can restore it"
+    );
+    Some(Advice::ReadLog { name, why })
+}
+
+/// Prefers a node that is stopped already, and then a slave.
+pub(super) fn repair_from_backup(view: &ClusterView) -> Option<Advice> {
+    view.common_damage()?;
+    let cost = |id| (view.fresh_beat(id).is_some(), view.open_master() == Some(id));
+    let member = view.data_members().min_by_key(|it| cost(NodeId(it.id)))?;
+    Some(Advice::RepairFromBackup { at: At::new(view, member) })
+}

@@ -1,0 +1,98 @@
+//! The settings of the cluster as `ctl config show` presents them.
+
+use packmaster_proto::control::ControlState;
+use serde::{Deserialize, Serialize};
+
+use crate::control::settings::{DEFAULT, Kind, TABLE};
+
+/// `ctl config show --output json`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Shown {
+    /// Version of this layout: 1.
+    pub version: u32,
+    /// The cluster's name.
+    pub cluster: String,
+    /// In the order of the table of settings.
+    pub settings: Vec<Setting>,
+}
+
+/// One setting of the cluster, in the output of `ctl config show`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Setting {
+    /// As `ctl config set` takes it.
+    pub name: String,
+    /// The present value.
+    pub value: String,
+    /// The value after a reset.
+    pub default: String,
+    /// The setting was never changed, or was reset.
+    pub is_default: bool,
+    /// `number`, `bytes`, `duration`, `hours` or `choice`.
+    pub kind: String,
+    /// What the value counts, such as "percent"; may be empty.
+    pub unit: String,
+    /// What the setting does, for people.
+    pub help: String,
+}
+
+/// `keep_generations` comes from the configuration of the answering node.
+pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> Shown {
+    let setting = |known: &crate::control::settings::Definition| {
+        let default = match known.name {
+            "keep.generations" => keep_generations.to_string(),
+            _ => known.default.to_owned(),
+        };
+        let set = state.settings.get(known.name);
+        Setting {
+            name: known.name.to_owned(),
+            value: set.unwrap_or(&default).clone(),
+            default,
+            is_default: set.is_none(),
+            kind: kind(known.kind).to_owned(),
+            unit: known.unit.to_owned(),
+            help: known.help.to_owned(),
+        }
+    };
+    let settings = TABLE.iter().map(setting).collect();
+    Shown { version: 1, cluster: cluster.to_owned(), settings }
+}
+
+fn kind(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Number { .. } => "number",
+        Kind::Bytes => "bytes",
+        Kind::Duration => "duration",
+        Kind::Hours => "hours",
+        Kind::Choice(_) => "choice",
+    }
+}
+
+/// The value for people: bytes with a unit, and an empty value as "(empty)".
+pub fn readable(setting: &Setting) -> String {
+    let value = match (setting.kind.as_str(), setting.value.parse()) {
+        ("bytes", Ok(bytes)) if bytes > 0 => super::render::bytes(bytes),
+        _ if setting.value.is_empty() => "(empty)".to_owned(),
+        _ => setting.value.clone(),
+    };
+    if setting.is_default { format!("{value} ({DEFAULT})") } else { value }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn present_values_and_defaults_are_shown() {
+        let settings = [("pack.rate".to_owned(), "20971520".to_owned())].into();
+        let shown = show("c", &ControlState { settings, ..Default::default() }, 3);
+        assert_eq!(shown.settings.len(), TABLE.len());
+        let find = |name: &str| shown.settings.iter().find(|it| it.name == name).unwrap();
+        let rate = find("pack.rate");
+        assert_eq!((rate.value.as_str(), rate.is_default), ("20971520", false));
+        assert_eq!(readable(rate), "20.0 MiB");
+        let keep = find("keep.generations");
+        assert_eq!((keep.value.as_str(), keep.is_default), ("3", true), "as configured");
+        assert_eq!(readable(find("pack.hours")), "(empty) (default)");
+        assert_eq!(readable(find("pack.min_distance")), "1h (default)");
+    }
+}

@@ -1,0 +1,116 @@
+//! What the setting `durability` means at present: what may be lost, which nodes commits wait for, and what was lost.
+
+use packmaster_proto::control::TailLost;
+use serde::{Deserialize, Serialize};
+
+use super::rfc3339;
+use super::view::ClusterView;
+use crate::replication::quorum::Durability;
+use crate::types::NodeId;
+
+/// Part of `ctl status --output json`. Fields may be added, never changed.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct DurabilityStatus {
+    /// What the setting allows to be lost, and when commits wait, as a sentence.
+    pub permits: String,
+    /// Transactions that the master has acknowledged and that no majority is known to have. They would be lost if the
+    /// master failed now.
+    pub only_on_master: u64,
+    /// For how many milliseconds this has been true of the oldest of them.
+    pub only_on_master_ms: u64,
+    /// With durability `all`: the voters that are down, and without which no commit is acknowledged.
+    pub waits_for: Vec<String>,
+    /// How long the oldest commit has waited for them, in milliseconds; 0: no commit waits.
+    pub waits_ms: u64,
+    /// Upper bound for all acknowledged transactions that were lost so far.
+    pub lost_transactions: u64,
+    /// The newest losses, newest last.
+    pub losses: Vec<LossStatus>,
+}
+
+/// Transactions that a master acknowledged alone (durability `local`), and that were lost when another one took over.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LossStatus {
+    /// The master of that epoch, which had acknowledged them.
+    pub node: String,
+    /// The epoch in which they were written.
+    pub epoch: u64,
+    /// Upper bound.
+    pub transactions: u64,
+    /// The last transaction before the lost ones.
+    pub after_seq: u64,
+    /// The last lost transaction.
+    pub to_seq: u64,
+    /// The file in the node's data directory that has them now.
+    pub kept: String,
+    /// RFC 3339.
+    pub at: Option<String>,
+}
+
+pub(super) fn durability(view: &ClusterView) -> DurabilityStatus {
+    let setting = Durability::from_name(&view.durability).unwrap_or(Durability::Majority);
+    let master = view.open_master().and_then(|id| view.fresh_beat(id)).cloned().unwrap_or_default();
+    DurabilityStatus {
+        permits: setting.permits().to_owned(),
+        only_on_master: master.acknowledged_seq.saturating_sub(master.committed_seq),
+        only_on_master_ms: master.report().alone_ms,
+        waits_for: waits_for(view, &master.report().waits_for)
+            .iter()
+            .map(|id| view.name(*id))
+            .collect(),
+        waits_ms: master.report().waits_ms,
+        lost_transactions: view.state.lost_transactions,
+        losses: view.state.losses.iter().map(|lost| loss(view, lost)).collect(),
+    }
+}
+
+/// The voters that commits wait for by the master's report, and those that the next commit would wait for.
+fn waits_for(view: &ClusterView, said: &[u64]) -> Vec<NodeId> {
+    if view.durability != Durability::All.name() || view.open_master().is_none() {
+        return Vec::new();
+    }
+    let away = |id: &NodeId| said.contains(&id.0) || !view.in_step(*id);
+    view.voters().into_iter().filter(away).collect()
+}
+
+fn loss(view: &ClusterView, lost: &TailLost) -> LossStatus {
+    LossStatus {
+        node: view.name(NodeId(lost.node)),
+        epoch: lost.epoch,
+        transactions: lost.transactions,
+        after_seq: lost.after_seq,
+        to_seq: lost.to_seq,
+        kept: lost.kept.clone(),
+        at: rfc3339(lost.at_wall_us),
+    }
+}
+
+impl DurabilityStatus {
+    /// The names, as in "n2 and n3"; empty if commits do not wait.
+    pub fn awaited(&self) -> String {
+        self.waits_for.join(" and ")
+    }
+
+    /// Lines for `ctl status`. Empty for `majority` without losses.
+    pub(super) fn lines(&self, setting: &str) -> String {
+        let mut out = String::new();
+        if setting != Durability::Majority.name() {
+            out += &format!("risk    durability {setting}: {}\n", self.permits);
+        }
+        if self.only_on_master > 0 {
+            let (count, ms) = (self.only_on_master, self.only_on_master_ms);
+            out += &format!(
+                "        {count} transactions are only on the master now, the oldest for {ms} ms\n"
+            );
+        }
+        for lost in &self.losses {
+            let LossStatus { node, epoch, transactions, after_seq, to_seq, kept, at } = lost;
+            let at = at.as_deref().unwrap_or("an unknown time");
+            out += &format!(
+                "LOST    up to {transactions} acknowledged transactions of epoch {epoch}, after seq {after_seq} up to {to_seq}, at \
+                 {at}; saved on {node} in {kept}\n"
+            );
+        }
+        out
+    }
+}

@@ -1,0 +1,254 @@
+//! Which generations each node has on its disk, and why.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::{Beat, Member};
+use serde::{Deserialize, Serialize};
+
+use super::view::ClusterView;
+use super::{hex, rfc3339};
+use crate::control::Settings;
+use crate::policy::keep::{Old, Other, Rules, Why, why_kept};
+use crate::types::NodeId;
+
+/// `ctl generations --output json`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Generations {
+    /// Version of this layout: 1.
+    pub version: u32,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The files of each member.
+    pub nodes: Vec<NodeGenerations>,
+    /// Members that do not have the current generation, or were not seen yet. Only those are listed for which
+    /// an answering node keeps a file.
+    pub held_back_by: Vec<String>,
+}
+
+/// The data files on the disk of one node, in the output of `ctl generations`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodeGenerations {
+    /// The member's name.
+    pub name: String,
+    /// False if the node does not answer. Then this is what it last reported.
+    pub answering: bool,
+    /// Oldest first. The last one is in use.
+    pub generations: Vec<Kept>,
+}
+
+/// The data file of one generation on a node's disk, and why it is there.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Kept {
+    /// The generation; each pack makes the next one.
+    pub number: u64,
+    /// 40 hex digits; `null` if the cluster no longer remembers this generation.
+    pub base_hash: Option<String>,
+    /// The transaction up to which the base has the objects.
+    pub cut_seq: Option<u64>,
+    /// RFC 3339.
+    pub since: Option<String>,
+    /// Length of the file.
+    pub bytes: u64,
+    /// `current`, the reason why it is kept, or `about to be removed`.
+    pub why: String,
+}
+
+/// What the answering nodes keep for members that are behind.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct HeldBack {
+    /// The members that are behind.
+    pub by: Vec<String>,
+    /// Counted on the node that keeps the most.
+    pub generations: u64,
+    /// Total length of those files.
+    pub bytes: u64,
+}
+
+/// For `ctl generations`. Nodes that do not answer are shown as they last reported.
+pub fn generations(view: &ClusterView) -> Generations {
+    let node = |member: &Member| NodeGenerations {
+        name: member.name.clone(),
+        answering: view.fresh_beat(NodeId(member.id)).is_some(),
+        generations: view
+            .beat(NodeId(member.id))
+            .map_or(Vec::new(), |beat| held(view, member, beat)),
+    };
+    Generations {
+        version: 1,
+        cluster: view.cluster.clone(),
+        nodes: view.data_members().map(node).collect(),
+        held_back_by: behind(view),
+    }
+}
+
+/// None if no generation is kept only for a member.
+pub fn held_back(view: &ClusterView) -> Option<HeldBack> {
+    let needed = |member: &Member| {
+        let beat = view.fresh_beat(NodeId(member.id))?;
+        let settings = Settings::from_texts(&view.state.settings);
+        let free = why(view, beat, &settings, &[]);
+        let held = why(view, beat, &settings, &others(view, member));
+        let only_needed = old(beat).into_iter().zip(held.iter().zip(free));
+        let bytes: Vec<u64> = only_needed
+            .filter(|(_, (held, free))| held.is_some() && free.is_none())
+            .map(|(file, _)| file.bytes)
+            .collect();
+        Some((bytes.iter().sum::<u64>(), bytes.len() as u64))
+    };
+    let by = behind(view);
+    let (bytes, generations) = view.data_members().filter_map(needed).max()?;
+    (generations > 0 && !by.is_empty()).then_some(HeldBack { by, generations, bytes })
+}
+
+/// The members for which an answering node keeps a file.
+fn behind(view: &ClusterView) -> Vec<String> {
+    let settings = Settings::from_texts(&view.state.settings);
+    let reasons = |member: &Member| {
+        let beat = view.fresh_beat(NodeId(member.id))?;
+        Some(why(view, beat, &settings, &others(view, member)))
+    };
+    let reasons: Vec<Why> = view.data_members().filter_map(reasons).flatten().flatten().collect();
+    let is_named = |name: &String| {
+        reasons.iter().any(|why| matches!(why, Why::Needed(by) if by.contains(name)))
+    };
+    view.data_members().map(|member| member.name.clone()).filter(is_named).collect()
+}
+
+fn generation_of(view: &ClusterView, member: &Member) -> Option<u64> {
+    view.beat(NodeId(member.id))?.position.as_ref().map(|position| position.generation)
+}
+
+fn others(view: &ClusterView, member: &Member) -> Vec<Other> {
+    let other = |other: &Member| Other {
+        name: other.name.clone(),
+        generation: generation_of(view, other),
+        answers: view.fresh_beat(NodeId(other.id)).is_some(),
+    };
+    view.data_members().filter(|other| other.id != member.id).map(other).collect()
+}
+
+fn old(beat: &Beat) -> Vec<Old> {
+    let files = beat.report().old_files.iter();
+    files.map(|file| Old { generation: file.generation, bytes: file.bytes }).collect()
+}
+
+fn why(
+    view: &ClusterView,
+    beat: &Beat,
+    settings: &Settings,
+    members: &[Other],
+) -> Vec<Option<Why>> {
+    let since: BTreeMap<u64, u64> =
+        view.state.generations.iter().map(|it| (it.number, it.since_wall_us)).collect();
+    let rules = Rules {
+        settings,
+        keep_generations: beat.report().keep_generations,
+        members,
+        since_wall_us: &since,
+        now_wall_us: view.now_wall_us,
+    };
+    why_kept(&old(beat), &rules)
+}
+
+fn held(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<Kept> {
+    let settings = Settings::from_texts(&view.state.settings);
+    let why = why(view, beat, &settings, &others(view, member));
+    let texts = why.into_iter().map(|why| why.map(|why| why.text()));
+    let mut files: Vec<Kept> = old(beat)
+        .into_iter()
+        .zip(texts)
+        .map(|(file, why)| {
+            kept(view, file.generation, file.bytes, why.unwrap_or("about to be removed".to_owned()))
+        })
+        .collect();
+    if let Some(position) = &beat.position {
+        files.push(kept(view, position.generation, beat.file_bytes, "current".to_owned()));
+    }
+    files
+}
+
+fn kept(view: &ClusterView, number: u64, bytes: u64, why: String) -> Kept {
+    let record = view.state.generations.iter().find(|record| record.number == number);
+    Kept {
+        number,
+        base_hash: record.map(|record| hex(&record.base_hash)),
+        cut_seq: record.map(|record| record.cut_seq),
+        since: record.and_then(|record| rfc3339(record.since_wall_us)),
+        bytes,
+        why,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_proto::control::{GenerationRecord, NodeReport, OldFile};
+    use packmaster_proto::replication::Position;
+
+    use super::*;
+    use crate::admin::view::LastBeat;
+
+    /// Three nodes in generation 3, each with the files of generations 1 and 2.
+    fn view() -> ClusterView {
+        let mut view = ClusterView { own: NodeId(1), silence_ms: 500, ..Default::default() };
+        let old = |generation| OldFile { generation, bytes: 100 * generation };
+        for id in 1..=3 {
+            let position = Position { generation: 3, ..Default::default() };
+            let beat = Beat {
+                position: Some(position),
+                file_bytes: 300,
+                report: Some(Box::new(NodeReport {
+                    old_files: vec![old(1), old(2)],
+                    keep_generations: 1,
+                    ..Default::default()
+                })),
+                ..Default::default()
+            };
+            view.heard.insert(NodeId(id), LastBeat { beat, age_ms: 5 });
+            let name = format!("n{id}");
+            view.state.members.push(Member { id, name, ..Default::default() });
+            let record = GenerationRecord { number: id, cut_seq: 10 * id, ..Default::default() };
+            view.state.generations.push(record);
+        }
+        view
+    }
+
+    #[test]
+    fn each_node_lists_its_generations_and_the_reasons() {
+        let told = generations(&view());
+        let of = &told.nodes[1].generations;
+        let why: Vec<&str> = of.iter().map(|kept| kept.why.as_str()).collect();
+        assert_eq!(why, ["about to be removed", "by number (keep.generations)", "current"]);
+        assert_eq!((of[1].number, of[1].bytes, of[1].cut_seq), (2, 200, Some(20)));
+        assert!(told.held_back_by.is_empty() && held_back(&view()).is_none());
+    }
+
+    #[test]
+    fn members_that_are_behind_are_named() {
+        let mut late = view();
+        let beat = &mut late.heard.get_mut(&NodeId(3)).unwrap().beat;
+        beat.position.as_mut().unwrap().generation = 1;
+        let told = generations(&late);
+        assert_eq!(told.nodes[0].generations[0].why, "needed by n3");
+        assert_eq!(told.held_back_by, ["n3"]);
+        // One of the two would be kept anyway.
+        let by = vec!["n3".to_owned()];
+        assert_eq!(held_back(&late), Some(HeldBack { by, generations: 1, bytes: 100 }));
+        late.heard.remove(&NodeId(3));
+        assert_eq!(generations(&late).nodes[2].generations, []);
+        assert_eq!(held_back(&late).unwrap().by, ["n3"], "never heard of: it may need everything");
+    }
+
+    #[test]
+    fn the_list_and_the_status_agree_on_what_is_kept_for_a_dead_member() {
+        let mut view = view();
+        view.heard.remove(&NodeId(3));
+        view.state.settings.insert("keep.bytes".into(), "250".into());
+        let told = generations(&view);
+        let why: Vec<&str> =
+            told.nodes[0].generations.iter().map(|kept| kept.why.as_str()).collect();
+        assert_eq!(why, ["about to be removed", "needed by n3", "current"]);
+        assert_eq!(held_back(&view), None, "that file would be kept anyway");
+        view.state.settings.insert("keep.bytes".into(), "1".into());
+        assert!(generations(&view).held_back_by.is_empty() && held_back(&view).is_none());
+    }
+}

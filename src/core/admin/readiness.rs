@@ -1,0 +1,211 @@
+//! The answers for load balancers and supervisors: is the answering node ready, the master, a slave, sound?
+//!
+//! A master that is cut off cannot learn that it was replaced, and the replicated state on its disk calls it master for as long as
+//! the cut lasts. So a node also needs recent proof, by heartbeats in both directions, that its master and a majority of the data
+//! voters hear each other. Witnesses do not count, since commits do not need them.
+//!
+//! Safety depends on none of this: a master without a majority commits nothing, whatever its pages say.
+
+use packmaster_proto::control::Beat;
+use serde::{Deserialize, Serialize};
+
+use super::model::{NodeStatus, Status};
+use super::view::ClusterView;
+use crate::delays::{CUT_OFF_MS, SWITCH_MS};
+use crate::mutants::{self, Mutant};
+use crate::types::NodeId;
+
+/// With slow heartbeats, a node is cut off only when this many are missing.
+const BEATS_MISSED: u64 = 3;
+
+/// What the answers need beside the rest of the status. It is about the answering node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Readiness {
+    /// Why its clients wait although a master is elected; `null` if no such reason is known.
+    pub isolation: Option<Isolation>,
+    /// The election at the end of a pack is near, under way, or just over.
+    pub switching: bool,
+}
+
+/// How a node is separated from the working cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum Isolation {
+    /// It does not hear its master, or is not heard by it.
+    #[error("this node is cut off from the master")]
+    FromMaster,
+    /// Its master, which may be this node, has too few voters.
+    #[error("the master is cut off from a majority of the voters")]
+    NoMajority,
+    /// The voters have promised an epoch that this node does not know yet.
+    #[error("another master is being elected")]
+    Superseded,
+}
+
+/// Yes, with a word for people; or no, with the reason.
+pub type Judgement = Result<&'static str, Unavailable>;
+
+/// Why the answer is no.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unavailable {
+    /// It keeps no data.
+    #[error("this node is a witness, and serves no clients")]
+    Witness,
+    /// The node with this name is not in its own list of members.
+    #[error("{0} is not a member")]
+    NotMember(String),
+    /// There is an election, or the master does not answer.
+    #[error("no master is open")]
+    NoMaster,
+    /// The node with this name is master.
+    #[error("{0} is master")]
+    OtherMaster(String),
+    /// A master is elected, but cannot serve the clients of this node.
+    #[error(transparent)]
+    Isolated(Isolation),
+    /// By `ctl drain`.
+    #[error("this node is drained")]
+    Drained,
+    /// The question was for a slave.
+    #[error("this is the master")]
+    IsMaster,
+    /// The node has this state.
+    #[error("not in step: {0}")]
+    NotInStep(String),
+    /// It lacks this many bytes, which is more than the question allows.
+    #[error("{0} bytes behind")]
+    Behind(u64),
+    /// The node is quarantined or failing, and has this state.
+    #[error("{0}")]
+    Unsound(String),
+}
+
+pub(super) fn readiness(view: &ClusterView) -> Readiness {
+    let is_built = view.state.pack.as_ref().is_some_and(|pack| !pack.ready.is_empty());
+    let is_new = view.state.generations.last().is_some_and(|current| {
+        current.cut_seq > 0 && current.since_wall_us.abs_diff(view.now_wall_us) < SWITCH_MS * 1000
+    });
+    Readiness { isolation: isolation(view), switching: is_built || is_new }
+}
+
+fn isolation(view: &ClusterView) -> Option<Isolation> {
+    if mutants::broken(Mutant::CutOffStaysReady) {
+        return None;
+    }
+    let master = NodeId(view.mastership().filter(|_| view.state.opened)?.master);
+    let limit_ms = CUT_OFF_MS.max(view.beat_ms.saturating_mul(BEATS_MISSED));
+    let hears = |by, of| silence_ms(view, by, of).is_some_and(|ms| ms < limit_ms);
+    if view.own != master && !(hears(view.own, master) && hears(master, view.own)) {
+        return Some(Isolation::FromMaster);
+    }
+    let has_majority = |follows: &dyn Fn(&Beat) -> bool| {
+        let counts = |id: &NodeId| {
+            // A slave need not hear the other slaves. Then it takes the master's word.
+            let is_recent = view.heard.get(id).is_some_and(|heard| heard.age_ms < limit_ms / 2);
+            let confirms = hears(*id, master) && view.beat(*id).is_some_and(follows);
+            *id == master
+                || (hears(master, *id) && (confirms || (view.own != master && !is_recent)))
+        };
+        view.voters().into_iter().filter(counts).count() >= view.majority()
+    };
+    if !has_majority(&|beat| beat.takes_part) {
+        return Some(Isolation::NoMajority);
+    }
+    let is_current = has_majority(&|beat| beat.takes_part && beat.promised <= view.state.epoch);
+    (!is_current).then_some(Isolation::Superseded)
+}
+
+/// For how long `by` may have heard nothing from `of`. None if `by` was never heard itself.
+fn silence_ms(view: &ClusterView, by: NodeId, of: NodeId) -> Option<u64> {
+    let heard = view.heard.get(&by)?;
+    let told = heard.beat.views.iter().find(|peer| peer.node == of.0);
+    Some(heard.age_ms.saturating_add(told.map_or(0, |peer| peer.silent_ms)))
+}
+
+impl Unavailable {
+    /// Whether the switch to a new generation explains it. That takes moments, for which clients wait without noticing. So a
+    /// question waits as well, for `delays::SWITCH_PATIENCE_MS` at most.
+    pub fn is_passing(&self, status: &Status) -> bool {
+        let is_election = matches!(
+            self,
+            Unavailable::NoMaster
+                | Unavailable::NotInStep(_)
+                | Unavailable::Isolated(Isolation::Superseded)
+        );
+        is_election && status.readiness.switching
+    }
+}
+
+fn own(status: &Status) -> Result<&NodeStatus, Unavailable> {
+    status.own().ok_or_else(|| Unavailable::NotMember(status.answered_by.clone()))
+}
+
+fn is_named_master(status: &Status) -> bool {
+    status.master.as_ref() == Some(&status.answered_by)
+}
+
+/// A drained master serves until it has handed over.
+fn is_drained(status: &Status) -> bool {
+    status.maintenance.drained.contains(&status.answered_by) && !is_named_master(status)
+}
+
+/// Whether this node is the master, and has a majority.
+pub fn is_master(status: &Status) -> Judgement {
+    match (&status.master, status.readiness.isolation) {
+        (None, _) => Err(Unavailable::NoMaster),
+        (Some(master), _) if !is_named_master(status) => {
+            Err(Unavailable::OtherMaster(master.clone()))
+        }
+        (Some(_), Some(isolation)) => Err(Unavailable::Isolated(isolation)),
+        (Some(_), None) => Ok("open master"),
+    }
+}
+
+/// Whether this node follows the master, at most `lag_bytes` behind it.
+pub fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
+    let own = own(status)?;
+    if is_named_master(status) {
+        return Err(Unavailable::IsMaster);
+    }
+    if own.role == "witness" {
+        return Err(Unavailable::Witness);
+    }
+    if is_drained(status) {
+        return Err(Unavailable::Drained);
+    }
+    if !own.in_step {
+        return Err(Unavailable::NotInStep(own.state.clone()));
+    }
+    if let Some(isolation) = status.readiness.isolation {
+        return Err(Unavailable::Isolated(isolation));
+    }
+    match lag_bytes {
+        Some(most) if own.lag.bytes > most => Err(Unavailable::Behind(own.lag.bytes)),
+        _ => Ok("slave in step"),
+    }
+}
+
+/// Whether this node serves its clients at present.
+pub fn is_ready(status: &Status) -> Judgement {
+    let own = own(status)?;
+    match status.readiness.isolation {
+        _ if own.role == "witness" => Err(Unavailable::Witness),
+        _ if is_drained(status) => Err(Unavailable::Drained),
+        Some(isolation) => Err(Unavailable::Isolated(isolation)),
+        None if status.master.is_none() => Err(Unavailable::NoMaster),
+        None if !own.in_step => Err(Unavailable::NotInStep(own.state.clone())),
+        None => Ok("ready"),
+    }
+}
+
+/// Whether this node itself works, whatever the state of the cluster.
+pub fn is_sound(status: &Status) -> Judgement {
+    let own = own(status)?;
+    match own.quarantined.as_ref().or(own.failing.as_ref()) {
+        Some(_) => Err(Unavailable::Unsound(own.state.clone())),
+        None => Ok("sound"),
+    }
+}
+
+#[cfg(test)]
+mod tests;

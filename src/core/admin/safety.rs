@@ -1,0 +1,275 @@
+//! Judges whether the data is safe, how many failures the cluster survives, and which node would take over.
+//!
+//! Unknown counts as bad: a cluster is healthy only if nothing is wrong. Everything that can be wrong is a
+//! [`Shortfall`], and both the verdict and the sentence that explains it are made from these, so they always agree.
+
+use packmaster_proto::control::{Beat, FenceCommand, Member, Reason};
+
+use super::certificate::certificate;
+use super::durability;
+use super::lag::{lag, tip};
+use super::model::{IfMasterDied, Loser, Verdict};
+use super::view::ClusterView;
+use crate::policy::eligible::{
+    Candidate, Ineligible, best, counts, electable, eligible, harmful_damage, position_counts,
+};
+use crate::policy::quorums::{self, Voters};
+use crate::types::{Epoch, NodeId, Seq};
+
+/// A slave that lacks more transactions than this counts as behind. A busy cluster commits some hundreds between two
+/// heartbeats.
+const BEHIND_TRANSACTIONS: u64 = 5_000;
+/// The same limit in bytes, for large transactions.
+const BEHIND_BYTES: u64 = 32 << 20;
+
+/// Why a cluster that takes commits is not healthy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Shortfall {
+    /// A voter is not in step.
+    NotInStep(NodeId),
+    /// A member that was dropped from the voters is back, and does not count again yet.
+    NotCounted(NodeId),
+    /// A voter is in step but lacks much.
+    Behind { node: NodeId, transactions: u64, bytes: u64 },
+    /// The node has damaged blocks that are not repaired.
+    Damaged { node: NodeId, blocks: u64 },
+    /// The last verification of the node's file found something wrong.
+    Scrub { node: NodeId, found: String },
+    /// The node's certificate has expired or was revoked, or cannot be replaced.
+    Certificate { node: NodeId, wrong: String },
+    /// Two voters that answer cannot reach each other.
+    BrokenLink([NodeId; 2]),
+    /// No other master could be elected.
+    NoRaftLeader,
+    /// No other master would be elected automatically.
+    Paused,
+}
+
+pub(super) fn verdict(view: &ClusterView) -> Verdict {
+    let commits_wait = !durability::durability(view).waits_for.is_empty();
+    if view.open_master().is_none() || view.in_step_voters().len() < view.majority() || commits_wait
+    {
+        Verdict::Unavailable
+    } else if shortfalls(view).is_empty() {
+        Verdict::Healthy
+    } else {
+        Verdict::Degraded
+    }
+}
+
+/// Everything that is wrong, the most important first.
+pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
+    let mut found = Vec::new();
+    for node in view.voters() {
+        match lag_of(view, node) {
+            _ if !view.in_step(node) => found.push(Shortfall::NotInStep(node)),
+            Some((transactions, bytes)) => {
+                found.push(Shortfall::Behind { node, transactions, bytes });
+            }
+            None => {}
+        }
+    }
+    // Members that are to vote, and do not yet.
+    let is_awaited = |it: &&Member| {
+        let id = NodeId(it.id);
+        it.role == "voter" && !view.state.leaving.contains(&it.id) && !view.voters().contains(&id)
+    };
+    let awaited = view.state.members.iter().filter(is_awaited).map(|it| NodeId(it.id));
+    for node in awaited {
+        match view.fresh_beat(node) {
+            None => found.push(Shortfall::NotInStep(node)),
+            Some(_) if view.may_shrink() => found.push(Shortfall::NotCounted(node)),
+            Some(_) => {}
+        }
+    }
+    let witnesses = view.raft_voters().into_iter().filter(|id| view.is_witness(*id));
+    found.extend(witnesses.filter(|id| !view.in_step(*id)).map(Shortfall::NotInStep));
+    let members = view.state.members.iter().map(|member| NodeId(member.id));
+    let told = members.filter_map(|node| Some((node, view.fresh_beat(node)?)));
+    for (node, beat) in told {
+        let blocks: u64 = beat.rot.iter().flat_map(|rot| &rot.bad).map(|bad| bad.blocks).sum();
+        if blocks > 0 {
+            found.push(Shortfall::Damaged { node, blocks });
+        }
+        if let Some(scrub) = beat.report().scrub.as_ref().filter(|scrub| !scrub.found.is_empty()) {
+            found.push(Shortfall::Scrub { node, found: scrub.found.clone() });
+        }
+        if let Some(wrong) = certificate(view, node).and_then(|it| it.wrong) {
+            found.push(Shortfall::Certificate { node, wrong });
+        }
+    }
+    found.extend(view.broken_links().into_iter().map(Shortfall::BrokenLink));
+    if view.state.members.len() > 1 {
+        if view.raft_leader.is_none() {
+            found.push(Shortfall::NoRaftLeader);
+        }
+        if view.is_failover_paused() {
+            found.push(Shortfall::Paused);
+        }
+    }
+    found
+}
+
+/// How many transactions and bytes this node lacks, if it counts as behind.
+fn lag_of(view: &ClusterView, node: NodeId) -> Option<(u64, u64)> {
+    let lag = lag(view, view.fresh_beat(node)?);
+    let is_behind = lag.transactions > BEHIND_TRANSACTIONS || lag.bytes > BEHIND_BYTES;
+    is_behind.then_some((lag.transactions, lag.bytes))
+}
+
+/// How many more nodes may fail without stopping commits, if the worst ones fail.
+pub(super) fn survives_failures(view: &ClusterView) -> u32 {
+    if verdict(view) == Verdict::Unavailable {
+        return 0;
+    }
+    // If the master fails, no other one can be elected.
+    if view.is_failover_paused() || view.raft_leader.is_none() {
+        return 0;
+    }
+    // With durability `all`, the next failed voter stops commits.
+    if view.durability == "all" {
+        return 0;
+    }
+    // Commits would wait for a node that lacks much.
+    let in_step = view.in_step_voters();
+    let near = in_step.iter().filter(|&&id| lag_of(view, id).is_none()).count();
+    // The worst case: the nodes that could replace the master fail first.
+    let heirs = in_step
+        .iter()
+        .filter(|&&id| view.member(id).is_some_and(|member| fit(view, member).is_ok()));
+    let raft = Voters::count(&view.raft_voters(), |id| view.takes_part(*id));
+    let data = Voters { all: view.voters().len(), working: near };
+    let spare = quorums::survives(raft, data, view.may_shrink()).unwrap_or(0);
+    // At worst, a broken link is like the failure of one of its ends.
+    let spare = spare.saturating_sub(view.broken_links().len());
+    spare.min(heirs.count().saturating_sub(1)) as u32
+}
+
+/// The heartbeat that makes the member eligible, or the reason why it is not.
+pub(super) fn fit<'a>(view: &'a ClusterView, member: &Member) -> Result<&'a Beat, Ineligible> {
+    let beat = view.fresh_beat(NodeId(member.id)).ok_or(Ineligible::Silent)?;
+    eligible(member, beat, &view.state).map(|()| beat)
+}
+
+/// Predicts the next election from the newest heartbeats: the present one if an epoch is fenced, and otherwise the one
+/// after the master's death. Heartbeats do not say how far a damaged file went, nor whether a disk still writes. So an
+/// election can find a winner where this finds none, and it can take longer.
+pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
+    let master = view.mastership().map(|elect| NodeId(elect.master));
+    let reports = reports(view, master);
+    let greatest = reports.iter().flatten().map(|(_, beat)| order(beat)).max().unwrap_or_default();
+    let mut candidates = Vec::new();
+    let mut others = Vec::new();
+    for member in view.state.members.iter().filter(|member| Some(NodeId(member.id)) != master) {
+        let beat = view.fresh_beat(NodeId(member.id)).ok_or(Ineligible::Silent);
+        match beat.and_then(|beat| electable(member, beat, &view.state).map(|()| beat)) {
+            Ok(beat) => candidates.push(candidate(view, member, beat, greatest)),
+            Err(why) => others.push(Loser { name: member.name.clone(), why: why.to_string() }),
+        }
+    }
+    let won = best(&candidates, next_reason(view));
+    if let Some(won) = won {
+        let name = view.name(won.node);
+        for lost in candidates.iter().filter(|lost| lost.node != won.node) {
+            others.push(Loser { name: view.name(lost.node), why: lost.loses_because(won, &name) });
+        }
+    }
+    let prevented = match &reports {
+        _ if view.is_failover_paused() => {
+            Some("elections are paused; otherwise it would take over")
+        }
+        None => Some("too few voters would be left to elect it"),
+        Some(_) if is_split_without(view, master) => {
+            Some("the remaining voters cannot reach each other")
+        }
+        Some(_) => None,
+    };
+    if let Some(why) = prevented {
+        if let Some(won) = won {
+            others.insert(0, Loser { name: view.name(won.node), why: why.to_owned() });
+        }
+        return IfMasterDied { winner: None, transactions_at_risk: 0, others };
+    }
+    IfMasterDied {
+        winner: won.map(|won| view.name(won.node)),
+        transactions_at_risk: at_risk(view, master, won),
+        others,
+    }
+}
+
+/// Whether broken links leave no node that reaches a majority in Raft.
+fn is_split_without(view: &ClusterView, master: Option<NodeId>) -> bool {
+    let (broken, all) = (view.broken_links(), view.raft_voters());
+    let left = || all.iter().copied().filter(|id| Some(*id) != master && view.takes_part(*id));
+    let reaches = |one: NodeId| {
+        left().filter(|other| !broken.contains(&[one.min(*other), one.max(*other)])).count()
+    };
+    !broken.is_empty() && left().all(|one| 2 * reaches(one) <= all.len())
+}
+
+/// The reports that an election without `master` would count; None if they are too few. Damaged files are left out if
+/// the others are a majority. Otherwise an undamaged one must have everything that the damaged ones have.
+fn reports(view: &ClusterView, master: Option<NodeId>) -> Option<Vec<(NodeId, &Beat)>> {
+    let voters = view.voters().into_iter().filter(|&id| Some(id) != master);
+    let fresh = voters.filter_map(|id| Some((id, view.fresh_beat(id)?)));
+    let all: Vec<_> = fresh.filter(|(_, beat)| counts(beat, &view.state)).collect();
+    let sound: Vec<_> =
+        all.iter().copied().filter(|(_, beat)| harmful_damage(beat).is_none()).collect();
+    let raft = Voters::count(&view.raft_voters(), |id| Some(*id) != master && view.takes_part(*id));
+    if view.may_shrink() && 2 * raft.working <= raft.all {
+        return None;
+    }
+    if sound.len() >= view.reports_needed() {
+        return Some(sound);
+    }
+    let greatest = |of: &[(NodeId, &Beat)]| of.iter().map(|(_, beat)| order(beat)).max();
+    (all.len() >= view.majority() && greatest(&sound) == greatest(&all)).then_some(all)
+}
+
+fn order(beat: &Beat) -> (Epoch, Seq) {
+    let tip = tip(beat);
+    (Epoch(tip.epoch), Seq(tip.seq))
+}
+
+fn next_reason(view: &ClusterView) -> Reason {
+    view.state.fencing.as_ref().map_or(Reason::MasterDead, FenceCommand::reason)
+}
+
+fn candidate(
+    view: &ClusterView,
+    member: &Member,
+    beat: &Beat,
+    greatest: (Epoch, Seq),
+) -> Candidate {
+    let fence = view.state.fencing.as_ref();
+    let reason = next_reason(view);
+    let requested = fence.is_some_and(|fence| fence.target == member.id);
+    let failing = !beat.failing.is_empty();
+    Candidate {
+        node: NodeId(member.id),
+        order: if position_counts(reason, requested, failing) { order(beat) } else { greatest },
+        failing,
+        requested,
+        priority: member.priority,
+        master: view.state.mastership.as_ref().is_some_and(|elect| elect.master == member.id),
+        passed_over: false,
+    }
+    .during(view.state.maintenance())
+}
+
+/// With `majority` and `all`, every possible winner has all acknowledged transactions. With `local` the master
+/// acknowledges transactions that it alone has. They stay at risk after the setting is changed back.
+fn at_risk(view: &ClusterView, master: Option<NodeId>, winner: Option<&Candidate>) -> u64 {
+    let (Some(master), Some(winner)) = (master.and_then(|id| view.beat(id)), winner) else {
+        return 0;
+    };
+    let acknowledged = match view.durability.as_str() {
+        "local" => tip(master).seq.max(master.acknowledged_seq),
+        _ if master.acknowledged_seq > master.committed_seq => master.acknowledged_seq,
+        _ => return 0,
+    };
+    acknowledged.saturating_sub(winner.order.1.0)
+}
+
+#[cfg(test)]
+mod tests;

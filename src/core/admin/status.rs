@@ -1,0 +1,446 @@
+//! The status of the cluster as one node sees it: a pure function of what that node knows.
+
+use packmaster_proto::control::{
+    Beat, DamageContent, Disbelief, FilesReport, GenerationRecord, Member, OddityKind, PackState,
+    QuarantineCause, RebaseMethod, RebaseProgress, Rebases, Rot,
+};
+
+use super::advice::{self, Advice};
+use super::lag::{lag, position, tip};
+use super::model::{
+    Addresses, Content, Disbelieved, DiskStatus, FilesStatus, Formats, GenerationStatus,
+    LastRebase, NEW_DISK, NodeStatus, PackNode, PackStatus, Phase, PromoteStatus,
+    RebaseMethodStatus, RebaseNow, RebaseStatus, RotStatus, ScrubStatus, Status, Unrepaired,
+    Verified,
+};
+use super::safety::{self, fit};
+use super::view::{ClusterView, LastBeat};
+use super::{certificate, durability, generations, hex, maintenance, rfc3339, summary};
+use crate::policy::disk_space;
+use crate::policy::eligible::undrained;
+use crate::types::NodeId;
+
+/// Version of the JSON's layout.
+const VERSION: u32 = 1;
+
+/// The whole status, computed from `view` alone.
+pub fn status(view: &ClusterView) -> Status {
+    let state = &view.state;
+    let mut status = Status {
+        version: VERSION,
+        cluster: view.cluster.clone(),
+        verdict: safety::verdict(view),
+        summary: String::new(),
+        survives_failures: safety::survives_failures(view),
+        epoch: state.epoch,
+        generation: state.generations.last().map(generation),
+        master: view.open_master().map(|id| view.name(id)),
+        raft_leader: view.raft_leader.map(|id| view.name(id)),
+        durability: view.durability.clone(),
+        durability_now: durability::durability(view),
+        paused: state.paused,
+        maintenance: maintenance::maintenance(view),
+        pack: state.pack.as_ref().map(|pack| pack_status(view, pack)),
+        pack_again: Some(state.pack_again.clone()).filter(|who| !who.is_empty()),
+        promote: promote(view),
+        if_master_died: safety::if_master_died(view),
+        proxies: super::proxies::proxies(view),
+        held_back: generations::held_back(view),
+        nodes: state.members.iter().map(|member| node(view, member)).collect(),
+        next: Vec::new(),
+        answered_by: view.name(view.own),
+        readiness: super::readiness::readiness(view),
+        phase: phase(view),
+        cluster_id: non_empty(&hex(state.rescues.last().unwrap_or(&state.origin))),
+        broken_links: view
+            .broken_links()
+            .into_iter()
+            .map(|ends| ends.map(|id| view.name(id)))
+            .collect(),
+        decisions: state.decisions,
+        command_level: state.command_level,
+    };
+    status.summary = summary::summary(view, &status);
+    status.next = advice::advice(view, &status).iter().map(Advice::to_string).collect();
+    status
+}
+
+fn promote(view: &ClusterView) -> Option<PromoteStatus> {
+    let told = view.fresh_beat(view.raft_leader?)?.report().promote.as_ref()?;
+    Some(PromoteStatus {
+        id: told.id,
+        node: view.name(NodeId(told.target)),
+        asked_by: told.asked_by.clone(),
+        lacks_bytes: told.lacks_bytes,
+        called_off: Some(told.called_off.clone()).filter(|why| !why.is_empty()),
+    })
+}
+
+fn phase(view: &ClusterView) -> Phase {
+    match (&view.state.fencing, &view.state.mastership, view.state.opened) {
+        (Some(_), _, _) => Phase::Fencing,
+        (None, None, _) => Phase::None,
+        (None, Some(_), false) => Phase::Elected,
+        (None, Some(_), true) => Phase::Open,
+    }
+}
+
+fn generation(record: &GenerationRecord) -> GenerationStatus {
+    GenerationStatus {
+        number: record.number,
+        base_hash: hex(&record.base_hash),
+        cut_seq: record.cut_seq,
+        since: rfc3339(record.since_wall_us),
+    }
+}
+
+fn node(view: &ClusterView, member: &Member) -> NodeStatus {
+    let id = NodeId(member.id);
+    let last_known = Beat::default();
+    let beat = view.beat(id).unwrap_or(&last_known);
+    let position = position(beat);
+    let tip = tip(beat);
+    let answering = view.fresh_beat(id).is_some();
+    let fit = fit(view, member).and_then(|_| undrained(member, &view.state));
+    let latency = beat.report().commit_latency.as_ref().zip(view.heard.get(&id));
+    NodeStatus {
+        name: member.name.clone(),
+        role: role(view, member),
+        state: state(view, id),
+        epoch: beat.promised,
+        generation: position.generation,
+        seq: tip.seq,
+        offset: tip.offset,
+        chain: hex(&tip.chain),
+        tip_epoch: tip.epoch,
+        durable_seq: tip.seq,
+        committed_seq: beat.committed_seq,
+        lag: if view.is_witness(id) { Default::default() } else { lag(view, beat) },
+        verified: verified(view, beat),
+        scrub: beat.report().scrub.as_ref().map(|scrub| ScrubStatus {
+            running: scrub.running,
+            percent: f64::from(scrub.permille) / 10.0,
+            found: Some(scrub.found.clone()).filter(|found| !found.is_empty()),
+        }),
+        eligible: fit.is_ok(),
+        why_not: fit.err().map(|why| why.to_string()),
+        raft: raft(view, id).to_owned(),
+        clients: if answering { beat.report().clients } else { 0 },
+        commit_latency_ms: latency.map(|(it, _)| it.mean_us as f64 / 1000.0),
+        commit_latency_age_ms: latency.map(|(it, heard)| it.age_ms.saturating_add(heard.age_ms)),
+        disk: DiskStatus {
+            file_bytes: beat.file_bytes,
+            free_bytes: beat.free_bytes,
+            garbage_bytes: beat.garbage_bytes,
+            pack_needs_bytes: disk_space::for_pack(beat.file_bytes, beat.garbage_bytes),
+        },
+        seen_ms_ago: view.heard.get(&id).map(|heard| heard.age_ms),
+        version: beat.report().version.clone(),
+        formats: formats(beat),
+        addresses: Addresses {
+            durus: member.durus.clone(),
+            peer: member.peer.clone(),
+            http: member.http.clone(),
+        },
+        answering,
+        in_step: view.in_step(id),
+        written_seq: beat.written_seq,
+        priority: member.priority,
+        quarantined: beat.quarantined.as_ref().map(|it| it.why.clone()),
+        failing: non_empty(&beat.failing),
+        stopped: non_empty(&beat.stopped),
+        fetched_bytes: beat.report().fetched_bytes,
+        rebase: non_empty(&beat.report().rebase),
+        rebases: beat.report().rebases.as_ref().map(rebases).unwrap_or_default(),
+        odd_build: odd_build(view, member),
+        disbelieved: disbelieved(view, id),
+        rot: beat.rot.as_deref().map(|found| rot(view, found)).unwrap_or_default(),
+        files: beat.report().files.as_ref().map(files).unwrap_or_default(),
+        id: member.id,
+        disk_id: non_empty(&hex(&member.disk_uuid)),
+        raft_voter: view.raft_voters().contains(&id),
+        has_no_votes: beat.rejoins,
+        may_be_master: member.may_be_master && member.role == "voter",
+        tip_time: rfc3339(beat.report().tip_wall_us),
+        certificate: certificate::certificate(view, id),
+        data_dir: beat.report().process.as_ref().and_then(|process| non_empty(&process.data_dir)),
+    }
+}
+
+fn formats(beat: &Beat) -> Option<Formats> {
+    let told = beat.report().process.as_ref()?.formats?;
+    Some(Formats {
+        protocol_oldest: told.protocol_oldest,
+        protocol_newest: told.protocol_newest,
+        directory: told.directory,
+    })
+}
+
+fn files(report: &FilesReport) -> FilesStatus {
+    FilesStatus {
+        restored: report.restored,
+        nameless: non_empty(&report.nameless),
+        failed: non_empty(&report.failed),
+    }
+}
+
+fn verified(view: &ClusterView, beat: &Beat) -> Option<Verified> {
+    let at = rfc3339(beat.report().verified_wall_us)?;
+    let ago_us = view.now_wall_us.saturating_sub(beat.report().verified_wall_us);
+    let seconds_ago = (ago_us / 1000) as f64 / 1000.0;
+    Some(Verified { seq: beat.report().verified_seq, at: Some(at), seconds_ago })
+}
+
+fn rot(view: &ClusterView, found: &Rot) -> RotStatus {
+    let unrepaired = found.bad.iter().map(|bad| Unrepaired {
+        generation: bad.generation,
+        offset: bad.offset,
+        blocks: bad.blocks,
+        why: bad.why.clone(),
+        waits_for: bad.waits_for.iter().map(|id| view.name(NodeId(*id))).collect(),
+        content: match bad.content() {
+            DamageContent::NotExamined => Content::Unknown,
+            DamageContent::Repairing => Content::Repairing,
+            DamageContent::Examining => Content::Examining,
+            DamageContent::Garbage => Content::Garbage,
+            DamageContent::Needed => Content::Needed,
+        },
+    });
+    RotStatus {
+        found_blocks: found.found_blocks,
+        repaired_blocks: found.repaired_blocks,
+        vouched_blocks: found.vouched_blocks,
+        unrepaired: unrepaired.collect(),
+    }
+}
+
+fn odd_build(view: &ClusterView, member: &Member) -> Option<String> {
+    let odd = view.state.odd_builds.iter().find(|odd| odd.node == member.id)?;
+    Some(format!(
+        "for generation {} it built base {}, but two other nodes built a different one: check or replace its disk and \
+         memory",
+        odd.generation,
+        hex(&odd.base_hash)
+    ))
+}
+
+fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<Disbelieved> {
+    let told = |by: NodeId, age_ms: u64, it: &Disbelief| Disbelieved {
+        seen_by: view.name(by),
+        kind: match it.kind() {
+            OddityKind::Number => "number",
+            OddityKind::Stranger => "stranger",
+            OddityKind::Configuration => "configuration",
+            OddityKind::Unprotected => "unprotected",
+            OddityKind::TurnsAway => "turns away",
+        }
+        .to_owned(),
+        what: it.what.clone(),
+        seconds_ago: it.age_ms.saturating_add(age_ms) as f64 / 1000.0,
+        times: it.times,
+    };
+    let seen = |(by, heard): (&NodeId, &LastBeat)| {
+        let of_it = heard.beat.report().disbeliefs.iter().filter(|it| it.node == id.0);
+        of_it.map(|it| told(*by, heard.age_ms, it)).collect::<Vec<_>>()
+    };
+    view.heard.iter().flat_map(seen).collect()
+}
+
+fn rebases(told: &Rebases) -> RebaseStatus {
+    let method = |method: RebaseMethod| {
+        let tally = told.methods.iter().find(|tally| tally.method() == method);
+        tally.map_or(RebaseMethodStatus::default(), |tally| RebaseMethodStatus {
+            finished: tally.finished,
+            wire_bytes: tally.wire_bytes,
+        })
+    };
+    let last = LastRebase {
+        method: method_name(told.last()).to_owned(),
+        generation: told.last_generation,
+        wire_bytes: told.last_bytes,
+        seconds: told.last_ms as f64 / 1000.0,
+    };
+    RebaseStatus {
+        local: method(RebaseMethod::Local),
+        tail: method(RebaseMethod::Tail),
+        base: method(RebaseMethod::Base),
+        reused_bytes: told.reused_bytes,
+        refused_bytes: told.refused_bytes,
+        given_bytes: told.given_bytes,
+        last: Some(last).filter(|_| told.last() != RebaseMethod::NoMethod),
+        now: told.now.as_ref().map(rebase_now),
+    }
+}
+
+fn rebase_now(now: &RebaseProgress) -> RebaseNow {
+    let known = |number: u64| Some(number).filter(|number| *number > 0);
+    let share = |total: u64| now.done_bytes.min(total) as f64 / total as f64;
+    RebaseNow {
+        method: method_name(now.method()).to_owned(),
+        generation: now.generation,
+        doing: now.doing.clone(),
+        bytes: now.done_bytes,
+        total_bytes: known(now.total_bytes),
+        share: known(now.total_bytes).map(share),
+        bytes_per_second: known(now.bytes_per_s),
+        seconds_left: known(now.bytes_per_s).map(|_| now.left_ms as f64 / 1000.0),
+    }
+}
+
+fn method_name(method: RebaseMethod) -> &'static str {
+    match method {
+        RebaseMethod::NoMethod => "none",
+        RebaseMethod::Local => "local",
+        RebaseMethod::Tail => "tail",
+        RebaseMethod::Base => "base",
+    }
+}
+
+fn role(view: &ClusterView, member: &Member) -> String {
+    let elected = view.mastership().is_some_and(|elect| elect.master == member.id);
+    match member.role.as_str() {
+        _ if elected => "master".to_owned(),
+        _ if view.state.leaving.contains(&member.id) => "leaving".to_owned(),
+        // Its vote still counts.
+        "learner" if counts(view, member.id) => "becoming-learner".to_owned(),
+        "voter" if is_dropped(view, NodeId(member.id)) => "dropped".to_owned(),
+        "voter" if !view.voters().contains(&NodeId(member.id)) => "joining".to_owned(),
+        "voter" => "slave".to_owned(),
+        other => other.to_owned(),
+    }
+}
+
+/// The others continue without this voter, beside a witness.
+fn is_dropped(view: &ClusterView, id: NodeId) -> bool {
+    view.may_shrink() && view.raft_voters().contains(&id) && !view.voters().contains(&id)
+}
+
+fn counts(view: &ClusterView, id: u64) -> bool {
+    view.voters().contains(&NodeId(id)) || view.state.raft_voters.contains(&id)
+}
+
+/// The most important first. Long reasons are shortened; other fields and the advice have them in full.
+fn state(view: &ClusterView, id: NodeId) -> String {
+    let stopped = view.beat(id).map_or("", |beat| beat.stopped.as_str());
+    if !stopped.is_empty() && id != view.own {
+        return format!("stopped: {stopped}");
+    }
+    if view.other_disks.contains_key(&id) {
+        return NEW_DISK.to_owned();
+    }
+    if view.refused.contains(&id) && id != view.own {
+        return "down: its port refuses connections".to_owned();
+    }
+    let Some(beat) = view.fresh_beat(id) else {
+        return match view.heard.get(&id) {
+            Some(heard) => format!("no answer for {:.1} s", heard.age_ms as f64 / 1000.0),
+            None => "has not reported yet".to_owned(),
+        };
+    };
+    if let Some(it) = &beat.quarantined {
+        return match it.cause() {
+            QuarantineCause::Recovering if view.is_unrestored(id) => {
+                "damaged, and no other node can restore its file".to_owned()
+            }
+            QuarantineCause::Recovering => "recovering what its file lost".to_owned(),
+            QuarantineCause::AwaitsEpoch => "recovering, counts from the next epoch on".to_owned(),
+            _ => format!("quarantined: {}", it.in_short()),
+        };
+    }
+    if !beat.failing.is_empty() {
+        return format!("failing: {}", beat.failing);
+    }
+    if beat.leaving {
+        return "stopping".to_owned();
+    }
+    if let Some(bad) = beat.rot.as_ref().and_then(|found| found.bad.first()) {
+        return format!("damaged: {} block{}", bad.blocks, if bad.blocks == 1 { "" } else { "s" });
+    }
+    if !beat.report().state.is_empty() {
+        return beat.report().state.clone();
+    }
+    if !beat.takes_part {
+        return "comparing its disk with what the others remember".to_owned();
+    }
+    let words = match (view.open_master() == Some(id), view.in_step(id)) {
+        (true, _) => "open",
+        (false, true) => "in step",
+        (false, false) => "not in step",
+    };
+    words.to_owned()
+}
+
+fn raft(view: &ClusterView, id: NodeId) -> &'static str {
+    match view.fresh_beat(id) {
+        None => "down",
+        Some(_) if view.raft_leader == Some(id) => "leader",
+        // This node's own heartbeat may be older than what it last heard from Raft.
+        Some(beat) if beat.raft_leader == 0 && id != view.own => "candidate",
+        Some(_) if id == view.own && view.raft_leader.is_none() => "candidate",
+        Some(_) => "follower",
+    }
+}
+
+fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
+    // The master builds last.
+    let master = view.mastership().map(|elect| elect.master);
+    let master_ready = master.is_some_and(|master| pack.ready.contains(&master));
+    let phase = match (&pack.seal, pack.base_hash.is_empty()) {
+        (None, _) => "mark",
+        (Some(_), true) => "build",
+        (Some(_), false) if pack.ready.len() < view.majority() || !master_ready => "build",
+        (Some(_), false) => "switch",
+    };
+    let seal = pack.seal.as_ref();
+    PackStatus {
+        generation: pack.generation,
+        phase: phase.to_owned(),
+        since: rfc3339(pack.started_wall_us),
+        asked_by: pack.asked_by.clone(),
+        pack_seq: seal.map(|seal| seal.pack_seq),
+        cut_seq: seal.map(|seal| seal.cut_seq),
+        dead_objects: seal.map(|seal| seal.dead_count),
+        base_hash: (!pack.base_hash.is_empty()).then(|| hex(&pack.base_hash)),
+        base_bytes: (pack.base_len != 0).then_some(pack.base_len),
+        nodes: view.data_members().map(|member| pack_node(view, pack, member)).collect(),
+    }
+}
+
+fn pack_node(view: &ClusterView, pack: &PackState, member: &Member) -> PackNode {
+    let id = NodeId(member.id);
+    let beat = view.fresh_beat(id);
+    let said = beat.and_then(|beat| beat.pack.as_ref());
+    let said = said.filter(|progress| progress.pack == pack.id);
+    let (phase, permille) = match said {
+        _ if pack.ready.contains(&member.id) => ("ready", 1000),
+        Some(progress) => (progress.phase.as_str(), progress.permille),
+        None if beat.is_none() => ("unknown", 0),
+        None => ("waiting", 0),
+    };
+    let percent = f64::from(permille.min(1000)) / 10.0;
+    // A node that is ready only follows, and has no progress to show.
+    let said = said.filter(|_| phase != "ready");
+    let (done, total) = said.map_or((0, 0), |progress| (progress.done_bytes, progress.total_bytes));
+    let bytes_per_s = said.map_or(0, |progress| progress.bytes_per_s);
+    let left = total.saturating_sub(done);
+    PackNode {
+        name: member.name.clone(),
+        phase: phase.to_owned(),
+        percent,
+        done_bytes: done,
+        total_bytes: (total != 0).then_some(total),
+        bytes_per_s,
+        seconds_left: (total != 0 && bytes_per_s != 0).then(|| {
+            let tenths = left.saturating_mul(10) / bytes_per_s;
+            tenths as f64 / 10.0
+        }),
+    }
+}
+
+/// An empty string in a message means that there is none.
+fn non_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,308 @@
+//! The first line of a status.
+
+use std::collections::BTreeSet;
+
+use packmaster_proto::control::Imported;
+use packmaster_proto::first_clause;
+
+use super::advice::has_successor;
+use super::model::{NodeStatus, Status, Verdict};
+use super::render;
+use super::safety::{self, Shortfall};
+use super::view::ClusterView;
+use crate::types::NodeId;
+
+/// Whether the data is safe and how many more failures the cluster survives, in one line.
+pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
+    let mut line = match status.verdict {
+        Verdict::Healthy => healthy(status),
+        Verdict::Degraded => degraded(view, status),
+        Verdict::Unavailable => unavailable(view, status),
+    };
+    if status.verdict != Verdict::Unavailable {
+        line.push_str(&learners(status));
+    }
+    let lost = status.durability_now.lost_transactions;
+    if lost > 0 {
+        line.push_str(&format!(
+            " Up to {lost} acknowledged transactions were LOST so far with durability local."
+        ));
+    }
+    if view.is_failover_paused() {
+        line.insert_str(0, "PAUSED (no automatic failover). ");
+    }
+    for node in &status.nodes {
+        line.push_str(&disbelieved(node));
+    }
+    for (member, _) in view.slow_disks() {
+        line.push_str(&format!(" The disk of {} is slow.", member.name));
+    }
+    line.push_str(&different(status));
+    line.extend(imported(view));
+    line
+}
+
+/// A single node cannot always know whether its data directory was new or only missing, so whoever looks must be told.
+fn imported(view: &ClusterView) -> Option<String> {
+    /// For how long an import is mentioned of which no earlier one is known.
+    const RECENT_US: u64 = 3_600_000_000;
+    let Imported { file, wall_us, doubt } =
+        view.beat(view.own)?.report().process.as_ref()?.imported.as_ref()?;
+    let name = view.name(view.own);
+    let what = format!(" {name} found its data directory empty at its start, and imported {file}");
+    if doubt.is_empty() {
+        return (view.now_wall_us.saturating_sub(*wall_us) < RECENT_US).then(|| what + ".");
+    }
+    Some(format!(
+        "{what}: {doubt}. If {name} had data before, it serves OLD data now: stop it, and mount its disk or put its directory back."
+    ))
+}
+
+/// Nodes whose configurations differ, while they are connected. Both report it, but each pair is shown once.
+fn different(status: &Status) -> String {
+    let mut pairs = BTreeSet::new();
+    let mut told = String::new();
+    for node in &status.nodes {
+        for it in node.disbelieved.iter().filter(|it| it.kind == "configuration") {
+            let (one, other) = (&node.name, &it.seen_by);
+            if pairs.insert((one.min(other), one.max(other))) {
+                told += &format!(" {one} and {other} are configured differently: {}.", it.what);
+            }
+        }
+    }
+    told
+}
+
+/// Unusual findings about a node, each kind once: implausible messages in its name (from a faulty node, or from another
+/// process that uses its name), other processes that claim to be this node, and nodes that it refuses.
+fn disbelieved(node: &NodeStatus) -> String {
+    /// For how long the first line shows it. The node's row keeps it longer.
+    const RECENT_SECONDS: f64 = 3600.0;
+    let newest = |kind: &str| {
+        let of_kind = node.disbelieved.iter().filter(|it| it.kind == kind);
+        of_kind.min_by(|a, b| a.seconds_ago.total_cmp(&b.seconds_ago))
+    };
+    let name = &node.name;
+    let mut told = String::new();
+    if let Some(it) = newest("number").filter(|it| it.seconds_ago < RECENT_SECONDS) {
+        told += &format!(
+            " An implausible message in the name of {name} was ignored: {}, reported by {} {:.0} s ago.",
+            it.what, it.seen_by, it.seconds_ago
+        );
+    }
+    if let Some(it) = newest("stranger").filter(|it| it.seconds_ago < RECENT_SECONDS) {
+        told += &format!(
+            " Another process that claims to be {name} was refused: {}, reported by {} {:.0} s ago.",
+            it.what, it.seen_by, it.seconds_ago
+        );
+    }
+    if let Some(it) = newest("turns away") {
+        told += &format!(" {} cannot connect to {name}: {}.", it.seen_by, it.what);
+    }
+    told
+}
+
+fn healthy(status: &Status) -> String {
+    let master = status.master.as_deref().unwrap_or("nobody");
+    let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };
+    format!("Healthy: {master} is master, all {all} are in step. {}", what_holds(status))
+}
+
+/// Learners that do not follow the master. They do not change the verdict, since neither commits nor elections need them.
+fn learners(status: &Status) -> String {
+    let apart = status.nodes.iter().filter(|node| node.role == "learner" && !node.in_step);
+    match apart.map(|node| node.name.as_str()).collect::<Vec<_>>()[..] {
+        [] => String::new(),
+        [name] => format!(" The learner {name} is not in step: its copy may lack commits."),
+        ref names => format!(
+            " The learners {} are not in step: their copies may lack commits.",
+            names.join(", ")
+        ),
+    }
+}
+
+fn degraded(view: &ClusterView, status: &Status) -> String {
+    let master = status.master.as_deref().unwrap_or("nobody");
+    let wrong = what_is_wrong(view, status);
+    format!("Degraded: {master} is master, but {wrong}. {}", what_holds(status))
+}
+
+/// Everything that is wrong, as in "n2 is not in step (down) and n3 is behind".
+fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
+    let text = |shortfall: &Shortfall| match shortfall {
+        Shortfall::NotInStep(node) => {
+            let name = view.name(*node);
+            let state = status.node(&name).map_or("unknown", |node| node.state.as_str());
+            format!("{name} is not in step ({state})")
+        }
+        Shortfall::NotCounted(node) => {
+            format!("{} does not count as a voter yet", view.name(*node))
+        }
+        Shortfall::Behind { node, transactions, bytes } => format!(
+            "{} is {transactions} transactions behind ({})",
+            view.name(*node),
+            render::bytes(*bytes)
+        ),
+        Shortfall::Damaged { node, blocks: 1 } => {
+            format!("a damaged block of {}'s file is not repaired", view.name(*node))
+        }
+        Shortfall::Damaged { node, blocks } => {
+            format!("{blocks} damaged blocks of {}'s file are not repaired", view.name(*node))
+        }
+        Shortfall::Scrub { node, found } => {
+            format!("the verification of {} found: {found}", view.name(*node))
+        }
+        Shortfall::Certificate { node, wrong } => {
+            format!("the certificate of {} {wrong}", view.name(*node))
+        }
+        Shortfall::BrokenLink([one, other]) => {
+            format!("{} and {} cannot reach each other", view.name(*one), view.name(*other))
+        }
+        Shortfall::NoRaftLeader => {
+            "there is no Raft leader, so no other master could be elected".to_owned()
+        }
+        Shortfall::Paused => "automatic failover is off".to_owned(),
+    };
+    let common =
+        view.common_damage().map(|at| format!("the block at offset {at} is damaged on every node"));
+    let mut others = safety::shortfalls(view);
+    others.retain(|it| {
+        common.is_none() || !matches!(it, Shortfall::Damaged { .. } | Shortfall::Scrub { .. })
+    });
+    common.into_iter().chain(others.iter().map(text)).collect::<Vec<String>>().join(" and ")
+}
+
+/// At most half of the nodes are free of unrepaired damage, so there may be blocks that no node has intact.
+pub(super) fn is_majority_damaged(status: &Status) -> bool {
+    let sound = status.nodes.iter().filter(|node| node.rot.unrepaired.is_empty()).count();
+    sound <= status.nodes.len() / 2
+}
+
+/// The other members do not count yet.
+pub(super) fn is_alone(status: &Status) -> bool {
+    let counts = |node: &&NodeStatus| node.role == "master" || node.role == "slave";
+    status.nodes.len() > 1 && status.nodes.iter().filter(counts).count() == 1
+}
+
+/// What an acknowledgement means at present, and how many more failures the cluster survives.
+fn what_holds(status: &Status) -> String {
+    let worth = match status.durability.as_str() {
+        "local" => {
+            let now = &status.durability_now;
+            let risk = status.if_master_died.transactions_at_risk.max(now.only_on_master);
+            let oldest = match now.only_on_master {
+                0 => String::new(),
+                _ => format!(" (the oldest for {} ms)", now.only_on_master_ms),
+            };
+            format!(
+                "Durability is local: {risk} acknowledged commits are only on the master{oldest} and would be lost with it."
+            )
+        }
+        _ if is_majority_damaged(status) => {
+            "Most nodes have unrepaired damaged blocks: blocks that no node has intact cannot be read.".to_owned()
+        }
+        _ if is_alone(status) => "There is no second copy: only the master has all data.".to_owned(),
+        "all" => "Data is safe: every acknowledged commit is on every voter.".to_owned(),
+        _ => "Data is safe: every acknowledged commit is on a majority.".to_owned(),
+    };
+    let more = match status.survives_failures {
+        _ if status.nodes.len() == 1 => "A single node survives no failure.".to_owned(),
+        0 => "The cluster survives no further failure.".to_owned(),
+        1 => "The cluster survives one more failure.".to_owned(),
+        n => format!("The cluster survives {n} more failures."),
+    };
+    format!("{worth} {more}")
+}
+
+/// The first election needs all members.
+fn not_begun(status: &Status) -> String {
+    let missing = status.nodes.iter().filter(|node| !node.answering);
+    let missing: Vec<&str> = missing.map(|node| node.name.as_str()).collect();
+    match missing.is_empty() {
+        true => "no master was elected yet".to_owned(),
+        false => format!(
+            "no master was elected yet: a new cluster needs all its nodes for that, and {} has not been seen",
+            missing.join(" or ")
+        ),
+    }
+}
+
+/// Why commits wait, and what that means for the data.
+fn unavailable(view: &ClusterView, status: &Status) -> String {
+    if has_successor(view) {
+        return format!(
+            "Unavailable: the cluster of {} was given up, and `packmaster ctl rescue` has begun a new one without it. Its data is kept.",
+            status.answered_by
+        );
+    }
+    let now = &status.durability_now;
+    if !now.waits_for.is_empty() && view.in_step_voters().len() >= view.majority() {
+        let since = match now.waits_ms {
+            0 => String::new(),
+            ms => format!(" (for {:.1} s)", ms as f64 / 1000.0),
+        };
+        let away = now.awaited();
+        return format!(
+            "Commits wait for {away}{since}: durability is all. Reads continue, and no acknowledged commit is lost. \
+             Start {away} again, or continue without: packmaster ctl config set durability majority."
+        );
+    }
+    let state = &view.state;
+    let why = match (&state.fencing, view.mastership()) {
+        (Some(fence), _) => {
+            format!("epoch {} is fenced, and no master is elected yet", fence.epoch)
+        }
+        (None, None) => not_begun(status),
+        (None, Some(elect)) => of_master(view, NodeId(elect.master)),
+    };
+    let blocked = view
+        .raft_leader
+        .and_then(|id| view.fresh_beat(id))
+        .map(|beat| beat.no_election.as_str())
+        .filter(|why| !why.is_empty() && state.fencing.is_some());
+    let why = match blocked {
+        Some(blocked) => format!("{why}, since {blocked}"),
+        None => why,
+    };
+    let answering = status.nodes.iter().filter(|node| node.answering).count();
+    let all = status.nodes.len();
+    let safe = match status.durability.as_str() {
+        // No known file has all data.
+        _ if blocked.is_some() => {
+            "No data is given up: a master is elected only when it has everything"
+        }
+        "local" => "Durability is local: commits that only a failed master had would be lost",
+        _ if view.voters().len() == 1 && all > 1 => {
+            "There is no second copy: only the last master has all data"
+        }
+        _ => "No acknowledged commit is lost: a majority has them all",
+    };
+    let waits = match status.durability.as_str() {
+        "local" if view.open_master().is_some() => {
+            "new reads wait, and commits are only on the master"
+        }
+        _ => "commits wait",
+    };
+    let mut line = format!(
+        "Unavailable, {waits}: {why}. {answering} of {all} nodes answer {}. {safe}.",
+        status.answered_by
+    );
+    for node in &status.nodes {
+        if let Some(why) = node.quarantined.as_deref().map(first_clause) {
+            line.push_str(&format!(" {} does not take part: {why}.", node.name));
+        }
+    }
+    line
+}
+
+fn of_master(view: &ClusterView, master: NodeId) -> String {
+    let name = view.name(master);
+    if view.fresh_beat(master).is_none() {
+        format!("{name} is master but does not answer")
+    } else if view.open_master().is_none() {
+        format!("{name} is elected but not open yet")
+    } else {
+        let (have, need) = (view.in_step_voters().len(), view.majority());
+        format!("{name} is master, but only {have} of the {need} voters that it needs are in step")
+    }
+}

@@ -1,0 +1,215 @@
+//! What one node knows about the cluster at one moment, with the questions that the other files here ask.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use packmaster_proto::control::{Beat, ControlState, Elect, Member};
+
+use crate::policy::{eligible, quorums};
+use crate::types::NodeId;
+
+/// Everything that a status is made of: plain data, filled in by the core.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterView {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The node that answers.
+    pub own: NodeId,
+    /// `majority`, `all` or `local`.
+    pub durability: String,
+    /// The replicated state, as far as this node has applied it.
+    pub state: ControlState,
+    /// The newest heartbeat of each member that was ever received; this node's own has age 0.
+    pub heard: BTreeMap<NodeId, LastBeat>,
+    /// Members whose connections are closed and whose ports refuse new ones, so their processes are gone.
+    pub refused: BTreeSet<NodeId>,
+    /// Members whose ports accept connections, or were not tried yet. They may run, even if nothing is heard from them.
+    pub accepting: BTreeSet<NodeId>,
+    /// Members that run on another disk than the cluster knows, and whether that can replace the known one.
+    pub other_disks: BTreeMap<NodeId, bool>,
+    /// A member that has a Raft leader knows another disk of the node that answers.
+    pub own_disk_is_strange: bool,
+    /// Nodes that ask to join, as they describe themselves.
+    pub newcomers: Vec<Member>,
+    /// Members that report from this other address that they have moved there, and wait for an administrator.
+    pub moved: BTreeMap<NodeId, String>,
+    /// None if this node knows of no leader.
+    pub raft_leader: Option<NodeId>,
+    /// A member that was not heard from for longer than this does not count, in milliseconds.
+    pub silence_ms: u64,
+    /// Time between two heartbeats of a node, in milliseconds.
+    pub beat_ms: u64,
+    /// This node's wall clock.
+    pub now_wall_us: u64,
+}
+
+/// The newest heartbeat of a member, and how long ago it arrived.
+#[derive(Clone, Debug, Default)]
+pub struct LastBeat {
+    /// What the member has reported about itself.
+    pub beat: Beat,
+    /// By the answering node's monotonic clock.
+    pub age_ms: u64,
+}
+
+impl ClusterView {
+    /// For how long `by` has heard nothing from `of`, in milliseconds; None if `by` does not answer.
+    pub(super) fn silent_ms(&self, by: NodeId, of: NodeId) -> Option<u64> {
+        Some(self.fresh_beat(by)?.views.iter().find(|it| it.node == of.0)?.silent_ms)
+    }
+
+    /// Pairs of Raft voters that both answer, and of which one does not hear the other. The lower id is first.
+    pub(super) fn broken_links(&self) -> Vec<[NodeId; 2]> {
+        let mut voters = self.raft_voters();
+        voters.retain(|id| self.fresh_beat(*id).is_some());
+        let misses = |by, of| self.silent_ms(by, of).is_some_and(|ms| ms > 2 * self.silence_ms);
+        let pairs = voters.iter().flat_map(|one| voters.iter().map(|other| [*one, *other]));
+        pairs
+            .filter(|&[one, other]| one < other && (misses(one, other) || misses(other, one)))
+            .collect()
+    }
+
+    /// The members that report a slow disk, and how many milliseconds an append waits for it.
+    pub(super) fn slow_disks(&self) -> impl Iterator<Item = (&Member, u64)> {
+        self.state.members.iter().filter_map(|it| {
+            let ms = self.fresh_beat(NodeId(it.id))?.report().slow_disk_ms;
+            (ms > 0).then_some((it, ms))
+        })
+    }
+
+    /// The offset of a block that is damaged in the current files of all nodes, as they last reported.
+    pub(super) fn common_damage(&self) -> Option<u64> {
+        let mut places = self.data_members().map(|it| {
+            let bad = eligible::damage(self.beat(NodeId(it.id))?)?;
+            Some((bad.generation, bad.offset))
+        });
+        let first = places.next()??;
+        places.all(|it| it == Some(first)).then_some(first.1)
+    }
+
+    /// Whether the node has started with a damaged file, and has found that no other node helps to restore it.
+    pub(super) fn is_unrestored(&self, id: NodeId) -> bool {
+        let report = self.fresh_beat(id).and_then(|beat| beat.report.as_ref());
+        report.is_some_and(|report| report.unrestored_from > 0)
+    }
+
+    /// None if the replicated state has no such member.
+    pub fn member(&self, id: NodeId) -> Option<&Member> {
+        self.state.members.iter().find(|member| member.id == id.0)
+    }
+
+    /// The member's name, or "node" and its number if it is not a member.
+    pub fn name(&self, id: NodeId) -> String {
+        self.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
+    }
+
+    /// The newest heartbeat, however old.
+    pub fn beat(&self, id: NodeId) -> Option<&Beat> {
+        self.heard.get(&id).map(|heard| &heard.beat)
+    }
+
+    /// The newest heartbeat of a member that answers at present.
+    pub fn fresh_beat(&self, id: NodeId) -> Option<&Beat> {
+        let heard = self.heard.get(&id)?;
+        let fresh =
+            id == self.own || (heard.age_ms <= self.silence_ms && !self.refused.contains(&id));
+        fresh.then_some(&heard.beat)
+    }
+
+    /// The settled data voters; before the first one the configured voters.
+    pub fn voters(&self) -> Vec<NodeId> {
+        match &self.state.mastership {
+            _ if !self.state.settled_voters.is_empty() => {
+                self.state.settled_voters.iter().copied().map(NodeId).collect()
+            }
+            Some(elect) if !elect.voters.is_empty() => {
+                elect.voters.iter().copied().map(NodeId).collect()
+            }
+            _ => {
+                let voters = self.state.members.iter().filter(|member| member.role == "voter");
+                voters.map(|member| NodeId(member.id)).collect()
+            }
+        }
+    }
+
+    /// The members that count in Raft.
+    pub(super) fn raft_voters(&self) -> Vec<NodeId> {
+        match self.state.raft_voters.is_empty() {
+            true => self.voters(),
+            false => self.state.raft_voters.iter().copied().map(NodeId).collect(),
+        }
+    }
+
+    pub(super) fn is_witness(&self, id: NodeId) -> bool {
+        self.member(id).is_some_and(|member| member.role == "witness")
+    }
+
+    /// The members that keep the data.
+    pub(super) fn data_members(&self) -> impl Iterator<Item = &Member> {
+        self.state.members.iter().filter(|member| member.role != "witness")
+    }
+
+    /// Whether half of the data voters may continue without the others.
+    pub(super) fn may_shrink(&self) -> bool {
+        self.has_witness() && self.durability != "all"
+    }
+
+    pub(super) fn has_witness(&self) -> bool {
+        self.raft_voters().into_iter().any(|id| self.is_witness(id))
+    }
+
+    /// How many data voters must report to an election.
+    pub(super) fn reports_needed(&self) -> usize {
+        quorums::reports_needed(self.voters().len(), self.may_shrink())
+    }
+
+    /// Whether the node answers, and votes in Raft if it is a voter there.
+    pub(super) fn takes_part(&self, id: NodeId) -> bool {
+        self.fresh_beat(id).is_some_and(|beat| beat.takes_part)
+    }
+
+    /// How many voters must have a transaction so that it is committed.
+    pub fn majority(&self) -> usize {
+        self.voters().len() / 2 + 1
+    }
+
+    /// Whether a pause keeps the master from being replaced: that of the cluster, or its own.
+    pub(super) fn is_failover_paused(&self) -> bool {
+        self.state.paused
+            || self
+                .mastership()
+                .is_some_and(|it| self.state.maintenance().is_paused(NodeId(it.master)))
+    }
+
+    /// The newest election, unless a newer epoch is fenced.
+    pub fn mastership(&self) -> Option<&Elect> {
+        self.state.mastership.as_ref().filter(|_| self.state.fencing.is_none())
+    }
+
+    /// The master that takes commits, as far as this node knows: it was opened by decision, and reports now that it is
+    /// open.
+    pub fn open_master(&self) -> Option<NodeId> {
+        let elect = self.mastership().filter(|_| self.state.opened)?;
+        let master = NodeId(elect.master);
+        let beat = self.fresh_beat(master)?;
+        (beat.open && beat.boot == elect.boot && beat.quarantined.is_none()).then_some(master)
+    }
+
+    /// Whether the node counts for commits: it is the open master, or a clean slave that follows it. A process that was
+    /// suspended reports its old epoch until it hears of the new one. One that has just started, or whose disk lacks what
+    /// it has said, acknowledges nothing. A witness is in step if it votes.
+    pub fn in_step(&self, id: NodeId) -> bool {
+        let open = self.open_master();
+        self.fresh_beat(id).is_some_and(|beat| {
+            let clean = beat.quarantined.is_none() && beat.failing.is_empty() && beat.takes_part;
+            let present = beat.promised >= self.state.epoch;
+            clean
+                && present
+                && open.is_some()
+                && (open == Some(id) || beat.in_step || self.is_witness(id))
+        })
+    }
+
+    pub(crate) fn in_step_voters(&self) -> Vec<NodeId> {
+        self.voters().into_iter().filter(|&id| self.in_step(id)).collect()
+    }
+}

@@ -1,0 +1,60 @@
+//! A dropped voter takes over although it lacks commits (`ctl promote --accept-loss`).
+//!
+//! Beside a witness, one data node can continue alone. If its disk is then lost, Raft still works, but no node has all commits. This
+//! command makes the dropped voter the only settled one, and begins an election. As in a `rescue`, no other disk with data belongs to a
+//! member afterwards: it may have commits that the new history contradicts, and comes back only by `ctl member replace`.
+//!
+//! A master that is alone needs no other node to commit. So only the administrator can make sure that it has stopped (model
+//! `data_voters`, rule `GivenUpHasStopped`).
+
+use packmaster_proto::control as pb;
+
+use super::apply::{About, Decided, refuse_if};
+use super::member_set::because;
+use super::rescue::disk_of;
+use super::state::{LOSS_ACCEPTED, Role, State};
+use crate::replication::quorum::majority;
+use crate::types::NodeId;
+
+impl State {
+    pub(super) fn on_loss_accepted(&mut self, at: u64, accepted: &pb::LossAccepted) -> Decided {
+        self.is_last_change(accepted.after)?;
+        let node = NodeId(accepted.node);
+        self.known(node)?;
+        let (name, member) = (self.name_of(node), &self.members[&node]);
+        refuse_if(self.voters().contains(&node), || {
+            format!(
+                "{name} counts as a voter, so there is no loss to accept: leave out --accept-loss"
+            )
+        })?;
+        let remain = self.raft_voters.iter().filter(|id| **id == node || self.is_witness(**id));
+        let may_lead = member.role == Role::Voter && member.may_be_master && !self.is_leaving(node);
+        refuse_if(!may_lead || remain.count() < majority(self.raft_voters.len()), || {
+            format!(
+                "{name} must be a voter that may be master, and a majority together with the witnesses. Otherwise see `packmaster ctl \
+                 rescue show --help`"
+            )
+        })?;
+        let why = because(&format!("commits that {name} lacks are given up"), &accepted.reason);
+        let fence = pb::FenceCommand {
+            epoch: self.epoch.0 + 1,
+            reason: pb::Reason::Promote.into(),
+            target: node.0,
+            asked_by: accepted.asked_by.clone(),
+            why: why.clone(),
+            ..pb::FenceCommand::default()
+        };
+        self.on_fence(at, &fence)?;
+        let unused = self.hash_of_disks();
+        let others = self.data_members().map(|member| member.id).filter(|id| *id != node);
+        for other in others.collect::<Vec<_>>() {
+            self.replace_disk(other, disk_of(unused, other, node));
+        }
+        self.settled_voters = vec![node];
+        self.forget_proxies();
+        self.members_changed = self.applied;
+        let about = About { what: LOSS_ACCEPTED, why: &why, node: Some(node), ..About::default() };
+        self.record(at, About { asked_by: &accepted.asked_by, ..about });
+        Ok(())
+    }
+}

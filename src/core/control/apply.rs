@@ -1,0 +1,488 @@
+//! Applies commands. Each handler first checks everything and then changes the state. Its error is the reason for the
+//! refusal, as a sentence for readers of the history.
+
+use packmaster_proto::control as pb;
+use packmaster_proto::control::command::Kind;
+use prost::Message;
+
+use super::codec::{get_fencing, get_mastership};
+use super::levels::level_of;
+use super::packs::how_it_went;
+use super::refusal::Refusal;
+use super::state::{
+    GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, Mastership, Phase, Reason,
+    Rested, Role, State,
+};
+use super::{legacy, settings};
+use crate::mutants::{self, Mutant};
+use crate::types::{Epoch, NodeId, Oid, PackId, Seq};
+
+/// Texts in commands are cut to this number of bytes.
+const TEXT_MAX: usize = 512;
+/// Format of commands. Since format 2 they name the object that they act on (see `legacy`).
+pub const COMMAND_FORMAT: u32 = 2;
+/// Greater epochs are refused: they can only come from a fault, and the numbers would soon run out.
+pub const EPOCH_MAX: u64 = 1 << 62;
+/// The same limit for everything else that is counted.
+pub(super) const NUMBER_MAX: u64 = 1 << 62;
+/// `asked_by` of decisions that no person asked for.
+pub(super) const AUTOMATIC: &str = "automatic";
+
+/// What a committed command has done to the state. The same on every node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Applied {
+    Changed,
+    /// The state is unchanged.
+    Refused(Refusal),
+}
+
+pub(super) type Decided = Result<(), Refusal>;
+
+/// A command that the node `by` proposes, decided on a state of epoch `on_epoch`.
+pub fn command(on_epoch: Epoch, at_wall_us: u64, by: NodeId, kind: Kind) -> pb::Command {
+    let (on_epoch, by, level, kind) = (on_epoch.0, by.0, level_of(&kind), Some(kind));
+    pb::Command { on_epoch, at_wall_us, by, asked: None, format: COMMAND_FORMAT, level, kind }
+}
+
+/// What the history says about a decision.
+#[derive(Default)]
+pub(super) struct About<'a> {
+    pub(super) what: &'a str,
+    pub(super) why: &'a str,
+    pub(super) asked_by: &'a str,
+    pub(super) node: Option<NodeId>,
+    pub(super) clients_waited_us: u64,
+}
+
+pub(super) fn refuse_if(refused: bool, why: impl FnOnce() -> String) -> Decided {
+    if refused { Err(Refusal(why())) } else { Ok(()) }
+}
+
+pub(super) fn clip(text: &str) -> String {
+    text[..text.floor_char_boundary(TEXT_MAX)].to_string()
+}
+
+impl State {
+    /// Applies the bytes of a committed entry, an encoded `Command`. Panics if `index` does not grow.
+    pub fn apply_bytes(&mut self, index: u64, bytes: &[u8]) -> Applied {
+        match pb::Command::decode(bytes) {
+            Ok(command) => self.apply(index, &command),
+            Err(error) => {
+                self.pass(index);
+                Applied::Refused(format!("not a command: {error}").into())
+            }
+        }
+    }
+
+    /// Applies a committed command. Panics if `index` does not grow.
+    pub fn apply(&mut self, index: u64, command: &pb::Command) -> Applied {
+        self.pass(index);
+        // A refused command is in the log too.
+        self.command_level = self.command_level.max(command.level);
+        match self.decide(command) {
+            Ok(()) => Applied::Changed,
+            Err(why) => Applied::Refused(why),
+        }
+    }
+
+    fn pass(&mut self, index: u64) {
+        assert!(index > self.applied, "command {index} after command {}", self.applied);
+        self.applied = index;
+    }
+
+    fn decide(&mut self, command: &pb::Command) -> Decided {
+        let (on, epoch, at) = (command.on_epoch, self.epoch, command.at_wall_us);
+        refuse_if(on != epoch.0, || {
+            format!("decided in epoch {on}, but the epoch is {epoch} now")
+        })?;
+        let kind = command.kind.as_ref().ok_or("the command is of an unknown kind")?;
+        let completed =
+            (command.format < COMMAND_FORMAT).then(|| legacy::decided_on(self, kind.clone()));
+        if let Some(Kind::PackReady(ready)) = &completed {
+            self.built_without_a_word(ready);
+        }
+        match completed.as_ref().unwrap_or(kind) {
+            Kind::MemberUp(up) => self.on_member_up(at, up),
+            Kind::Fence(fence) => self.on_fence(at, fence),
+            Kind::Elect(elect) => self.on_elect(at, elect),
+            Kind::Opened(opened) => self.on_opened(at, opened),
+            Kind::PackStart(start) => self.on_pack_start(at, start),
+            Kind::PackSeal(seal) => self.on_pack_seal(at, seal),
+            Kind::PackBase(base) => self.on_pack_base(at, base),
+            Kind::PackReady(ready) => self.on_pack_ready(at, ready),
+            Kind::PackCancel(cancel) => self.on_pack_cancel(at, cancel),
+            Kind::OidBlock(block) => self.on_oid_block(block),
+            Kind::ProxyEnrolled(it) => self.on_proxy_enrolled(it),
+            Kind::ProxyForgotten(it) => self.on_proxy_forgotten(it),
+            Kind::Pause(pause) => self.on_pause(at, pause),
+            Kind::NodePause(pause) => self.on_node_pause(at, pause),
+            Kind::HookRan(ran) => self.on_hook_ran(at, ran),
+            Kind::NodeDrain(drain) => self.on_node_drain(at, drain),
+            Kind::PromoteSchedule(schedule) => self.on_promote_schedule(at, schedule),
+            Kind::Setting(setting) => self.on_setting(at, setting),
+            Kind::Barrier(barrier) => self.on_barrier(at, barrier),
+            Kind::Rejoin(rejoin) => self.on_rejoin(at, rejoin),
+            Kind::DiskReplaced(replaced) => self.on_disk_replaced(at, replaced),
+            Kind::MemberAdded(added) => self.on_member_added(at, added),
+            Kind::MemberLeaves(leaves) => self.on_member_leaves(at, leaves),
+            Kind::MemberStep(step) => self.on_member_step(at, step),
+            Kind::MemberSet(set) => self.on_member_set(at, set),
+            Kind::LossAccepted(accepted) => self.on_loss_accepted(at, accepted),
+            Kind::TailLost(lost) => {
+                let (why, node) = self.on_tail_lost(lost)?;
+                let about = About { what: "transactions lost", why: &why, ..Default::default() };
+                self.record(at, About { node: Some(node), asked_by: AUTOMATIC, ..about });
+                Ok(())
+            }
+        }
+    }
+
+    pub(super) fn record(&mut self, wall_us: u64, about: About<'_>) {
+        self.decisions += 1;
+        self.history.push_back(HistoryEntry {
+            number: self.decisions,
+            wall_us,
+            epoch: self.epoch,
+            what: about.what.to_string(),
+            why: clip(about.why),
+            asked_by: clip(about.asked_by),
+            node: about.node,
+            clients_waited_us: about.clients_waited_us,
+            index: self.applied,
+        });
+        while self.history.len() > HISTORY_MAX {
+            self.history.pop_front();
+        }
+    }
+
+    pub(super) fn known(&self, node: NodeId) -> Decided {
+        let unknown = !self.members.contains_key(&node);
+        refuse_if(unknown, || format!("node {node} is not a member"))
+    }
+
+    /// Records a refusal in the history, but only once: the node repeats its command at every start. Other refusals are
+    /// not recorded.
+    pub(super) fn record_once(&mut self, at: u64, what: &str, why: &str, node: NodeId) {
+        if self.history.iter().all(|decision| decision.what != what || decision.why != why) {
+            let about =
+                About { what, why, asked_by: AUTOMATIC, node: Some(node), ..Default::default() };
+            self.record(at, about);
+        }
+    }
+
+    /// Changes nothing but the history, as `on_barrier`.
+    fn on_rejoin(&mut self, at: u64, rejoin: &pb::Rejoin) -> Decided {
+        let node = NodeId(rejoin.node);
+        self.known(node)?;
+        let (name, boot) = (self.name_of(node), rejoin.boot);
+        let why = format!("{name} has no Raft log, and is sent the state (process {boot:016x})");
+        self.record_once(at, "rejoin", &why, node);
+        Ok(())
+    }
+
+    /// The command itself changes nothing but the history. What counts is its place in the log.
+    fn on_barrier(&mut self, at: u64, barrier: &pb::Barrier) -> Decided {
+        let node = NodeId(barrier.node);
+        self.known(node)?;
+        let (name, epoch) = (self.name_of(node), self.epoch);
+        let why = format!("{name} had no promise on its disk, and promises epoch {epoch}");
+        self.record_once(at, "promise restored", &why, node);
+        Ok(())
+    }
+
+    pub(super) fn on_fence(&mut self, at: u64, fence: &pb::FenceCommand) -> Decided {
+        let mut fencing = get_fencing(fence)?;
+        fencing.why = clip(&fencing.why);
+        fencing.asked_by = clip(&fencing.asked_by);
+        let (epoch, present) = (fencing.epoch, self.epoch);
+        let fits = epoch > present && epoch.0 < EPOCH_MAX;
+        refuse_if(!fits, || format!("epoch {epoch} cannot follow epoch {present}"))?;
+        fencing.target.map_or(Ok(()), |target| self.known(target))?;
+        fencing.voters.iter().try_for_each(|voter| self.known(*voter))?;
+        let changes = fencing.reason == Reason::Members;
+        refuse_if(changes == fencing.voters.is_empty(), || {
+            "the voters change in an election for that reason, and in no other".into()
+        })?;
+        let bootstrap = fencing.reason == Reason::Bootstrap;
+        let elected = self.mastership.is_some();
+        refuse_if(bootstrap && elected, || "the cluster has had a master before".into())?;
+        let switch = fencing.reason == Reason::GenerationSwitch;
+        let running = self.pack.as_ref().map_or(PackId(0), |pack| pack.id);
+        refuse_if(switch && (running != fencing.pack || running == PackId(0)), || {
+            format!(
+                "the switch is for pack {}, but {} is in progress",
+                fencing.pack,
+                or_none(running)
+            )
+        })?;
+        self.take_scheduled(fence.scheduled)?;
+        self.epoch = epoch;
+        self.fenced_wall_us = at;
+        self.record(
+            at,
+            About {
+                what: "fence",
+                why: &fencing.why,
+                asked_by: &fencing.asked_by,
+                node: fencing.target,
+                ..Default::default()
+            },
+        );
+        self.fencing = Some(fencing);
+        Ok(())
+    }
+
+    fn on_elect(&mut self, at: u64, elect: &pb::Elect) -> Decided {
+        let mut mastership = get_mastership(elect)?;
+        mastership.why = clip(&mastership.why);
+        let fenced = self.fencing.as_ref().is_some_and(|it| it.epoch == mastership.epoch);
+        refuse_if(!fenced, || format!("epoch {} is not being fenced", mastership.epoch))?;
+        self.check_master(&mastership)?;
+        self.check_reported(&mastership, elect.lives)?;
+        let switched = self.check_generation(&mastership.generation)?;
+        let asked_by = self.fencing.take().expect("just looked at").asked_by;
+        let about = About { why: &mastership.why, asked_by: &asked_by, ..Default::default() };
+        self.record(at, About { what: "elect", node: Some(mastership.master), ..about });
+        if switched {
+            let agreed = self.pack.as_ref().and_then(|pack| pack.block_root);
+            mastership.generation.since_wall_us = at;
+            mastership.generation.block_root = agreed;
+            self.begin_generation(at, &mastership.generation);
+            self.pack_again = None;
+        } else {
+            mastership.generation = self.generation().expect("checked").clone();
+            self.cancel_by_election(at);
+        }
+        if self.mastership.is_none() {
+            self.origin = Some(self.hash_of_disks());
+        }
+        if self.mastership.is_none() || mutants::broken(Mutant::SettledAtElection) {
+            self.settled_voters = mastership.voters.clone();
+        }
+        self.opened = None;
+        self.mastership = Some(mastership);
+        self.note_promises();
+        self.note_alone();
+        Ok(())
+    }
+
+    /// Notes the promises that the newest election counted.
+    pub(super) fn note_promises(&mut self) {
+        let Some(Mastership { epoch, reported, .. }) = &self.mastership else { return };
+        for node in reported.iter().filter(|node| self.members.contains_key(node)) {
+            self.promises.insert(*node, *epoch);
+        }
+    }
+
+    fn check_master(&self, elected: &Mastership) -> Decided {
+        let Mastership { master, boot, voters, floor_holder, .. } = elected;
+        self.known(*master)?;
+        self.known(*floor_holder)?;
+        let may = self.members.get(master).is_some_and(|member| member.may_be_master);
+        refuse_if(!may, || format!("node {master} may not be master"))?;
+        refuse_if(boot.0 == 0, || format!("node {master} reports no boot id"))?;
+        refuse_if(!voters.contains(master), || format!("node {master} is not among the voters"))?;
+        let before = self.voters();
+        for voter in voters {
+            // One that becomes a learner counts until an election without it.
+            let votes = self.members.get(voter).is_some_and(|it| it.role == Role::Voter);
+            let votes = votes || before.contains(voter);
+            refuse_if(!votes, || format!("node {voter} cannot be a data voter"))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that enough members have reported their positions: one of every majority of the settled voters, or the last elected
+    /// master alone if the same process still runs (`lives` is its boot). The earliest versions did not say who reported.
+    fn check_reported(&self, elected: &Mastership, lives: u64) -> Decided {
+        let (Some(before), false) = (&self.mastership, elected.reported.is_empty()) else {
+            return Ok(());
+        };
+        let voters = &self.settled_voters;
+        let reported = elected.reported.iter().filter(|node| voters.contains(node)).count();
+        let alone =
+            lives != 0 && lives == before.boot.0 && elected.reported.contains(&before.master);
+        let few = 2 * reported < voters.len() && !mutants::broken(Mutant::FenceWithoutMajority);
+        refuse_if(few && !alone, || {
+            format!(
+                "only {:?} reported their positions, which is less than half of {voters:?}",
+                elected.reported
+            )
+        })
+    }
+
+    /// Checks that this generation may be elected. Returns whether it is a new one.
+    fn check_generation(&self, record: &GenerationRecord) -> Result<bool, Refusal> {
+        let number = record.number;
+        let absurd = number.0 >= NUMBER_MAX;
+        refuse_if(absurd, || format!("generation number {number} is impossibly large"))?;
+        let Some(current) = self.generation() else { return Ok(true) };
+        if number == current.number {
+            let same = record.same(current);
+            refuse_if(!same, || {
+                format!("generation {number} differs from the agreed one: {record:?}")
+            })?;
+            return Ok(false);
+        }
+        let pack = self.pack.as_ref().filter(|pack| pack.generation == number);
+        let Some(pack) = pack else {
+            return Err(format!(
+                "generation {number} is neither {} nor being packed",
+                current.number
+            )
+            .into());
+        };
+        let (Some(seal), Some(base_hash)) = (&pack.seal, pack.base_hash) else {
+            return Err(format!("generation {number} has no agreed base").into());
+        };
+        let agreed = GenerationRecord {
+            number,
+            base_hash,
+            pack_seq: seal.pack_seq,
+            cut_seq: seal.cut_seq,
+            cut_chain: seal.cut_chain,
+            since_wall_us: 0,
+            block_root: pack.block_root,
+        };
+        refuse_if(!record.same(&agreed), || {
+            format!("generation {number} was proposed as {record:?}, but agreed as {agreed:?}")
+        })?;
+        Ok(true)
+    }
+
+    fn begin_generation(&mut self, at: u64, record: &GenerationRecord) {
+        let pack = self.pack.take();
+        let mut why =
+            format!("generation {} with base {} is current", record.number, record.base_hash);
+        if let Some(pack) = &pack {
+            why.push_str(&how_it_went(pack, at));
+            self.rested = Rested { since_wall_us: at, failed: false };
+            self.packs_changed = self.applied;
+        }
+        let asked_by = pack.map_or(AUTOMATIC.into(), |pack| pack.asked_by);
+        let about = About { what: "generation", why: &why, ..Default::default() };
+        self.record(at, About { asked_by: &asked_by, ..about });
+        self.packed_oids = self.oid_limit;
+        self.generations.push_back(record.clone());
+        while self.generations.len() > GENERATIONS_MAX {
+            self.generations.pop_front();
+        }
+    }
+
+    fn on_opened(&mut self, at: u64, opened: &pb::Opened) -> Decided {
+        let (epoch, seq) = (opened.epoch, Seq(opened.seq));
+        let waits = epoch == self.epoch.0 && self.phase() == Phase::Elected { opened: false };
+        refuse_if(!waits, || format!("epoch {epoch} does not wait for its master to open"))?;
+        let mastership = self.mastership.as_ref().expect("elected");
+        let floor = mastership.floor.tip.as_ref().map_or(0, |tip| tip.seq);
+        let follows = seq.0 > floor && seq.0 < NUMBER_MAX;
+        refuse_if(!follows, || format!("seq {seq} does not follow the floor {floor}"))?;
+        let why = format!("its epoch start is committed at seq {seq}");
+        let about = About { what: "opened", why: &why, asked_by: AUTOMATIC, ..Default::default() };
+        let node = Some(mastership.master);
+        let shrinks = mastership.voters.len() < self.settled_voters.len();
+        if !(shrinks && mutants::broken(Mutant::DroppedStillCounts)) {
+            self.settled_voters = mastership.voters.clone();
+        }
+        let clients_waited_us = opened.clients_waited_us;
+        self.record(at, About { node, clients_waited_us, ..about });
+        self.opened = Some(seq);
+        Ok(())
+    }
+
+    pub(super) fn name_of(&self, node: NodeId) -> String {
+        self.members.get(&node).map_or_else(|| format!("node {node}"), |it| it.name.clone())
+    }
+
+    /// Not recorded in the history, since a busy master takes many blocks.
+    fn on_oid_block(&mut self, block: &pb::OidBlock) -> Decided {
+        let (epoch, limit) = (block.epoch, self.oid_limit);
+        let own = epoch == self.epoch.0 && self.master().is_some();
+        refuse_if(!own, || format!("epoch {epoch} has no master to give out oids"))?;
+        let from = Oid(block.from);
+        refuse_if(from != limit, || format!("decided on oid limit {from}, but it is {limit} now"))?;
+        let below = Oid(block.below);
+        let raises = below > limit && below < Oid::CHAIN;
+        refuse_if(!raises, || format!("oid limit {below} does not raise {limit}"))?;
+        self.oid_limit = below;
+        Ok(())
+    }
+
+    /// Hooks get at most a quarter of the history, so that they do not displace the decisions that caused them.
+    fn on_hook_ran(&mut self, at: u64, ran: &pb::HookRan) -> Decided {
+        let node = NodeId(ran.node);
+        self.known(node)?;
+        let hooks: Vec<usize> = (0..self.history.len())
+            .filter(|nth| self.history[*nth].what.starts_with("hook"))
+            .collect();
+        if hooks.len() >= HISTORY_MAX / 4 {
+            self.history.remove(hooks[0]);
+        }
+        let what = if ran.failed { "hook failed" } else { "hook" };
+        self.record(
+            at,
+            About {
+                what,
+                why: &ran.text,
+                asked_by: &ran.asked_by,
+                node: Some(node),
+                ..Default::default()
+            },
+        );
+        Ok(())
+    }
+
+    fn on_setting(&mut self, at: u64, setting: &pb::Setting) -> Decided {
+        let pb::Setting { name, value, asked_by, after } = setting;
+        let fits = value.len() <= TEXT_MAX;
+        refuse_if(!fits, || format!("a value of {} bytes is too long", value.len()))?;
+        let value = settings::check(name, value)?;
+        let is_dropped =
+            |id: &NodeId| self.members[id].role == Role::Voter && !self.settled_voters.contains(id);
+        let lacks_copies =
+            self.may_shrink() && (!self.is_open() || self.raft_voters.iter().any(is_dropped));
+        refuse_if(
+            lacks_copies && name == settings::DURABILITY && value.as_deref() == Some("all"),
+            || {
+                "commits would not wait for a voter that was dropped: repeat this when `packmaster ctl status` says healthy".into()
+            },
+        )?;
+        let before = self.settings.get(name).cloned();
+        refuse_if(value == before, || format!("{name} is {} already", shown(&value)))?;
+        let (after, changed) = (*after, self.setting_changed(name));
+        let stale = after != changed && !mutants::broken(Mutant::LateSettingTaken);
+        refuse_if(stale, || changed_since(name, after, changed, "config show"))?;
+        let why = format!("{name} = {}, was {}", shown(&value), shown(&before));
+        match value {
+            Some(value) => self.settings.insert(name.clone(), value),
+            None => self.settings.remove(name),
+        };
+        self.settings_changed.insert(name.clone(), self.applied);
+        self.record(at, About { what: "setting", why: &why, asked_by, ..Default::default() });
+        self.note_alone();
+        Ok(())
+    }
+}
+
+/// The refusal of a change that was decided before another change was applied, with what to do.
+pub(super) fn changed_since(what: &str, after: u64, changed: u64, see: &str) -> String {
+    format!(
+        "{what}: changed by another request in the meantime (at Raft index {changed}, known was {after}): look at \
+         `packmaster ctl {see}`, and repeat the change if it is still wanted"
+    )
+}
+
+fn or_none(id: PackId) -> String {
+    if id == PackId(0) { "none".into() } else { format!("pack {id}") }
+}
+
+fn shown(value: &Option<String>) -> &str {
+    match value {
+        None => settings::DEFAULT,
+        Some(text) if text.is_empty() => "empty",
+        Some(text) => text,
+    }
+}
+
+#[cfg(test)]
+mod tests;

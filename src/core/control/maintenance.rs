@@ -1,0 +1,201 @@
+//! Commands for planned work: pauses, drains and the scheduled promote.
+//!
+//! None of them changes who votes or acknowledges, or which position an election requires. They decide only when an election begins,
+//! and which of the possible masters is preferred (`policy::eligible`).
+//!
+//! The state does not look at the times in it. The Raft leader compares them with its clock, and proposes what is due
+//! (`failover::maintenance`).
+
+use std::time::Duration;
+
+use packmaster_proto::control as pb;
+
+use super::apply::{AUTOMATIC, About, Decided, changed_since, clip, refuse_if};
+use super::member_set::because;
+use super::state::{Role, State};
+use crate::mutants::{self, Mutant};
+use crate::types::NodeId;
+
+/// The nodes for which something is arranged.
+pub(super) fn nodes(plans: &pb::Maintenance) -> impl Iterator<Item = NodeId> {
+    let target = plans.promote.as_ref().map(|promote| &promote.target);
+    plans.paused.keys().chain(plans.drained.keys()).chain(target).copied().map(NodeId)
+}
+
+/// The node is no member any more.
+pub(super) fn forget(plans: &mut pb::Maintenance, node: NodeId) {
+    plans.paused.remove(&node.0);
+    plans.drained.remove(&node.0);
+    plans.promote.take_if(|promote| promote.target == node.0);
+}
+
+impl State {
+    /// What administrators have arranged for planned work.
+    pub fn maintenance(&self) -> &pb::Maintenance {
+        &self.maintenance
+    }
+
+    /// Whether the node is to send its clients away. The master never does, so that one node always serves.
+    pub fn sends_clients_away(&self, node: NodeId) -> bool {
+        self.maintenance.is_drained(node)
+            && self.mastership.as_ref().is_some_and(|it| it.master != node)
+    }
+
+    pub(super) fn on_pause(&mut self, at: u64, pause: &pb::Pause) -> Decided {
+        let present = self.paused.then_some(self.maintenance.pause_until_wall_us);
+        let until = self.change_pause(at, None, present, pause)?;
+        (self.paused, self.maintenance.pause_until_wall_us) = (until.is_some(), until.unwrap_or(0));
+        Ok(())
+    }
+
+    pub(super) fn on_node_pause(&mut self, at: u64, command: &pb::NodePause) -> Decided {
+        let (node, pause) =
+            (NodeId(command.node), command.pause.as_ref().ok_or("the command has no pause")?);
+        self.known(node)?;
+        let present = self.maintenance.paused.get(&node.0).copied();
+        match self.change_pause(at, Some(node), present, pause)? {
+            Some(until) => self.maintenance.paused.insert(node.0, until),
+            None => self.maintenance.paused.remove(&node.0),
+        };
+        Ok(())
+    }
+
+    /// Checks and records a pause or resume. `present` and the result are the end of the pause; None: not paused.
+    fn change_pause(
+        &mut self,
+        at: u64,
+        node: Option<NodeId>,
+        present: Option<u64>,
+        pause: &pb::Pause,
+    ) -> Result<Option<u64>, super::Refusal> {
+        let wanted = pause.paused.then_some(pause.until_wall_us);
+        let (what, already) = match pause.paused {
+            true => ("pause", "automatic elections are paused already"),
+            false => ("resume", "automatic elections are not paused"),
+        };
+        refuse_if(wanted == present, || already.into())?;
+        self.is_last_arrangement(pause.after)?;
+        let why = match wanted {
+            Some(until @ 1..) => format!("for {}", span(at, until)),
+            None if pause.asked_by == AUTOMATIC => "the pause has expired".into(),
+            _ => String::new(),
+        };
+        self.arranged(
+            at,
+            About { what, why: &why, asked_by: &pause.asked_by, node, ..Default::default() },
+        );
+        Ok(wanted)
+    }
+
+    pub(super) fn on_node_drain(&mut self, at: u64, drain: &pb::NodeDrain) -> Decided {
+        let node = NodeId(drain.node);
+        self.known(node)?;
+        self.is_last_arrangement(drain.after)?;
+        let name = self.name_of(node);
+        refuse_if(drain.drained == self.maintenance.is_drained(node), || {
+            format!("{name} is like that already")
+        })?;
+        let (what, why) = if drain.drained {
+            let has_other = self.members.keys().any(|id| *id != node && self.is_promotable(*id));
+            refuse_if(!has_other, || {
+                format!(
+                    "without {name} no node would be left to be master: end another drain with `packmaster ctl drain NODE --undo`, or add a member"
+                )
+            })?;
+            refuse_if(
+                self.maintenance.promote.as_ref().is_some_and(|it| it.target == node.0),
+                || {
+                    format!(
+                        "a promote of {name} is scheduled: run `packmaster ctl promote {name} --cancel` first"
+                    )
+                },
+            )?;
+            self.maintenance.drained.insert(node.0, clip(&drain.asked_by));
+            ("drain", format!("{name} gives up mastership and clients"))
+        } else {
+            self.maintenance.drained.remove(&node.0);
+            ("drain undone", format!("{name} serves clients again"))
+        };
+        let why = because(&why, &drain.reason);
+        self.arranged(
+            at,
+            About {
+                what,
+                why: &why,
+                asked_by: &drain.asked_by,
+                node: Some(node),
+                ..Default::default()
+            },
+        );
+        Ok(())
+    }
+
+    pub(super) fn on_promote_schedule(
+        &mut self,
+        at: u64,
+        schedule: &pb::PromoteSchedule,
+    ) -> Decided {
+        let &pb::PromoteSchedule { target, at_wall_us, ref asked_by, ref reason, after } = schedule;
+        self.is_last_arrangement(after)?;
+        let about = About { asked_by, ..Default::default() };
+        if target == 0 {
+            let cancelled = self.maintenance.promote.take().ok_or("no promote is scheduled")?;
+            let node = Some(NodeId(cancelled.target));
+            self.arranged(at, About { what: "promote cancelled", why: reason, node, ..about });
+            return Ok(());
+        }
+        if let Some(other) = &self.maintenance.promote {
+            let name = self.name_of(NodeId(other.target));
+            return Err(format!("a promote of {name} is scheduled: run `packmaster ctl promote {name} --cancel` first").into());
+        }
+        let node = NodeId(target);
+        refuse_if(!self.is_promotable(node), || {
+            format!(
+                "{} is drained, or not meant to be master: see `packmaster ctl status`",
+                self.name_of(node)
+            )
+        })?;
+        let when = match at_wall_us {
+            0 => "when no client commits".into(),
+            _ => format!("in {}", span(at, at_wall_us)),
+        };
+        let why = because(&when, reason);
+        self.arranged(
+            at,
+            About { what: "promote scheduled", why: &why, node: Some(node), ..about },
+        );
+        let (id, asked_by, reason) = (self.applied, clip(asked_by), clip(reason));
+        self.maintenance.promote =
+            Some(pb::ScheduledPromote { id, target, at_wall_us, asked_by, reason });
+        Ok(())
+    }
+
+    /// A fence uses up the schedule with this id, so that it is carried out once, and not after it was cancelled. 0: it names none.
+    pub(super) fn take_scheduled(&mut self, id: u64) -> Decided {
+        let is_gone = id != 0 && self.maintenance.promote.take_if(|it| it.id == id).is_none();
+        refuse_if(is_gone, || "this promote is no longer scheduled".into())
+    }
+
+    fn is_promotable(&self, node: NodeId) -> bool {
+        let may = self.member(node).is_some_and(|it| it.role == Role::Voter && it.may_be_master);
+        may && !self.is_leaving(node) && !self.maintenance.is_drained(node)
+    }
+
+    fn is_last_arrangement(&self, after: u64) -> Decided {
+        let changed = self.pause_changed;
+        let stale = after != changed && !mutants::broken(Mutant::LateSettingTaken);
+        refuse_if(stale, || changed_since("the planned work", after, changed, "status"))
+    }
+
+    fn arranged(&mut self, at: u64, about: About<'_>) {
+        self.pause_changed = self.applied;
+        self.record(at, about);
+    }
+}
+
+/// The time between two moments in whole seconds, such as "1h 30m".
+fn span(from_us: u64, to_us: u64) -> humantime::FormattedDuration {
+    humantime::format_duration(Duration::from_secs(
+        to_us.saturating_sub(from_us).div_ceil(1_000_000),
+    ))
+}

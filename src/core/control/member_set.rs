@@ -1,0 +1,242 @@
+//! What is known of a member: its name, its role, its addresses, and whether it is preferred as master.
+//!
+//! At first, the member's configuration says all this. Then administrators can change it with `ctl member set`. The newest change counts:
+//! a node reports its configuration when it starts, and the state remembers that, so only a value that was edited since then is news. A
+//! restart takes back nothing that an administrator has set. The role in the configuration counts only before the first election.
+//!
+//! A new role takes effect in the small steps of `members`.
+
+use packmaster_proto::control as pb;
+
+use super::apply::{AUTOMATIC, About, Decided, clip, refuse_if};
+use super::refusal::Refusal;
+use super::state::{Configured, Member, Role, State};
+use crate::types::NodeId;
+
+impl Configured {
+    fn of(member: &Member) -> Configured {
+        Configured {
+            name: member.name.clone(),
+            durus: member.durus.clone(),
+            peer: member.peer.clone(),
+            http: member.http.clone(),
+            priority: member.priority,
+            may_be_master: member.may_be_master,
+        }
+    }
+}
+
+impl Member {
+    /// Whether this is its name, or the former one that its configuration and its certificate still have.
+    pub fn answers_to(&self, name: &str) -> bool {
+        self.name == name || self.configured.as_ref().is_some_and(|it| it.name == name)
+    }
+
+    /// A new member, as its configuration describes it.
+    pub(super) fn with_own_configuration(self) -> Member {
+        let configured = Some(Configured::of(&self));
+        Member { configured, moved: false, ..self }
+    }
+
+    /// The member after it has reported its configuration, `said`.
+    fn after_report(&self, said: Member) -> Member {
+        let said = Member { role: self.role, ..said.with_own_configuration() };
+        let Some(before) = &self.configured else {
+            return Member { moved: self.has_left(&said.peer), ..said };
+        };
+        let text = |said: String, before: &String, present: &String| match said == *before {
+            true => present.clone(),
+            false => said,
+        };
+        let peer = text(said.peer, &before.peer, &self.peer);
+        let is_same = said.priority == before.priority;
+        let priority = if is_same { self.priority } else { said.priority };
+        let is_same = said.may_be_master == before.may_be_master;
+        let may_be_master = if is_same { self.may_be_master } else { said.may_be_master };
+        Member {
+            name: text(said.name, &before.name, &self.name),
+            durus: text(said.durus, &before.durus, &self.durus),
+            http: text(said.http, &before.http, &self.http),
+            moved: self.has_left(&peer),
+            peer,
+            priority,
+            may_be_master,
+            ..said
+        }
+    }
+
+    /// The member after an administrator has changed it.
+    fn after_change(&self, change: &pb::MemberChange) -> Result<Member, Refusal> {
+        let text = |new: &Option<String>, present: &String| clip(new.as_ref().unwrap_or(present));
+        let role = match &change.role {
+            None => self.role,
+            Some(name) => Role::from_name(name)
+                .ok_or_else(|| format!("{name:?} is not a role: use voter or learner"))?,
+        };
+        refuse_if((role == Role::Witness) != (self.role == Role::Witness), || {
+            format!(
+                "a witness has no data, so no member becomes one or ceases to be one: remove {}, and add it again with an empty data \
+                 directory and --role {}",
+                self.name,
+                role.name()
+            )
+        })?;
+        let peer = text(&change.peer, &self.peer);
+        Ok(Member {
+            role,
+            name: text(&change.name, &self.name),
+            durus: text(&change.durus, &self.durus),
+            http: text(&change.http, &self.http),
+            moved: self.has_left(&peer),
+            peer,
+            priority: change.priority.unwrap_or(self.priority),
+            may_be_master: change.may_be_master.unwrap_or(self.may_be_master),
+            ..self.clone()
+        })
+    }
+
+    fn has_left(&self, peer: &str) -> bool {
+        self.moved || (self.disk_uuid.is_some() && !self.peer.is_empty() && self.peer != peer)
+    }
+
+    /// What is different in `after`, for people; empty if nothing is.
+    fn changes(&self, after: &Member) -> String {
+        let yes = |it: bool| if it { "yes" } else { "no" }.to_owned();
+        let values = |it: &Member| {
+            [
+                ("name", it.name.clone()),
+                ("role", it.role.name().to_owned()),
+                ("priority", it.priority.to_string()),
+                ("may_be_master", yes(it.may_be_master)),
+                ("peer", it.peer.clone()),
+                ("durus", it.durus.clone()),
+                ("http", it.http.clone()),
+            ]
+        };
+        let both = values(self).into_iter().zip(values(after));
+        let changed = both.filter(|((_, old), (_, new))| old != new);
+        let told = changed.map(|((what, old), (_, new))| format!("{what} = {new}, was {old}"));
+        told.collect::<Vec<_>>().join("; ")
+    }
+
+    /// What counts now although this member's configuration says something else; empty if nothing does.
+    pub fn differs_from_configuration(&self) -> String {
+        let Some(it) = self.configured.clone() else { return String::new() };
+        let Configured { name, durus, peer, http, priority, may_be_master } = it;
+        let configured =
+            Member { name, durus, peer, http, priority, may_be_master, ..self.clone() };
+        configured.changes(self)
+    }
+}
+
+impl State {
+    /// A member has reported its configuration. Returns what it is like now.
+    pub(super) fn reported(&mut self, at: u64, said: Member) -> Member {
+        let present = &self.members[&said.id];
+        let role = if self.mastership.is_none() { said.role } else { present.role };
+        let mut member = Member { role, ..present.after_report(said) };
+        // Until the first election, each node has the others as its own configuration describes them.
+        if self.mastership.is_some() && !self.can_lead_with(&member) {
+            member.may_be_master = present.may_be_master;
+        }
+        let changes = present.changes(&member);
+        let is_edited = present.configured.is_some() && !changes.is_empty();
+        let is_renamed = present
+            .configured
+            .as_ref()
+            .zip(member.configured.as_ref())
+            .is_some_and(|(old, new)| old.name != new.name);
+        if self.mastership.is_some() && (present.peer != member.peer || is_renamed) {
+            // All nodes connect to the new address, and accept only certificates with the new name.
+            self.members_changed = self.applied;
+        }
+        if self.mastership.is_some() && is_edited {
+            let why = format!("{}'s configuration was edited: {changes}", member.name);
+            let about =
+                About { what: "member set", why: &why, node: Some(member.id), ..About::default() };
+            self.record(at, About { asked_by: AUTOMATIC, ..about });
+        }
+        member
+    }
+
+    /// What a command with this change would change of a member, for people; empty: nothing.
+    pub fn changes_of(&self, node: NodeId, change: &pb::MemberChange) -> Result<String, Refusal> {
+        self.known(node)?;
+        let present = &self.members[&node];
+        Ok(present.changes(&present.after_change(change)?))
+    }
+
+    pub(super) fn on_member_set(&mut self, at: u64, set: &pb::MemberSet) -> Decided {
+        self.is_last_change(set.after)?;
+        let node = NodeId(set.node);
+        self.known(node)?;
+        // Until then, each node has the others as its own configuration describes them.
+        refuse_if(self.mastership.is_none(), || {
+            "the cluster has not had its first election yet: edit the configurations instead".into()
+        })?;
+        let present = &self.members[&node];
+        let name = &present.name;
+        let member = present.after_change(set.change.as_ref().ok_or("no change is named")?)?;
+        let changes = present.changes(&member);
+        refuse_if(changes.is_empty(), || format!("{name} is like that already"))?;
+        let is_new_role = member.role != present.role;
+        refuse_if(is_new_role && self.leaving.contains(&node), || {
+            format!("{name} is leaving the cluster, so its role cannot change")
+        })?;
+        refuse_if(!self.can_lead_with(&member), || {
+            format!("without {name} there would be no master: no other voter may be master")
+        })?;
+        for (new, old) in [(&member.peer, &present.peer), (&member.http, &present.http)] {
+            refuse_if(new != old && !is_address(new), || {
+                format!("{new:?} is not HOST:PORT, such as 10.0.0.1:3972")
+            })?;
+        }
+        if member.peer != present.peer
+            && let Some(owner) = self.members.values().find(|other| other.peer == member.peer)
+        {
+            return Err(format!("{} has the address {}", owner.name, member.peer).into());
+        }
+        if member.name != present.name {
+            check_name(&member.name)?;
+            let is_taken = self.members().any(|it| it.id != node && it.answers_to(&member.name));
+            refuse_if(is_taken, || format!("another member has the name {}", member.name))?;
+        }
+        let why = because(&format!("{name}: {changes}"), &set.reason);
+        self.members.insert(node, member);
+        self.members_changed = self.applied;
+        let about = About { what: "member set", why: &why, node: Some(node), ..About::default() };
+        self.record(at, About { asked_by: &set.asked_by, ..about });
+        Ok(())
+    }
+
+    /// Whether a data voter may be master if one member becomes `changed`. A member that is still joining does not count: the election in
+    /// which it joins needs a master.
+    fn can_lead_with(&self, changed: &Member) -> bool {
+        let others = self.members.values().filter(|other| other.id != changed.id);
+        let voters = self.voters();
+        others.chain([changed]).any(|member| {
+            let stays = voters.contains(&member.id) && !self.leaving.contains(&member.id);
+            stays && member.role == Role::Voter && member.may_be_master
+        })
+    }
+}
+
+/// Checks the name of a member or a cluster.
+pub fn check_name(name: &str) -> Result<(), Refusal> {
+    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    refuse_if(name.chars().all(|c| c == '.') || name.len() > 64 || !name.chars().all(fits), || {
+        format!("{name:?} must be 1 to 64 letters, digits, '-', '_' or '.'")
+    })
+}
+
+fn is_address(text: &str) -> bool {
+    let parts = text.rsplit_once(':');
+    parts.is_some_and(|(host, port)| {
+        !host.is_empty() && port.parse().is_ok_and(|port: u16| port > 0)
+    })
+}
+
+/// A decision, with the reason that an administrator has given.
+pub(super) fn because(why: &str, reason: &str) -> String {
+    if reason.is_empty() { why.to_owned() } else { format!("{why}. Reason: {reason}") }
+}

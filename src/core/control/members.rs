@@ -1,0 +1,214 @@
+//! Commands that change the members, or what the state knows of them.
+//!
+//! A member that is added or removed changes its place in small steps, which the Raft leader proposes (`failover::members`):
+//!
+//! | added | removed |
+//! | --- | --- |
+//! | It only learns, in Raft and as a slave. | It is no longer a data voter, by an election. |
+//! | It counts in Raft. | It no longer counts in Raft. |
+//! | It is a data voter, by an election. | It is no member any more. |
+//!
+//! A learner that becomes a voter takes the last two steps of the first column; a voter that becomes a learner, the first two of the second.
+//!
+//! A witness takes only the steps in Raft.
+//!
+//! **Raft's voters** change by one member at a time. Sets that differ by one member have no majorities without a member in common, so two
+//! parts of the cluster can never decide separately. Every command names the last change, so two of them that were decided on the same
+//! state cannot both take effect.
+//!
+//! **Data voters** change by an election, and are *settled* when its master has opened. Every election reads the settled voters. A master
+//! with other voters commits nothing before Raft has its `Opened`, which proves that a majority of them has everything. So a change that
+//! never opens has no effect. Models: `raft_voters` and `data_voters` in cluster-tests.
+
+use packmaster_proto::control as pb;
+use packmaster_proto::control::MemberRole;
+use sha1::{Digest, Sha1};
+
+use super::apply::{AUTOMATIC, About, Decided, NUMBER_MAX, clip, refuse_if};
+use super::codec::get_member;
+use super::member_set::because;
+use super::state::{DISK_REPLACED, Role, State};
+use crate::types::NodeId;
+
+/// More voters make every commit slower without making the data safer.
+pub const MEMBERS_MAX: usize = 7;
+/// No member has an id from here on. A node that asks to join under such an id is given the next free one.
+pub const PROVISIONAL_ID_MIN: u64 = NUMBER_MAX;
+
+impl State {
+    /// The ids of disks are random, so this is, too. Every node computes the same.
+    pub(super) fn hash_of_disks(&self) -> [u8; 16] {
+        let disks: Vec<u8> =
+            self.members.values().filter_map(|it| it.disk_uuid).flatten().collect();
+        Sha1::digest(disks)[..16].try_into().expect("SHA-1 has 20 bytes")
+    }
+
+    pub(super) fn on_member_up(&mut self, at: u64, up: &pb::MemberUp) -> Decided {
+        let mut member = get_member(up.member.as_ref().ok_or("no member is named")?)?;
+        for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {
+            *text = clip(text);
+        }
+        let (id, name) = (member.id, member.name.clone());
+        let uuid = member.disk_uuid.ok_or("the member does not report its disk's uuid")?;
+        let present = self.members.get(&id).ok_or_else(|| format!("node {id} is not a member"))?;
+        for other in self.members.values().filter(|other| other.id != id) {
+            let same_disk = other.disk_uuid == Some(uuid);
+            refuse_if(same_disk, || format!("node {id} reports the disk of node {}", other.id))?;
+            let same_name = other.answers_to(&name);
+            refuse_if(same_name, || format!("node {id} reports the name of node {}", other.id))?;
+        }
+        match present.disk_uuid {
+            Some(bound) if bound != uuid => {
+                let why =
+                    format!("node {id} started with another disk than the one that is bound to it");
+                self.record_once(at, "member refused", &why, id);
+                return Err(why.into());
+            }
+            Some(_) => {}
+            None => {
+                let why = format!(
+                    "{name} started for the first time; its disk is now bound to node {id}"
+                );
+                let node = Some(id);
+                let about = About { what: "member up", why: &why, node, ..Default::default() };
+                self.record(at, About { asked_by: AUTOMATIC, ..about });
+            }
+        }
+        let member = self.reported(at, member);
+        self.members.insert(id, member);
+        Ok(())
+    }
+
+    /// From now on, only the new disk speaks for the member.
+    pub(super) fn on_disk_replaced(&mut self, at: u64, replaced: &pb::DiskReplaced) -> Decided {
+        let node = NodeId(replaced.node);
+        self.known(node)?;
+        let [was, uuid] = [&replaced.was, &replaced.disk_uuid]
+            .map(|uuid| <[u8; 16]>::try_from(&uuid[..]).map_err(|_| "a disk's uuid has 16 bytes"));
+        let (was, uuid) = (was?, uuid?);
+        let name = self.name_of(node);
+        let owner = self.members.values().find(|member| member.disk_uuid == Some(uuid));
+        refuse_if(owner.is_some(), || {
+            format!("that disk belongs to {} already", owner.map_or("", |owner| &owner.name))
+        })?;
+        refuse_if(self.members[&node].disk_uuid != Some(was), || {
+            format!(
+                "the disk of {name} was replaced by another request in the meantime: see `packmaster ctl history`"
+            )
+        })?;
+        self.replace_disk(node, uuid);
+        let why = format!("{name} has a new disk; what the old one says no longer counts");
+        let why = because(&why, &replaced.reason);
+        let about =
+            About { what: DISK_REPLACED, why: &why, node: Some(node), ..Default::default() };
+        self.record(at, About { asked_by: &replaced.asked_by, ..about });
+        Ok(())
+    }
+
+    pub(super) fn is_last_change(&self, after: u64) -> Decided {
+        let changed = self.members_changed;
+        refuse_if(after != changed, || {
+            format!(
+                "the members were changed by another request in the meantime (at Raft index {changed}, known was {after}): look at \
+                 `packmaster ctl member list`, and repeat the change if it is still wanted"
+            )
+        })
+    }
+
+    pub(super) fn on_member_added(&mut self, at: u64, added: &pb::MemberAdded) -> Decided {
+        self.is_last_change(added.after)?;
+        // It would be among the voters of that election without having joined (simulator, seed 65).
+        refuse_if(self.mastership.is_none(), || {
+            "the cluster has not had its first election yet: wait until it has a master".into()
+        })?;
+        let mut member = get_member(added.member.as_ref().ok_or("no member is named")?)?;
+        for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {
+            *text = clip(text);
+        }
+        let (id, name) = (member.id, member.name.clone());
+        refuse_if(id <= self.last_node || id.0 >= NUMBER_MAX, || {
+            format!(
+                "id {id} is or was another member's: give {name} the id {} in its configuration",
+                self.last_node.0 + 1
+            )
+        })?;
+        refuse_if(self.members.len() >= MEMBERS_MAX, || {
+            format!(
+                "there are {MEMBERS_MAX} members already, and more would only make commits slower"
+            )
+        })?;
+        refuse_if(member.disk_uuid.is_none(), || "the new member has no disk".into())?;
+        for other in self.members.values() {
+            refuse_if(other.answers_to(&name), || format!("there is a member {name} already"))?;
+            let same_disk = other.disk_uuid == member.disk_uuid;
+            refuse_if(same_disk, || format!("{name} has the disk of {}", other.name))?;
+        }
+        let role = member.role.name();
+        let why = format!("{name} joins as a {role}");
+        let why = because(&why, &added.reason);
+        self.last_node = id;
+        self.members.insert(id, member.with_own_configuration());
+        self.members_changed = self.applied;
+        let about = About { what: "member added", why: &why, node: Some(id), ..Default::default() };
+        self.record(at, About { asked_by: &added.asked_by, ..about });
+        Ok(())
+    }
+
+    pub(super) fn on_member_leaves(&mut self, at: u64, leaves: &pb::MemberLeaves) -> Decided {
+        self.is_last_change(leaves.after)?;
+        let node = NodeId(leaves.node);
+        self.known(node)?;
+        let name = self.name_of(node);
+        refuse_if(self.leaving.contains(&node), || format!("{name} is leaving already"))?;
+        let stays = |id: &NodeId| *id != node && !self.leaving.contains(id);
+        let can_lead = self
+            .members
+            .values()
+            .any(|member| stays(&member.id) && member.role == Role::Voter && member.may_be_master);
+        refuse_if(!can_lead, || format!("without {name} there would be no master"))?;
+        self.leaving.insert(node);
+        self.members_changed = self.applied;
+        let why = because(&format!("{name} leaves the cluster"), &leaves.reason);
+        let about =
+            About { what: "member leaves", why: &why, node: Some(node), ..Default::default() };
+        self.record(at, About { asked_by: &leaves.asked_by, ..about });
+        Ok(())
+    }
+
+    pub(super) fn on_member_step(&mut self, at: u64, step: &pb::MemberStep) -> Decided {
+        self.is_last_change(step.after)?;
+        let node = NodeId(step.node);
+        self.known(node)?;
+        refuse_if(!self.is_open(), || {
+            "there is no open master: an election may be in progress".into()
+        })?;
+        let (name, leaves) = (self.name_of(node), self.leaving.contains(&node));
+        let is_voter = self.members[&node].role != Role::Learner;
+        let votes = self.raft_voters.contains(&node);
+        let is_needed = self.voters().contains(&node) || (votes && self.raft_voters.len() == 1);
+        let (fits, what) = match step.role() {
+            MemberRole::RaftVoter => (is_voter && !leaves && !votes, "counts in Raft"),
+            MemberRole::RaftLearner => {
+                ((leaves || !is_voter) && votes && !is_needed, "no longer counts in Raft")
+            }
+            MemberRole::NoMember => (leaves && !votes && !is_needed, "is no member any more"),
+        };
+        refuse_if(!fits, || format!("it is not the time for this step: {name} {what}"))?;
+        match step.role() {
+            MemberRole::RaftVoter => _ = self.raft_voters.insert(node),
+            MemberRole::RaftLearner => _ = self.raft_voters.remove(&node),
+            MemberRole::NoMember => {
+                self.members.remove(&node);
+                self.leaving.remove(&node);
+                self.promises.remove(&node);
+                self.odd_builds.remove(&node);
+                super::maintenance::forget(&mut self.maintenance, node);
+            }
+        }
+        self.members_changed = self.applied;
+        let why = format!("{name} {what}");
+        let about = About { what: "member", why: &why, node: Some(node), ..Default::default() };
+        self.record(at, About { asked_by: AUTOMATIC, ..about });
+        Ok(())
+    }
+}

@@ -1,0 +1,255 @@
+//! Commands of packs, from the start to the agreed base. The election that ends a pack is in `apply`.
+
+use packmaster_proto::control as pb;
+
+use super::apply::{AUTOMATIC, About, Decided, NUMBER_MAX, clip, refuse_if};
+use super::codec::{get_build, get_chain, get_seal};
+use super::refusal::Refusal;
+use super::state::{OddBuild, Pack, PackAgain, Rested, State, VOTES_MIN};
+use crate::mutants::{self, Mutant};
+use crate::types::{Generation, NodeId, PackId, Seq};
+
+impl State {
+    /// Before `COMMAND_FORMAT` 2, a node that had built the agreed base sent only `PackReady` and no `PackBase`.
+    pub(super) fn built_without_a_word(&mut self, ready: &pb::PackReady) {
+        if let Some(pack) = &mut self.pack
+            && let Some(agreed) = pack.agreed()
+        {
+            pack.builds.entry(NodeId(ready.node)).or_insert(agreed);
+        }
+    }
+
+    /// Any election except the generation switch cancels a pack, since a new master does not know the dead objects.
+    pub(super) fn cancel_by_election(&mut self, at: u64) {
+        if mutants::broken(Mutant::PackSurvivesElection) {
+            return;
+        }
+        let Some(pack) = self.pack.take() else { return };
+        let why = format!("an election cancelled the pack to generation {}", pack.generation);
+        let about = About { what: "pack cancelled by election", why: &why, ..Default::default() };
+        self.record(at, About { asked_by: &pack.asked_by, ..about });
+        self.pack_again = Some(PackAgain { id: pack.id, asked_by: pack.asked_by });
+        self.packs_changed = self.applied;
+    }
+
+    pub(super) fn on_pack_start(&mut self, at: u64, start: &pb::PackStart) -> Decided {
+        refuse_if(!self.is_open(), || "no master is open".into())?;
+        if let Some(pack) = &self.pack {
+            return Err(format!("the pack to generation {} is in progress", pack.generation).into());
+        }
+        let (after, changed) = (start.after, self.packs_changed);
+        let stale = after != changed && !mutants::broken(Mutant::LateStartTaken);
+        refuse_if(stale, || {
+            format!(
+                "another pack was started, ended or cancelled since this one was asked for (at Raft index {changed}, known \
+                 was {after}): see `packmaster ctl history`, and ask again if a pack is still wanted"
+            )
+        })?;
+        let current = self.generation().expect("a master is open").number;
+        let generation = Generation(start.generation);
+        let follows = generation == current.next();
+        refuse_if(!follows, || format!("generation {generation} does not follow {current}"))?;
+        // An empty text would be lost when an election cancels the pack.
+        let asked_by = Some(clip(&start.asked_by)).filter(|by| !by.is_empty());
+        let asked_by = asked_by.unwrap_or(AUTOMATIC.into());
+        let why = format!("generation {generation} is being made (pack {})", self.applied);
+        let about = About { what: "pack start", why: &why, ..Default::default() };
+        self.record(at, About { asked_by: &asked_by, ..about });
+        self.pack_again = None;
+        self.packs_changed = self.applied;
+        self.pack = Some(Pack {
+            id: PackId(self.applied),
+            builds: Default::default(),
+            generation,
+            started_epoch: self.epoch,
+            started_wall_us: at,
+            asked_by,
+            seal: None,
+            base_hash: None,
+            base_len: 0,
+            block_root: None,
+            ready: Default::default(),
+            sealed_wall_us: 0,
+            based_wall_us: 0,
+            readied_wall_us: 0,
+        });
+        Ok(())
+    }
+
+    /// The pack in progress, if it has this identity and belongs to the present epoch.
+    fn pack_of(&mut self, id: u64, generation: u64) -> Result<&mut Pack, Refusal> {
+        let epoch = self.epoch;
+        let identity_kept = !mutants::broken(Mutant::PackIdentityNotChecked)
+            && !mutants::broken(Mutant::LateSealBuilt);
+        refuse_if(id == 0 && identity_kept, || "the command does not say which pack".into())?;
+        let pack = self.pack.as_mut().filter(|pack| pack.generation.0 == generation);
+        let pack =
+            pack.ok_or_else(|| format!("no pack to generation {generation} is in progress"))?;
+        let other = pack.id.0 != id && identity_kept;
+        refuse_if(other, || {
+            format!("the command is for pack {id}, but pack {} is in progress", pack.id)
+        })?;
+        let started = pack.started_epoch;
+        let other = started != epoch && !mutants::broken(Mutant::PackSurvivesElection);
+        refuse_if(other, || {
+            format!("the pack belongs to epoch {started}, but the epoch is {epoch} now")
+        })?;
+        Ok(pack)
+    }
+
+    pub(super) fn on_pack_seal(&mut self, at: u64, command: &pb::PackSeal) -> Decided {
+        let seal = get_seal(command)?;
+        let counts =
+            [seal.cut_seq.0, seal.dead_count, seal.file_bytes, seal.kept_bytes, seal.tail_bytes];
+        let absurd = counts.iter().any(|number| *number >= NUMBER_MAX);
+        refuse_if(absurd, || "the seal has impossibly large numbers".into())?;
+        let base = self.generation().map_or(Seq(0), |record| record.cut_seq);
+        let pack = self.pack_of(command.pack, command.generation)?;
+        refuse_if(pack.seal.is_some(), || "the pack is sealed already".into())?;
+        let (p, f) = (seal.pack_seq, seal.cut_seq);
+        let ordered = base <= p && p <= f;
+        refuse_if(!ordered, || format!("P {p} and F {f} are not in order after {base}"))?;
+        let asked_by = pack.asked_by.clone();
+        let why = format!("P {p}, F {f}, {} objects dead", seal.dead_count);
+        let garbage = u128::from(seal.file_bytes.saturating_sub(seal.kept_bytes));
+        let unreachable = garbage.saturating_sub(command.replaced_bytes.into());
+        let share = unreachable * 1000 / u128::from(seal.tail_bytes.max(1));
+        let garbage_permille = (seal.tail_bytes != 0).then_some(share.min(1000) as u64);
+        pack.seal = Some(seal);
+        pack.sealed_wall_us = at;
+        self.garbage_permille = garbage_permille.unwrap_or(self.garbage_permille);
+        let about = About { what: "pack seal", why: &why, ..Default::default() };
+        self.record(at, About { asked_by: &asked_by, ..about });
+        Ok(())
+    }
+
+    /// Takes a node's report of the base that it has built. The first reported base is agreed until two nodes have
+    /// built another one. So a node with a broken disk fails alone, and the pack goes on.
+    pub(super) fn on_pack_base(&mut self, at: u64, base: &pb::PackBase) -> Decided {
+        let built = get_build(base)?;
+        let node = NodeId(base.node);
+        self.known(node)?;
+        let pack = self.pack_of(base.pack, base.generation)?;
+        refuse_if(pack.seal.is_none(), || "the pack is not sealed".into())?;
+        let known = pack.builds.insert(node, built) == Some(built);
+        refuse_if(known, || format!("node {node} has already reported this base"))?;
+        let first = pack.base_hash.is_none();
+        if first {
+            pack.base_hash = Some(built.base_hash);
+            pack.base_len = built.base_len;
+            pack.block_root = built.block_root;
+            pack.based_wall_us = at;
+            let asked_by = pack.asked_by.clone();
+            let (hash, len) = (built.base_hash, built.base_len);
+            let why = format!("base {hash} of {len} bytes was built first here");
+            let about = About { what: "pack base", why: &why, ..Default::default() };
+            self.record(at, About { asked_by: &asked_by, node: Some(node), ..about });
+        }
+        self.count_builds(at);
+        Ok(())
+    }
+
+    /// Replaces the agreed base if another one has more votes and at least `VOTES_MIN`. Nodes without the agreed base
+    /// are no longer `ready`.
+    fn count_builds(&mut self, at: u64) {
+        let Some(pack) = self.pack.as_mut() else { return };
+        if let Some(base) = pack.outvoting().filter(|_| !mutants::broken(Mutant::FirstBaseForGood))
+        {
+            pack.base_hash = Some(base.base_hash);
+            pack.base_len = base.base_len;
+            pack.block_root = base.block_root;
+            pack.based_wall_us = at;
+            let builds = &pack.builds;
+            pack.ready.retain(|node| builds.get(node) == Some(&base));
+        }
+        let Some(agreed) = pack.agreed().filter(|agreed| pack.votes(agreed) >= VOTES_MIN) else {
+            return;
+        };
+        let (generation, asked_by) = (pack.generation, pack.asked_by.clone());
+        let (right, wrong): (Vec<_>, Vec<_>) =
+            pack.builds.clone().into_iter().partition(|(_, built)| *built == agreed);
+        right.iter().for_each(|(node, _)| _ = self.odd_builds.remove(node));
+        let others: Vec<String> = right.iter().map(|(node, _)| self.name_of(*node)).collect();
+        for (node, built) in wrong {
+            let base_hash = built.base_hash;
+            let odd = OddBuild { generation, base_hash, wall_us: at };
+            let known = self.odd_builds.get(&node);
+            if known
+                .is_some_and(|known| (known.generation, known.base_hash) == (generation, base_hash))
+            {
+                continue;
+            }
+            self.odd_builds.insert(node, odd);
+            let why = format!(
+                "{} built base {base_hash}, but {} built {}: the disk or memory of {0} is probably faulty; check or \
+                 replace it",
+                self.name_of(node),
+                others.join(" and "),
+                agreed.base_hash,
+            );
+            let about = About { what: "pack base outvoted", why: &why, ..Default::default() };
+            self.record(at, About { asked_by: &asked_by, node: Some(node), ..about });
+        }
+    }
+
+    pub(super) fn on_pack_ready(&mut self, at: u64, ready: &pb::PackReady) -> Decided {
+        let node = NodeId(ready.node);
+        let has = get_chain("the base hash", &ready.base_hash)?;
+        self.known(node)?;
+        let pack = self.pack_of(ready.pack, ready.generation)?;
+        let agreed = pack.agreed().ok_or("no base is agreed")?;
+        let built = pack.builds.get(&node);
+        let right = has == agreed.base_hash && built == Some(&agreed);
+        refuse_if(!right, || {
+            format!("node {node} has base {has}, but {} is agreed", agreed.base_hash)
+        })?;
+        refuse_if(!pack.ready.insert(node), || format!("node {node} is already ready"))?;
+        pack.readied_wall_us = at;
+        Ok(())
+    }
+
+    pub(super) fn on_pack_cancel(&mut self, at: u64, cancel: &pb::PackCancel) -> Decided {
+        let id = PackId(cancel.pack);
+        refuse_if(id == PackId(0), || "the command does not say which pack".into())?;
+        let present = self.cancellable();
+        // This includes a cancelled pack that is due to start again.
+        let next = self.generation().map(|record| record.number.next().0);
+        let present = present
+            .filter(|_| next == Some(cancel.generation))
+            .ok_or_else(|| format!("no pack to generation {} is in progress", cancel.generation))?;
+        let other = present != id && !mutants::broken(Mutant::LateCancelTaken);
+        refuse_if(other, || {
+            format!(
+                "the request was to cancel pack {id}, but pack {present} is in progress now: see `packmaster ctl history`, \
+                 and cancel again if you mean that one"
+            )
+        })?;
+        self.pack = None;
+        self.pack_again = None;
+        self.packs_changed = self.applied;
+        self.rested = Rested { since_wall_us: at, failed: true };
+        let asked_by = cancel.asked_by.as_str();
+        let asked_by = if asked_by.is_empty() { AUTOMATIC } else { asked_by };
+        let why = format!("{} (pack {present})", cancel.why);
+        let about = About { what: "pack cancel", why: &why, ..Default::default() };
+        self.record(at, About { asked_by, ..about });
+        Ok(())
+    }
+}
+
+/// For example ": mark 1.2 s, build 8.0 s, switch 0.1 s; 300.0 MB became 150.0 MB". The times come from the proposers'
+/// clocks.
+pub(super) fn how_it_went(pack: &Pack, at: u64) -> String {
+    let seconds = |from: u64, to: u64| to.saturating_sub(from) as f64 / 1e6;
+    let megabytes = |bytes: u64| bytes as f64 / 1e6;
+    let readied = pack.readied_wall_us;
+    let times = format!(
+        ": mark {:.1} s, build {:.1} s, switch {:.1} s",
+        seconds(pack.started_wall_us, pack.sealed_wall_us),
+        seconds(pack.sealed_wall_us, readied),
+        seconds(readied, at)
+    );
+    let Some(seal) = pack.seal.as_ref().filter(|seal| seal.file_bytes != 0) else { return times };
+    let (before, after) = (megabytes(seal.file_bytes), megabytes(pack.base_len));
+    format!("{times}; {before:.1} MB became {after:.1} MB")
+}

@@ -1,0 +1,50 @@
+//! Which proxies may have sessions.
+//!
+//! Their clients hold oids and may know objects that a pack has removed. So a new master must know for whose registrations it has to
+//! wait before it reuses oids. An enrollment also ties a proxy to one history: a rescue and an accepted loss end all of them, and no
+//! node serves a proxy whose enrollment it does not have.
+
+use packmaster_proto::control as pb;
+
+use super::apply::{Decided, refuse_if};
+use super::state::State;
+use crate::mutants::{self, Mutant};
+use crate::types::BootId;
+
+/// Including those that have died and are not forgotten yet.
+pub const PROXIES_MAX: usize = 4096;
+
+impl State {
+    /// The id of each enrolled proxy, and the Raft index of its enrollment.
+    pub fn proxies(&self) -> impl ExactSizeIterator<Item = (BootId, u64)> {
+        self.proxies.iter().map(|(id, index)| (BootId(*id), *index))
+    }
+
+    /// The Raft index of the proxy's enrollment, if it has one.
+    pub fn enrolled(&self, proxy: BootId) -> Option<u64> {
+        self.proxies.get(&proxy.0).copied()
+    }
+
+    pub(super) fn on_proxy_enrolled(&mut self, it: &pb::ProxyEnrolled) -> Decided {
+        refuse_if(self.proxies.contains_key(&it.proxy), || "the proxy is enrolled already".into())?;
+        refuse_if(self.proxies.len() >= PROXIES_MAX, || {
+            format!("there are {PROXIES_MAX} proxies already")
+        })?;
+        self.proxies.insert(it.proxy, self.applied);
+        Ok(())
+    }
+
+    pub(super) fn on_proxy_forgotten(&mut self, it: &pb::ProxyForgotten) -> Decided {
+        let is_other = self.proxies.get(&it.proxy) != Some(&it.enrolled);
+        refuse_if(is_other, || "the proxy does not have this enrollment".into())?;
+        self.proxies.remove(&it.proxy);
+        Ok(())
+    }
+
+    /// Commits that their clients have seen may be lost.
+    pub(super) fn forget_proxies(&mut self) {
+        if !mutants::broken(Mutant::ProxyOutlivesLoss) {
+            self.proxies.clear();
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Which disks of members were replaced, and when.
+//!
+//! A member that was away knows disks that are gone since. A rolled-back majority knows disks that are gone, too, and its terms and
+//! indexes soon pass those of the member that remembers better. So no number tells which of two states is right about a disk. This
+//! record does: a state is out of date about a disk if a later committed command has replaced that very disk.
+//!
+//! No command depends on the record, so it needs no level (`levels`). A snapshot of 0.2.0 lacks it. Then it is taken from the history,
+//! which names the members but not their disks, and may not reach back to the beginning.
+
+use bytes::Bytes;
+use packmaster_proto::control::Replacements;
+
+use super::state::{DISK_REPLACED, HistoryEntry, LOSS_ACCEPTED, State};
+use crate::types::NodeId;
+
+impl State {
+    /// The former disks of the members.
+    pub(crate) fn replacements(&self) -> &Replacements {
+        &self.replacements
+    }
+
+    /// The command that is being applied gives a member another disk.
+    pub(super) fn replace_disk(&mut self, node: NodeId, disk: [u8; 16]) {
+        let member = self.members.get_mut(&node).expect("the caller has checked that");
+        if let Some(former) = member.disk_uuid.replace(disk) {
+            self.replacements.push(node, Bytes::copy_from_slice(&former), self.applied);
+        }
+    }
+
+    /// The record for a state that 0.2.0 has written.
+    pub(super) fn replacements_in_history(&self) -> Replacements {
+        let oldest = self.history.front().filter(|entry| entry.number > 1);
+        let complete_after = oldest.map_or(0, |entry| entry.index);
+        let mut found = Replacements { disks: Vec::new(), complete_after };
+        for HistoryEntry { what, node, index, .. } in &self.history {
+            let is_replaced = |id: &NodeId| match what.as_str() {
+                DISK_REPLACED => Some(*id) == *node,
+                LOSS_ACCEPTED => Some(*id) != *node && !self.is_witness(*id),
+                _ => false,
+            };
+            for id in self.members.keys().copied().filter(is_replaced) {
+                found.push(id, Bytes::new(), *index);
+            }
+        }
+        found
+    }
+}

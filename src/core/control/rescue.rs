@@ -1,0 +1,140 @@
+//! The state with which a new cluster begins on one remaining disk (`ctl rescue`).
+//!
+//! The old cluster may still exist on other disks, so the two must never mix:
+//!
+//! * No other old disk belongs to a member of the new cluster. So nothing that an old node says counts, until an administrator lets
+//!   it in with `ctl member replace`.
+//! * Epoch, oids and member ids continue above everything that the old cluster can have given out.
+//! * The new cluster remembers which rescues it began with. An old node that hears from it recognises its successor by that.
+//!
+//! The rescued node is the only voter. The other members stay in the list, and count again when they have all data.
+
+use packmaster_proto::control as pb;
+use packmaster_proto::control::{Command, Rescue};
+use prost::Message;
+
+use super::apply::{About, clip};
+use super::codec::{FieldError, get_member};
+use super::state::{GenerationRecord, Mastership, Member, RESCUE, Role, State};
+use crate::replication::wire::{Position, put_position};
+use crate::types::{BootId, Epoch, NodeId, Oid};
+
+/// Whether a cluster with the rescues `theirs` has begun from the one with the rescues `ours`.
+pub fn is_successor(theirs: &[impl AsRef<[u8]>], ours: &[impl AsRef<[u8]>]) -> bool {
+    theirs.len() > ours.len() && theirs.iter().zip(ours).all(|(a, b)| a.as_ref() == b.as_ref())
+}
+
+impl State {
+    /// The state after all these entries of a Raft log. It is not known which of the last ones are committed. They count here, since
+    /// that can only make epochs and oids greater. `founders` are the first members. None if the log does not say who the
+    /// members are.
+    pub fn of_log<'a>(
+        snapshot: Option<&[u8]>,
+        founders: &[NodeId],
+        entries: impl Iterator<Item = (u64, &'a [u8])>,
+    ) -> Option<State> {
+        let mut state = match snapshot {
+            Some(snapshot) => State::decode(snapshot).ok()?,
+            None => State::new(founders.iter().map(|id| Member::unknown(*id))),
+        };
+        // Raft's own entries are empty.
+        for (index, data) in entries.filter(|(_, data)| !data.is_empty()) {
+            state.apply(index, &Command::decode(data).ok()?);
+        }
+        (state.applied > 0 && !state.members.is_empty()).then_some(state)
+    }
+
+    /// The state before the first command, with the members of a configuration.
+    pub fn first(members: impl Iterator<Item = pb::Member>) -> Result<State, FieldError> {
+        let members: Result<Vec<Member>, FieldError> = members.map(|it| get_member(&it)).collect();
+        Ok(State::new(members?))
+    }
+
+    /// Turns the last state of the old cluster into the first one of the new. `file` is the position of the node's data file, and
+    /// `generation` describes it as far as the file itself shows. `index` is the Raft index of the new state.
+    pub fn rescued(
+        mut self,
+        node: NodeId,
+        rescue: &Rescue,
+        file: &Position,
+        generation: GenerationRecord,
+        (index, wall_us): (u64, u64),
+    ) -> Result<State, FieldError> {
+        let id: [u8; 16] =
+            rescue.id[..].try_into().map_err(|_| FieldError::DiskUuid(rescue.id.len()))?;
+        let own = self
+            .members
+            .get_mut(&node)
+            .ok_or(FieldError::Absurd("this node is not among the members"))?;
+        (own.role, own.may_be_master) = (Role::Voter, true);
+        for member in self.members.values_mut() {
+            member.disk_uuid = Some(disk_of(id, member.id, node));
+        }
+        let same = |it: &GenerationRecord| file.same_file(it.number, it.base_hash);
+        match self.generations.iter().rposition(same) {
+            Some(at) => self.generations.truncate(at + 1),
+            None => self.generations = [generation].into(),
+        }
+        let epoch = Epoch(rescue.epoch);
+        self.mastership = Some(Mastership {
+            epoch,
+            master: node,
+            boot: BootId(0),
+            voters: vec![node],
+            generation: self.generations.back().expect("just set").clone(),
+            floor: put_position(file),
+            floor_holder: node,
+            why: clip(&rescue.why),
+            reported: vec![node],
+        });
+        // The elected process is gone, so the first decision of the new cluster is an election.
+        self.opened = Some(file.tip.seq);
+        (self.epoch, self.fencing) = (epoch, None);
+        (self.pack, self.pack_again, self.paused) = (None, None, false);
+        self.oid_limit = self.oid_limit.max(Oid(rescue.oid_limit));
+        self.last_node = self.last_node.max(NodeId(rescue.last_node));
+        self.settled_voters = vec![node];
+        self.raft_voters = [node].into();
+        self.leaving.clear();
+        self.forget_proxies();
+        self.maintenance = Default::default();
+        self.promises.clear();
+        self.note_promises();
+        self.rescues.push(id);
+        (self.applied, self.members_changed) = (index, index);
+        let about = About { what: RESCUE, why: &rescue.why, node: Some(node), ..About::default() };
+        self.record(wall_us, About { asked_by: &rescue.asked_by, ..about });
+        Ok(self)
+    }
+
+    /// The rescues that this cluster began with, oldest first.
+    pub fn rescues(&self) -> &[[u8; 16]] {
+        &self.rescues
+    }
+}
+
+impl Member {
+    /// Its name and addresses follow when it reports them.
+    fn unknown(id: NodeId) -> Member {
+        Member {
+            id,
+            name: format!("node {id}"),
+            disk_uuid: None,
+            durus: String::new(),
+            peer: String::new(),
+            http: String::new(),
+            role: Role::Voter,
+            priority: 0,
+            may_be_master: true,
+            moved: false,
+            configured: None,
+        }
+    }
+}
+
+/// The rescued node's disk has the id of the rescue. The others get ids that no disk has.
+pub fn disk_of(mut rescue: [u8; 16], member: NodeId, rescued: NodeId) -> [u8; 16] {
+    let other = (member.0 ^ rescued.0).to_be_bytes();
+    rescue[8..].iter_mut().zip(other).for_each(|(byte, other)| *byte ^= other);
+    rescue
+}

@@ -1,0 +1,636 @@
+//! The replicated state, and the questions it answers.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+pub use packmaster_proto::control::Reason;
+use packmaster_proto::replication;
+use serde::{Deserialize, Serialize};
+
+use crate::types::{BlockRoot, BootId, Chain, Epoch, Generation, NodeId, Oid, PackId, Seq};
+
+/// Number of decisions in the history.
+pub const HISTORY_MAX: usize = 256;
+/// Number of remembered generations. The last one is current.
+pub const GENERATIONS_MAX: usize = 64;
+
+/// `HistoryEntry::what` of the decisions that give up commits.
+pub(super) const RESCUE: &str = "rescue";
+pub(super) const LOSS_ACCEPTED: &str = "loss accepted";
+/// `HistoryEntry::what` of the decision that lets another disk in.
+pub(super) const DISK_REPLACED: &str = "disk replaced";
+
+/// What a member does. Only voters can become master.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Role {
+    /// Has all data, and its acknowledgements count for commits.
+    Voter,
+    /// Has all data and serves clients, but never votes.
+    Learner,
+    /// Reserved for a member without data. `ctl member set` refuses it.
+    Witness,
+}
+
+impl Role {
+    /// The word in configurations and messages, such as "voter".
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Voter => "voter",
+            Role::Learner => "learner",
+            Role::Witness => "witness",
+        }
+    }
+
+    /// The reverse of [`Role::name`]; None for any other text.
+    pub fn from_name(name: &str) -> Option<Role> {
+        let roles = [Role::Voter, Role::Learner, Role::Witness];
+        roles.into_iter().find(|role| role.name() == name)
+    }
+}
+
+/// A node that belongs to the cluster. Apart from id and role, it reports all of this itself when it starts.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Member {
+    /// Identifies it in Raft and in messages.
+    pub id: NodeId,
+    /// Identifies it for people and in its certificate.
+    pub name: String,
+    /// None until the member has started once. Then only a replacement changes it.
+    pub disk_uuid: Option<[u8; 16]>,
+    /// The three addresses are HOST:PORT.
+    pub durus: String,
+    /// The address for other nodes and `ctl`.
+    pub peer: String,
+    /// The address of the status pages and metrics.
+    pub http: String,
+    /// Whether it is meant to vote. A change takes effect in steps (`failover::members`).
+    pub role: Role,
+    /// Between candidates with equal data, the greater priority is elected.
+    pub priority: i64,
+    /// If false, elections pass it over.
+    pub may_be_master: bool,
+    /// Its peer address has changed since it joined. The one in other nodes' configurations may be out of date.
+    pub moved: bool,
+    /// What its configuration said when it last reported it (see `member_set`).
+    pub configured: Option<Configured>,
+}
+
+/// The part of a member's configuration that administrators can change.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Configured {
+    /// The name in its configuration and its certificate.
+    pub name: String,
+    /// The address for Durus clients.
+    pub durus: String,
+    /// The address for other nodes and `ctl`.
+    pub peer: String,
+    /// The address of the status pages and metrics.
+    pub http: String,
+    /// Between candidates with equal data, the greater priority is elected.
+    pub priority: i64,
+    /// If false, elections pass it over.
+    pub may_be_master: bool,
+}
+
+/// An epoch that is fenced, and has no master yet.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Fencing {
+    pub epoch: Epoch,
+    pub reason: Reason,
+    pub target: Option<NodeId>,
+    pub asked_by: String,
+    pub why: String,
+    /// For a generation switch, its pack; otherwise 0.
+    pub pack: PackId,
+    /// The data voters of the new epoch, if they change; otherwise empty.
+    pub voters: Vec<NodeId>,
+}
+
+/// The newest election. While a newer epoch is fenced, this is the past master.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Mastership {
+    /// The epoch that this election began.
+    pub epoch: Epoch,
+    /// The elected node.
+    pub master: NodeId,
+    /// The elected process. After a restart the node needs a new election.
+    pub boot: BootId,
+    /// The data voters of the epoch, ascending.
+    pub voters: Vec<NodeId>,
+    /// As it was elected. Its number is that of the current generation.
+    pub generation: GenerationRecord,
+    /// The greatest reported position. The master must have it before it opens. Its chains have 20 bytes, and its tip
+    /// is present.
+    pub floor: replication::Position,
+    /// The voter that reported `floor`, from which the master can fetch it.
+    pub floor_holder: NodeId,
+    /// Why this node was chosen, for people.
+    pub why: String,
+    /// The members whose reports were counted, ascending. Each has promised this epoch durably.
+    pub reported: Vec<NodeId>,
+}
+
+/// What the cluster has agreed about one generation: its base, and where the pack took the objects.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct GenerationRecord {
+    /// Each pack makes the next number.
+    pub number: Generation,
+    /// The chain of the seal, which covers the whole base.
+    pub base_hash: Chain,
+    /// P, the transaction at which the pack marked; 0 for the first generation.
+    pub pack_seq: Seq,
+    /// F, the transaction up to which the base has the objects.
+    pub cut_seq: Seq,
+    /// Chain of the previous generation at F; zeros for the first generation.
+    pub cut_chain: Chain,
+    /// When it became current, in microseconds since 1970-01-01 UTC.
+    pub since_wall_us: u64,
+    /// Root of the base's block hashes. None if it was never agreed, as for the first generation.
+    pub block_root: Option<BlockRoot>,
+}
+
+impl GenerationRecord {
+    /// Compares everything but the time when the generation became current. A missing block root equals any other,
+    /// since it may come from an older version.
+    pub fn same(&self, other: &GenerationRecord) -> bool {
+        let block_root = self.block_root.and(other.block_root).or(self.block_root);
+        let since_wall_us = self.since_wall_us;
+        *self == GenerationRecord { since_wall_us, block_root, ..other.clone() }
+    }
+}
+
+/// The pack in progress.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Pack {
+    /// The identity that all commands and messages about this pack must name.
+    pub id: PackId,
+    /// The generation that the pack makes.
+    pub generation: Generation,
+    pub started_epoch: Epoch,
+    pub started_wall_us: u64,
+    pub asked_by: String,
+    /// None while the master marks.
+    pub seal: Option<Seal>,
+    /// The agreed base; None until a node has built one. Before the generation's election it can still change, if two
+    /// nodes have built another one.
+    pub base_hash: Option<Chain>,
+    /// Length up to the end of the seal in bytes; 0 without a base.
+    pub base_len: u64,
+    /// Root of the base's block hashes. None also if the node that first built the base did not report it.
+    pub block_root: Option<BlockRoot>,
+    /// The base that each node reported last.
+    pub builds: BTreeMap<NodeId, BuiltBase>,
+    /// The nodes that have the agreed base and write new transactions to both files.
+    pub ready: BTreeSet<NodeId>,
+    /// When the pack was sealed, when the base was agreed, and when the last node became ready; 0: not yet.
+    pub sealed_wall_us: u64,
+    pub based_wall_us: u64,
+    pub readied_wall_us: u64,
+}
+
+/// A base that a node has built.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BuiltBase {
+    pub base_hash: Chain,
+    /// Root of its block hashes; None if an older version built it.
+    pub block_root: Option<BlockRoot>,
+    /// Length up to the end of the seal in bytes.
+    pub base_len: u64,
+}
+
+/// This many equal bases replace the agreed one, if fewer nodes have that. A single broken disk or memory cannot do so:
+/// it has one vote, and no other node builds the same wrong bytes. Two are enough even with five voters. `ready` must
+/// contain a majority with the agreed base before the generation can be elected, so waiting for three would let one
+/// wrong node hold back two right ones.
+pub const VOTES_MIN: usize = 2;
+
+impl Pack {
+    /// The base that is agreed so far.
+    pub fn agreed(&self) -> Option<BuiltBase> {
+        let (base_len, block_root) = (self.base_len, self.block_root);
+        self.base_hash.map(|base_hash| BuiltBase { base_hash, block_root, base_len })
+    }
+
+    /// How many nodes have built this base.
+    pub fn votes(&self, base: &BuiltBase) -> usize {
+        self.builds.values().filter(|built| *built == base).count()
+    }
+
+    /// The node has built another base than the agreed one, and it is not yet known which is right.
+    pub fn is_held_back(&self, node: NodeId) -> bool {
+        let differs = self.builds.get(&node).is_some_and(|built| self.agreed() != Some(*built));
+        differs && !self.is_outvoted(node)
+    }
+
+    /// The node has built another base than the agreed one, which at least `VOTES_MIN` nodes have.
+    pub fn is_outvoted(&self, node: NodeId) -> bool {
+        let (Some(built), Some(agreed)) = (self.builds.get(&node), self.agreed()) else {
+            return false;
+        };
+        *built != agreed && self.votes(&agreed) >= VOTES_MIN
+    }
+
+    /// The base that must replace the agreed one: at least `VOTES_MIN` nodes have built it, and more than the agreed
+    /// one.
+    pub(super) fn outvoting(&self) -> Option<BuiltBase> {
+        let agreed = self.agreed()?;
+        let others = self.builds.values().filter(|built| **built != agreed);
+        let best = others.max_by_key(|built| (self.votes(built), built.base_hash))?;
+        let votes = self.votes(best);
+        (votes >= VOTES_MIN && votes > self.votes(&agreed)).then_some(*best)
+    }
+}
+
+/// A pack that an election cancelled, and that starts again automatically.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PackAgain {
+    /// Identity of the cancelled pack.
+    pub id: PackId,
+    pub asked_by: String,
+}
+
+/// A node whose base was outvoted. Its disk or memory returned other bytes than those of two other nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OddBuild {
+    /// The generation that was being made.
+    pub generation: Generation,
+    pub base_hash: Chain,
+    pub wall_us: u64,
+}
+
+/// The result of a pack's mark, as the master has proposed it. From then on, every node can build the same base.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Seal {
+    /// P.
+    pub pack_seq: Seq,
+    /// F.
+    pub cut_seq: Seq,
+    /// Chain of the present generation at F.
+    pub cut_chain: Chain,
+    pub dead_count: u64,
+    /// Length of the file up to F in bytes, and about how much of it are records that the pack keeps; 0: not reported.
+    pub file_bytes: u64,
+    pub kept_bytes: u64,
+    /// The part of `file_bytes` that was committed since the last pack.
+    pub tail_bytes: u64,
+}
+
+/// How and when the last pack ended, by its proposer's clock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Rested {
+    /// 0: no pack has ended yet.
+    pub since_wall_us: u64,
+    pub failed: bool,
+}
+
+/// An entry of the history, which `ctl history` shows.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HistoryEntry {
+    /// Counts from 1.
+    pub number: u64,
+    pub wall_us: u64,
+    pub epoch: Epoch,
+    /// "fence", "elect", "opened", "pack start", ...
+    pub what: String,
+    pub why: String,
+    pub asked_by: String,
+    pub node: Option<NodeId>,
+    /// For "opened": how long clients have waited.
+    pub clients_waited_us: u64,
+    /// Raft index of the command; 0 if an older version recorded it. For "pack start" it is the pack's id.
+    pub index: u64,
+}
+
+/// Transactions that a master acknowledged alone and that are lost (see `losses`).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LostTail {
+    pub node: NodeId,
+    /// The epoch in which they were written.
+    pub epoch: Epoch,
+    /// Upper bound.
+    pub transactions: u64,
+    /// The last transaction before the cut, and the last one that was cut off.
+    pub after: Seq,
+    pub to: Seq,
+    /// The file in the node's data directory that has them now.
+    pub kept: String,
+    pub at_wall_us: u64,
+}
+
+/// How far the newest election has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Phase {
+    /// There has been no fence and no master yet.
+    None,
+    /// Voters are asked for their promises and positions.
+    Fencing {
+        /// The epoch that they must promise.
+        epoch: Epoch,
+    },
+    /// The newest epoch has a master.
+    Elected {
+        /// Its epoch start is committed.
+        opened: bool,
+    },
+}
+
+/// The state that Raft replicates. Only `apply` changes it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct State {
+    pub(super) members: BTreeMap<NodeId, Member>,
+    pub(super) epoch: Epoch,
+    pub(super) fencing: Option<Fencing>,
+    pub(super) mastership: Option<Mastership>,
+    /// For each member, the greatest epoch whose election counted its promise. The newest election alone does not tell:
+    /// it need not have counted all members, and those that remember the other promises may have restarted since.
+    pub(super) promises: BTreeMap<NodeId, Epoch>,
+    /// Seq of the epoch start of the present mastership, once it is committed.
+    pub(super) opened: Option<Seq>,
+    /// The data voters of the newest mastership that has opened, or of the first one (see `members`). Ascending.
+    pub(super) settled_voters: Vec<NodeId>,
+    pub(super) generations: VecDeque<GenerationRecord>,
+    pub(super) pack: Option<Pack>,
+    pub(super) oid_limit: Oid,
+    /// `oid_limit` when the current generation began.
+    pub(super) packed_oids: Oid,
+    /// The Raft index of each enrollment, by the id of its proxy.
+    pub(super) proxies: BTreeMap<u64, u64>,
+    pub(super) paused: bool,
+    pub(super) maintenance: packmaster_proto::control::Maintenance,
+    pub(super) settings: BTreeMap<String, String>,
+    pub(super) history: VecDeque<HistoryEntry>,
+    pub(super) decisions: u64,
+    pub(super) fenced_wall_us: u64,
+    pub(super) pack_again: Option<PackAgain>,
+    /// Raft indexes of the last command that began or ended a pack, of the last pause or resume, and of the last change
+    /// of each setting; 0 or absent: none. A new change must name the last one it knows of.
+    pub(super) packs_changed: u64,
+    pub(super) pause_changed: u64,
+    pub(super) settings_changed: BTreeMap<String, u64>,
+    /// Nodes whose newest base was outvoted.
+    pub(super) odd_builds: BTreeMap<NodeId, OddBuild>,
+    pub(super) rested: Rested,
+    pub(super) garbage_permille: u64,
+    /// Epochs in which durability was `local` at some time, with their masters. The oldest are forgotten.
+    pub(super) alone: BTreeMap<Epoch, NodeId>,
+    pub(super) losses: VecDeque<LostTail>,
+    /// Total number of lost transactions.
+    pub(super) lost_transactions: u64,
+    /// Members whose votes and acknowledgements count in Raft. The others only learn.
+    pub(super) raft_voters: BTreeSet<NodeId>,
+    /// Members that are to leave the cluster.
+    pub(super) leaving: BTreeSet<NodeId>,
+    /// The greatest id that was ever given to a member. No id is given twice.
+    pub(super) last_node: NodeId,
+    /// Raft index of the last change of the members; 0: none. A new change must name it.
+    pub(super) members_changed: u64,
+    /// Tells this cluster from others with the same name and the same data. A rescue keeps it.
+    pub(super) origin: Option<[u8; 16]>,
+    /// The rescues that this cluster began with, oldest first (see `rescue`).
+    pub(super) rescues: Vec<[u8; 16]>,
+    /// The former disks of the members (see `replacements`).
+    pub(super) replacements: packmaster_proto::control::Replacements,
+    /// The highest level of a command in the log (see `levels`).
+    pub(super) command_level: u32,
+    /// Raft index of the last command.
+    pub(super) applied: u64,
+}
+
+impl State {
+    /// The state before the first command. `members` come from the configuration. Ids must be the same on
+    /// every node; each member reports the rest when it starts.
+    pub fn new(members: impl IntoIterator<Item = Member>) -> State {
+        let members: BTreeMap<NodeId, Member> =
+            members.into_iter().map(|member| (member.id, member)).collect();
+        let raft_voters = members.keys().copied().collect();
+        let last_node = members.keys().next_back().copied().unwrap_or_default();
+        State { members, raft_voters, last_node, ..State::default() }
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        match (&self.fencing, &self.mastership) {
+            (Some(fencing), _) => Phase::Fencing { epoch: fencing.epoch },
+            (None, Some(_)) => Phase::Elected { opened: self.opened.is_some() },
+            (None, None) => Phase::None,
+        }
+    }
+
+    /// The epoch of the newest fence; 0 before the first.
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    pub(crate) fn fencing(&self) -> Option<&Fencing> {
+        self.fencing.as_ref()
+    }
+
+    /// Time of the newest fence, by its proposer's clock.
+    pub fn fenced_wall_us(&self) -> u64 {
+        self.fenced_wall_us
+    }
+
+    /// The newest election, also while a newer epoch is fenced.
+    pub fn mastership(&self) -> Option<&Mastership> {
+        self.mastership.as_ref()
+    }
+
+    /// The greatest epoch whose election counted this member's promise, which was durable then; 0: none.
+    pub fn promise_of(&self, id: NodeId) -> Epoch {
+        self.promises.get(&id).copied().unwrap_or_default()
+    }
+
+    /// The master of the present epoch; None while it is fenced.
+    pub fn master(&self) -> Option<(NodeId, BootId)> {
+        let elected = self.mastership.as_ref().filter(|_| self.fencing.is_none());
+        elected.map(|mastership| (mastership.master, mastership.boot))
+    }
+
+    /// Whether the present epoch's master serves clients.
+    pub fn is_open(&self) -> bool {
+        self.phase() == Phase::Elected { opened: true }
+    }
+
+    /// Seq of the newest mastership's epoch start, once it is committed; also while a newer epoch is fenced.
+    pub fn opened_seq(&self) -> Option<Seq> {
+        self.opened
+    }
+
+    /// The settled data voters, ascending: a majority of them has every commit. Before the first election, all members with the role
+    /// voter.
+    pub fn voters(&self) -> Vec<NodeId> {
+        let configured = || {
+            let voters = self.members.values().filter(|member| member.role == Role::Voter);
+            voters.map(|member| member.id).collect()
+        };
+        self.mastership.as_ref().map_or_else(configured, |_| self.settled_voters.clone())
+    }
+
+    /// Whether this member votes in Raft only, and has no data.
+    pub fn is_witness(&self, id: NodeId) -> bool {
+        self.member(id).is_some_and(|member| member.role == Role::Witness)
+    }
+
+    /// The members that keep the data, by ascending id.
+    pub(crate) fn data_members(&self) -> impl Iterator<Item = &Member> {
+        self.members().filter(|member| member.role != Role::Witness)
+    }
+
+    /// Whether half of the data voters may continue without the others. Durability `all` forbids that.
+    pub fn may_shrink(&self) -> bool {
+        self.raft_voters.iter().any(|id| self.is_witness(*id))
+            && self.setting(super::settings::DURABILITY) != Some("all")
+    }
+
+    /// The current generation; None before the first election.
+    pub fn generation(&self) -> Option<&GenerationRecord> {
+        self.generations.back()
+    }
+
+    /// The record of a generation, if it is still remembered.
+    pub fn generation_record(&self, number: Generation) -> Option<&GenerationRecord> {
+        self.generations.iter().find(|record| record.number == number)
+    }
+
+    /// Oldest first.
+    pub fn generations(&self) -> impl DoubleEndedIterator<Item = &GenerationRecord> {
+        self.generations.iter()
+    }
+
+    pub(crate) fn pack(&self) -> Option<&Pack> {
+        self.pack.as_ref()
+    }
+
+    /// The pack that an election cancelled and that must start again.
+    pub fn pack_again(&self) -> Option<&PackAgain> {
+        self.pack_again.as_ref()
+    }
+
+    /// The pack that a cancel command acts on: the one in progress, or the one that will start again.
+    pub fn cancellable(&self) -> Option<PackId> {
+        let running = self.pack.as_ref().map(|pack| pack.id);
+        running.or_else(|| self.pack_again.as_ref().map(|again| again.id))
+    }
+
+    /// Raft index of the last command that began or ended a pack. The next `PackStart` must name it.
+    pub fn packs_changed(&self) -> u64 {
+        self.packs_changed
+    }
+
+    /// Raft index of the last pause, resume, drain or schedule. The next one must name it.
+    pub fn pause_changed(&self) -> u64 {
+        self.pause_changed
+    }
+
+    /// Raft index of the setting's last change. The next one must name it.
+    pub fn setting_changed(&self, name: &str) -> u64 {
+        self.settings_changed.get(name).copied().unwrap_or_default()
+    }
+
+    /// The nodes whose newest base was outvoted, ascending.
+    pub fn odd_builds(&self) -> impl Iterator<Item = (NodeId, &OddBuild)> {
+        self.odd_builds.iter().map(|(node, odd)| (*node, odd))
+    }
+
+    /// How the last pack ended. A cancelled pack that starts again automatically does not count.
+    pub fn rested(&self) -> Rested {
+        self.rested
+    }
+
+    /// Which part of the data committed between the last two packs was unreachable at the second one, in thousandths; 0
+    /// before the first mark.
+    pub fn garbage_permille(&self) -> u64 {
+        self.garbage_permille
+    }
+
+    /// None if the node never was a member, or was removed.
+    pub fn member(&self, id: NodeId) -> Option<&Member> {
+        self.members.get(&id)
+    }
+
+    pub(crate) fn member_by_name(&self, name: &str) -> Option<&Member> {
+        self.members.values().find(|member| member.name == name)
+    }
+
+    /// By ascending id.
+    pub fn members(&self) -> impl Iterator<Item = &Member> {
+        self.members.values()
+    }
+
+    /// Members that count in Raft, ascending.
+    pub fn raft_voters(&self) -> Vec<NodeId> {
+        self.raft_voters.iter().copied().collect()
+    }
+
+    /// Members that do not count in Raft, ascending.
+    pub fn raft_learners(&self) -> Vec<NodeId> {
+        self.members.keys().filter(|id| !self.raft_voters.contains(id)).copied().collect()
+    }
+
+    /// The member is to leave the cluster.
+    pub fn is_leaving(&self, id: NodeId) -> bool {
+        self.leaving.contains(&id)
+    }
+
+    /// Whether a node with this id can be a member that this state does not have yet. Before the first command, that is any node.
+    pub fn may_be_newer(&self, id: NodeId) -> bool {
+        !self.members.contains_key(&id) && (id > self.last_node || self.applied == 0)
+    }
+
+    /// The greatest id that was ever given to a member.
+    pub fn last_node(&self) -> NodeId {
+        self.last_node
+    }
+
+    /// Raft index of the last change of the members. The next one must name it.
+    pub fn members_changed(&self) -> u64 {
+        self.members_changed
+    }
+
+    /// All oids that were or may have been given out are below this.
+    pub fn oid_limit(&self) -> Oid {
+        self.oid_limit
+    }
+
+    /// All objects that packs have removed have oids below this.
+    pub fn packed_below(&self) -> Oid {
+        // Older versions did not record `packed_oids`.
+        let is_unknown = self.packed_oids == Oid(0)
+            && self.generation().is_some_and(|current| current.number > Generation(1));
+        if is_unknown { self.oid_limit } else { self.packed_oids }
+    }
+
+    /// Whether automatic elections are paused.
+    pub fn paused(&self) -> bool {
+        self.paused
+    }
+
+    /// The value as canonical text; None for the default.
+    pub fn setting(&self, name: &str) -> Option<&str> {
+        self.settings.get(name).map(String::as_str)
+    }
+
+    /// The settings that were changed and not reset, with their canonical texts.
+    pub fn settings(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.settings.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// Oldest first, at most `HISTORY_MAX`.
+    pub fn history(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
+        self.history.iter()
+    }
+
+    /// The first epoch after the newest rescue or accepted loss that the history still has.
+    pub fn rollback_epoch(&self) -> Option<Epoch> {
+        let gives_up = |entry: &&HistoryEntry| [RESCUE, LOSS_ACCEPTED].contains(&&*entry.what);
+        self.history.iter().rfind(gives_up).map(|entry| entry.epoch)
+    }
+
+    /// Tells this cluster from others; None before its first election.
+    pub fn origin(&self) -> Option<[u8; 16]> {
+        self.origin
+    }
+
+    /// Raft index of the last command that was applied or refused.
+    pub fn applied(&self) -> u64 {
+        self.applied
+    }
+}

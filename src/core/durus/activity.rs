@@ -1,0 +1,300 @@
+//! What clients do, for `ctl top` and the status. No decision depends on it.
+//!
+//! Clients and objects are counted only while an administrator asks. A stock client finds most conflicts itself, and does not say
+//! which object caused them. So a conflict is blamed on all objects that were in the client's cache and had changed.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+use bytes::Bytes;
+use packmaster_proto::proxy::{Counted, HotObject};
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::sessions::Sessions;
+use crate::types::{ConnId, Now, Oid};
+
+/// Greatest number of objects in one tally.
+const OBJECTS_MAX: usize = 4096;
+/// Greatest number of clients in one count. Clients come and go, so `clients_max` does not limit them.
+const CLIENTS_MAX: usize = 8192;
+/// Of one command, only so many objects go into a tally.
+const OIDS_MAX: usize = 256;
+/// The latency is the mean over this time.
+const LATENCY_WINDOW_MS: u64 = 1000;
+/// Outcomes are counted in periods of this length.
+const OUTCOMES_PERIOD_US: u64 = 5_000_000;
+
+/// Finds the most frequent objects in bounded memory (Misra and Gries). A count is too low by at most the sum of all counts divided
+/// by `OBJECTS_MAX`.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Tally(BTreeMap<Oid, u64>);
+
+impl Tally {
+    fn add(&mut self, oids: impl IntoIterator<Item = Oid>) {
+        self.add_counts(oids.into_iter().map(|oid| (oid, 1)));
+    }
+
+    fn add_counts(&mut self, counts: impl Iterator<Item = (Oid, u32)>) {
+        for (oid, count) in counts.take(OIDS_MAX).filter(|(_, count)| *count > 0) {
+            *self.0.entry(oid).or_default() += u64::from(count);
+            if self.0.len() > OBJECTS_MAX {
+                let least = *self.0.values().min().expect("it is full");
+                self.0.values_mut().for_each(|count| *count -= least);
+                self.0.retain(|_, count| *count > 0);
+            }
+        }
+    }
+
+    pub fn of(&self, oid: Oid) -> u64 {
+        self.0.get(&oid).copied().unwrap_or(0)
+    }
+
+    /// The most frequent first.
+    pub fn most(&self, count: usize) -> Vec<Oid> {
+        let mut oids: Vec<Oid> = self.0.keys().copied().collect();
+        oids.sort_by_cached_key(|oid| Reverse(self.0[oid]));
+        oids.truncate(count);
+        oids
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct ClientCounts {
+    pub commits: u64,
+    pub conflicts: u64,
+    pub loads: u64,
+    pub written_bytes: u64,
+    /// The objects of its cache that it was last told to be invalid.
+    changed: Vec<Oid>,
+    /// The master has refused its commit. What it is told next shows why.
+    is_refused: bool,
+}
+
+/// One count.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Activity {
+    pub clients: BTreeMap<ConnId, ClientCounts>,
+    pub conflicts: Tally,
+    pub loads: Tally,
+    pub writes: Tally,
+}
+
+impl Activity {
+    /// Clients beyond the limit are counted together as connection 0.
+    fn client(&mut self, conn: ConnId) -> &mut ClientCounts {
+        let fits = self.clients.len() < CLIENTS_MAX || self.clients.contains_key(&conn);
+        self.clients.entry(if fits { conn } else { ConnId(0) }).or_default()
+    }
+
+    /// `is_invalid`: the object has changed since the client's transaction began, which is a conflict.
+    pub(super) fn on_load(
+        &mut self,
+        conn: ConnId,
+        oids: &[Oid],
+        is_invalid: impl FnMut(&Oid) -> bool,
+    ) {
+        let invalid = oids.iter().copied().take(OIDS_MAX).find(is_invalid);
+        let client = self.client(conn);
+        client.loads += oids.len() as u64;
+        client.conflicts += u64::from(invalid.is_some());
+        self.conflicts.add(invalid);
+        self.loads.add(oids.iter().copied());
+    }
+
+    pub(super) fn on_told(&mut self, conn: ConnId, told: &RoaringTreemap, cached: &RoaringTreemap) {
+        let changed: Vec<Oid> = (told & cached).iter().take(OIDS_MAX).map(Oid).collect();
+        let client = self.client(conn);
+        match take(&mut client.is_refused) {
+            true => self.conflicts.add(changed),
+            false => client.changed = changed,
+        }
+    }
+
+    /// The client has begun a commit, and sends no data after what it was told.
+    pub(super) fn on_aborted(&mut self, conn: ConnId) {
+        let client = self.client(conn);
+        let changed = take(&mut client.changed);
+        client.conflicts += u64::from(!changed.is_empty());
+        self.conflicts.add(changed);
+    }
+
+    pub(super) fn on_refused(&mut self, conn: ConnId) {
+        let client = self.client(conn);
+        client.conflicts += 1;
+        client.is_refused = true;
+    }
+
+    pub(super) fn on_stored(&mut self, conn: ConnId, records: &[(Oid, Bytes)], bytes: u64) {
+        let client = self.client(conn);
+        client.commits += 1;
+        client.written_bytes += bytes;
+        self.writes.add(records.iter().map(|(oid, _)| *oid));
+    }
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Window {
+    first: Now,
+    last: Now,
+    sum_us: u64,
+    commits: u64,
+}
+
+/// The recent latency of commits.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Latency {
+    present: Window,
+    before: Window,
+}
+
+impl Latency {
+    pub(super) fn add(&mut self, arrived: Now, now: Now) {
+        if self.present.commits == 0 || now.since_ms(self.present.first) >= LATENCY_WINDOW_MS {
+            self.before =
+                std::mem::replace(&mut self.present, Window { first: now, ..Window::default() });
+        }
+        self.present.last = now;
+        self.present.sum_us += now.mono_us.saturating_sub(arrived.mono_us);
+        self.present.commits += 1;
+    }
+
+    /// A complete window counts while it is recent.
+    fn mean_us(&self, now: Now) -> Option<(u64, Now)> {
+        let is_recent =
+            self.before.commits > 0 && now.since_ms(self.before.last) < LATENCY_WINDOW_MS;
+        let window = if is_recent { self.before } else { self.present };
+        Some((window.sum_us.checked_div(window.commits)?, window.last))
+    }
+}
+
+/// How the transactions of one period have ended.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Period {
+    number: u64,
+    pub commits: u64,
+    pub conflicts: u64,
+}
+
+/// The present period and the one before it. These are always counted.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Outcomes([Period; 2]);
+
+impl Outcomes {
+    pub(super) fn at(&mut self, now: Now) -> &mut Period {
+        let number = now.mono_us / OUTCOMES_PERIOD_US;
+        let period = &mut self.0[(number % 2) as usize];
+        if period.number != number {
+            *period = Period { number, ..Period::default() };
+        }
+        period
+    }
+}
+
+impl Sessions {
+    /// The numbers of commits and of conflicts in the last one to two periods.
+    pub fn recent_outcomes(&self, now: Now) -> (u64, u64) {
+        let present = now.mono_us / OUTCOMES_PERIOD_US;
+        let recent = self.outcomes.0.iter().filter(|it| it.number + 1 >= present);
+        recent.fold((0, 0), |sum, it| (sum.0 + it.commits, sum.1 + it.conflicts))
+    }
+
+    /// Begins to count.
+    pub fn begin_count(&mut self) {
+        self.activity.get_or_insert_default();
+    }
+
+    /// On a proxy: what was counted since the last call. Ends the count if it is not wanted any more.
+    pub fn report_count(&mut self, is_wanted: bool) -> Option<Counted> {
+        self.activity.take_if(|_| !is_wanted);
+        let Activity { clients, conflicts, loads, writes } = self.activity.as_deref_mut()?;
+        let short = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+        let tallies = [writes, conflicts, loads].map(take);
+        let hot =
+            BTreeSet::from_iter(tallies.iter().flat_map(|it| it.most(OIDS_MAX / tallies.len())));
+        let objects = hot.into_iter().map(|oid| {
+            let [commits, conflicts, loads] = tallies.each_ref().map(|it| short(it.of(oid)));
+            HotObject { oid: oid.0, commits, conflicts, loads }
+        });
+        let mut sum =
+            |of: fn(&mut ClientCounts) -> &mut u64| clients.values_mut().map(of).map(take).sum();
+        Some(Counted {
+            commits: short(sum(|it| &mut it.commits)),
+            conflicts: short(sum(|it| &mut it.conflicts)),
+            loads: short(sum(|it| &mut it.loads)),
+            written_bytes: sum(|it| &mut it.written_bytes),
+            objects: objects.collect(),
+        })
+    }
+
+    /// On a node: adds the objects that a proxy has counted.
+    pub fn add_to_count(&mut self, objects: &[HotObject]) {
+        let Some(activity) = &mut self.activity else { return };
+        let by =
+            |count: fn(&HotObject) -> u32| objects.iter().map(move |it| (Oid(it.oid), count(it)));
+        activity.writes.add_counts(by(|it| it.commits));
+        activity.conflicts.add_counts(by(|it| it.conflicts));
+        activity.loads.add_counts(by(|it| it.loads));
+    }
+
+    /// Ends the count. Idle clients are in it, too.
+    pub fn end_count(&mut self) -> Activity {
+        let mut activity = *self.activity.take().unwrap_or_default();
+        self.sessions.keys().for_each(|conn| _ = activity.client(*conn));
+        activity
+    }
+
+    /// The mean latency of the newest commits in microseconds, and the time of the last of them.
+    pub fn commit_latency_us(&self, now: Now) -> Option<(u64, Now)> {
+        self.latency.mean_us(now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::*;
+    use super::*;
+
+    #[test]
+    fn a_scan_neither_fills_the_memory_nor_hides_a_hot_object() {
+        let mut tally = Tally::default();
+        (100..50_100).for_each(|oid| tally.add([Oid(if oid % 100 == 0 { 7 } else { oid })]));
+        assert!(tally.0.len() <= OBJECTS_MAX);
+        assert_eq!(tally.most(1), [Oid(7)]);
+        assert!((488..=500).contains(&tally.of(Oid(7))));
+    }
+
+    #[test]
+    fn each_kind_of_conflict_is_blamed_on_its_object() {
+        let mut node = Node::with_two();
+        node.sessions.begin_count();
+        node.send(A, &load(1));
+        node.others_change(&[1, 5]);
+        node.send(A, b"C\0\0\0\0");
+        node.send(B, &load(5));
+        node.send(A, &[b"C", &commit_data(&[(2, record(2, b"x"))])[..]].concat());
+        let _answers = (node.sent(A), node.sent(B));
+        let (id, _) = node.commit_id();
+        node.others_change(&[2, 6]);
+        node.conflict(id, &[]);
+        node.send(A, b"S");
+        node.sync_all();
+        let counted = node.sessions.end_count();
+        assert_eq!([1, 5, 2, 6].map(|oid| counted.conflicts.of(Oid(oid))), [1, 1, 1, 0]);
+        assert_eq!([A, B].map(|conn| counted.clients[&conn].conflicts), [2, 1]);
+        let at = |mono_us| node.sessions.recent_outcomes(Now { mono_us, wall_us: 0 });
+        assert_eq!([0, u64::MAX].map(at), [(0, 3), (0, 0)]);
+    }
+
+    #[test]
+    fn the_latency_is_the_mean_of_the_newest_second() {
+        let at = |ms: u64| Now { mono_us: 1000 * ms, wall_us: 0 };
+        let mut latency = Latency::default();
+        assert!(latency.mean_us(at(0)).is_none());
+        for (arrived, answered) in [(0, 2), (900, 904), (1100, 1150)] {
+            latency.add(at(arrived), at(answered));
+        }
+        assert_eq!([1200, 9000].map(|now| latency.mean_us(at(now)).unwrap().0), [3000, 50_000]);
+    }
+}

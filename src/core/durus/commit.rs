@@ -1,0 +1,416 @@
+//! Decides on the master whether a commit may be stored.
+//!
+//! In stock Durus, nothing is committed between the moment when a client is told of changes and the arrival of its
+//! data. Here, something may be. So a commit names the seq up to which its client was told (its base). It is stored
+//! only if no later transaction changed an object that it writes or that its client may have read. Transactions count
+//! as soon as they are appended, committed or not, because they precede this commit in the file.
+//!
+//! A commit may be requested more than once, and from different masters. Its id is in the file, so a node knows whether
+//! its chain contains a commit, if the commit's base is recent enough. Otherwise the answer is that the outcome is
+//! unknown. Every node records the recent transactions of its own chain, master or slave, so that it can decide when it
+//! is elected.
+//!
+//! The decision "conflict" is final for this process, and repeated requests get it, too. So a client that was told of a
+//! conflict never has its data stored after all.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::close::Malformed;
+use super::oids::{Exists, OidPool, OidUse, SessionKey};
+use crate::milestones::{self, Conflict};
+use crate::mutants::{self, Mutant};
+use crate::shelf::{self, RecordError, ShelfError};
+use crate::types::{CommitId, Oid, Seq};
+use crate::{tape, work};
+
+/// Number of changed oids that are remembered. A commit with an older base conflicts.
+const WINDOW_OIDS_MAX: usize = 1_000_000;
+/// Number of commit ids that are remembered.
+const IDS_MAX: usize = 262_144;
+/// Greatest number of oids that a client is told of before they are visible.
+const AHEAD_OIDS_MAX: usize = 20_000;
+/// Number of conflicts that are remembered.
+const CONFLICTS_MAX: usize = 65_536;
+
+/// One commit, as requested.
+pub struct CommitRequest<'a> {
+    pub commit_id: CommitId,
+    pub session: SessionKey,
+    /// The client was told of all changes up to this seq.
+    pub base: Seq,
+    /// And also of all changes up to this one. The caller has checked that this chain contains it.
+    pub ahead: Option<Seq>,
+    pub records: &'a [(Oid, Bytes)],
+    /// What the client may have read, if it was sent.
+    pub touched: Option<&'a RoaringTreemap>,
+}
+
+/// Reads an object's record.
+pub type Stored<'a> = &'a dyn Fn(Oid) -> Result<Option<Bytes>, ShelfError>;
+
+/// What the decision depends on, apart from recent transactions.
+pub struct Ground<'a> {
+    /// The newest transaction of which the requesting node's clients may be told that it is stored.
+    pub acknowledged: Seq,
+    pub exists: Exists<'a>,
+    pub pool: &'a OidPool,
+    /// Objects that the pack in progress will drop.
+    pub dead: Option<&'a RoaringTreemap>,
+    /// Reads the committed record of an object.
+    pub stored: Stored<'a>,
+}
+
+/// What to do with a commit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CommitCheck {
+    /// Append it now, then call [`CommitChecker::noted`] and [`OidPool::used`].
+    Accept,
+    /// It is stored as this transaction, and its client may be told.
+    AlreadyCommitted(Seq),
+    /// It is appended as this transaction. Answer when its client may be told.
+    InFlight(Seq),
+    /// Others have committed since its base: ask for all that its client may have read.
+    SendTouched,
+    /// It is not stored and never will be. `dead`: the objects it uses that a pack drops. `changed_by`: a transaction
+    /// that it conflicts with, visible or not; 0 if there is none.
+    Conflict { why: String, dead: Vec<Oid>, changed_by: Seq },
+    /// Close the session.
+    Refused(String),
+}
+
+/// Why nothing was decided about a commit.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error(transparent)]
+    Read(#[from] ShelfError),
+    #[error("record of oid {oid}: {why}")]
+    Record { oid: Oid, why: RecordError },
+    #[error("oid {oid}: {why}")]
+    Stored { oid: Oid, why: RecordError },
+}
+
+/// The recent transactions of one node's chain.
+#[derive(Serialize, Deserialize)]
+pub struct CommitChecker {
+    #[serde(skip)]
+    changes: VecDeque<(Seq, Arc<[Oid]>)>,
+    #[serde(skip)]
+    oids: usize,
+    /// All changes after this seq are in `changes`.
+    changes_after: Seq,
+    #[serde(skip)]
+    ids: BTreeMap<CommitId, Seq>,
+    #[serde(skip)]
+    ids_in_order: VecDeque<(Seq, CommitId)>,
+    /// All commits after this seq are in `ids`.
+    ids_after: Seq,
+    last: Seq,
+    #[serde(skip)]
+    conflicts: BTreeSet<CommitId>,
+    #[serde(skip)]
+    conflicts_in_order: VecDeque<CommitId>,
+}
+
+impl CommitChecker {
+    /// Knows nothing up to `last`, and expects the following transactions in [`CommitChecker::noted`].
+    pub fn new(last: Seq) -> CommitChecker {
+        CommitChecker {
+            changes: VecDeque::new(),
+            oids: 0,
+            changes_after: last,
+            ids: BTreeMap::new(),
+            ids_in_order: VecDeque::new(),
+            ids_after: last,
+            last,
+            conflicts: BTreeSet::new(),
+            conflicts_in_order: VecDeque::new(),
+        }
+    }
+
+    /// The next transaction of the chain was appended, committed or not.
+    pub fn noted(&mut self, seq: Seq, commit_id: CommitId, oids: &[Oid]) {
+        let last = self.last;
+        assert!(seq == last.next(), "transaction {seq} appended after {last}");
+        self.last = seq;
+        (self.changes_after, self.ids_after) = tape::read(|| {
+            self.remember(seq, commit_id, oids);
+            (self.changes_after, self.ids_after)
+        });
+    }
+
+    fn remember(&mut self, seq: Seq, commit_id: CommitId, oids: &[Oid]) {
+        if !oids.is_empty() {
+            self.oids += oids.len();
+            self.changes.push_back((seq, oids.into()));
+        }
+        if commit_id != CommitId::NONE {
+            self.ids.insert(commit_id, seq);
+            self.ids_in_order.push_back((seq, commit_id));
+        }
+        while self.oids > WINDOW_OIDS_MAX
+            && let Some((dropped, oids)) = self.changes.pop_front()
+        {
+            self.oids -= oids.len();
+            self.changes_after = dropped;
+        }
+        while self.ids_in_order.len() > IDS_MAX
+            && let Some((dropped, id)) = self.ids_in_order.pop_front()
+        {
+            self.ids.remove(&id);
+            self.ids_after = dropped;
+        }
+    }
+
+    /// The chain was cut back to `seq`.
+    pub fn truncated(&mut self, seq: Seq) {
+        while let Some((_, oids)) = self.changes.pop_back_if(|(above, _)| *above > seq) {
+            self.oids -= oids.len();
+        }
+        while let Some((_, id)) = self.ids_in_order.pop_back_if(|(above, _)| *above > seq) {
+            if !mutants::broken(Mutant::CutIdsKept) {
+                self.ids.remove(&id);
+            }
+        }
+        self.last = self.last.min(seq);
+        self.changes_after = self.changes_after.min(seq);
+        self.ids_after = self.ids_after.min(seq);
+    }
+
+    /// The node took another file, which ends at `last`.
+    pub fn jumped(&mut self, last: Seq) {
+        *self = CommitChecker::new(last);
+    }
+
+    /// The objects that the chain stores after `seq`. None if nothing follows, or if it is too old or too much.
+    pub fn changed_after(&self, seq: Seq) -> Option<RoaringTreemap> {
+        let is_too_much = self.last.0.saturating_sub(seq.0) > AHEAD_OIDS_MAX as u64;
+        if seq >= self.last || seq < self.changes_after || is_too_much {
+            return None;
+        }
+        tape::read(|| {
+            let from = self.first_after(seq);
+            let mut oids = RoaringTreemap::new();
+            let mut left = AHEAD_OIDS_MAX;
+            for (_, changed) in self.changes.range(from..) {
+                left = left.checked_sub(changed.len())?;
+                oids.extend(changed.iter().map(|oid| oid.0));
+            }
+            Some(oids)
+        })
+    }
+
+    /// The index of the first change after `seq`. The search begins at the end, which is in the processor's cache, and takes
+    /// no longer than reading these changes.
+    fn first_after(&self, seq: Seq) -> usize {
+        self.changes.iter().rposition(|(at, _)| *at <= seq).map_or(0, |nth| nth + 1)
+    }
+
+    /// The commit id and the objects of a transaction. None if it is not remembered.
+    pub fn transaction(&self, seq: Seq) -> Option<(CommitId, Arc<[Oid]>)> {
+        if seq <= self.changes_after.max(self.ids_after) || seq > self.last {
+            return None;
+        }
+        Some(tape::read(|| {
+            let id = self.ids_in_order.binary_search_by_key(&seq, |(at, _)| *at);
+            let oids = self.changes.binary_search_by_key(&seq, |(at, _)| *at);
+            let id = id.map_or(CommitId::NONE, |nth| self.ids_in_order[nth].1);
+            (id, oids.map(|nth| self.changes[nth].1.clone()).unwrap_or_default())
+        }))
+    }
+
+    /// The newest known transaction.
+    #[cfg(test)]
+    pub fn last(&self) -> Seq {
+        self.last
+    }
+
+    /// The position of the commit with this id, if it is remembered.
+    pub fn find(&self, commit_id: CommitId) -> Option<Seq> {
+        tape::read(|| self.ids.get(&commit_id).copied())
+    }
+
+    /// Decides about one commit.
+    pub fn check(
+        &mut self,
+        request: &CommitRequest<'_>,
+        ground: &Ground<'_>,
+    ) -> Result<CommitCheck, CheckError> {
+        let verdict = self.judge(request, ground)?;
+        if let CommitCheck::Conflict { .. } = verdict
+            && !mutants::broken(Mutant::ConflictForgotten)
+        {
+            self.remember_conflict(request.commit_id);
+        }
+        Ok(verdict)
+    }
+
+    fn remember_conflict(&mut self, id: CommitId) {
+        if self.conflicts.insert(id) {
+            self.conflicts_in_order.push_back(id);
+        }
+        while self.conflicts_in_order.len() > CONFLICTS_MAX
+            && let Some(id) = self.conflicts_in_order.pop_front()
+        {
+            self.conflicts.remove(&id);
+        }
+    }
+
+    fn judge(
+        &self,
+        request: &CommitRequest<'_>,
+        ground: &Ground<'_>,
+    ) -> Result<CommitCheck, CheckError> {
+        let known = self.find(request.commit_id);
+        if let Some(seq) = known.filter(|_| !mutants::broken(Mutant::CommitIdNotChecked)) {
+            let told = seq <= ground.acknowledged || mutants::broken(Mutant::ToldWhenInFlight);
+            return Ok(if told {
+                CommitCheck::AlreadyCommitted(seq)
+            } else {
+                CommitCheck::InFlight(seq)
+            });
+        }
+        let (base, last) = (request.base, self.last);
+        if tape::read(|| self.conflicts.contains(&request.commit_id)) {
+            return Ok(conflict("an earlier copy of this request had a conflict", Seq(0)));
+        }
+        if base < self.ids_after {
+            let after = self.ids_after;
+            let why =
+                format!("outcome unknown: based on {base}, commits are remembered after {after}");
+            return Ok(CommitCheck::Refused(why));
+        }
+        if base > last {
+            return Ok(CommitCheck::Refused(format!("based on {base}, the chain ends at {last}")));
+        }
+        let oids = match well_formed(request.records) {
+            Ok(oids) => oids,
+            Err(why) => return Ok(CommitCheck::Refused(why.to_string())),
+        };
+        let gone = gone(request, &oids, ground)?;
+        if !gone.is_empty() {
+            milestones::conflict(request.commit_id, Conflict::Packed);
+            let why = format!("uses {} objects that a pack removed", gone.len());
+            return Ok(CommitCheck::Conflict { why, dead: gone, changed_by: Seq(0) });
+        }
+        if let Some(verdict) = tape::read(|| self.changed(request, &oids)) {
+            return Ok(verdict);
+        }
+        for (oid, _) in request.records {
+            match ground.pool.check(request.session, *oid, ground.exists) {
+                OidUse::Existing | OidUse::Own | OidUse::Free => {}
+                OidUse::Foreign => {
+                    return Ok(CommitCheck::Refused(format!(
+                        "oid {oid} is held by another session"
+                    )));
+                }
+                OidUse::Surprise => {
+                    return Ok(CommitCheck::Refused(format!("oid {oid} was never given out")));
+                }
+            }
+        }
+        Ok(CommitCheck::Accept)
+    }
+
+    /// A conflict with changes since the base, or with changes that are not remembered any more.
+    fn changed(&self, request: &CommitRequest<'_>, writes: &RoaringTreemap) -> Option<CommitCheck> {
+        let base = request.ahead.map_or(request.base, |ahead| ahead.max(request.base));
+        if base < self.changes_after {
+            milestones::conflict(request.commit_id, Conflict::TooOld);
+            let after = self.changes_after;
+            let why = format!("based on {base}, changes are remembered after {after}");
+            return Some(conflict(&why, Seq(0)));
+        }
+        let from = self.first_after(base);
+        let from =
+            if mutants::broken(Mutant::ChangesNotChecked) { self.changes.len() } else { from };
+        let read = request.touched.filter(|_| !mutants::broken(Mutant::ReadsNotChecked));
+        let mut others = false;
+        for (seq, oids) in self.changes.range(from..) {
+            others = true;
+            work::records(oids.len());
+            for oid in oids.iter() {
+                let hit = if writes.contains(oid.0) {
+                    milestones::conflict(request.commit_id, Conflict::Write);
+                    "writes"
+                } else if read.is_some_and(|read| read.contains(oid.0)) {
+                    milestones::conflict(request.commit_id, Conflict::Read);
+                    "may have read"
+                } else {
+                    continue;
+                };
+                let why = format!("{hit} oid {oid}, changed by {seq}, after {base}");
+                return Some(conflict(&why, *seq));
+            }
+        }
+        (others && request.touched.is_none()).then_some(CommitCheck::SendTouched)
+    }
+}
+
+fn conflict(why: &str, changed_by: Seq) -> CommitCheck {
+    CommitCheck::Conflict { why: why.to_string(), dead: Vec::new(), changed_by }
+}
+
+/// The oids of the records, if all records are valid. The session's node has checked them already, but the master
+/// trusts other nodes no more than clients.
+fn well_formed(records: &[(Oid, Bytes)]) -> Result<RoaringTreemap, Malformed> {
+    let mut oids = RoaringTreemap::new();
+    work::records(records.len());
+    for (oid, record) in records {
+        shelf::check_record(*oid, record).map_err(|why| Malformed::Record { oid: *oid, why })?;
+        if !oids.insert(oid.0) {
+            return Err(Malformed::Twice(*oid));
+        }
+    }
+    if oids.is_empty() {
+        return Err(Malformed::Empty);
+    }
+    Ok(oids)
+}
+
+/// The objects that this commit stores or refers to and that a pack drops or has dropped, be it the last pack or an
+/// earlier one. A client may still have such an object after it was told of the removal, and link it again. Stock Durus
+/// then stores a reference to a missing object.
+fn gone(
+    request: &CommitRequest<'_>,
+    writes: &RoaringTreemap,
+    ground: &Ground<'_>,
+) -> Result<Vec<Oid>, CheckError> {
+    let dead = ground.dead.filter(|_| !mutants::broken(Mutant::DeadNotRefused));
+    let is_dead = |oid: Oid| dead.is_some_and(|dead| dead.contains(oid.0));
+    let (pool, session, exists) = (ground.pool, request.session, ground.exists);
+    let removed_refused = !mutants::broken(Mutant::RemovedNotRefused);
+    let mut gone = RoaringTreemap::new();
+    for (oid, record) in request.records {
+        let surprise = || pool.check(session, *oid, exists) == OidUse::Surprise;
+        if is_dead(*oid) || removed_refused && pool.was_issued(*oid) && surprise() {
+            gone.insert(oid.0);
+        }
+        let mut nowhere = RoaringTreemap::new();
+        let refs = shelf::refs(record).map_err(|why| CheckError::Record { oid: *oid, why })?;
+        for to in refs {
+            if is_dead(to) && !mutants::broken(Mutant::DeadReferredTo) {
+                gone.insert(to.0);
+            } else if removed_refused
+                && !writes.contains(to.0)
+                && pool.leads_nowhere(session, to, exists)
+            {
+                nowhere.insert(to.0);
+            }
+        }
+        if !nowhere.is_empty() {
+            // A file from stock Durus may have had this reference before. Then the client did not create it.
+            if let Some(before) = (ground.stored)(*oid)? {
+                let before =
+                    shelf::refs(&before).map_err(|why| CheckError::Stored { oid: *oid, why })?;
+                before.for_each(|to| _ = nowhere.remove(to.0));
+            }
+            gone |= nowhere;
+        }
+    }
+    Ok(gone.iter().map(Oid).collect())
+}

@@ -1,0 +1,586 @@
+//! Decides what the Raft leader proposes next, and why.
+//!
+//! The controller keeps nothing that matters: a new leader asks the voters again and comes to the same result. `decide`
+//! is called after every event and returns commands to propose and requests to send. A command that is proposed twice,
+//! or on an old state, is refused by the state itself.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::command::Kind;
+use packmaster_proto::control::{
+    Beat, ControlState, FenceCommand, Opened, PromoteProgress, Reason,
+};
+use serde::{Deserialize, Serialize};
+
+use super::election::{self, ElectionOutcome, Report};
+use super::health::FailureVotes;
+use super::hold_down::HoldDown;
+use super::maintenance::Planned;
+pub use super::maintenance::may_drain;
+use super::packs::Packs;
+pub use super::packs::preflight;
+pub use super::progress::PromoteAsked;
+use super::progress::{Opening, PromoteStep, Promoting};
+pub use super::timing::Timing;
+pub use super::view::View;
+use crate::control::{Phase, Refusal, Role};
+use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, Retry};
+use crate::mutants::{self, Mutant};
+use crate::plausible::EPOCH_AHEAD_MAX;
+use crate::policy::eligible::{eligible, undrained};
+use crate::policy::quorums::reports_needed;
+use crate::types::{BootId, Epoch, Generation, NodeId, Now, PackId};
+
+/// What the caller must do.
+#[derive(Debug, PartialEq)]
+pub enum ControllerAction {
+    Propose(Kind),
+    AskFence {
+        voter: NodeId,
+        epoch: Epoch,
+    },
+    /// Tells the node to build. With an `heir`, tells the master to hold commits until that node has all of them and can
+    /// take over.
+    PackTurn {
+        node: NodeId,
+        pack: PackId,
+        generation: Generation,
+        heir: Option<NodeId>,
+    },
+    /// A pack is due but cannot begin.
+    PackWaits {
+        cause: String,
+        why: String,
+    },
+    /// The election cannot continue until a person acts.
+    Alarm(String),
+    /// This leader is about to leave the cluster: another node must lead Raft.
+    LeadRaft(NodeId),
+    /// A promote waits, since its target lacks this many bytes.
+    PromoteWaits {
+        target: NodeId,
+        lacks_bytes: u64,
+    },
+    /// A promote is cancelled.
+    PromoteCancelled {
+        target: NodeId,
+        asked_by: String,
+        why: String,
+    },
+}
+
+/// What the Raft leader remembers between two decisions. Other nodes have an empty one.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Controller {
+    reports: BTreeMap<NodeId, Report>,
+    /// The fence that `reports` answer, and when this leader first saw it.
+    fence: Option<(Epoch, Now)>,
+    asked: BTreeMap<NodeId, Retry>,
+    proposed: Option<(Kind, Retry)>,
+    promote: Option<Promoting>,
+    /// The present election, until its master opens.
+    election: Option<Opening>,
+    /// Since when a node has reported that it left this epoch, although the epoch is open.
+    broken: Option<(Epoch, Now)>,
+    /// When this leader first saw that the present epoch is open.
+    pub(super) opened: Option<(Epoch, Now)>,
+    /// Since when clients have been waiting for a master.
+    outage: Option<Now>,
+    pub(super) packs: Packs,
+    pub(super) planned: Planned,
+    alarmed: Option<String>,
+    /// Why no master can be elected: data may be missing, and no report that is still expected can prove otherwise.
+    blocked: Option<String>,
+    /// Limits how often an epoch is ended so that a recovered node counts again.
+    pub(super) recovered: HoldDown,
+    /// Limits how often a dropped voter counts again.
+    pub(super) admitted: HoldDown,
+}
+
+impl Controller {
+    /// Called when this node is not the Raft leader. The next leader asks the voters again.
+    pub fn forget(&mut self) {
+        *self = Controller::default();
+    }
+
+    /// Asks for a promote. `epoch` and `now` are those of the request.
+    pub fn ask_promote(&mut self, asked: PromoteAsked, epoch: Epoch, now: Now) {
+        self.promote = Some(Promoting::new(asked, epoch, now));
+    }
+
+    /// The last promote that this leader was asked for, for its heartbeats.
+    pub fn promote_progress(&self) -> Option<PromoteProgress> {
+        self.promote.as_ref().map(Promoting::progress)
+    }
+
+    /// Why no master can be elected, for this leader's heartbeats.
+    pub fn blocked_reason(&self) -> Option<&str> {
+        self.blocked.as_deref()
+    }
+
+    /// A voter has answered `ControllerAction::AskFence`. Its newest report counts.
+    pub fn on_report(&mut self, from: NodeId, report: Report) {
+        self.reports.insert(from, report);
+    }
+
+    /// Returns what must be done now. To be called often: some decisions depend only on the time.
+    pub fn decide(&mut self, view: &View<'_>) -> Vec<ControllerAction> {
+        let mut out = Vec::new();
+        if view.state.fencing().is_none() {
+            self.blocked = None;
+        }
+        match view.state.phase() {
+            Phase::None => self.bootstrap(view, &mut out),
+            Phase::Fencing { .. } => self.fencing(view, &mut out),
+            Phase::Elected { opened: false } => self.opening(view, &mut out),
+            Phase::Elected { opened: true } => {
+                self.watching(view, &mut out);
+                if out.is_empty() {
+                    self.packing(view, &mut out);
+                }
+            }
+        }
+        self.end_expired(view, &mut out);
+        out
+    }
+
+    fn bootstrap(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+        let everybody = view
+            .state
+            .members()
+            .all(|member| member.disk_uuid.is_some() && view.is_alive(member.id));
+        if everybody {
+            self.fence_now(view, Reason::Bootstrap, None, "automatic", "first election", out);
+        }
+    }
+
+    // ---- fenced: collect reports, elect ----
+
+    fn fencing(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+        let Some(fence) = view.state.fencing() else { return };
+        let epoch = fence.epoch;
+        if self.fence.map(|(of, _)| of) != Some(epoch) {
+            self.fence = Some((epoch, view.now));
+            if !mutants::broken(Mutant::OldReportsCounted) {
+                self.reports.clear();
+            }
+            self.asked.clear();
+            self.outage.get_or_insert(view.now);
+        }
+        self.promote.take_if(|promote| Some(promote.asked.target) == fence.target);
+        let since = self.fence.expect("just set").1;
+        let voters = view.state.voters();
+        let fits =
+            |report: &Report| report.epoch == epoch || mutants::broken(Mutant::OldReportsCounted);
+        // Drops the report of a process that has restarted since, so that the new process is asked. A process that was
+        // being stopped could not become master; the new one may. Nothing is lost by this: the promise was durable and
+        // binds the new process as well, and an elected process that is gone is no master.
+        let gone = |id: &NodeId, report: &Report| {
+            view.beat(*id).is_some_and(|beat| {
+                beat.boot != report.boot.0
+                    && beat.promised == epoch.0
+                    && !mutants::broken(Mutant::GoneStillReported)
+            })
+        };
+        self.reports.retain(|id, report| fits(report) && voters.contains(id) && !gone(id, report));
+        for &voter in &voters {
+            let counts = self.reports.get(&voter).is_some_and(|report| report.counts(view.state));
+            if !counts && self.asked.entry(voter).or_default().take(FENCE_AGAIN_MS, view.now) {
+                out.push(ControllerAction::AskFence { voter, epoch });
+            }
+        }
+        let waited_ms = view.now.since_ms(since);
+        let awaited = |voter: &NodeId| !self.reports.contains_key(voter) && view.is_alive(*voter);
+        let awaits = voters.iter().any(awaited);
+        let is_expected = |voter: &NodeId| awaited(voter) && !view.health.is_overdue(*voter);
+        if waited_ms < view.timing.report_grace_ms && voters.iter().any(is_expected) {
+            return;
+        }
+        // The administrator has chosen this node, so it gets as much time as an elected master gets to open.
+        let promoted =
+            fence.target.filter(|it| fence.reason == Reason::Promote && voters.contains(it));
+        if waited_ms < view.timing.open_timeout_ms && promoted.as_ref().is_some_and(is_expected) {
+            return;
+        }
+        let all_in = !awaits || waited_ms >= view.timing.open_timeout_ms;
+        let verdict = election::judge(view.state, fence, &self.reports, all_in);
+        self.blocked = match &verdict {
+            ElectionOutcome::Blocked(why) => Some(why.clone()),
+            _ => None,
+        };
+        match verdict {
+            ElectionOutcome::Wait => {}
+            // A running node has not reported yet.
+            ElectionOutcome::Blocked(_) if awaits => {}
+            ElectionOutcome::Blocked(why) | ElectionOutcome::Alarm(why) => self.alarm(why, out),
+            ElectionOutcome::Elect(elect) => self.propose(view, Kind::Elect(elect), out),
+            // The file's epochs were not known when this epoch was fenced.
+            ElectionOutcome::BelowItsFile(why) => {
+                self.fence_now(view, Reason::Bootstrap, None, "automatic", &why, out);
+            }
+        }
+    }
+
+    // ---- elected: wait until the master opens ----
+
+    fn opening(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+        let epoch = view.state.epoch();
+        if self.election.as_ref().is_none_or(|election| election.epoch != epoch) {
+            self.election = Some(Opening::new(epoch, view.now));
+        }
+        let (master, boot) = view.state.master().expect("a master was elected");
+        let beat = view.beat(master);
+        if let Some(beat) = beat.filter(|beat| beat.boot == boot.0)
+            && (beat.open || beat.ready_seq != 0)
+            && beat.promised == epoch.0
+        {
+            let waited =
+                self.outage.map_or(0, |since| view.now.mono_us.saturating_sub(since.mono_us));
+            let seq = if beat.open { beat.committed_seq } else { beat.ready_seq };
+            let opened = Opened { epoch: epoch.0, seq, clients_waited_us: waited };
+            self.propose(view, Kind::Opened(opened), out);
+            return;
+        }
+        if self.drop_absent(view, master, out) {
+            return;
+        }
+        let restarted = restarted_master(view).is_some();
+        let opinions = self.failure_votes(view, master);
+        let dead =
+            opinions.refused >= reports_needed(view.state.voters().len(), view.state.may_shrink());
+        let election = self.election.as_mut().expect("just set");
+        let stuck = election.stuck(view, master);
+        let why = match (restarted, dead, stuck) {
+            (true, ..) => "restarted before it was open".to_string(),
+            (_, true, _) => "died before it was open".to_string(),
+            (.., Some(why)) => why,
+            _ => return,
+        };
+        let why = format!("{} {why}", name(view, master));
+        self.fence_now(view, Reason::NotOpened, None, "automatic", &why, out);
+    }
+
+    // ---- open: watch the master, do what was asked ----
+
+    fn watching(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+        let epoch = view.state.epoch();
+        if self.opened.map(|(of, _)| of) != Some(epoch) {
+            self.opened = Some((epoch, view.now));
+            self.outage = None;
+        }
+        let (master, boot) = view.state.master().expect("a master is open");
+        let beat = view.beat(master).filter(|beat| beat.boot == boot.0);
+        let is_master_paused = view.state.maintenance().is_paused(master);
+        if let Some(beat) = restarted_master(view) {
+            let why = format!("{} runs as a new process ({:016x})", name(view, master), beat.boot);
+            let target = (view.state.paused() || is_master_paused).then_some(master);
+            self.outage = Some(view.now);
+            self.fence_now(view, Reason::MasterRestarted, target, "automatic", &why, out);
+            return;
+        }
+        if beat.is_some_and(|beat| beat.leaving) && view.state.voters().len() > 1 {
+            let why = format!("{} is shutting down", name(view, master));
+            self.fence_now(view, Reason::HandOver, None, "automatic", &why, out);
+            return;
+        }
+        if !view.state.paused()
+            && (self.drop_absent(view, master, out)
+                || (!is_master_paused && self.judge_master(view, master, out))
+                || self.end_broken_epoch(view, master, out)
+                || self.let_recovered_count(view, master, out)
+                || self.change_members(view, master, out))
+        {
+            return;
+        }
+        self.go_on_with_promote(view, master, out);
+        self.hand_over_as_planned(view, master, out);
+    }
+
+    /// Fences for a promote when its target lacks little. Until then the present master continues.
+    fn go_on_with_promote(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) {
+        let Some(mut promote) = self.promote.take() else { return };
+        if promote.asked.target == master {
+            return;
+        }
+        match promote.step(view, master) {
+            PromoteStep::Waits | PromoteStep::Over => {}
+            PromoteStep::BeginsToWait { lacks_bytes } => {
+                out.push(ControllerAction::PromoteWaits {
+                    target: promote.asked.target,
+                    lacks_bytes,
+                });
+            }
+            PromoteStep::Cancelled { why } => {
+                let PromoteAsked { target, asked_by, .. } = promote.asked.clone();
+                out.push(ControllerAction::PromoteCancelled { target, asked_by, why });
+            }
+            PromoteStep::Fence => {
+                let PromoteAsked { target, asked_by, why } = promote.asked.clone();
+                self.fence_now(view, Reason::Promote, Some(target), &asked_by, &why, out);
+            }
+        }
+        self.promote = Some(promote);
+    }
+
+    /// Ends an epoch that a node has left for one that Raft never decided. If that node is the master, it serves
+    /// nobody; if it is a slave, it accepts nothing from the master. Neither shows as a closed connection or as
+    /// silence, so the node's own heartbeats count, if they say so long enough that they cannot be out of date. Returns
+    /// true if it made a decision.
+    fn end_broken_epoch(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        let epoch = view.state.epoch();
+        let Some(why) = self.broken_epoch(view, master) else {
+            self.broken = None;
+            return false;
+        };
+        let since = match self.broken {
+            Some((of, since)) if of == epoch => since,
+            _ => view.now,
+        };
+        self.broken = Some((epoch, since));
+        if view.now.since_ms(since) < view.timing.open_timeout_ms {
+            return false;
+        }
+        self.outage = Some(since);
+        self.fence_now(view, Reason::NotOpened, Some(master), "automatic", &why, out);
+        true
+    }
+
+    fn broken_epoch(&self, view: &View<'_>, master: NodeId) -> Option<String> {
+        let epoch = view.state.epoch();
+        let says = |id: NodeId| view.beat(id).filter(|_| view.is_alive(id));
+        let beat = says(master);
+        if let Some(beat) = beat.filter(|beat| !beat.open || beat.promised != epoch.0) {
+            return Some(format!(
+                "{} is the master of epoch {epoch} but reports that it is not: it has promised epoch {} and is {}",
+                name(view, master),
+                beat.promised,
+                if beat.open { "open" } else { "not open" },
+            ));
+        }
+        let ahead = |beat: &&Beat| {
+            beat.promised > epoch.0
+                && beat.promised - epoch.0 <= EPOCH_AHEAD_MAX
+                && beat.quarantined.is_none()
+        };
+        let left = |id: NodeId| says(id).filter(ahead).map(|beat| (id, beat.promised));
+        let (id, promised) = view.state.voters().into_iter().find_map(left)?;
+        Some(format!(
+            "{} has promised epoch {promised}, which was never decided, and accepts nothing in epoch {epoch}",
+            name(view, id)
+        ))
+    }
+
+    /// Replaces a master that is dead or silent, and one that reports a failure. Returns true if it made a decision.
+    fn judge_master(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        let voters = view.state.voters();
+        // Without so many voters, the master cannot commit.
+        let enough = reports_needed(voters.len(), view.state.may_shrink());
+        let opinions = self.failure_votes(view, master);
+        let who = name(view, master);
+        let (reason, why) = if opinions.refused >= enough {
+            let why = format!(
+                "{who}'s connections are closed, and its port refuses {} of {} voters",
+                opinions.refused,
+                voters.len()
+            );
+            (Reason::MasterDead, why)
+        } else if opinions.refused + opinions.silent >= enough {
+            let why = format!(
+                "{} of {} voters have heard nothing from {who} for {} ms",
+                opinions.refused + opinions.silent,
+                voters.len(),
+                view.timing.silence_ms
+            );
+            (Reason::MasterSilent, why)
+        } else if opinions.refused + opinions.silent + opinions.overdue >= enough {
+            let why = format!(
+                "{} of {} voters have heard nothing from {who} for much longer than usual",
+                opinions.refused + opinions.silent + opinions.overdue,
+                voters.len()
+            );
+            (Reason::MasterSilent, why)
+        } else {
+            return self.relieve(view, master, out);
+        };
+        self.outage = view.health.peer(master).map(|peer| peer.heard).or(Some(view.now));
+        self.fence_now(view, reason, None, "automatic", &why, out);
+        true
+    }
+
+    /// Lets a master that reports a failure hand over, if another node is in step and can take over. If no node can,
+    /// for example because all disks are full, the master continues. Returns true if it made a decision.
+    fn relieve(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        let is_elected = |beat: &&Beat| view.state.master() == Some((master, BootId(beat.boot)));
+        let Some(beat) =
+            view.beat(master).filter(is_elected).filter(|beat| !beat.failing.is_empty())
+        else {
+            return false;
+        };
+        let why = format!("{} reports: {}", name(view, master), beat.failing);
+        let Some(target) = view.best_in_step(master, |_| true) else {
+            return false;
+        };
+        self.outage = Some(view.now);
+        self.fence_now(view, Reason::MasterFailing, Some(target), "automatic", &why, out);
+        true
+    }
+
+    fn failure_votes(&self, view: &View<'_>, whom: NodeId) -> FailureVotes {
+        let voters = view.state.voters();
+        view.health.count(view.me, whom, &voters, view.timing.silence_ms, view.now)
+    }
+
+    // ---- helpers ----
+
+    pub(super) fn fence_now(
+        &mut self,
+        view: &View<'_>,
+        reason: Reason,
+        target: Option<NodeId>,
+        asked_by: &str,
+        why: &str,
+        out: &mut Vec<ControllerAction>,
+    ) {
+        let fence = FenceCommand {
+            reason: reason.into(),
+            target: target.map_or(0, |id| id.0),
+            asked_by: asked_by.to_string(),
+            why: why.to_string(),
+            ..FenceCommand::default()
+        };
+        self.fence(view, fence, out);
+    }
+
+    /// Fills in the epoch and the pack.
+    pub(super) fn fence(
+        &mut self,
+        view: &View<'_>,
+        fence: FenceCommand,
+        out: &mut Vec<ControllerAction>,
+    ) {
+        let present = view.state.epoch().0;
+        let known = |beat: &Beat| beat.promised.max(epoch_of_file(beat));
+        let beats = || view.state.members().filter_map(|member| view.beat(member.id));
+        // Ignores numbers far ahead: one forged number near the end of the range would use it up.
+        let believed = |epoch: &u64| epoch.saturating_sub(present) <= EPOCH_AHEAD_MAX;
+        let own = view.beat(view.me).map_or(0, epoch_of_file);
+        let highest = beats().map(known).filter(believed).max().unwrap_or(0).max(own);
+        let switch = view.state.pack().filter(|_| fence.reason() == Reason::GenerationSwitch);
+        let pack = switch.map_or(0, |pack| pack.id.0);
+        let fence = FenceCommand { pack, epoch: highest.max(present) + 1, ..fence };
+        self.propose(view, Kind::Fence(fence), out);
+    }
+
+    pub(super) fn propose(&mut self, view: &View<'_>, kind: Kind, out: &mut Vec<ControllerAction>) {
+        let again = self.proposed.as_ref().is_some_and(|(last, sent)| {
+            std::mem::discriminant(last) == std::mem::discriminant(&kind)
+                && !sent.is_due(PROPOSE_AGAIN_MS, view.now)
+        });
+        if !again {
+            self.proposed = Some((kind.clone(), Retry::since(view.now)));
+            out.push(ControllerAction::Propose(kind));
+        }
+    }
+
+    /// The replicated state has changed, so the last proposal is decided.
+    pub fn on_state_changed(&mut self) {
+        self.proposed = None;
+    }
+
+    fn alarm(&mut self, why: String, out: &mut Vec<ControllerAction>) {
+        if self.alarmed.as_ref() != Some(&why) {
+            self.alarmed = Some(why.clone());
+            out.push(ControllerAction::Alarm(why));
+        }
+    }
+}
+
+/// The heartbeat of the process that has replaced the elected one. One of an earlier process may arrive late.
+fn restarted_master<'a>(view: &'a View<'_>) -> Option<&'a Beat> {
+    let (master, boot) = view.state.master()?;
+    let is_later = |beat: &&Beat| {
+        master == view.me
+            || view.health.shows_restart(master, beat, view.state.epoch(), view.timing)
+    };
+    view.beat(master).filter(|beat| beat.boot != boot.0).filter(is_later)
+}
+
+pub(super) fn name(view: &View<'_>, id: NodeId) -> String {
+    view.state.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
+}
+
+/// Checks whether `target` can take over now. `ctl promote`, its dry run and the promote itself use this rule.
+pub fn may_promote(
+    view: &View<'_>,
+    message: &ControlState,
+    target: NodeId,
+    force: bool,
+) -> Result<(), Refusal> {
+    let Some(member) = view.state.member(target) else {
+        return Err(format!("node {target} is not a member").into());
+    };
+    match view.state.phase() {
+        Phase::Fencing { .. } => {
+            return Err("an election is in progress; try again in a second".into());
+        }
+        Phase::None => return Err("the cluster has not had its first election yet".into()),
+        Phase::Elected { .. } => {}
+    }
+    if view.state.master().is_some_and(|(master, _)| master == target) && view.state.is_open() {
+        return Err(format!("{} is already the master", member.name).into());
+    }
+    if !view.is_alive(target) {
+        return Err(format!("{} cannot be reached", member.name).into());
+    }
+    if member.role == Role::Voter && !view.state.voters().contains(&target) {
+        return Err(format!(
+            "{} does not count as a voter at present, so it may lack acknowledged commits: see `packmaster ctl status`",
+            member.name
+        )
+        .into());
+    }
+    let beat = view.beat(target).expect("alive nodes have said something");
+    let described = message.members.iter().find(|member| member.id == target.0).expect("a member");
+    // No election would choose it, so a forced one would only make clients wait.
+    if force && member.role == Role::Voter && !member.may_be_master {
+        let name = &member.name;
+        return Err(format!("{name} may not be master. To allow it: packmaster ctl member set {name} --may-be-master yes").into());
+    }
+    undrained(described, message).map_err(|why| format!("{}: {why}", member.name))?;
+    match eligible(described, beat, message) {
+        Err(why) if !force => Err(format!("{}: {why}", member.name).into()),
+        _ => Ok(()),
+    }
+}
+
+/// The epoch in which the newest transaction of the node's file was written. A file from another cluster has a history.
+fn epoch_of_file(beat: &Beat) -> u64 {
+    if mutants::broken(Mutant::FirstEpochBelowFile) {
+        return 0;
+    }
+    let tip = beat.position.as_ref().and_then(|position| position.tip.as_ref());
+    tip.map_or(0, |tip| tip.epoch)
+}
+
+#[cfg(test)]
+mod tests;

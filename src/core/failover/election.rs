@@ -1,0 +1,449 @@
+//! Chooses the master from the voters' reports.
+//!
+//! This is a pure function of the replicated state, the fence and the reports. The greatest (epoch, seq) of a majority
+//! of clean reports has every committed transaction: a majority acknowledged each commit, and every reporter had
+//! durably promised the fence before it read its position. `policy::eligible` has the order in which the reporters are
+//! preferred.
+//!
+//! **Damaged and missing files.** A voter whose file was damaged or lost cannot be elected, and what is left of the
+//! file does not show what the voter has acknowledged. Without a majority of clean reports, three facts can still prove
+//! that nothing is missing (models in `cluster-tests`, `models::election`, "bounds" and "elected lives"):
+//!
+//! * *The elected process lives*: one clean report is from the very process that was elected last, at a position of its
+//!   epoch. No other process writes in that epoch, and the epoch began with everything that was committed before. So
+//!   this process has everything.
+//! * *Enough bounds, and a holder*: a recovering voter may know its *bound*, the greatest position that it can have
+//!   acknowledged (`storage::loss`), and counts with that. The greatest of all counted positions must not be lost, so a
+//!   clean reporter must have it in its file. Any majority is enough, so the lowest bounds are taken.
+//! * *Half of the voters are clean*: every majority contains one of them (`policy::quorums`, model `data_voters`).
+//!
+//! All require that a majority is clean or recovering, since no other node will acknowledge anything to the new
+//! master. If neither holds, the election waits, and `blocked` says what is missing.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+mod damaged;
+
+use packmaster_proto::control::{Elect, GenerationRecord, Quarantine, Reason};
+
+use crate::control::{Fencing, State};
+use crate::mutants::{self, Mutant};
+use crate::plausible::EPOCH_AHEAD_MAX;
+use crate::policy::eligible::{Candidate, best, is_meant_to_lead, position_counts};
+use crate::policy::quorums::reports_needed;
+use crate::replication::quorum::majority;
+use crate::replication::wire::{Position, put_chain, put_position, put_root};
+use crate::types::{BootId, Chain, Epoch, Generation, NodeId, PackId, Seq, Tip};
+
+/// What a voter reported after its promise was durable.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Report {
+    pub epoch: Epoch,
+    pub boot: BootId,
+    pub position: Position,
+    /// Set if the voter cannot trust its own file or disk.
+    pub quarantined: Option<Quarantine>,
+    /// Its file was damaged or lost. `quarantined` is set as well.
+    pub recovering: bool,
+    /// For a recovering voter: the greatest position that it can have acknowledged. Generation and base may be unknown.
+    pub bound: Option<Position>,
+    /// The complete next generation, if it has one that reaches the same seq, and the pack that made it.
+    pub next: Option<(PackId, Generation, Chain)>,
+    /// No object was ever stored in its file.
+    pub blank: bool,
+    /// False if it is shutting down. Whether it is meant to be master is in the replicated state.
+    pub may_be_master: bool,
+    /// It reports a failure, such as a full disk: any other candidate is better.
+    pub failing: bool,
+    /// Its file has unrepaired damage from this byte on. Its position is still an upper bound for what it has
+    /// acknowledged.
+    pub bad_from: Option<u64>,
+}
+
+impl Report {
+    /// Whether the report counts for a majority. A quarantined voter does not count, nor does one with an older
+    /// generation until it has rebased.
+    pub fn counts(&self, state: &State) -> bool {
+        (self.quarantined.is_none() || mutants::broken(Mutant::SuspectCounted))
+            && state.generation().is_none_or(|current| {
+                self.position.same_file(current.number, current.base_hash)
+                    || mutants::broken(Mutant::BaseNotCompared)
+                        && self.position.generation == current.number
+            })
+    }
+}
+
+/// What `judge` concludes from the reports that are there.
+#[derive(Debug, PartialEq)]
+pub enum ElectionOutcome {
+    /// There are not enough reports.
+    Wait,
+    /// There are not enough reports, and no missing report can help, since those nodes have lost the data in question.
+    Blocked(String),
+    Elect(Elect),
+    /// The first file contains epochs above the fenced one, so a greater epoch must be fenced.
+    BelowItsFile(String),
+    Alarm(String),
+}
+
+/// The proof that the reports are enough.
+struct Enough {
+    /// Recovering voters that count with their bounds.
+    bounded: Vec<NodeId>,
+    /// The process that was elected last, if its report is the proof.
+    lives: Option<BootId>,
+}
+
+/// Decides about the election. With `all_in`, it does not wait for more reports.
+pub fn judge(
+    state: &State,
+    fence: &Fencing,
+    reports: &BTreeMap<NodeId, Report>,
+    all_in: bool,
+) -> ElectionOutcome {
+    let voters = state.voters();
+    let counted: BTreeMap<NodeId, &Report> = reports
+        .iter()
+        .filter(|(_, report)| report.counts(state))
+        .map(|(id, report)| (*id, report))
+        .collect();
+    if state.generation().is_none() {
+        return judge_first(state, fence, &counted);
+    }
+    let next = next_voters(state, fence, &counted);
+    let (next, counted, needed) = match without_the_others(state, &next, &counted, all_in) {
+        Some((next, half)) => (next, half, reports_needed(voters.len(), true)),
+        None => (next, counted, majority(voters.len())),
+    };
+    let alone = !counted.is_empty() && mutants::broken(Mutant::FenceWithoutMajority);
+    let clean = counted.len() >= needed || alone;
+    let enough = match clean {
+        true => Some(Enough { bounded: Vec::new(), lives: None }),
+        false if !all_in => return ElectionOutcome::Wait,
+        false => damaged::enough(state, reports, &counted)
+            .or_else(|| half_is_enough(state, reports, &counted)),
+    };
+    let Some(Enough { bounded, lives }) = enough else {
+        return damaged::blocked(state, reports, &counted)
+            .map_or(ElectionOutcome::Wait, ElectionOutcome::Blocked);
+    };
+    if let Some(why) = two_histories(state, &counted) {
+        return ElectionOutcome::Alarm(why);
+    }
+    let Some((counted, holder)) = without_rot(counted, voters.len()) else {
+        return ElectionOutcome::Wait;
+    };
+    let (greatest_of, greatest) = counted
+        .iter()
+        .max_by_key(|(id, report)| (order(&report.position.tip), std::cmp::Reverse(**id)))
+        .map(|(id, report)| (*id, report.position))
+        .expect("a majority is not empty");
+    let holder = holder.unwrap_or(greatest_of);
+    let switch = agreed_switch(state, fence, &counted, voters.len());
+    let candidates = counted.iter().filter(|(id, report)| {
+        may_lead(state, **id, report)
+            && next.contains(id)
+            && is_sound(report, voters.len())
+            && switch.as_ref().is_none_or(|next| has_next(report, fence, next))
+    });
+    let compared = |id: NodeId, report: &Report| {
+        let requested = Some(id) == fence.target;
+        let position = match position_counts(fence.reason, requested, report.failing) {
+            true => &report.position,
+            false => &greatest,
+        };
+        let master = state.mastership().is_some_and(|before| before.master == id);
+        let order = order(&position.tip);
+        Candidate { order, requested, master, ..candidate(state, id, report) }
+            .during(state.maintenance())
+    };
+    let candidates: Vec<Candidate> = candidates.map(|(id, report)| compared(*id, report)).collect();
+    let Some((winner, report)) =
+        best(&candidates, fence.reason).map(|it| (&it.node, counted[&it.node]))
+    else {
+        // A node that is shutting down may become master after its restart.
+        let stopping = |id: &NodeId| is_meant_to_lead(state, *id);
+        return match counted.keys().any(stopping) {
+            true => ElectionOutcome::Wait,
+            false => {
+                ElectionOutcome::Alarm("none of the voters that reported may be master".into())
+            }
+        };
+    };
+    let current = || state.generation().map(record_message);
+    let generation = switch.or_else(current).expect("checked above");
+    let mut elect = elect(state, fence, *winner, report, generation, holder, &greatest, &counted);
+    elect.voters = next.iter().map(|id| id.0).collect();
+    if next != voters {
+        let names: Vec<String> = next.iter().map(|id| name(state, *id)).collect();
+        elect.why.push_str(&format!("; data voters: {}", names.join(", ")));
+    }
+    elect.reported.extend(bounded.iter().map(|id| id.0));
+    elect.lives = lives.map_or(0, |boot| boot.0);
+    for id in bounded {
+        let Some(bound) = reports[&id].bound.map(|bound| bound.tip) else { continue };
+        elect.why.push_str(&format!(
+            ", and {}, whose damaged file went up to epoch {} seq {}",
+            name(state, id),
+            bound.epoch,
+            bound.seq
+        ));
+    }
+    if lives.is_some() {
+        elect.why.push_str("; the last elected process still runs and has everything");
+    }
+    ElectionOutcome::Elect(elect)
+}
+
+/// Half of an even number of voters have every commit. The voters stay the same, so the master opens when a recovering one has all data.
+fn half_is_enough(
+    state: &State,
+    reports: &BTreeMap<NodeId, Report>,
+    counted: &Counted<'_>,
+) -> Option<Enough> {
+    let voters = state.voters().len();
+    let recovering =
+        reports.iter().filter(|(id, report)| report.recovering && !counted.contains_key(id));
+    let is_enough = counted.len() >= reports_needed(voters, true)
+        && counted.len() + recovering.count() >= majority(voters)
+        && !mutants::broken(Mutant::HalfNeverEnough);
+    is_enough.then(|| Enough { bounded: Vec::new(), lives: None })
+}
+
+/// The data voters of the new epoch: those that the fence asks for, if one of them can be master.
+fn next_voters(state: &State, fence: &Fencing, counted: &Counted<'_>) -> Vec<NodeId> {
+    let leads = |id: &NodeId| counted.get(id).is_some_and(|report| may_lead(state, *id, report));
+    if fence.voters.iter().any(leads) { fence.voters.clone() } else { state.voters() }
+}
+
+/// In a cluster with a witness, half of the voters can continue alone (`policy::quorums`): if the fence asks for that, or if no more
+/// reports are expected. Returns the new voters, and the reports that count. Those of dropped voters do not, since the master may be
+/// unable to fetch anything from them.
+fn without_the_others<'a>(
+    state: &State,
+    next: &[NodeId],
+    counted: &Counted<'a>,
+    all_in: bool,
+) -> Option<(Vec<NodeId>, Counted<'a>)> {
+    let voters = state.voters().len();
+    let mut half = counted.clone();
+    half.retain(|id, report| next.contains(id) && is_sound(report, voters));
+    if !state.may_shrink() || half.len() < reports_needed(voters, true) {
+        return None;
+    }
+    if next.len() < voters && half.len() >= majority(next.len()) {
+        return Some((next.to_vec(), half));
+    }
+    (all_in && counted.len() < majority(voters)).then(|| (half.keys().copied().collect(), half))
+}
+
+fn may_lead(state: &State, id: NodeId, report: &Report) -> bool {
+    report.may_be_master && is_meant_to_lead(state, id)
+}
+
+/// A single node has no other to repair it and continues with what it has.
+fn is_sound(report: &Report, voters: usize) -> bool {
+    report.bad_from.is_none() || voters == 1
+}
+
+type Counted<'a> = BTreeMap<NodeId, &'a Report>;
+
+/// Takes care of voters whose files have unrepaired damage: they cannot be elected, and no other node may fetch what
+/// comes after the damage from them. If the others are a majority, they are left out. If not, their positions count as
+/// bounds of what they may have acknowledged, and an undamaged reporter, the second result, must have all of it.
+/// Returns None while there is no such reporter.
+fn without_rot(counted: Counted<'_>, voters: usize) -> Option<(Counted<'_>, Option<NodeId>)> {
+    let sound: Counted<'_> = counted
+        .iter()
+        .filter(|(_, report)| is_sound(report, voters))
+        .map(|(id, report)| (*id, *report))
+        .collect();
+    if sound.len() >= majority(voters) {
+        return Some((sound, None));
+    }
+    let greatest = counted.values().map(|report| report.position.tip).max_by_key(Tip::order);
+    let holds = |(_, report): &(&NodeId, &&Report)| Some(report.position.tip) == greatest;
+    let holder = sound.iter().find(holds).map(|(id, _)| *id)?;
+    Some((counted, Some(holder)))
+}
+
+/// The reporter with the greatest value has every committed transaction.
+fn order(tip: &Tip) -> (Epoch, Seq) {
+    match mutants::broken(Mutant::GreatestSeqOnly) {
+        true => (Epoch(0), tip.seq),
+        false => tip.order(),
+    }
+}
+
+fn candidate(state: &State, node: NodeId, report: &Report) -> Candidate {
+    Candidate {
+        node,
+        order: report.position.tip.order(),
+        failing: report.failing,
+        priority: state.member(node).map_or(0, |member| member.priority),
+        ..Candidate::default()
+    }
+}
+
+/// The first election. All voters must report, because an imported file counts even if only one node has it.
+fn judge_first(
+    state: &State,
+    fence: &Fencing,
+    counted: &BTreeMap<NodeId, &Report>,
+) -> ElectionOutcome {
+    if counted.len() < state.voters().len() {
+        return ElectionOutcome::Wait;
+    }
+    let brought: Vec<_> = counted.iter().filter(|(_, report)| !report.blank).collect();
+    let different =
+        brought.windows(2).any(|pair| pair[0].1.position.base_hash != pair[1].1.position.base_hash);
+    if different {
+        let files: Vec<String> = brought
+            .iter()
+            .map(|(id, report)| format!("{} has {}", name(state, **id), report.position.base_hash))
+            .collect();
+        return ElectionOutcome::Alarm(format!(
+            "the nodes were started with different files ({}): keep one of them and empty the data directories of the \
+             other nodes",
+            files.join(", ")
+        ));
+    }
+    let pool: Vec<_> = if brought.is_empty() { counted.iter().collect() } else { brought };
+    let best = pool
+        .into_iter()
+        .filter(|(id, report)| may_lead(state, **id, report))
+        .max_by_key(|(id, report)| candidate(state, **id, report));
+    let Some((winner, report)) = best else {
+        return ElectionOutcome::Alarm(
+            "none of the nodes that have the first file may be master".into(),
+        );
+    };
+    let epoch = report.position.tip.epoch;
+    if epoch >= fence.epoch && !mutants::broken(Mutant::FirstEpochBelowFile) {
+        let name = name(state, *winner);
+        if epoch.0 - state.epoch().0 > EPOCH_AHEAD_MAX {
+            return ElectionOutcome::Alarm(format!(
+                "{name}'s file goes up to epoch {epoch}, far above this election's epoch {}: let every node import a \
+                 copy of it",
+                fence.epoch
+            ));
+        }
+        return ElectionOutcome::BelowItsFile(format!("{name}'s file goes up to epoch {epoch}"));
+    }
+    let generation = GenerationRecord {
+        number: report.position.generation.0,
+        base_hash: put_chain(report.position.base_hash),
+        ..GenerationRecord::default()
+    };
+    let floor = report.position;
+    ElectionOutcome::Elect(elect(
+        state, fence, *winner, report, generation, *winner, &floor, counted,
+    ))
+}
+
+/// Equal positions in one generation must have equal chains.
+fn two_histories(state: &State, counted: &BTreeMap<NodeId, &Report>) -> Option<String> {
+    let all: Vec<_> = counted.iter().collect();
+    for (i, (a, left)) in all.iter().enumerate() {
+        for (b, right) in &all[i + 1..] {
+            let (left, right) = (&left.position.tip, &right.position.tip);
+            if left.order() == right.order() && left.chain != right.chain {
+                return Some(format!(
+                    "{} and {} have different histories at the same position: {left} and {right}",
+                    name(state, **a),
+                    name(state, **b),
+                ));
+            }
+        }
+    }
+    None
+}
+
+/// The next generation, if the fence was for its switch and a majority has it completely.
+fn agreed_switch(
+    state: &State,
+    fence: &Fencing,
+    counted: &BTreeMap<NodeId, &Report>,
+    voters: usize,
+) -> Option<GenerationRecord> {
+    let pack = state.pack().filter(|_| fence.reason == Reason::GenerationSwitch)?;
+    // The pack that the fence was for is gone, and this one is not ready.
+    if pack.id != fence.pack {
+        return None;
+    }
+    let seal = pack.seal.as_ref()?;
+    let next = GenerationRecord {
+        number: pack.generation.0,
+        base_hash: put_chain(pack.base_hash?),
+        pack_seq: seal.pack_seq.0,
+        cut_seq: seal.cut_seq.0,
+        cut_chain: put_chain(seal.cut_chain),
+        since_wall_us: 0,
+        block_root: put_root(pack.block_root),
+    };
+    let greatest = counted.values().map(|report| report.position.tip.order()).max()?;
+    let ready = counted.iter().filter(|(_, report)| has_next(report, fence, &next));
+    let holds_all = ready.clone().any(|(id, report)| {
+        report.position.tip.order() == greatest && may_lead(state, *id, report)
+    });
+    (holds_all && ready.count() >= majority(voters)).then_some(next)
+}
+
+fn record_message(record: &crate::control::GenerationRecord) -> GenerationRecord {
+    GenerationRecord {
+        number: record.number.0,
+        base_hash: put_chain(record.base_hash),
+        pack_seq: record.pack_seq.0,
+        cut_seq: record.cut_seq.0,
+        cut_chain: put_chain(record.cut_chain),
+        since_wall_us: record.since_wall_us,
+        block_root: put_root(record.block_root),
+    }
+}
+
+fn has_next(report: &Report, fence: &Fencing, next: &GenerationRecord) -> bool {
+    report.next.is_some_and(|(pack, number, base_hash)| {
+        pack == fence.pack && number.0 == next.number && base_hash.0[..] == next.base_hash[..]
+    })
+}
+
+#[expect(clippy::too_many_arguments, reason = "the fields of one command, named")]
+fn elect(
+    state: &State,
+    fence: &Fencing,
+    winner: NodeId,
+    report: &Report,
+    generation: GenerationRecord,
+    holder: NodeId,
+    floor: &Position,
+    counted: &BTreeMap<NodeId, &Report>,
+) -> Elect {
+    let compared: Vec<String> = counted
+        .iter()
+        .map(|(id, report)| {
+            let tip = &report.position.tip;
+            format!("{} at epoch {} seq {}", name(state, *id), tip.epoch, tip.seq)
+        })
+        .collect();
+    Elect {
+        epoch: fence.epoch.0,
+        master: winner.0,
+        boot: report.boot.0,
+        voters: state.voters().iter().map(|id| id.0).collect(),
+        generation: Some(generation),
+        floor: Some(put_position(floor)),
+        floor_holder: holder.0,
+        why: format!("{} of {}", name(state, winner), compared.join(", ")),
+        reported: counted.keys().map(|id| id.0).collect(),
+        lives: 0,
+    }
+}
+
+fn name(state: &State, id: NodeId) -> String {
+    state.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
+}
+
+#[cfg(test)]
+mod tests;

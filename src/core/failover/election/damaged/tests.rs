@@ -1,0 +1,203 @@
+//! Tests of elections when files are damaged or gone.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control as pb;
+use packmaster_proto::control::command::Kind;
+use packmaster_proto::control::{Elect, Reason};
+
+use super::super::{ElectionOutcome, Report, judge};
+use crate::control::{Applied, State, command};
+use crate::failover::controller::ControllerAction;
+use crate::failover::fixture::{Fixture, NIGHT_US, bytes20};
+use crate::replication::wire::Position;
+use crate::types::{BootId, Chain, Epoch, Generation, NodeId, Seq, Tip};
+
+fn chain(fill: u8) -> Chain {
+    Chain(bytes20(fill)[..].try_into().unwrap())
+}
+
+fn at(epoch: u64, seq: u64) -> Position {
+    let tip = Tip { epoch: Epoch(epoch), seq: Seq(seq), offset: 100 * seq, chain: chain(3) };
+    Position { generation: Generation(1), base_hash: chain(1), tip }
+}
+
+/// A report of a process that was never elected.
+fn clean(seq: u64) -> Report {
+    Report {
+        epoch: Epoch(2),
+        boot: BootId(50),
+        position: at(1, seq),
+        quarantined: None,
+        recovering: false,
+        bound: None,
+        next: None,
+        blank: false,
+        may_be_master: true,
+        failing: false,
+        bad_from: None,
+    }
+}
+
+fn damaged(bound: Option<u64>) -> Report {
+    let bound = bound.map(|seq| Position { generation: Generation(0), ..at(1, seq) });
+    let quarantined = Some("recovering: its file was damaged".into());
+    Report { recovering: true, quarantined, bound, ..clean(2) }
+}
+
+/// Epoch 2 is fenced. Process 1 of node 1 was elected in epoch 1.
+fn fenced(nodes: u64) -> State {
+    let mut fixture = Fixture::of(nodes);
+    let reason = Reason::MasterSilent.into();
+    fixture.ok(Kind::Fence(pb::FenceCommand { epoch: 2, reason, ..Default::default() }));
+    fixture.state
+}
+
+fn verdict(reports: &[(u64, Report)]) -> ElectionOutcome {
+    let state = fenced(3);
+    let reports: BTreeMap<NodeId, Report> =
+        reports.iter().map(|(id, report)| (NodeId(*id), report.clone())).collect();
+    judge(&state, state.fencing().unwrap(), &reports, true)
+}
+
+fn elected(reports: &[(u64, Report)]) -> Elect {
+    match verdict(reports) {
+        ElectionOutcome::Elect(elect) => elect,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn blocked(reports: &[(u64, Report)]) -> String {
+    match verdict(reports) {
+        ElectionOutcome::Blocked(why) => why,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Regression: after one flipped bit in two of three files and a restart of all nodes, no master was ever elected.
+#[test]
+fn a_bound_that_a_whole_file_holds_counts() {
+    let elect = elected(&[(1, clean(9)), (2, damaged(Some(9)))]);
+    assert_eq!((elect.master, elect.floor_holder, elect.lives), (1, 1, 0));
+    assert_eq!(elect.reported, [1, 2]);
+    assert!(elect.why.contains("n2, whose damaged file went up to epoch 1 seq 9"), "{}", elect.why);
+    // Any majority is enough: what only the third node may have had was not committed.
+    let elect = elected(&[(1, clean(9)), (2, damaged(Some(12))), (3, damaged(Some(9)))]);
+    assert_eq!(elect.reported, [1, 3]);
+    let elect = elected(&[(1, clean(9)), (2, damaged(Some(50))), (3, clean(8))]);
+    assert_eq!(elect.reported, [1, 3]);
+}
+
+#[test]
+fn missing_transactions_block_the_election_and_are_named() {
+    let why = blocked(&[(1, clean(9)), (2, damaged(Some(12))), (3, damaged(Some(14)))]);
+    assert!(why.contains("seq 10 to 14 may be committed, but no undamaged file has them"), "{why}");
+    assert!(why.contains("n1 has everything up to seq 9 of epoch 1"), "{why}");
+    assert!(why.contains("n2's damaged file went up to seq 12 of epoch 1"), "{why}");
+    let why = blocked(&[(1, clean(9)), (2, damaged(None))]);
+    assert!(why.contains("it is unknown whether anything after seq 9 is committed"), "{why}");
+    assert!(
+        why.contains("it is unknown how far n2's lost file went; n3 has not reported"),
+        "{why}"
+    );
+    // At equal positions in files of one generation, the chains must be equal.
+    let mut fork = damaged(Some(9));
+    let bound = at(1, 9);
+    fork.bound = Some(Position { tip: Tip { chain: chain(8), ..bound.tip }, ..bound });
+    blocked(&[(1, clean(9)), (2, fork)]);
+}
+
+#[test]
+fn the_report_of_the_last_elected_process_is_enough_while_it_runs() {
+    let lives = Report { boot: BootId(1), ..clean(9) };
+    let both = |first: Report| [(1, first), (2, damaged(None))];
+    let elect = elected(&both(lives.clone()));
+    assert_eq!((elect.master, elect.lives, &elect.reported[..]), (1, 1, &[1][..]));
+    blocked(&both(clean(9)));
+    // It has not begun its epoch, so it may lack what the election found.
+    let position = at(0, 9);
+    blocked(&both(Report { position, ..lives.clone() }));
+    // No node would ever acknowledge anything.
+    assert_eq!(verdict(&[(1, lives.clone())]), ElectionOutcome::Wait);
+    let forgotten = Report { quarantined: Some("its Raft log is gone".into()), ..clean(9) };
+    blocked(&[(1, lives), (2, forgotten)]);
+}
+
+#[test]
+fn half_of_the_voters_are_enough_while_another_one_recovers() {
+    let voters_elected = |nodes, reports: &[Report]| {
+        let (state, reports) =
+            (fenced(nodes), (1..).map(NodeId).zip(reports.iter().cloned()).collect());
+        match judge(&state, state.fencing().unwrap(), &reports, true) {
+            ElectionOutcome::Elect(elect) => Some((elect.master, elect.voters.len())),
+            _ => None,
+        }
+    };
+    assert_eq!(voters_elected(2, &[damaged(None), clean(9)]), Some((2, 2)));
+    assert_eq!(voters_elected(2, &[clean(9)]), None, "nobody would acknowledge");
+    assert_eq!(voters_elected(4, &[damaged(None), clean(8), clean(9)]), Some((3, 4)));
+    assert_eq!(voters_elected(4, &[damaged(None), damaged(None), clean(9)]), None);
+}
+
+#[test]
+fn nodes_that_can_still_report_are_waited_for() {
+    let state = fenced(3);
+    let reports = BTreeMap::from([(NodeId(1), clean(9)), (NodeId(2), damaged(Some(9)))]);
+    assert_eq!(judge(&state, state.fencing().unwrap(), &reports, false), ElectionOutcome::Wait);
+}
+
+#[test]
+fn the_state_refuses_an_election_by_too_few() {
+    let whole = elected(&[(1, Report { boot: BootId(1), ..clean(9) }), (2, damaged(None))]);
+    let apply = |change: &dyn Fn(&mut Elect)| {
+        let mut state = fenced(3);
+        let mut elect = whole.clone();
+        change(&mut elect);
+        state.apply(5, &command(state.epoch(), NIGHT_US, NodeId(1), Kind::Elect(elect)))
+    };
+    assert_eq!(apply(&|_| ()), Applied::Changed);
+    assert_eq!(apply(&|elect| elect.reported = vec![1, 3]), Applied::Changed);
+    for lives in [0, 7] {
+        let refused = apply(&|elect| elect.lives = lives);
+        assert!(
+            matches!(&refused, Applied::Refused(why) if why.0.contains("less than half")),
+            "{refused:?}"
+        );
+    }
+    assert!(
+        matches!(apply(&|elect| elect.reported = vec![2]), Applied::Refused(_)),
+        "not the elected"
+    );
+    let stranger = apply(&|elect| (elect.reported, elect.lives) = (vec![1, 9], 0));
+    assert!(matches!(stranger, Applied::Refused(_)), "a stranger's report counts for nothing");
+}
+
+/// While the master is healthy, nothing else would start a new epoch, and the node would recover forever.
+#[test]
+fn an_epoch_ends_for_a_node_that_counts_from_the_next_on() {
+    let fence = |decisions: Vec<ControllerAction>| match &decisions[..] {
+        [ControllerAction::Propose(Kind::Fence(fence))] => Some((fence.reason(), fence.target)),
+        [] => None,
+        other => panic!("{other:?}"),
+    };
+    for (known, reason) in [(1, Reason::Recover), (0, Reason::NotOpened)] {
+        let mut fixture = Fixture::new();
+        fixture.beats.values_mut().for_each(|beat| beat.command_level = 1);
+        fixture.beat(3).command_level = known;
+        assert_eq!(fence(fixture.decide()), None);
+        fixture.beat(2).awaits_epoch = 1;
+        assert_eq!(fence(fixture.decide()), Some((reason, 1)));
+        fixture.elect(2);
+        fixture.beat(2).awaits_epoch = 2;
+        fixture.later(59_000_000);
+        assert_eq!(fence(fixture.decide()), None, "once a minute");
+        fixture.later(2_000_000);
+        assert_eq!(fence(fixture.decide()), Some((reason, 1)));
+        fixture.elect(3);
+        (fixture.beat(2).awaits_epoch, fixture.beat(2).boot) = (3, 22);
+        assert_eq!(fence(fixture.decide()), Some((reason, 1)), "a new process need not wait");
+        fixture.beat(2).awaits_epoch = 0;
+        fixture.later(100_000_000);
+        assert_eq!(fence(fixture.decide()), None);
+    }
+}

@@ -1,0 +1,431 @@
+//! What this node knows about the health of the others.
+//!
+//! A dead process shows at once: its connections close, and its port refuses new ones. A dead machine or a stopped
+//! process shows by silence, and sooner if it was punctual before (`silence`). Each node's heartbeats say how it sees the
+//! others, so no single node's view decides.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use packmaster_proto::control::{Beat, PeerView};
+use serde::{Deserialize, Serialize};
+
+use super::processes::{Processes, succeeds_master};
+use super::silence::{Delays, Pulses};
+use super::timing::Timing;
+use crate::control::State;
+use crate::delays::VIEW_VALID_MS;
+use crate::mutants::{self, Mutant};
+use crate::types::{BootId, Epoch, NodeId, Now};
+
+/// What this node has seen of one other member.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Peer {
+    pub connected: bool,
+    /// When its port last refused a connection, if it has not accepted one since. So the process is gone.
+    pub refused: Option<Now>,
+    /// The last attempt to connect found nothing that accepts connections.
+    pub unreachable: bool,
+    /// When anything was last received from it; at first the start of this process.
+    pub heard: Now,
+    pub beat: Option<(Beat, Now)>,
+    /// The greatest epoch that it said it has durably promised.
+    pub promised: u64,
+    /// (epoch, seq): the greatest seq that it has durably, in the history of that epoch's master.
+    pub acked: (u64, u64),
+    processes: Processes,
+    pulses: Option<Pulses>,
+    /// At the last tick it had been silent for longer than its pulses allow, and nothing has arrived since.
+    overdue: bool,
+}
+
+/// What this node has seen of all other members.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Health {
+    peers: BTreeMap<NodeId, Peer>,
+    own_delays: Delays,
+}
+
+/// How a node looks to one observer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PeerStatus {
+    Alive,
+    Refused,
+    Silent { ms: u64 },
+}
+
+impl Health {
+    /// All peers count as heard from at `now`.
+    pub fn new(peers: impl IntoIterator<Item = NodeId>, now: Now) -> Health {
+        let fresh = |id| (id, Peer { heard: now, ..Peer::default() });
+        Health { peers: peers.into_iter().map(fresh).collect(), own_delays: Delays::default() }
+    }
+
+    /// The other members have changed.
+    pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>, now: Now) {
+        let mut known = std::mem::take(&mut self.peers);
+        let fresh = || Peer { heard: now, ..Peer::default() };
+        let with = |id| (id, known.remove(&id).unwrap_or_else(fresh));
+        self.peers = peers.into_iter().map(with).collect();
+    }
+
+    pub fn peer(&self, id: NodeId) -> Option<&Peer> {
+        self.peers.get(&id)
+    }
+
+    /// The newest heartbeat, however old.
+    pub fn beat(&self, id: NodeId) -> Option<&Beat> {
+        self.peers.get(&id)?.beat.as_ref().map(|(beat, _)| beat)
+    }
+
+    /// Something was received from the peer. This does not reset `refused`, since it may be the last message of a dead
+    /// process. A new process is recognised by its connection.
+    pub fn on_heard(&mut self, id: NodeId, now: Now) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.heard = now;
+            peer.overdue = false;
+        }
+    }
+
+    /// The peer's process runs. Its core may hang, so it does not count as heard.
+    pub fn on_pulse(&mut self, id: NodeId, now: Now) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.pulses.get_or_insert_with(|| Pulses::new(now)).on_pulse(now);
+            peer.overdue = false;
+        }
+    }
+
+    /// This node's timer has come, `late_ms` after its time. Returns the peers that have become overdue, each with its limit in
+    /// milliseconds.
+    pub fn on_tick(&mut self, late_ms: u64, timing: &Timing, now: Now) -> Vec<(NodeId, u64)> {
+        self.own_delays.note(late_ms, now);
+        let mut news = Vec::new();
+        for (id, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.overdue) {
+            let exceeded = |it: &Pulses| it.exceeded_ms(peer.heard, &self.own_delays, timing, now);
+            if let Some(limit_ms) = peer.pulses.as_ref().and_then(exceeded) {
+                peer.overdue = true;
+                news.push((*id, limit_ms));
+            }
+        }
+        news
+    }
+
+    /// Whether the peer has been silent for longer than its pulses allow. It may still count as alive.
+    pub fn is_overdue(&self, id: NodeId) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.overdue)
+    }
+
+    /// A heartbeat has arrived. Returns false if it may be a late one of an ended process, and must not replace that of
+    /// the running process.
+    pub fn admits(
+        &mut self,
+        id: NodeId,
+        beat: &Beat,
+        state: &State,
+        timing: &Timing,
+        now: Now,
+    ) -> bool {
+        let Some(peer) = self.peers.get_mut(&id) else { return true };
+        peer.processes.on_arrived(beat.boot, now);
+        let is_other =
+            |(known, _): &&(Beat, Now)| known.boot != beat.boot && peer.refused.is_none();
+        let Some((known, _)) = peer.beat.as_ref().filter(is_other) else { return true };
+        let may_be_older = if state.master() == Some((id, BootId(known.boot))) {
+            !succeeds_master(beat, state.epoch())
+        } else {
+            beat.promised < known.promise_durable || peer.processes.was_replaced(beat.boot)
+        };
+        !may_be_older
+            || peer.processes.keeps_sending(beat.boot, timing)
+            || mutants::broken(Mutant::LateBeatBelieved)
+    }
+
+    /// Whether this heartbeat shows that the master of `epoch`, which had another boot, runs as a new process.
+    pub fn shows_restart(&self, id: NodeId, beat: &Beat, epoch: Epoch, timing: &Timing) -> bool {
+        let keeps_sending = |peer: &Peer| peer.processes.keeps_sending(beat.boot, timing);
+        succeeds_master(beat, epoch)
+            || self.peers.get(&id).is_some_and(keeps_sending)
+            || mutants::broken(Mutant::LateBeatBelieved)
+    }
+
+    pub fn on_beat(&mut self, id: NodeId, beat: Beat, now: Now) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.processes.on_believed(beat.boot);
+            peer.beat = Some((beat, now));
+        }
+    }
+
+    /// The peer has durably promised `epoch`. The caller has checked that this number is plausible.
+    pub fn on_promised(&mut self, id: NodeId, epoch: u64) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.promised = peer.promised.max(epoch);
+        }
+    }
+
+    /// The peer has `seq` durably, in the history of `epoch`'s master. The caller has checked the chain.
+    pub fn on_acked(&mut self, id: NodeId, epoch: u64, seq: u64) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.promised = peer.promised.max(epoch);
+            peer.acked = peer.acked.max((epoch, seq));
+        }
+    }
+
+    /// A connection to the peer is open. If its port was closed before, heartbeats from before that do not count any
+    /// more.
+    pub fn on_up(&mut self, id: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.connected = true;
+            peer.unreachable = false;
+            if let Some(refused) = peer.refused.take() {
+                // This is a new process. What the old one reported need not be true of it.
+                peer.beat.take_if(|(_, at)| at.mono_us <= refused.mono_us);
+            }
+        }
+    }
+
+    /// Returns true if this changes anything.
+    pub fn on_down(&mut self, id: NodeId, refused: bool, now: Now) -> bool {
+        match self.peers.get_mut(&id) {
+            Some(peer) => {
+                let news = peer.connected || peer.refused.is_some() != refused;
+                peer.connected = false;
+                peer.unreachable = true;
+                peer.pulses = None;
+                peer.refused = refused.then_some(now);
+                news
+            }
+            None => false,
+        }
+    }
+
+    /// The peer's port has accepted a connection that could not be used.
+    pub fn on_accepted(&mut self, id: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.unreachable = false;
+        }
+    }
+
+    /// How the peer looks to this node.
+    pub fn peer_status(&self, id: NodeId, silence_ms: u64, now: Now) -> PeerStatus {
+        match self.peers.get(&id) {
+            Some(peer) if peer.refused.is_some() => PeerStatus::Refused,
+            Some(peer) if now.since_ms(peer.heard) >= silence_ms => {
+                PeerStatus::Silent { ms: now.since_ms(peer.heard) }
+            }
+            _ => PeerStatus::Alive,
+        }
+    }
+
+    /// For this node's heartbeats.
+    pub fn views(&self, now: Now) -> Vec<PeerView> {
+        let view = |(id, peer): (&NodeId, &Peer)| PeerView {
+            node: id.0,
+            refused: peer.refused.is_some(),
+            silent_ms: now.since_ms(peer.heard),
+            promised: peer.promised,
+            acked_epoch: peer.acked.0,
+            acked_seq: peer.acked.1,
+            disk_uuid: Bytes::new(),
+            overdue: peer.overdue,
+        };
+        self.peers.iter().map(view).collect()
+    }
+
+    /// What the last heartbeat of `observer` says about `whom`; `None` if it is too old.
+    fn view_of(&self, observer: NodeId, whom: NodeId, now: Now) -> Option<&PeerView> {
+        let (beat, at) = self.peers.get(&observer)?.beat.as_ref()?;
+        let view = beat.views.iter().find(|view| view.node == whom.0);
+        view.filter(|_| now.since_ms(*at) <= VIEW_VALID_MS)
+    }
+
+    /// How `whom` looks to `observer`, by the observer's last heartbeat; `None` if that is too old.
+    fn status_of(
+        &self,
+        observer: NodeId,
+        whom: NodeId,
+        silence_ms: u64,
+        now: Now,
+    ) -> Option<PeerStatus> {
+        let view = self.view_of(observer, whom, now)?;
+        let silent_ms = view.silent_ms;
+        Some(match view.refused {
+            true => PeerStatus::Refused,
+            false if silent_ms >= silence_ms => PeerStatus::Silent { ms: silent_ms },
+            false => PeerStatus::Alive,
+        })
+    }
+
+    /// Whether this node, `me`, and the peer hear each other.
+    pub fn is_mutual(&self, me: NodeId, peer: NodeId, silence_ms: u64, now: Now) -> bool {
+        let deaf = self.count(me, me, &[peer], silence_ms, now).silent > 0;
+        self.peer_status(peer, silence_ms, now) == PeerStatus::Alive && !deaf
+    }
+
+    /// Whether `others` can elect a Raft leader among themselves. Only those that take part count, and they must hear
+    /// each other.
+    pub fn elect_among(
+        &self,
+        others: &[NodeId],
+        majority: usize,
+        silence_ms: u64,
+        now: Now,
+    ) -> bool {
+        let votes = |id: NodeId| {
+            self.peer_status(id, silence_ms, now) == PeerStatus::Alive
+                && self.beat(id).is_some_and(|beat| beat.takes_part)
+        };
+        let hears = |id: NodeId, of: NodeId| {
+            self.status_of(id, of, silence_ms, now) == Some(PeerStatus::Alive)
+        };
+        let voters: Vec<NodeId> = others.iter().copied().filter(|id| votes(*id)).collect();
+        let heard = |id: NodeId| voters.iter().filter(|of| **of != id && hears(id, **of)).count();
+        voters.iter().any(|id| 1 + heard(*id) >= majority)
+    }
+
+    /// How `voters`, which include this node `me`, see `whom`.
+    pub fn count(
+        &self,
+        me: NodeId,
+        whom: NodeId,
+        voters: &[NodeId],
+        silence_ms: u64,
+        now: Now,
+    ) -> FailureVotes {
+        let mut opinions = FailureVotes::default();
+        for &voter in voters.iter().filter(|voter| **voter != whom) {
+            let look = match voter == me {
+                true => Some(self.peer_status(whom, silence_ms, now)),
+                false => self.status_of(voter, whom, silence_ms, now),
+            };
+            match look {
+                Some(PeerStatus::Refused) => opinions.refused += 1,
+                Some(PeerStatus::Silent { ms }) => {
+                    opinions.silent += 1;
+                    opinions.silent_ms = opinions.silent_ms.max(ms);
+                }
+                Some(PeerStatus::Alive) if voter == me => {
+                    opinions.overdue += usize::from(self.is_overdue(whom));
+                }
+                Some(PeerStatus::Alive) => {
+                    let view = self.view_of(voter, whom, now);
+                    opinions.overdue += usize::from(view.is_some_and(|view| view.overdue));
+                }
+                None => {}
+            }
+        }
+        opinions
+    }
+}
+
+/// How the voters see one of them. Each voter is counted at most once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct FailureVotes {
+    pub refused: usize,
+    pub silent: usize,
+    pub silent_ms: u64,
+    /// Voters for which it is overdue, but not yet silent for `silence_ms`.
+    pub overdue: usize,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+    fn at(ms: u64) -> Now {
+        Now { mono_us: ms * 1000, wall_us: 0 }
+    }
+
+    fn beat_about(node: u64, refused: bool, silent_ms: u64) -> Beat {
+        Beat {
+            views: vec![PeerView { node, refused, silent_ms, ..PeerView::default() }],
+            ..Beat::default()
+        }
+    }
+
+    #[test]
+    fn failure_votes_are_counted_and_old_ones_are_not() {
+        let mut health = Health::new([NodeId(2), NodeId(3)], at(0));
+        health.on_up(NodeId(3));
+        assert!(health.on_down(NodeId(3), true, at(0)));
+        assert!(!health.on_down(NodeId(3), true, at(0)), "no news");
+        let alone = health.count(NodeId(1), NodeId(3), &IDS, 500, at(10));
+        assert_eq!((alone.refused, alone.silent), (1, 0));
+        health.on_beat(NodeId(2), beat_about(3, true, 10), at(10));
+        assert_eq!(health.count(NodeId(1), NodeId(3), &IDS, 500, at(20)).refused, 2);
+        assert_eq!(health.count(NodeId(1), NodeId(3), &IDS, 500, at(1200)).refused, 1);
+    }
+
+    /// (Regression: for some milliseconds a restarted node was in step because its last process had been.)
+    #[test]
+    fn a_new_process_begins_without_the_report_of_the_old_one() {
+        let mut health = Health::new([NodeId(2), NodeId(3)], at(0));
+        for id in [NodeId(2), NodeId(3)] {
+            health.on_beat(id, Beat::default(), at(10));
+            health.on_down(id, true, at(20));
+        }
+        // A heartbeat of the new process can arrive before the connection to it is open.
+        health.on_beat(NodeId(3), Beat::default(), at(25));
+        health.on_up(NodeId(2));
+        health.on_up(NodeId(3));
+        assert!(health.beat(NodeId(2)).is_none() && health.beat(NodeId(3)).is_some());
+        // A lost connection alone says nothing about the process.
+        health.on_down(NodeId(3), false, at(30));
+        health.on_up(NodeId(3));
+        assert!(health.beat(NodeId(3)).is_some());
+    }
+
+    /// Whether a heartbeat of node 2 is believed.
+    fn arrives(health: &mut Health, state: &State, beat: &Beat, ms: u64) -> bool {
+        let is_believed = health.admits(NodeId(2), beat, state, &Timing::default(), at(ms));
+        if is_believed {
+            health.on_beat(NodeId(2), beat.clone(), at(ms));
+        }
+        is_believed
+    }
+
+    #[test]
+    fn a_process_that_may_have_ended_is_believed_only_if_it_keeps_sending() {
+        let (mut health, state) = (Health::new([NodeId(2)], at(0)), State::new([]));
+        let of =
+            |boot, promised| Beat { boot, promised, promise_durable: promised, ..Beat::default() };
+        let mut arrives =
+            |boot, promised, ms| arrives(&mut health, &state, &of(boot, promised), ms);
+        assert!(arrives(9, 5, 0) && arrives(3, 5, 10), "a restart");
+        for ms in [20, 400, 800] {
+            assert!(!arrives(9, 5, ms), "it was replaced");
+            assert!(!arrives(7, 4, ms + 1), "it has promised less");
+            assert!(arrives(3, 5, ms + 2));
+        }
+        // The node was started on an older disk.
+        assert_eq!([1000, 1249, 1250].map(|ms| arrives(8, 4, ms)), [false, false, true]);
+    }
+
+    #[test]
+    fn a_restart_of_the_master_is_proved_by_its_file_or_by_time() {
+        let (mut health, state) = (Health::new([NodeId(2)], at(0)), State::new([]));
+        let ends_in = |epoch| {
+            let tip = Some(packmaster_proto::replication::Tip { epoch, ..Default::default() });
+            let position =
+                Some(packmaster_proto::replication::Position { tip, ..Default::default() });
+            Beat { boot: 3, promised: 5, position, ..Beat::default() }
+        };
+        let mut shows = |beat: Beat, ms| {
+            arrives(&mut health, &state, &beat, ms);
+            health.shows_restart(NodeId(2), &beat, Epoch(5), &Timing::default())
+        };
+        assert!(shows(ends_in(5), 0));
+        assert_eq!([1, 249, 250].map(|ms| shows(ends_in(4), ms)), [false, false, true]);
+    }
+
+    #[test]
+    fn silence_is_seen_and_any_word_ends_it() {
+        let mut health = Health::new([NodeId(2), NodeId(3)], at(0));
+        health.on_beat(NodeId(2), beat_about(3, false, 700), at(690));
+        let opinions = health.count(NodeId(1), NodeId(3), &IDS, 500, at(700));
+        assert_eq!((opinions.silent, opinions.silent_ms), (2, 700));
+        health.on_heard(NodeId(3), at(701));
+        assert_eq!(health.peer_status(NodeId(3), 500, at(702)), PeerStatus::Alive);
+    }
+}

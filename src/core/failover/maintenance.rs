@@ -1,0 +1,152 @@
+//! Carries out planned work (`control::maintenance`): ends pauses that have expired, lets a drained master hand over, and begins the
+//! scheduled promote.
+//!
+//! Times are compared with this leader's wall clock. If that is wrong, these things happen early or late, which loses no data.
+
+use packmaster_proto::control::command::Kind;
+use packmaster_proto::control::{
+    FenceCommand, NodePause, Pause, PromoteSchedule, Reason, ScheduledPromote,
+};
+use serde::{Deserialize, Serialize};
+
+use super::controller::{Controller, ControllerAction, View, name};
+use super::hold_down::HoldDown;
+use super::progress::lacks_little;
+use crate::control::Refusal;
+use crate::delays::{DRAIN_AGAIN_MS, IDLE_MS, PROPOSE_AGAIN_MS, Retry, SCHEDULE_MISSED_MS};
+use crate::types::{NodeId, Now};
+
+/// What the leader remembers of planned work.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Planned {
+    expiry: Retry,
+    handed_over: HoldDown,
+    /// The master's newest transaction, and since when it is the newest.
+    newest: Option<(u64, Now)>,
+}
+
+/// Checks that another node can do the work of this one now.
+pub fn may_drain(view: &View<'_>, node: NodeId) -> Result<(), Refusal> {
+    let is_master = view.state.master().is_some_and(|(master, _)| master == node);
+    if is_master && view.best_in_step(node, |id| view.is_in_service(id)).is_none() {
+        return Err(format!(
+            "no node can take over from {} now: that needs one that is in step, and neither drained nor paused. See `packmaster ctl status`",
+            name(view, node)
+        )
+        .into());
+    }
+    Ok(())
+}
+
+impl Controller {
+    pub(super) fn end_expired(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+        if let Some(kind) = expired_pause(view).or_else(|| needless_schedule(view))
+            && self.planned.expiry.take(PROPOSE_AGAIN_MS, view.now)
+        {
+            out.push(ControllerAction::Propose(kind));
+        }
+    }
+
+    /// Administrators have asked for these elections, so a pause does not prevent them.
+    pub(super) fn hand_over_as_planned(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) {
+        if let Some(fence) =
+            self.planned.scheduled(view, master).or_else(|| self.planned.drained(view, master))
+        {
+            self.fence(view, FenceCommand { reason: Reason::Promote.into(), ..fence }, out);
+        }
+    }
+}
+
+impl Planned {
+    fn drained(&mut self, view: &View<'_>, master: NodeId) -> Option<FenceCommand> {
+        let by = view.state.maintenance().drained.get(&master.0)?;
+        let heir = view
+            .best_in_step(master, |id| view.is_in_service(id) && lacks_little(view, id, master))?;
+        // A new drain need not wait because of an earlier one.
+        let drain = view.state.pause_changed();
+        self.handed_over.take(master, drain, DRAIN_AGAIN_MS, view).then(|| FenceCommand {
+            target: heir.0,
+            asked_by: format!("{by} (drain)"),
+            why: format!("{} is drained", name(view, master)),
+            ..FenceCommand::default()
+        })
+    }
+
+    fn scheduled(&mut self, view: &View<'_>, master: NodeId) -> Option<FenceCommand> {
+        let promote = view.state.maintenance().promote.as_ref()?;
+        let is_due = match promote.at_wall_us {
+            0 => self.is_idle(view, master),
+            at => view.now.wall_us >= at && !is_missed(promote, view.now),
+        };
+        let fits = |id: NodeId| is_due && id.0 == promote.target && lacks_little(view, id, master);
+        let target = view.best_in_step(master, fits)?;
+        let why = match promote.reason.as_str() {
+            "" => format!("{} was asked for", name(view, target)),
+            reason => reason.to_owned(),
+        };
+        let asked_by = format!("{} (scheduled)", promote.asked_by);
+        Some(FenceCommand {
+            target: target.0,
+            scheduled: promote.id,
+            asked_by,
+            why,
+            ..FenceCommand::default()
+        })
+    }
+
+    /// An election would cancel a pack, so that counts as work, too.
+    fn is_idle(&mut self, view: &View<'_>, master: NodeId) -> bool {
+        let Some(seq) = view.beat(master).map(|beat| beat.written_seq) else { return false };
+        self.newest.take_if(|(newest, _)| *newest != seq);
+        let (_, since) = self.newest.get_or_insert((seq, view.now));
+        view.now.since_ms(*since) >= IDLE_MS && view.state.pack().is_none()
+    }
+}
+
+fn expired_pause(view: &View<'_>) -> Option<Kind> {
+    let maintenance = view.state.maintenance();
+    let is_over = |until: u64| until != 0 && view.now.wall_us >= until;
+    let resume = || Pause {
+        asked_by: "automatic".into(),
+        after: view.state.pause_changed(),
+        ..Pause::default()
+    };
+    if view.state.paused() && is_over(maintenance.pause_until_wall_us) {
+        return Some(Kind::Pause(resume()));
+    }
+    let (node, _) = maintenance.paused.iter().find(|(_, until)| is_over(**until))?;
+    Some(Kind::NodePause(NodePause { node: *node, pause: Some(resume()) }))
+}
+
+fn needless_schedule(view: &View<'_>) -> Option<Kind> {
+    let promote = view.state.maintenance().promote.as_ref()?;
+    let target = NodeId(promote.target);
+    let is_master =
+        view.state.is_open() && view.state.master().is_some_and(|(master, _)| master == target);
+    let reason = if is_master && view.now.wall_us >= promote.at_wall_us {
+        format!("{} is master already", name(view, target))
+    } else if is_missed(promote, view.now) {
+        format!(
+            "{} could not take over within {} minutes of the time",
+            name(view, target),
+            SCHEDULE_MISSED_MS / 60_000
+        )
+    } else {
+        return None;
+    };
+    let (asked_by, after) = ("automatic".into(), view.state.pause_changed());
+    Some(Kind::PromoteSchedule(PromoteSchedule { reason, asked_by, after, ..Default::default() }))
+}
+
+fn is_missed(promote: &ScheduledPromote, now: Now) -> bool {
+    promote.at_wall_us != 0
+        && now.wall_us.saturating_sub(promote.at_wall_us) > SCHEDULE_MISSED_MS * 1000
+}
+
+#[cfg(test)]
+mod tests;

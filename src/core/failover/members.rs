@@ -1,0 +1,196 @@
+//! Brings members that were added, are to leave, or have a new role to their place, one small step at a time (table in `control::members`).
+//!
+//! The leader computes the next step from the state alone. So if it dies, or the master does, the next leader continues with the same
+//! step.
+
+use packmaster_proto::control::command::Kind;
+use packmaster_proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
+
+use super::controller::{Controller, ControllerAction, View, name};
+use super::progress::lacks_little;
+use crate::control::{Member, Role};
+use crate::delays::VOTER_AGAIN_MS;
+use crate::policy::eligible;
+use crate::policy::quorums::{have_stored, reports_needed};
+use crate::replication::quorum::majority;
+use crate::types::NodeId;
+
+/// Length of the damaged blocks that heartbeats name.
+const BAD_BLOCK_BYTES: u64 = 4096;
+
+impl Controller {
+    /// In a cluster with a witness: lets a master that cannot reach a majority continue with half of its voters. The others come back
+    /// like new members. Returns true if it made a decision.
+    pub(super) fn drop_absent(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        let state = view.state;
+        let Some(elected) = state.mastership().filter(|_| state.may_shrink()) else { return false };
+        let beat = view.beat(master).filter(|beat| beat.promised == elected.epoch.0);
+        let Some(beat) = beat.filter(|_| view.is_alive(master)) else { return false };
+        let (absent, present): (Vec<NodeId>, Vec<NodeId>) =
+            elected.voters.iter().partition(|id| beat.absent.contains(&id.0));
+        let all = elected.voters.len();
+        if present.len() >= majority(all) || present.len() < reports_needed(all, true) {
+            return false;
+        }
+        let absent: Vec<String> = absent.into_iter().map(|id| name(view, id)).collect();
+        let why = format!(
+            "{} gets no acknowledgements from {}",
+            name(view, master),
+            absent.join(" and ")
+        );
+        self.change_voters(view, present, master, why, out);
+        true
+    }
+
+    /// Returns true if it made a decision.
+    pub(super) fn change_members(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        // An election would cancel a pack.
+        if view.state.pack().is_some() {
+            return false;
+        }
+        let before = out.len();
+        for member in view.state.members() {
+            match view.state.is_leaving(member.id) || member.role == Role::Learner {
+                true => self.let_leave(view, member, master, out),
+                false => self.let_vote(view, member, master, out),
+            }
+            if out.len() > before {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn let_vote(
+        &mut self,
+        view: &View<'_>,
+        member: &Member,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) {
+        let (state, id) = (view.state, member.id);
+        let (counts, votes) = (state.voters().contains(&id), state.raft_voters().contains(&id));
+        let is_witness = member.role == Role::Witness;
+        if votes && (counts || is_witness) {
+            return;
+        }
+        // Before that, it would delay decisions and commits.
+        let Some(beat) = view.beat(id).filter(|_| view.is_alive(id)) else { return };
+        let is_absent = view.beat(master).is_some_and(|beat| beat.absent.contains(&id.0));
+        let has_data = beat.in_step && !is_absent && lacks_little(view, id, master);
+        let has_data = has_data && !is_before_damage(view, id, master);
+        let has_log = beat.takes_part && beat.raft_applied >= state.members_changed();
+        if !has_log || !(has_data || is_witness) {
+            return;
+        }
+        if !votes {
+            return self.step(view, id, MemberRole::RaftVoter, out);
+        }
+        if state.may_shrink() && !self.admitted.take(id, beat.boot, VOTER_AGAIN_MS, view) {
+            return;
+        }
+        let voters = state.voters().into_iter().chain([id]).collect();
+        let why = format!("{} has all data and becomes a voter", name(view, id));
+        self.change_voters(view, voters, master, why, out);
+    }
+
+    fn let_leave(
+        &mut self,
+        view: &View<'_>,
+        member: &Member,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) {
+        let (state, id) = (view.state, member.id);
+        if state.voters().contains(&id) {
+            let heir = match id == master {
+                true => view.best_in_step(master, |_| true),
+                false => Some(master),
+            };
+            let Some(heir) = heir else { return };
+            let voters = state.voters().into_iter().filter(|voter| *voter != id).collect();
+            let why = match state.is_leaving(id) {
+                true => format!("{} leaves the cluster", name(view, id)),
+                false => format!("{} becomes a learner", name(view, id)),
+            };
+            self.change_voters(view, voters, heir, why, out);
+        } else if state.raft_voters().contains(&id) {
+            let others = state.raft_voters().into_iter().filter(|other| *other != id);
+            match id == view.me {
+                true => out.extend(
+                    others.filter(|id| view.is_alive(*id)).map(ControllerAction::LeadRaft).next(),
+                ),
+                false => self.step(view, id, MemberRole::RaftLearner, out),
+            }
+        } else if id == view.me {
+            // It was elected once more before it learned that it no longer counts.
+            let voters = state.raft_voters().into_iter();
+            out.extend(
+                voters.filter(|id| view.is_alive(*id)).map(ControllerAction::LeadRaft).next(),
+            );
+        } else if state.is_leaving(id) {
+            // It ends when it has learned that it is removed, and that the voters have stored this.
+            let knows =
+                view.beat(id).is_none_or(|beat| beat.raft_applied >= state.members_changed());
+            let alive = state.raft_voters().into_iter().filter(|voter| view.is_alive(*voter));
+            let beats = alive.filter_map(|voter| view.beat(voter));
+            if knows && have_stored(beats, state.members_changed()) || !view.is_alive(id) {
+                self.step(view, id, MemberRole::NoMember, out);
+            }
+        }
+    }
+
+    fn step(
+        &mut self,
+        view: &View<'_>,
+        node: NodeId,
+        role: MemberRole,
+        out: &mut Vec<ControllerAction>,
+    ) {
+        let after = view.state.members_changed();
+        let step = MemberStep { node: node.0, role: role.into(), after };
+        self.propose(view, Kind::MemberStep(step), out);
+    }
+
+    /// The new voters count from the next epoch on, which `master` begins.
+    fn change_voters(
+        &mut self,
+        view: &View<'_>,
+        voters: Vec<NodeId>,
+        master: NodeId,
+        why: String,
+        out: &mut Vec<ControllerAction>,
+    ) {
+        let fence = FenceCommand {
+            reason: Reason::Members.into(),
+            target: master.0,
+            asked_by: "automatic".into(),
+            why,
+            voters: voters.iter().map(|id| id.0).collect(),
+            ..FenceCommand::default()
+        };
+        self.fence(view, fence, out);
+    }
+}
+
+/// Whether the master cannot send what the node lacks, however little that is. As a voter, it would stop all commits.
+fn is_before_damage(view: &View<'_>, id: NodeId, master: NodeId) -> bool {
+    let end = |id| Some(view.beat(id)?.position.as_ref()?.tip.as_ref()?.offset);
+    let bad = view.beat(master).and_then(eligible::damage);
+    bad.is_some_and(|bad| {
+        end(id) < Some(bad.offset.saturating_add(BAD_BLOCK_BYTES)).min(end(master))
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,526 @@
+//! The Raft leader's part in packs: when an automatic pack begins, which node builds next, when the new generation can
+//! be elected, and when a pack is hopeless.
+//!
+//! An automatic pack is one that an administrator could have asked for as well. So a wrong wall clock causes at worst
+//! one pack too many or too few. The leader measures the time between packs with its monotonic clock, from the moment
+//! when it first saw that the last one had ended. The wall clock only says how long before that moment it may have
+//! ended.
+//!
+//! A pack is also the way out if no node can repair damage that holds only garbage. Until it has ended there are no
+//! backups, and no node catches up. So it neither waits for its hours, nor for a second copy.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::command::Kind;
+use packmaster_proto::control::{Beat, DamageContent, PackCancel, PackProgress, PackStart, Reason};
+use serde::{Deserialize, Serialize};
+
+use super::controller::{Controller, ControllerAction, View, name};
+use crate::control::{Member, Pack, Phase, Refusal, Rested, Role, Settings};
+use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, Retry};
+use crate::policy::{disk_space, eligible};
+use crate::replication::quorum::majority;
+use crate::types::{NodeId, Now, PackId};
+
+/// `asked_by` of automatic packs begins with this; the cause follows.
+const AUTOMATIC: &str = "automatic";
+
+/// What this leader remembers about packs.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Packs {
+    running: Running,
+    /// The end of the last pack, and when this leader first saw it.
+    rested: Option<(Rested, Now)>,
+    /// The last reported reason why a pack that is due does not begin.
+    waits: String,
+    /// Since when a pack would remove damage.
+    damaged: Option<Now>,
+}
+
+/// What the leader remembers about the pack in progress.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Running {
+    /// The pack; None if there is none.
+    of: Option<PackId>,
+    turns: BTreeMap<NodeId, Turn>,
+    majority_ready: Option<Now>,
+    /// Since when no remaining node could build, although too few have.
+    nobody_left: Option<Now>,
+    /// Since when the master, whose base was outvoted, has had no node to hand over to.
+    no_heir: Option<Now>,
+    /// Since when the master has been told to hold commits for the handover.
+    hands_over: Option<Now>,
+    hold_told: Retry,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Turn {
+    told: Retry,
+    /// The last progress of the node, and when it was made.
+    at: (String, u64),
+    since: Now,
+}
+
+impl Running {
+    /// The node that becomes master of the new generation instead of the present master, if the setting asks for a
+    /// handover or the master cannot build. None if a handover was tried for too long.
+    fn heir(&self, view: &View<'_>, pack: &Pack) -> Option<NodeId> {
+        let tried_ms = self.hands_over.map_or(0, |since| view.now.since_ms(since));
+        let (master, _) = view.state.master()?;
+        let hands_over = Settings::of(view.state).hand_over || pack.is_outvoted(master);
+        if !hands_over || tried_ms >= 3 * view.timing.straggler_ms {
+            return None;
+        }
+        let stays = view.state.maintenance().is_paused(master);
+        view.best_in_step(master, |id| pack.ready.contains(&id) && view.is_in_service(id) && !stays)
+    }
+
+    /// Notes the progress of the nodes that are building.
+    fn note_progress(&mut self, view: &View<'_>, pack: &Pack) {
+        for (node, turn) in &mut self.turns {
+            let at = progress(view, pack, *node);
+            if turn.at != at {
+                (turn.at, turn.since) = (at, view.now);
+            }
+        }
+    }
+
+    /// Whether the node has made progress lately, or has not started yet.
+    fn goes_on(&self, view: &View<'_>, node: NodeId) -> bool {
+        let stands = |turn: &Turn| view.now.since_ms(turn.since) >= view.timing.straggler_ms;
+        !self.turns.get(&node).is_some_and(stands)
+    }
+}
+
+impl Controller {
+    pub(super) fn packing(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+        let rested = view.state.rested();
+        if self.packs.rested.is_none_or(|(known, _)| known != rested) {
+            self.packs.rested = Some((rested, view.now));
+        }
+        // Another pack of the same generation may have begun since the last call. Nothing of the old one counts for it.
+        let of = view.state.pack().map(|pack| pack.id);
+        if self.packs.running.of != of {
+            self.packs.running = Running { of, ..Running::default() };
+        }
+        let since = self.packs.damaged.unwrap_or(view.now);
+        self.packs.damaged = removes_damage(view).then_some(since);
+        let Some(pack) = view.state.pack() else {
+            match view.state.pack_again() {
+                Some(again) => self.pack_again(view, &again.asked_by, out),
+                None => self.automatic_pack(view, out),
+            }
+            return;
+        };
+        self.packs.running.note_progress(view, pack);
+        if pack.seal.is_none() || self.given_up(view, pack, out) || self.switching(view, pack, out)
+        {
+            return;
+        }
+        self.give_turns(view, pack, out);
+    }
+
+    // ---- a pack in progress ----
+
+    /// Cancels a pack that cannot succeed. Returns true if it did.
+    fn given_up(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) -> bool {
+        let why = too_many_failed(view, pack)
+            .or_else(|| all_differ(view, pack))
+            .or_else(|| self.no_heir(view, pack))
+            .or_else(|| self.nobody_left(view, pack));
+        let Some(why) = why else { return false };
+        let (pack, generation) = (pack.id.0, pack.generation.0);
+        let cancel = PackCancel { pack, generation, why, asked_by: AUTOMATIC.into() };
+        self.propose(view, Kind::PackCancel(cancel), out);
+        true
+    }
+
+    /// The reason to cancel a pack of which too few nodes are ready, while each other node has failed or does not take
+    /// part. None until this has lasted as long as the leader waits for slow nodes. The pack must not stay: as long as
+    /// it exists, commits that refer to its dead objects are refused.
+    fn nobody_left(&mut self, view: &View<'_>, pack: &Pack) -> Option<String> {
+        let voters = view.state.voters();
+        let (ready, others): (Vec<NodeId>, Vec<NodeId>) =
+            voters.iter().partition(|id| pack.ready.contains(id));
+        let stands_aside =
+            |id: NodeId| view.beat(id).is_some_and(|beat| beat.quarantined.is_some());
+        let could = |id: &NodeId| waits(view, pack, *id) && !stands_aside(*id);
+        if ready.len() >= majority(voters.len()) || others.iter().any(could) {
+            self.packs.running.nobody_left = None;
+            return None;
+        }
+        let since = *self.packs.running.nobody_left.get_or_insert(view.now);
+        if view.now.since_ms(since) < view.timing.straggler_ms {
+            return None;
+        }
+        let causes = others.iter().map(|&id| match failure(view, pack, id) {
+            Some(said) => format!("{}: {said}", name(view, id)),
+            None if pack.is_held_back(id) => format!("{} built another base", name(view, id)),
+            None => format!("{} does not take part", name(view, id)),
+        });
+        Some(format!(
+            "{} of {} nodes have built the new generation, and no other node can build it ({})",
+            ready.len(),
+            voters.len(),
+            causes.collect::<Vec<_>>().join("; ")
+        ))
+    }
+
+    /// The reason to cancel a pack whose master has built another base than the others, when no node could take over
+    /// for as long as the leader waits for slow nodes.
+    fn no_heir(&mut self, view: &View<'_>, pack: &Pack) -> Option<String> {
+        let (master, _) = view.state.master()?;
+        let running = &mut self.packs.running;
+        let waits = pack.is_outvoted(master) && running.heir(view, pack).is_none();
+        if !waits {
+            running.no_heir = None;
+            return None;
+        }
+        let since = *running.no_heir.get_or_insert(view.now);
+        (view.now.since_ms(since) >= view.timing.straggler_ms).then(|| {
+            let who = name(view, master);
+            format!("{who} is master and built another base than the others, and no node can take over from it")
+        })
+    }
+
+    /// Starts the election of the new generation when a majority is ready, the master is ready or can hand over, and
+    /// the slow nodes had their time. A node that still makes progress is waited for. Returns true if the election is
+    /// due.
+    fn switching(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) -> bool {
+        let (master, _) = view.state.master().expect("a master is open");
+        let voters = view.state.voters();
+        let is_ready = |id: &NodeId| pack.ready.contains(id);
+        let ready = voters.iter().filter(|id| is_ready(id)).count();
+        if ready < majority(voters.len()) {
+            // There was a majority before two other nodes outvoted its base.
+            self.packs.running.majority_ready = None;
+            return false;
+        }
+        let since = *self.packs.running.majority_ready.get_or_insert(view.now);
+        let waited_ms = view.now.since_ms(since);
+        let heir = self.packs.running.heir(view, pack).filter(|_| !is_ready(&master));
+        if heir.is_none() && !is_ready(&master) {
+            return false;
+        }
+        let done = |id: &NodeId| {
+            is_ready(id)
+                || pack.is_outvoted(*id)
+                || failure(view, pack, *id).is_some()
+                || !view.is_alive(*id)
+                || (heir.is_some() && *id == master)
+        };
+        let late: Vec<NodeId> = voters.iter().copied().filter(|id| !done(id)).collect();
+        let goes_on = late.iter().any(|id| self.packs.running.goes_on(view, *id));
+        let patience_ms = if goes_on { BUILDER_PATIENCE_MS } else { view.timing.straggler_ms };
+        if !late.is_empty() && waited_ms < patience_ms {
+            return false;
+        }
+        if view.state.paused() {
+            return true;
+        }
+        let drained = |heir: NodeId| {
+            let of_this = |beat: &&Beat| beat.pack.as_ref().is_some_and(|it| it.pack == pack.id.0);
+            let said = view.beat(master).filter(of_this);
+            said.is_some_and(|beat| beat.drained_for == heir.0)
+        };
+        if let Some(heir) = heir.filter(|heir| !drained(*heir)) {
+            let running = &mut self.packs.running;
+            running.hands_over.get_or_insert(view.now);
+            if running.hold_told.take(PACK_TURN_AGAIN_MS, view.now) {
+                out.push(ControllerAction::PackTurn {
+                    node: master,
+                    pack: pack.id,
+                    generation: pack.generation,
+                    heir: Some(heir),
+                });
+            }
+            return true;
+        }
+        let generation = pack.generation;
+        let mut why = format!("{ready} of {} nodes have generation {generation}", voters.len());
+        if let Some(heir) = heir {
+            why.push_str(&format!("; {} hands over to {}", name(view, master), name(view, heir)));
+        }
+        let target = heir.unwrap_or(master);
+        self.fence_now(view, Reason::GenerationSwitch, Some(target), AUTOMATIC, &why, out);
+        true
+    }
+
+    /// Lets as many slaves build at the same time as the setting allows, and the master when no other slave makes
+    /// progress.
+    fn give_turns(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) {
+        let hands_over = self.packs.running.majority_ready.is_some()
+            && self.packs.running.heir(view, pack).is_some();
+        let builders = Settings::of(view.state).builders;
+        let (master, _) = view.state.master().expect("a master is open");
+        let voters = view.state.voters();
+        let mut building = 0;
+        for slave in voters.into_iter().filter(|id| *id != master && waits(view, pack, *id)) {
+            if building >= builders {
+                return;
+            }
+            if self.give_turn(view, pack, slave, out) {
+                building += 1;
+            }
+        }
+        if building == 0 && waits(view, pack, master) && !hands_over {
+            self.give_turn(view, pack, master, out);
+        }
+    }
+
+    /// Tells the node to build. Returns false if it has made no progress for too long: then it may continue, but others
+    /// do not wait for it.
+    fn give_turn(
+        &mut self,
+        view: &View<'_>,
+        pack: &Pack,
+        node: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        let now = view.now;
+        let turn = self.packs.running.turns.entry(node).or_insert_with(|| Turn {
+            told: Retry::default(),
+            at: progress(view, pack, node),
+            since: now,
+        });
+        if turn.told.take(PACK_TURN_AGAIN_MS, now) {
+            let (pack, generation) = (pack.id, pack.generation);
+            out.push(ControllerAction::PackTurn { node, pack, generation, heir: None });
+        }
+        self.packs.running.goes_on(view, node)
+    }
+
+    // ---- the next pack ----
+
+    /// Starts a pack again that an election cancelled. An automatic one only starts again within its hours.
+    fn pack_again(&mut self, view: &View<'_>, asked_by: &str, out: &mut Vec<ControllerAction>) {
+        let hours = Settings::of(view.state).hours;
+        let out_of_hours = asked_by.starts_with(AUTOMATIC) && !hours.contain(view.now.wall_us);
+        let out_of_hours = out_of_hours && !self.is_urgent(view);
+        if self.has_settled(view) && !out_of_hours && preflight(view).is_ok() {
+            self.start_pack(view, asked_by.to_owned(), out);
+        }
+    }
+
+    fn automatic_pack(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+        let settings = Settings::of(view.state);
+        let Some(cause) = self.cause(view, &settings) else {
+            self.packs.waits.clear();
+            return;
+        };
+        // Conditions that pass by themselves are not reported.
+        let now = view.now.wall_us;
+        let is_in_hours = settings.hours.contain(now) || self.is_urgent(view);
+        if !self.has_settled(view) || !is_in_hours || !self.has_rested(view) {
+            return;
+        }
+        match preflight(view) {
+            Ok(()) => self.start_pack(view, format!("{AUTOMATIC}, {cause}"), out),
+            Err(Refusal(why)) if self.packs.waits != why => {
+                self.packs.waits.clone_from(&why);
+                out.push(ControllerAction::PackWaits { cause, why });
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// The condition that asks for a pack now, by the master's heartbeat.
+    fn cause(&self, view: &View<'_>, settings: &Settings) -> Option<String> {
+        if self.is_urgent(view) {
+            return Some("damaged garbage that no node can repair".to_owned());
+        }
+        let (master, _) = view.state.master()?;
+        let beat = view.beat(master)?;
+        let share = disk_space::garbage_percent(beat.file_bytes, beat.garbage_bytes);
+        if settings.garbage_share != 0 && share >= settings.garbage_share {
+            return Some(format!("garbage share {share} % >= {} %", settings.garbage_share));
+        }
+        let (tail, most) = (beat.tail_bytes, settings.pack_bytes);
+        (most != 0 && tail >= most).then(|| format!("{tail} bytes since the last pack >= {most}"))
+    }
+
+    /// Whether a pack would remove damage. A node that has just returned gets a moment to repair it instead.
+    fn is_urgent(&self, view: &View<'_>) -> bool {
+        self.packs
+            .damaged
+            .is_some_and(|since| view.now.since_ms(since) >= view.timing.pack_again_ms)
+    }
+
+    fn has_settled(&self, view: &View<'_>) -> bool {
+        self.opened.is_some_and(|(_, since)| view.now.since_ms(since) >= view.timing.pack_again_ms)
+    }
+
+    /// Whether enough time has passed since the last pack. After a failed one it takes longer.
+    fn has_rested(&self, view: &View<'_>) -> bool {
+        let Some((rested, seen)) = self.packs.rested else { return false };
+        if rested.since_wall_us == 0 {
+            return true;
+        }
+        let before_ms = seen.wall_us.saturating_sub(rested.since_wall_us) / 1000;
+        let rested_ms = before_ms.saturating_add(view.now.since_ms(seen));
+        let failed_ms = if rested.failed { view.timing.pack_failed_ms } else { 0 };
+        let distance_ms =
+            if self.is_urgent(view) { 0 } else { Settings::of(view.state).min_distance_ms };
+        rested_ms >= distance_ms.max(failed_ms)
+    }
+
+    fn start_pack(&mut self, view: &View<'_>, asked_by: String, out: &mut Vec<ControllerAction>) {
+        let generation = view.state.generation().map_or(1, |current| current.number.next().0);
+        let after = view.state.packs_changed();
+        self.propose(view, Kind::PackStart(PackStart { generation, asked_by, after }), out);
+    }
+}
+
+/// What the damaged blocks of the node's current file hold. None if it reports none.
+fn damage_of(view: &View<'_>, id: NodeId) -> Option<DamageContent> {
+    view.beat(id).and_then(eligible::damage).map(|bad| bad.content())
+}
+
+fn damage_of_master(view: &View<'_>) -> Option<DamageContent> {
+    damage_of(view, view.state.master()?.0)
+}
+
+/// Whether the master has damage that holds only garbage, and a majority can build in spite of theirs. If only other
+/// nodes are damaged, the master repairs them.
+fn removes_damage(view: &View<'_>) -> bool {
+    if damage_of_master(view) != Some(DamageContent::Garbage) {
+        return false;
+    }
+    let voters = view.state.voters();
+    let can_build = |id: &&NodeId| {
+        view.is_alive(**id) && matches!(damage_of(view, **id), None | Some(DamageContent::Garbage))
+    };
+    voters.iter().filter(can_build).count() >= majority(voters.len())
+}
+
+/// Refuses a pack past damage that would wait forever for nodes of an older version.
+fn check_versions(view: &View<'_>) -> Result<(), Refusal> {
+    let voters = view.state.voters();
+    let is_old = |id: &&NodeId| damage_of(view, **id) == Some(DamageContent::NotExamined);
+    let old: Vec<String> = voters.iter().filter(is_old).map(|id| name(view, *id)).collect();
+    let is_lasting =
+        matches!(damage_of_master(view), Some(DamageContent::Garbage | DamageContent::Needed));
+    if is_lasting && voters.len() - old.len() < majority(voters.len()) {
+        return Err(format!(
+            "the files of {} are damaged, and their version cannot pack past damage; see `packmaster ctl status`",
+            old.join(", ")
+        )
+        .into());
+    }
+    Ok(())
+}
+
+/// The reason to cancel a pack that no longer can get a majority, or the master.
+fn too_many_failed(view: &View<'_>, pack: &Pack) -> Option<String> {
+    let (master, _) = view.state.master().expect("a master is open");
+    let voters = view.state.voters();
+    let failed: Vec<(NodeId, &str)> =
+        voters.iter().filter_map(|id| Some((*id, failure(view, pack, *id)?))).collect();
+    // A master whose base was outvoted hands over to a node with the right base.
+    let by_master = failed.iter().any(|(id, _)| *id == master) && !pack.is_outvoted(master);
+    let causes = failed.iter().map(|(id, said)| format!("{}: {said}", name(view, *id)));
+    (by_master || failed.len() >= majority(voters.len())).then(|| {
+        format!(
+            "{} of {} nodes could not build the new generation ({})",
+            failed.len(),
+            voters.len(),
+            causes.collect::<Vec<_>>().join("; ")
+        )
+    })
+}
+
+/// The reason to cancel a pack when all nodes have built and no two bases are equal: none of them can be trusted.
+fn all_differ(view: &View<'_>, pack: &Pack) -> Option<String> {
+    let voters = view.state.voters();
+    let built: Vec<_> = voters.iter().filter_map(|id| Some((*id, pack.builds.get(id)?))).collect();
+    let none_twice = built.iter().all(|(_, base)| pack.votes(base) == 1);
+    if built.len() < voters.len() || built.len() < 2 || !none_twice {
+        return None;
+    }
+    let told = built.iter().map(|(id, base)| format!("{}: {}", name(view, *id), base.base_hash));
+    Some(format!(
+        "every node built a different base ({}): disks or memory return wrong bytes, or the nodes run different \
+         versions",
+        told.collect::<Vec<_>>().join("; ")
+    ))
+}
+
+/// What the node reported about this pack.
+fn reported_progress<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a PackProgress> {
+    view.beat(id)?.pack.as_ref().filter(|said| said.pack == pack.id.0)
+}
+
+/// The failure that the node reported for this pack.
+fn failure<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
+    let phase = reported_progress(view, pack, id)?.phase.as_str();
+    phase.strip_prefix("failed: ")
+}
+
+/// The phase that the node has reached, and how many bytes of it are done.
+fn progress(view: &View<'_>, pack: &Pack, id: NodeId) -> (String, u64) {
+    reported_progress(view, pack, id)
+        .map_or(Default::default(), |said| (said.phase.clone(), said.done_bytes))
+}
+
+/// Whether the node can be reached and still has to build. A node that has built another base than the agreed one waits
+/// for others.
+fn waits(view: &View<'_>, pack: &Pack, id: NodeId) -> bool {
+    let differs = pack.is_held_back(id) || pack.is_outvoted(id);
+    let may = !pack.ready.contains(&id) && !differs;
+    may && failure(view, pack, id).is_none() && view.is_alive(id)
+}
+
+/// Checks whether a pack can begin now.
+pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
+    let state = view.state;
+    if !matches!(state.phase(), Phase::Elected { opened: true, .. }) {
+        return Err("there is no open master; see `packmaster ctl status`".into());
+    }
+    if let Some(pack) = state.pack() {
+        return Err(format!(
+            "a pack to generation {} is in progress; `packmaster ctl pack --wait` follows it",
+            pack.generation
+        )
+        .into());
+    }
+    if state.paused() {
+        return Err(
+            "elections are paused, and a pack ends with one: run `packmaster ctl resume` first"
+                .into(),
+        );
+    }
+    let voters = state.voters();
+    let in_step =
+        |id: &&NodeId| view.is_alive(**id) && view.beat(**id).is_some_and(|beat| beat.in_step);
+    let healthy = voters.iter().filter(in_step).count();
+    // No other build would show a wrong base, and the pack would delay the second copy (simulator: rescue, seed 23).
+    let is_awaited = |it: &&Member| {
+        it.role == Role::Voter && !voters.contains(&it.id) && !state.is_leaving(it.id)
+    };
+    // If the master's file is damaged, there may be no second copy without a pack.
+    let is_sound = matches!(damage_of_master(view), None | Some(DamageContent::NotExamined));
+    if let Some(Member { name, .. }) =
+        state.members().find(is_awaited).filter(|_| voters.len() == 1 && is_sound)
+    {
+        return Err(format!(
+            "there is no second copy: wait until {name} counts as a voter, or remove it"
+        )
+        .into());
+    }
+    if healthy < majority(voters.len()) {
+        return Err(format!(
+            "only {healthy} of {} nodes are in step; `packmaster ctl status` says why",
+            voters.len()
+        )
+        .into());
+    }
+    check_versions(view)?;
+    for &id in voters.iter().filter(|id| view.is_alive(**id)) {
+        let beat = view.beat(id).expect("alive nodes have said something");
+        disk_space::check(beat).map_err(|why| format!("{} {why}", name(view, id)))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

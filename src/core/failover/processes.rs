@@ -1,0 +1,64 @@
+//! Tells the heartbeats of a peer's new process from late ones of a process that has ended.
+//!
+//! Each process has a random boot, so boots have no order. Some heartbeats prove that their process is the later one.
+//! Where the order is in doubt, time decides: a running process keeps sending, and an ended one does not.
+
+use std::collections::VecDeque;
+
+use packmaster_proto::control::Beat;
+use serde::{Deserialize, Serialize};
+
+use super::timing::Timing;
+use crate::types::{Epoch, Now};
+
+/// How many replaced processes of one peer are remembered.
+const REPLACED_MAX: usize = 8;
+
+/// The processes of one peer, as its heartbeats show them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Processes {
+    believed: Option<u64>,
+    replaced: VecDeque<u64>,
+    /// The process of the last heartbeat that has arrived, whether that was believed or not.
+    newest: Option<Run>,
+}
+
+/// Heartbeats of one process, without one of another process in between.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Run {
+    boot: u64,
+    first: Now,
+    last: Now,
+}
+
+impl Processes {
+    pub fn on_arrived(&mut self, boot: u64, now: Now) {
+        let first = self.newest.filter(|run| run.boot == boot).map_or(now, |run| run.first);
+        self.newest = Some(Run { boot, first, last: now });
+    }
+
+    pub fn on_believed(&mut self, boot: u64) {
+        if let Some(before) = self.believed.replace(boot).filter(|before| *before != boot) {
+            self.replaced.truncate(REPLACED_MAX - 1);
+            self.replaced.push_front(before);
+        }
+    }
+
+    pub fn was_replaced(&self, boot: u64) -> bool {
+        self.replaced.contains(&boot)
+    }
+
+    /// Whether this process, and no other one, has been sending heartbeats for some time.
+    pub fn keeps_sending(&self, boot: u64, timing: &Timing) -> bool {
+        self.newest.is_some_and(|run| {
+            run.boot == boot && run.last.since_ms(run.first) >= timing.silence_ms / 2
+        })
+    }
+}
+
+/// Whether a heartbeat of another process than the one that was elected in `epoch` is certainly of a later process. No
+/// earlier one can have a transaction of that epoch, or know of a later epoch.
+pub fn succeeds_master(beat: &Beat, epoch: Epoch) -> bool {
+    let tip = beat.position.as_ref().and_then(|position| position.tip.as_ref());
+    beat.promised > epoch.0 || tip.is_some_and(|tip| tip.epoch >= epoch.0)
+}

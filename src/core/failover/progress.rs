@@ -1,0 +1,231 @@
+//! Timeouts that measure progress.
+//!
+//! An election or a promote may wait for a large transaction on a slow connection. As long as data moves, waiting is
+//! right: another election would not make it faster. Only when almost nothing moves does the leader try something else.
+
+use packmaster_proto::control::{Beat, PromoteProgress};
+use serde::{Deserialize, Serialize};
+
+use super::controller::View;
+use crate::mutants::{self, Mutant};
+use crate::policy::eligible::{is_meant_to_lead, is_ready};
+use crate::replication::wire;
+use crate::types::{Epoch, NodeId, Now};
+
+/// A promote fences when its target lacks at most this many bytes of the master's file on its disk.
+pub const PROMOTE_LACKS_BYTES: u64 = 1 << 20;
+/// The same limit as a number of transactions.
+pub const PROMOTE_LACKS_TRANSACTIONS: u64 = 5000;
+
+/// How far something has come, and when it last made progress.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Progress {
+    bytes: u64,
+    at: Now,
+}
+
+impl Progress {
+    /// Notes progress of at least `bytes_min`. Returns whether there was some in the last `patience_ms`.
+    fn goes_on(&mut self, bytes: u64, bytes_min: u64, patience_ms: u64, now: Now) -> bool {
+        if bytes >= self.bytes.saturating_add(bytes_min.max(1)) {
+            *self = Progress { bytes, at: now };
+        }
+        now.since_ms(self.at) < patience_ms
+    }
+}
+
+// ---- an elected master that has not opened yet ----
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Opening {
+    pub(super) epoch: Epoch,
+    /// When this leader first saw the election.
+    since: Now,
+    moved: Progress,
+}
+
+impl Opening {
+    pub(super) fn new(epoch: Epoch, now: Now) -> Opening {
+        Opening { epoch, since: now, moved: Progress { bytes: 0, at: now } }
+    }
+
+    /// Why another master must be elected; None if this one may continue.
+    pub(super) fn stuck(&mut self, view: &View<'_>, master: NodeId) -> Option<String> {
+        let patience_ms = view.timing.open_timeout_ms;
+        let bytes_min = view.timing.opening_bytes_per_s_min * patience_ms / 1000;
+        let beat = view.beat(master).filter(|beat| beat.promised == self.epoch.0);
+        let bytes = beat.map_or(0, |beat| beat.opening_moved_bytes);
+        let by_clock = mutants::broken(Mutant::OpenTimeoutByClock);
+        let bytes_seen = if by_clock { 0 } else { bytes };
+        if !self.moved.goes_on(bytes_seen, bytes_min, patience_ms, view.now) {
+            return Some(format!(
+                "is not open, and has transferred fewer than {bytes_min} bytes in {patience_ms} ms"
+            ));
+        }
+        if view.now.since_ms(self.since) < patience_ms {
+            return None;
+        }
+        let other = self.has_floor_already(view, master)?;
+        Some(format!(
+            "is not open after {patience_ms} ms, and {} already has the data that it is still fetching",
+            super::controller::name(view, other)
+        ))
+    }
+
+    /// A node that could open at once, while the elected master is still fetching data.
+    fn has_floor_already(&self, view: &View<'_>, master: NodeId) -> Option<NodeId> {
+        let floor = view.state.mastership()?;
+        let floor = wire::position("floor", Some(&floor.floor)).ok()?;
+        let has_floor = |beat: &Beat| {
+            let position = wire::position("position", beat.position.as_ref());
+            position.is_ok_and(|at| {
+                at.same_file(floor.generation, floor.base_hash)
+                    && at.tip.order() >= floor.tip.order()
+            })
+        };
+        if view.beat(master).is_none_or(has_floor) {
+            return None;
+        }
+        let could = |id: &NodeId| {
+            let may = is_meant_to_lead(view.state, *id);
+            let fine = |beat: &Beat| is_ready(beat) && has_floor(beat);
+            *id != master && may && view.is_alive(*id) && view.beat(*id).is_some_and(fine)
+        };
+        view.state.voters().into_iter().find(could)
+    }
+}
+
+// ---- a promote that waits for its target ----
+
+/// A request to make this node master.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PromoteAsked {
+    pub target: NodeId,
+    pub asked_by: String,
+    pub why: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Promoting {
+    pub(super) asked: PromoteAsked,
+    /// The epoch and the time of the request. It concerns only this epoch's master.
+    epoch: Epoch,
+    since: Now,
+    near: Option<Progress>,
+    lacks_bytes: u64,
+    called_off: Option<String>,
+}
+
+/// What the leader must do for a promote now.
+#[derive(Debug, PartialEq)]
+pub(super) enum PromoteStep {
+    /// The target lacks little: fence.
+    Fence,
+    /// The target has started to catch up. Returned once, so that it is logged once.
+    BeginsToWait {
+        lacks_bytes: u64,
+    },
+    Waits,
+    /// Returned once as well.
+    Cancelled {
+        why: String,
+    },
+    /// The promote was cancelled, and that has been reported.
+    Over,
+}
+
+/// How much of the master's file the target lacks.
+struct Distance {
+    lacks_bytes: u64,
+    lacks_transactions: u64,
+    /// The end of all data that the target has, including incomplete transactions.
+    there: u64,
+}
+
+impl Promoting {
+    pub(super) fn new(asked: PromoteAsked, epoch: Epoch, now: Now) -> Promoting {
+        Promoting { asked, epoch, since: now, near: None, lacks_bytes: 0, called_off: None }
+    }
+
+    pub(super) fn progress(&self) -> PromoteProgress {
+        PromoteProgress {
+            id: self.since.mono_us,
+            target: self.asked.target.0,
+            asked_by: self.asked.asked_by.clone(),
+            lacks_bytes: self.lacks_bytes,
+            called_off: self.called_off.clone().unwrap_or_default(),
+        }
+    }
+
+    /// Called while `master` is open.
+    pub(super) fn step(&mut self, view: &View<'_>, master: NodeId) -> PromoteStep {
+        if self.called_off.is_some() {
+            return PromoteStep::Over;
+        }
+        let name = super::controller::name(view, self.asked.target);
+        let other = self.epoch != view.state.epoch();
+        if other && !mutants::broken(Mutant::LatePromoteTaken) {
+            let why = format!("there was another election (epoch {})", view.state.epoch());
+            return self.cancel(why);
+        }
+        let distance = Distance::of(view, self.asked.target, master);
+        if let Some(distance) = &distance {
+            self.lacks_bytes = distance.lacks_bytes;
+            if distance.is_small() {
+                return PromoteStep::Fence;
+            }
+        }
+        let (there, now) = (distance.map_or(0, |distance| distance.there), view.now);
+        let is_new = self.near.is_none();
+        let near = self.near.get_or_insert(Progress { bytes: there, at: now });
+        let patience_ms = view.timing.promote_patience_ms;
+        let bytes_min = view.timing.opening_bytes_per_s_min * patience_ms / 1000;
+        if !near.goes_on(there, bytes_min, patience_ms, now) {
+            let lacks_bytes = self.lacks_bytes;
+            let why = format!(
+                "{name} lacks {lacks_bytes} bytes of the master's file and has made no progress for {patience_ms} ms"
+            );
+            return self.cancel(why);
+        }
+        match is_new {
+            true => PromoteStep::BeginsToWait { lacks_bytes: self.lacks_bytes },
+            false => PromoteStep::Waits,
+        }
+    }
+
+    fn cancel(&mut self, why: String) -> PromoteStep {
+        self.called_off = Some(why.clone());
+        PromoteStep::Cancelled { why }
+    }
+}
+
+impl Distance {
+    fn is_small(&self) -> bool {
+        self.lacks_bytes <= PROMOTE_LACKS_BYTES
+            && self.lacks_transactions <= PROMOTE_LACKS_TRANSACTIONS
+    }
+
+    /// None if unknown, or if the target has another generation.
+    fn of(view: &View<'_>, target: NodeId, master: NodeId) -> Option<Distance> {
+        let (ours, theirs) = (view.beat(master)?, view.beat(target)?);
+        let at = |beat: &Beat| wire::position("position", beat.position.as_ref()).ok();
+        let (from, to) = (at(theirs)?, at(ours)?);
+        if !from.same_file(to.generation, to.base_hash) {
+            return None;
+        }
+        let there = from.tip.offset;
+        Some(Distance {
+            lacks_bytes: ours.file_bytes.max(to.tip.offset).saturating_sub(there),
+            lacks_transactions: ours.written_seq.saturating_sub(from.tip.seq.0),
+            there: there + theirs.incoming_bytes,
+        })
+    }
+}
+
+/// Whether clients would hardly notice it if an election waited for this slave, which must be in step.
+pub(super) fn lacks_little(view: &View<'_>, slave: NodeId, master: NodeId) -> bool {
+    Distance::of(view, slave, master).is_none_or(|distance| distance.is_small())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,47 @@
+//! Ends an epoch so that a recovered node counts again.
+//!
+//! A node that lost its file and does not know how far it went has everything again once it has all that was committed
+//! before an epoch later than the loss (`storage::loss`). While the master is healthy, nothing else would start such an
+//! epoch, and the node would recover forever. So the leader starts one when the node has everything that the master has
+//! announced. It prefers the same master, clients wait as in any election, and one process causes that at most once a minute.
+
+use packmaster_proto::control::Reason;
+
+use super::controller::{Controller, ControllerAction, View, name};
+use crate::control::RECOVER_LEVEL;
+use crate::delays::RECOVER_ELECTION_EVERY_MS;
+use crate::types::NodeId;
+
+impl Controller {
+    /// Returns true if it made a decision.
+    pub(super) fn let_recovered_count(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        let epoch = view.state.epoch().0;
+        let is_due = |id: &NodeId| {
+            let beat = view.beat(*id).filter(|_| view.is_alive(*id));
+            let Some(beat) = beat.filter(|beat| beat.awaits_epoch == epoch) else { return false };
+            self.recovered.take(*id, beat.boot, RECOVER_ELECTION_EVERY_MS, view)
+        };
+        let Some(node) = view.state.data_members().map(|it| it.id).find(is_due) else {
+            return false;
+        };
+        // The other reason has the same effect, and every version knows it.
+        let known = |id| view.beat(id).map(|beat| beat.command_level);
+        let reason = match view.state.member_below(RECOVER_LEVEL, known) {
+            None => Reason::Recover,
+            Some(_) => Reason::NotOpened,
+        };
+        let why = format!(
+            "{} has recovered everything that its disk lost, as far as {} knows, and counts again from the next epoch \
+             on",
+            name(view, node),
+            name(view, master)
+        );
+        self.fence_now(view, reason, Some(master), "automatic", &why, out);
+        true
+    }
+}

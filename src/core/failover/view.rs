@@ -1,0 +1,68 @@
+//! What the controller knows when it decides: the replicated state, the heartbeats and the time.
+
+use packmaster_proto::control::Beat;
+
+use super::health::{Health, PeerStatus};
+use super::timing::Timing;
+use crate::control::State;
+use crate::policy::eligible::{Candidate, is_meant_to_lead, is_ready};
+use crate::types::{NodeId, Now};
+
+/// Everything that a decision depends on.
+pub struct View<'a> {
+    pub me: NodeId,
+    pub now: Now,
+    pub state: &'a State,
+    pub health: &'a Health,
+    pub own_beat: &'a Beat,
+    pub timing: &'a Timing,
+}
+
+impl View<'_> {
+    /// The newest heartbeat, however old. This node's own is always there.
+    pub fn beat(&self, id: NodeId) -> Option<&Beat> {
+        if id == self.me { Some(self.own_beat) } else { self.health.beat(id) }
+    }
+
+    pub(super) fn peer_status(&self, id: NodeId) -> PeerStatus {
+        match id == self.me {
+            true => PeerStatus::Alive,
+            false => self.health.peer_status(id, self.timing.silence_ms, self.now),
+        }
+    }
+
+    /// Whether the node answers at present, and has sent a heartbeat.
+    pub fn is_alive(&self, id: NodeId) -> bool {
+        self.peer_status(id) == PeerStatus::Alive && self.beat(id).is_some()
+    }
+
+    /// Whether the node is neither drained nor paused.
+    pub(super) fn is_in_service(&self, id: NodeId) -> bool {
+        let maintenance = self.state.maintenance();
+        !maintenance.is_drained(id) && !maintenance.is_paused(id)
+    }
+
+    /// The heir, which takes over from a master that continues until then: the best of the voters that are in step
+    /// and may be master.
+    pub(super) fn best_in_step(
+        &self,
+        master: NodeId,
+        fit: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let can_take_over = |id: &NodeId| {
+            let may = is_meant_to_lead(self.state, *id);
+            let fine = self.beat(*id).is_some_and(|beat| {
+                let sound = beat.rot.as_ref().is_none_or(|rot| rot.bad.is_empty());
+                beat.in_step && sound && is_ready(beat)
+            });
+            *id != master && may && fine && self.is_alive(*id) && fit(*id)
+        };
+        // Positions do not count, since the node has everything before it takes over.
+        let candidate = |node: NodeId| {
+            let priority = self.state.member(node).map_or(0, |member| member.priority);
+            Candidate { node, priority, ..Candidate::default() }.during(self.state.maintenance())
+        };
+        let ready = self.state.voters().into_iter().filter(can_take_over);
+        ready.map(candidate).max().map(|best| best.node)
+    }
+}

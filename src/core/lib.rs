@@ -1,0 +1,30 @@
+//! The part of packmaster that only computes: inputs and the time go in, results come out.
+//!
+//! This crate cannot use tokio, mio or rustix. The tests of `purity.rs` look for clocks, files and threads of the
+//! standard library. `ARCHITECTURE.md` in the directory above describes the modules.
+
+#![warn(missing_docs)]
+
+pub mod admin;
+pub mod control;
+pub mod delays;
+pub mod durus;
+mod failover;
+pub mod milestones;
+pub mod mutants;
+pub mod node;
+pub mod pack;
+mod plausible;
+mod policy;
+pub mod proxy;
+#[cfg(test)]
+mod purity;
+pub mod raft;
+pub mod recorder;
+pub mod replica;
+pub mod replication;
+pub mod shelf;
+pub mod storage;
+mod tape;
+pub mod types;
+pub mod work;

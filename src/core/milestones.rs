@@ -1,0 +1,114 @@
+//! Tells the shell how far commands, commits and elections have come, for metrics, logs and traces.
+//!
+//! Time stands still during a step of the core, so the core cannot measure anything that begins and ends in one step. It only lists what
+//! was reached. The shell takes the list after each step and adds the time (`telemetry::observer`).
+//!
+//! Like the counter of `work`, the list belongs to the thread, and the core never reads it. A thread that has not called [`listen`],
+//! such as the simulator's, keeps nothing.
+
+use std::cell::RefCell;
+
+use packmaster_proto::control::Reason;
+use serde::{Deserialize, Serialize};
+
+use crate::types::{CommitId, Epoch, Now, Seq};
+
+/// Something that has happened in a step.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Milestone {
+    /// A client of this node has the whole answer to a command that began at that time.
+    Answered(Command, Now),
+    /// On the master: a commit has arrived, perhaps not for the first time.
+    Arrived(CommitId),
+    /// A transaction was appended to this node's file in memory.
+    Appended(CommitId, Seq),
+    /// This node's file is durable up to here.
+    Durable(Seq),
+    /// On the master: the client of this transaction may be told that it is stored.
+    Acknowledged(Seq),
+    /// A client has to repeat its transaction. The id is `NONE` if it has sent no data.
+    Conflict(CommitId, Conflict),
+    /// This node has applied a decision. After its start, it also applies old ones again.
+    Decided(Box<Decided>),
+}
+
+/// A command of a Durus client.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Command {
+    /// A load of this many objects.
+    Load(usize),
+    /// A sync.
+    Sync,
+    /// A commit, and the transaction that stores it; None after a conflict.
+    Commit(CommitId, Option<Seq>),
+}
+
+/// Why a client has to repeat its transaction.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Conflict {
+    /// Another commit has changed an object that this one writes.
+    Write,
+    /// Another commit has changed an object that the client may have read.
+    Read,
+    /// The commit uses objects that a pack removes.
+    Packed,
+    /// The changes since the commit's base are no longer known.
+    TooOld,
+    /// The client gave up its commit when it was told what has changed.
+    Aborted,
+    /// The client tried to load an object that has changed since its last sync.
+    StaleLoad,
+}
+
+/// An entry of the history.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Decided {
+    /// As in `ctl history`.
+    pub number: u64,
+    /// When it was proposed, by the clock of the Raft leader.
+    pub wall_us: u64,
+    /// The epoch in which it was made, or that it began.
+    pub epoch: Epoch,
+    /// "fence", "elect", "opened", "pack start", ...
+    pub what: String,
+    /// For people.
+    pub why: String,
+    /// A person, or "automatic".
+    pub asked_by: String,
+    /// The name of the member that it concerns.
+    pub node: Option<String>,
+    /// For "opened"; otherwise 0.
+    pub clients_waited_us: u64,
+    /// The cause of the epoch's election; None when that has ended.
+    pub reason: Option<Reason>,
+}
+
+thread_local! {
+    static REACHED: RefCell<Option<Vec<Milestone>>> = const { RefCell::new(None) };
+}
+
+/// Keeps the milestones of this thread from now on. The caller must [`take`] them after each step.
+pub fn listen() {
+    REACHED.set(Some(Vec::new()));
+}
+
+/// Calls `each` with the milestones since the last call, in order.
+pub fn take(each: impl FnMut(Milestone)) {
+    REACHED.with_borrow_mut(|reached| {
+        if let Some(reached) = reached {
+            reached.drain(..).for_each(each);
+        }
+    });
+}
+
+pub(crate) fn reach(milestone: Milestone) {
+    REACHED.with_borrow_mut(|reached| {
+        if let Some(reached) = reached {
+            reached.push(milestone);
+        }
+    });
+}
+
+pub(crate) fn conflict(id: CommitId, why: Conflict) {
+    reach(Milestone::Conflict(id, why));
+}

@@ -1,0 +1,343 @@
+//! Rules that tests can break on purpose.
+//!
+//! A checker that has never found anything may be unable to. So every rule that protects acknowledged data has a switch
+//! at the place where the code follows it: `if mutants::broken(Mutant::X)`. With the switch on, the simulator must find
+//! a violation (`cluster-tests/sim/tests/mutants.rs`).
+//!
+//! A switch is on only inside `with`, for the calling thread, in a build with debug assertions.
+//! There is no flag, setting or environment variable for it, so a real process cannot break a rule. In
+//! every other build `broken` is constantly false, and the module does not compile otherwise.
+
+macro_rules! mutants {
+    ($($name:ident: $rule:literal, $source:literal;)*) => {
+        /// The rules, each with the name of its switch.
+        #[derive(Clone, Copy, PartialEq, Eq)]
+        pub enum Mutant {
+            $(
+                #[doc = concat!("Broken: ", $rule, ". ", $source, ".")]
+                $name,
+            )*
+        }
+
+        #[cfg(debug_assertions)]
+        impl Mutant {
+            /// All rules, for the tests that break one after the other.
+            pub const ALL: &'static [Mutant] = &[$(Mutant::$name),*];
+
+            /// The variant's name, as it is written in the source.
+            pub fn name(self) -> &'static str {
+                match self { $(Mutant::$name => stringify!($name),)* }
+            }
+
+            /// The rule that is broken.
+            pub fn rule(self) -> &'static str {
+                match self { $(Mutant::$name => $rule,)* }
+            }
+
+            /// Where the rule comes from: a bug in another system, a bug of packmaster, or its design.
+            pub fn source(self) -> &'static str {
+                match self { $(Mutant::$name => $source,)* }
+            }
+        }
+    };
+}
+
+mutants! {
+    // Promises and positions.
+    PositionBeforePromise: "a voter reports its position only after its promise is durable", "neon #294";
+    PromiseForgotten: "a promise binds the next process as well", "tikv #8381";
+    PromiseWithoutBarrier: "a node that has lost its promise takes part only when Raft shows which epoch it can have been for",
+        "design";
+    PromiseNotRechecked: "after a sync, the promise is checked again before the acknowledgement", "neon PR 2109";
+    AckBeforePromise: "nothing is acknowledged before the promise is durable", "ZOOKEEPER-4643";
+    AppendBelowPromise: "appends of epochs below the promise are neither taken nor acknowledged",
+        "cloudnative-pg #7407";
+    FencedMasterGoesOn: "a master that has promised a newer epoch is no longer master",
+        "redis #4819, orchestrator #854";
+    MasterBootIgnored: "another process of the elected node is not the master", "packmaster: design";
+    UnsettledReported: "a voter reports its position only when no write to its file is open", "packmaster: design";
+    // Acknowledgements and commits.
+    AckBeforeSync: "data is durable before it is acknowledged", "ZOOKEEPER-4646";
+    OwnUnsyncedCounts: "the master's own copy counts only when it is durable, even with a single voter", "etcd #14370";
+    AckBySeqOnly: "an acknowledgement counts only if its chain is in the master's file", "SERVER-16570";
+    CommitBelowMajority: "a transaction is committed only when a majority has it", "cloudnative-pg #7407, repmgr #42";
+    CommitByCounting: "an epoch commits only with a transaction of its own", "Raft figure 8, logcabin #44";
+    ServeBeforeEpochStart: "a master serves clients only when its epoch start is committed", "packmaster: design";
+    // Durability: the difference between acknowledged and committed.
+    AllIsMajority: "with durability all, every voter has what is acknowledged", "packmaster: design";
+    ShownIsTold: "the answer to a commit depends on the setting, not on what the node shows", "packmaster: design";
+    LocalAnnounced: "the master announces committed transactions to slaves, not those that it alone has acknowledged",
+        "packmaster: design";
+    LocalNeverCut: "transactions that the master alone has acknowledged can be cut off", "packmaster: design";
+    LocalToldElsewhere: "clients of other nodes get the answer to a commit when it is committed", "packmaster: design";
+    LostStillServed: "clients that have seen lost transactions are disconnected", "ZEO #142";
+    // Histories.
+    ChainNotCompared: "histories are compared by chain, not by number", "litefs #112, zc.zrs";
+    CommitBeforeMatch: "a slave uses a commit position only after its chain has matched", "KAFKA-14704";
+    CutToCommitted: "a file is cut only where two histories are proved to separate", "KIP-101, KIP-279";
+    LateCutTaken: "a cut is computed from the present file, not from an earlier state", "neon safekeeper";
+    CutLeftOut: "after a cut nothing in memory is left of the removed transactions", "neon PR 9685";
+    ForkMatches: "a slave in step has a prefix of its master's file", "packmaster: design";
+    OrphanNotKept: "data that is cut off is kept as an orphan", "litefs #282, postgresql-operator #1153";
+    TimeGoesBack: "times never decrease along the chain", "packmaster: design";
+    // Elections.
+    FenceWithoutMajority: "an election needs the reports of a majority", "bookkeeper #2614";
+    OldReportsCounted: "a report counts only for its own fence", "bookkeeper #2614";
+    GreatestSeqOnly: "positions are compared by epoch first", "Raft figure 8";
+    FloorNotFetched: "an elected master fetches everything up to the greatest reported position", "packmaster: design";
+    BaseNotCompared: "a report counts only if the file is that of the current generation, by its base hash",
+        "litefs #112, zc.zrs";
+    FirstEpochBelowFile: "the first epoch is above all epochs of an imported file", "packmaster: a restored file";
+    SuspectCounted: "a node that has lost data neither counts nor becomes master", "KIP-966, NATS 2.12.1";
+    ProvedByTimeAlone: "after a start a node hears from a majority before it takes part, however long that takes",
+        "packmaster: design";
+    AmnesiacTakesPart: "a node whose disk has lost a promise does not take part",
+        "raft-rs to_commit out of range, openraft PR 2002";
+    WipedBelieved: "messages from another disk than the known one are ignored",
+        "raft-rs to_commit out of range, openraft PR 2002";
+    StaleClaimBelieved: "a claim about a disk lapses when that disk is replaced", "packmaster 0.2.0";
+    ClaimLapsesByIndex: "a claim about a disk does not lapse through a greater Raft index alone", "packmaster: design";
+    NewerDiskRefused: "a node with an old state listens to a disk that has replaced the one it knows", "packmaster 0.2.0";
+    UnprovedConfirms: "a node that may have lost a newer promise confirms no reads", "lease read by a paused process";
+    UnprovedVotes: "a node that may have lost its vote does not vote", "tikv #8381";
+    ProvedWithoutLog: "after a start a node has as much of the Raft log as the others before it takes part",
+        "openraft PR 2002";
+    LostAcknowledged: "a node whose disk lacks what it has acknowledged does not take part", "KIP-966";
+    RecoveringCounts: "a node that has lost data acknowledges nothing until it has everything again", "KIP-966";
+    OpenTimeoutByClock: "an elected master is replaced when it makes no progress, not after a fixed time",
+        "packmaster: 51 MB on a slow line, no master for ever";
+    DiskStuckByClock: "the time limit of a disk write depends on its length",
+        "packmaster: 51 MB on a slow line, no master for ever";
+    TransferForgotten: "a partly transferred transaction is kept when the epoch ends",
+        "packmaster: 51 MB on a slow line, no master for ever";
+    // Damaged blocks.
+    MendUnjudged: "bytes from a peer are written as a repair only after SHA-1 has verified them", "packmaster: design";
+    HiddenVersionSkipped: "a pack past damage takes from the index which versions the damaged transactions hold", "packmaster: design";
+    // Failure detection.
+    LevelNotAwaited: "a command is proposed only if the versions of all members know it", "packmaster: design";
+    LateBeatBelieved: "a late heartbeat of an ended process is not taken for a restart", "packmaster 0.2.0";
+    SilenceNeverWidens: "a node whose pulses were late is given more time", "packmaster: design";
+    CutOffStaysReady: "a node is ready only while its master and a majority hear each other", "packmaster: design";
+    // Raft.
+    RaftUnsynced: "Raft records are durable before their messages are sent", "tikv #8381";
+    RaftSendsEarly: "Raft messages wait for their records", "tikv #8381";
+    UnknownBoundCounts: "a lost file counts with what it may have contained, not with what is left",
+        "packmaster: two of three damaged";
+    FloorNotHeld: "the greatest bound of an election is in an undamaged file", "packmaster: two of three damaged";
+    ElectedBootIgnored: "the report of the elected process alone is enough only while that process runs",
+        "packmaster: two of three damaged";
+    RaftLogMadeAnew: "a missing Raft log is lost, not new, if other files show that it existed",
+        "packmaster: a lost Raft log";
+    FarTermBelieved: "a term far ahead is ignored", "packmaster: one forged number";
+    FarIndexBelieved: "a Raft index far ahead is ignored", "packmaster: one forged number";
+    FarEpochBelieved: "an epoch far ahead is neither promised nor counted up from", "packmaster: one forged number";
+    ViewBelieved: "a single message does not prove that a disk has lost something", "packmaster: one forged number";
+    FarSeqBelieved: "a commit position far ahead is ignored", "packmaster: one forged number";
+    // Clients.
+    ToldWhatItNeverHad: "a client is told only of removed objects that it can know", "packmaster: 849 ms after a pack";
+    ToldAllAtOnce: "a long list of changes is sent to a client in parts", "packmaster: 849 ms after a pack";
+    AnswersPileUp: "a client that does not read its answers gets no more", "packmaster: clients that read slowly";
+    VisibleBeforeCommit: "clients see only committed transactions", "ZEO #142";
+    OldRoundConfirms: "a read is confirmed only by answers to a question that was sent after it",
+        "lease read by a paused process";
+    ConfirmSkipped: "a majority confirms each read", "lease read by a paused process";
+    SyncNotAwaited: "a sync waits until the node shows everything that is committed", "packmaster: design";
+    InvalidationLost: "every session is told of every change", "packmaster: design";
+    ChangedIsLoaded: "an object that has changed since the last sync is not loaded", "packmaster: design";
+    LoadedAsOfLater: "a load that waits is answered from the state in which it arrived", "packmaster: design";
+    CommitIdNotChecked: "a repeated commit is stored once", "SERVER-55305";
+    ConflictForgotten: "a refused commit is refused again when it is repeated", "SERVER-55305";
+    UnknownSaidAsDone: "an unknown outcome is never reported as success", "MongoDB 2.4.3";
+    ChangesNotChecked: "a commit that stores objects which others have changed is a conflict", "packmaster: design";
+    AheadBelieved: "changes that a client was told before their commit count only if they are in the master's file",
+        "packmaster: design";
+    BaseMoved: "a commit is checked against the state that its client knew, not that in which its data arrived",
+        "packmaster: design";
+    StarvingNotReserved: "a client that fails again and again gets a reservation from its sync to its commit",
+        "packmaster 0.2.0";
+    ReservationNeverGrows: "a reservation lasts as long as the client's attempts need", "packmaster 0.2.0";
+    OidsBeforeRaft: "oids are given out only from blocks that Raft has committed", "packmaster: design";
+    HolesTooEarly: "an oid is reused only when no session can hold it", "packmaster: design";
+    // Administrators.
+    SaidBeforeDone: "an administrator's request is answered when its command is applied, not when it is proposed",
+        "MongoDB 2.4.3";
+    HeardTwice: "a leader carries out a request once", "SERVER-55305";
+    LatePromoteTaken: "a promote replaces only the master that the request was about",
+        "packmaster: PackSeal of a cancelled pack";
+    LateSettingTaken: "a change applies only to the value that the request was based on",
+        "packmaster: PackSeal of a cancelled pack";
+    GivenTwice: "a request goes to the next leader only when the log can no longer contain it", "SERVER-55305";
+    ForwardedOnce: "a request for the Raft leader is repeated until it is answered",
+        "packmaster 0.2.0: no answer through a node that had just started";
+    AnsweredOnce: "a leader repeats its answer to a repeated request", "packmaster: design";
+    // Packs and generations.
+    MarkNotRechecked: "a mark is extended by transactions that were appended in the meantime", "packmaster: design";
+    DeadNotRefused: "from F on, commits may neither store nor refer to objects that the pack will remove",
+        "packmaster: design";
+    RemovedNotRefused: "commits may neither store nor refer to objects that a pack has removed", "packmaster: design";
+    PackNotTold: "sessions are told which objects a pack has removed", "packmaster: design";
+    PackSurvivesElection: "an election cancels the pack", "packmaster: design";
+    PackIdentityNotChecked: "a command for a pack counts only for the pack that it names",
+        "packmaster: PackSeal of a cancelled pack";
+    LateSealBuilt: "a master cancels a pack whose seal is not from its own mark",
+        "packmaster: PackSeal of a cancelled pack";
+    LateStartTaken: "a pack begins only if no other pack came after the last one that the request knew",
+        "packmaster: PackSeal of a cancelled pack";
+    LateCancelTaken: "a cancel ends only the pack that it names", "packmaster: PackSeal of a cancelled pack";
+    FirstBaseForGood: "two equal bases outvote the first one", "one bad node failed every pack";
+    TailLeftOut: "transactions after the cut are re-chained onto the new base", "packmaster: design";
+    BaseUnsynced: "the new file is durable before the old one is given up", "VR revisited's state transfer";
+    FlipNotDurable: "a flip is durable before anything is appended after it", "etcd #14685, #18810";
+    FlipInTwoSteps: "a flip is a single rename", "durus file_storage.py";
+    NeedlessCopy: "a node builds a generation from its own file whenever possible", "redis #5484, litefs #138";
+    // Copies.
+    CopyUnconfirmed: "files are listed for a copy only after a majority has confirmed the master's position",
+        "packmaster 0.2.0: empty and old backups";
+    CopyNotAwaited: "files are listed for a copy only when this node has the confirmed position", "packmaster: design";
+    CopyLacksAlone: "a copy waits for what the master has acknowledged alone", "packmaster: design";
+    CopyUncommitted: "a confirmed copy gets committed transactions only", "packmaster: design";
+    StaleOnlyCommitted: "a stale copy gets all that the node holds", "packmaster 0.2.0: empty backups";
+    // Reading.
+    BadBaseServed: "in a base that fails its hash, only blocks that match their checksums are read", "ZFS, TigerBeetle";
+    ReplacedRecordKept: "a record leaves a node's cache when a later one of its object becomes visible", "design";
+    CutRecordKept: "a node empties its cache of records when it cuts off visible transactions", "design";
+    ReadUnchecked: "no byte of a data file is used that was not checked when it was read", "ZFS, TigerBeetle";
+    // Single conditions of rules that have several.
+    SuspectTakes: "a node that has lost data takes no appends", "KIP-966";
+    AppendWhileCutting: "nothing is appended to a file while it is being cut back", "neon safekeeper";
+    UnprovedTakes: "a node that may have lost a promise takes no appends", "openraft PR 2002";
+    CommitBeyondProved: "a commit position counts only as far as the file is proved to equal the master's",
+        "KAFKA-14704";
+    PieceProvesWhole: "a piece of a transaction does not prove the transaction", "KAFKA-14704";
+    LateMismatchTaken: "only transactions that were shown to differ are cut off", "neon safekeeper";
+    OldEpochReply: "an acknowledgement counts only in its own epoch", "SERVER-16570";
+    ConfirmOfNewerEpoch: "a node that has promised a newer epoch confirms no reads of the old one",
+        "lease read by a paused process";
+    SuspectConfirms: "a node that has lost data confirms no reads", "lease read by a paused process";
+    AnnouncedBelieved: "clients of a slave see only what is committed there", "packmaster: design";
+    HeldGoOnEarly: "clients that have seen uncommitted transactions wait until these are committed", "ZEO #142";
+    ServedTooEarly: "after a start, clients wait until everything in the file is committed", "ZEO #142";
+    HeldStillAsks: "clients that wait for the outcome of a commit send no requests", "ZEO #142";
+    ToldWhenInFlight: "a repeated commit that is still in progress is answered only when the first one may be",
+        "ZEO #142";
+    AgainIsTold: "a commit with a known id is answered only when the first one may be", "ZEO #142";
+    ReadsNotChecked: "a commit whose client has read changed objects is a conflict", "packmaster: design";
+    DeadReferredTo: "from F on, no commit may refer to an object that the pack will remove", "packmaster: design";
+    OwnedOidGiven: "an oid that a session holds is given to no other session", "packmaster: design";
+    UsedOidGiven: "an oid that is committed but not visible yet is not given out", "packmaster: design";
+    StoredOidGiven: "the oid of an existing object is not given out", "packmaster: design";
+    HolesBeforeTold: "the oid of a removed object is reused only when no client can have that object in its cache",
+        "packmaster: design";
+    UncommittedPacked: "a pack contains only committed transactions", "packmaster: design";
+    BuiltBeforeCut: "a node builds a base only when it has everything up to the cut", "packmaster: design";
+    RecoveringAccused: "a node that knows what it has lost is not accused of having forgotten it", "KIP-966";
+    LogNotAwaited: "after a start a node waits for the Raft log while the others can elect a leader that sends it",
+        "packmaster: the vote of a disk that was set back";
+    ProvedUnheard: "after a start a node hears from all others before it takes part", "openraft PR 2002";
+    AccusedTakesPart: "a node that is accused of having lost data does not take part", "openraft PR 2002";
+    ReadJoinsRound: "a read that arrives during a round waits for the next one", "lease read by a paused process";
+    CutStillDurable: "transactions that were cut off no longer count as durable", "neon PR 9685";
+    CutIdsKept: "the ids of commits that were cut off are forgotten", "SERVER-55305";
+    AmnesiaForgotten: "the next process also knows that the disk has lost something", "openraft PR 2002";
+    LeavesUnknown: "a removed node stays until one that remains knows of it", "raft-rs PR 584";
+    OpenedNotAwaited: "a master with new voters commits nothing before Raft has its opening", "Neon RFC 035";
+    SettledAtElection: "new voters count for elections only when their master has opened", "pg_auto_failover PR 535";
+    HalfNeverEnough: "half of the voters elect a master if the others are recovering", "packmaster 0.2.0";
+    DroppedStillCounts: "a voter that was dropped counts for no election", "pg_auto_failover 997";
+    SessionsOutliveLoss: "sessions end when commits are given up", "MongoDB rollback closes connections";
+    ProxyOutlivesLoss: "the sessions of proxies end when commits are given up", "MongoDB rollback closes connections";
+    ProxyNotAwaited: "oids are reused only when every enrolled proxy has registered", "packmaster's design";
+    ProxyFedUncommitted: "a proxy learns only of committed transactions", "packmaster's design";
+    ProxyNotToldOfPack: "a proxy learns which objects a pack has removed", "packmaster's design";
+    CacheKeepsChanged: "a change removes the object from a proxy's cache", "packmaster's design";
+    CacheTakesReplaced: "a record that was replaced during its load is not cached", "ZEO #209";
+    CacheOutlivesGap: "a proxy that has missed changes empties its cache", "packmaster's design";
+    PositionNotProved: "a proxy's position is proved by its chain", "packmaster: a proxy served a lost history";
+    BlockNotRegistered: "a proxy registers the oids of its block", "packmaster's design";
+    ClaimedOidReturns: "an oid that was in a commit never returns to a proxy's block", "packmaster's design";
+    SavedWithoutChanges: "the next process of a proxy knows what each client has not been told", "packmaster's design";
+    CommitIdsBeginAgain: "the next process of a proxy continues the ids of its commits", "packmaster's design";
+    LossForgotten: "the next process also recovers what was lost", "KIP-966";
+    GoneStillReported: "a new process is asked again for its report", "packmaster: no master after two stops";
+    CarriedSentAgain: "a commit that an earlier master left in the history is found there, and not sent again",
+        "packmaster: 48 MiB sent 13 times";
+    SentInEachEpoch: "a new master is asked about a large commit before it is sent again", "packmaster: soak, seed 707972";
+    SentForEachAnswer: "a large commit is sent again only if its last copy is missing", "packmaster: soak, seed 707972";
+    // Failed syncs.
+    FailedSyncIgnored: "after a failed sync the node stops and reads its file again", "PostgreSQL 2018";
+    BelievedFromCache: "after a failed sync, data is written again before it counts as durable", "PostgreSQL 2018";
+    RaftBelievedFromCache: "both copies of the Raft log are written again before they are used", "PostgreSQL 2018";
+    PromiseFromCache: "a promise is written again before it is used", "PostgreSQL 2018";
+    DamagedWaitForSound: "damaged files are restored from each other, without an undamaged one", "CTRL paper";
+    NoteOutlivesCut: "nothing above a cut is recorded as synced", "PostgreSQL 2018";
+    CorruptionCutAsTorn: "damage to data that was once complete is corruption, not an incomplete write", "CTRL paper";
+}
+
+#[cfg(debug_assertions)]
+mod switch {
+    use std::cell::Cell;
+
+    use super::Mutant;
+
+    thread_local! {
+        static ON: Cell<Option<Mutant>> = const { Cell::new(None) };
+        static REACHED: Cell<u64> = const { Cell::new(0) };
+    }
+
+    /// Whether this rule must be broken here and now.
+    pub fn broken(mutant: Mutant) -> bool {
+        let on = ON.get() == Some(mutant);
+        if on {
+            REACHED.set(REACHED.get() + 1);
+        }
+        on
+    }
+
+    /// Runs a function with one rule broken on this thread. Also returns how often the switch was reached.
+    pub fn with<T>(mutant: Mutant, run: impl FnOnce() -> T) -> (T, u64) {
+        struct Off;
+        impl Drop for Off {
+            fn drop(&mut self) {
+                ON.set(None);
+            }
+        }
+        ON.set(Some(mutant));
+        REACHED.set(0);
+        let _off = Off;
+        let result = run();
+        (result, REACHED.get())
+    }
+}
+
+#[cfg(debug_assertions)]
+pub use switch::{broken, with};
+
+/// No rule is broken.
+#[cfg(not(debug_assertions))]
+#[inline(always)]
+pub const fn broken(_: Mutant) -> bool {
+    false
+}
+
+// Release builds must not be able to break a rule. A compile-time check cannot be forgotten like a test.
+#[cfg(not(debug_assertions))]
+const _: () = assert!(!broken(Mutant::AckBeforeSync), "a rule can be broken in this build");
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_is_broken_on_one_thread_and_only_inside() {
+        assert!(!broken(Mutant::AckBeforeSync));
+        let (elsewhere, reached) = with(Mutant::AckBeforeSync, || {
+            assert!(broken(Mutant::AckBeforeSync) && !broken(Mutant::PromiseForgotten));
+            std::thread::spawn(|| broken(Mutant::AckBeforeSync)).join().unwrap()
+        });
+        assert!(!elsewhere && reached == 1);
+        assert!(!broken(Mutant::AckBeforeSync));
+        let panicked =
+            std::panic::catch_unwind(|| with(Mutant::AckBeforeSync, || panic!("on purpose")));
+        assert!(panicked.is_err() && !broken(Mutant::AckBeforeSync));
+    }
+}

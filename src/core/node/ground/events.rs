@@ -1,0 +1,71 @@
+//! Events, by which one machine of the core informs others. The router (`Core::on_events`) delivers them in the order
+//! in which they were emitted, before anything else happens.
+
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use crate::failover::controller::PromoteAsked;
+use crate::failover::election::Report;
+use crate::replication::wire::Position;
+use crate::shelf::Shelf;
+use crate::types::{Epoch, NodeId, Seq, Tip};
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) enum Event {
+    /// The node has heard enough of the others after its start, and takes part now.
+    TakesPart,
+    /// A newer promise has ended this node's role.
+    Fenced,
+    /// More of the current file is durable.
+    Durable,
+    /// More is committed or acknowledged, or it must be checked again what this node shows.
+    Committed,
+    /// The current file has grown by the master's transactions, committed or not.
+    Grown,
+    /// The epoch start of this master is committed.
+    Open,
+    /// The elected master lacks this position, and that node has it.
+    LacksFloor(Position, NodeId),
+    /// The current file was cut back to this transaction in memory.
+    Cut(Seq),
+    /// The disk has finished the cut.
+    CutDone,
+    /// A base is complete and has this node's own transactions after the cut: it replaces the current file.
+    Rebased(Box<Rebased>),
+    /// The next generation's file is complete. The generation was elected earlier.
+    NextComplete,
+    /// Damaged blocks were repaired, or cannot be repaired.
+    Repaired,
+    /// The current file was restored under its name, and must be verified.
+    VerifyAgain,
+    /// On the Raft leader: a voter has reported its position.
+    Reported(NodeId, Box<Report>),
+    /// On the Raft leader: an administrator wants another master, and knew of this epoch.
+    PromoteAsked(PromoteAsked, Epoch),
+    /// On the master: commits must wait until that node has everything and is elected.
+    HoldCommits(NodeId),
+    /// The pack for which commits were held has ended.
+    EndHold,
+    /// The master of this epoch takes no request before this node has registered.
+    NotRegistered(Epoch),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct Rebased {
+    pub(in crate::node) shelf: Shelf,
+    pub(in crate::node) durable: Tip,
+    /// Objects that the pack has removed. None if the base was fetched, since a fetched base does not contain that.
+    pub(in crate::node) removed: Option<RoaringTreemap>,
+    /// The base was built here instead of fetched.
+    pub(in crate::node) built: bool,
+    /// The base continues the old file. If not, the old data was never part of the cluster's history: the file was
+    /// blank, or had another history.
+    pub(in crate::node) shares_cut: bool,
+}
+
+/// What other machines need to know of this node's mastership.
+#[derive(Clone, Copy)]
+pub(in crate::node) struct MasterOf {
+    pub epoch: Epoch,
+    pub open: bool,
+}

@@ -1,0 +1,123 @@
+//! The jobs that the core has started. The result of a job goes to the machine that its purpose names.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::Action;
+use crate::node::ground::context::Context;
+use crate::node::ground::local_file::garbage::Finding;
+use crate::pack::{Job, JobError, JobOutcome};
+use crate::shelf::ShelfError;
+
+/// Why a job was started.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum JobPurpose {
+    Generations(GenerationJob),
+    /// Checks bytes for a repair of this node's file.
+    Repair,
+    /// Finds out whether damage holds only garbage.
+    Examine,
+    /// Reads bytes for a repair of another node's file.
+    Lend,
+    /// Compares or merges damaged files.
+    Restore,
+    Scrub,
+    /// Reads bytes for a tool.
+    Copy,
+}
+
+/// The jobs of the machine `generations`.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum GenerationJob {
+    Mark,
+    /// Builds or opens a new base, for a pack or a rebase.
+    NewBase,
+    /// Compares an unfinished base with its list of blocks.
+    CheckPartial,
+    /// Opens an older file for other nodes.
+    OpenOld,
+    /// Reads or hashes blocks for other nodes.
+    Serve,
+}
+
+impl From<GenerationJob> for JobPurpose {
+    fn from(job: GenerationJob) -> JobPurpose {
+        JobPurpose::Generations(job)
+    }
+}
+
+/// A job that has ended.
+pub struct JobDone {
+    pub job: u64,
+    pub result: Result<JobOutcome, JobError>,
+    /// It has failed because a block of the file is damaged. It can start again after the repair.
+    pub damaged: bool,
+}
+
+/// The jobs that have neither ended nor been cancelled, by number. A process never uses a number twice.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Jobs {
+    begun: u64,
+    running: BTreeMap<u64, JobPurpose>,
+}
+
+impl Jobs {
+    pub fn has_begun_none(&self) -> bool {
+        self.begun == 0
+    }
+}
+
+impl Context {
+    /// Returns a number for a new job.
+    pub fn next_job(&mut self) -> u64 {
+        self.jobs.begun += 1;
+        self.jobs.begun
+    }
+
+    /// Starts a job. Returns its number.
+    pub fn start_job(&mut self, purpose: impl Into<JobPurpose>, work: Job) -> u64 {
+        let job = self.next_job();
+        self.start_job_as(job, purpose, work);
+        job
+    }
+
+    /// The same with a number from `next_job`, for work that contains the number.
+    pub fn start_job_as(&mut self, job: u64, purpose: impl Into<JobPurpose>, work: Job) {
+        self.jobs.running.insert(job, purpose.into());
+        self.out.push(Action::Job { job, work });
+    }
+
+    /// The job stops and removes its file. If it has just ended, its result still arrives.
+    pub fn cancel_job(&mut self, job: u64) {
+        self.jobs.running.remove(&job);
+        self.out.push(Action::CancelJob { job });
+    }
+
+    /// Drops a value that grows with the database, outside of this step.
+    pub fn free(&mut self, large: impl Send + 'static) {
+        self.out.push(Action::Free(Box::new(large)));
+    }
+
+    /// Returns why the job was started; None if it was cancelled.
+    pub fn end_job(&mut self, job: u64) -> Option<JobPurpose> {
+        self.jobs.running.remove(&job)
+    }
+
+    /// Handles the errors that mean the same for every job. None if this process ends.
+    pub fn check_job(&mut self, job: u64, result: Result<JobOutcome, JobError>) -> Option<JobDone> {
+        // After a failed sync, data and file names may exist in memory only. So nothing that follows could be trusted.
+        if let Err(JobError::Disk(error) | JobError::Shelf(ShelfError::Io(error))) = &result
+            && error.is_failed_sync()
+        {
+            self.on_disk_failed(error);
+            return None;
+        }
+        // A client may have linked an object again that was garbage when the damage was examined.
+        if let Err(error @ JobError::Lost { .. }) = &result {
+            self.note_finding(Finding::Needed(error.to_string()));
+        }
+        let damaged = result.as_ref().err().is_some_and(|error| self.doubted(error));
+        Some(JobDone { job, result, damaged })
+    }
+}

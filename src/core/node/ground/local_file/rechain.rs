@@ -1,0 +1,202 @@
+//! Re-chains transactions of the current file for the next generation's file, whose chain begins with another base.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::shelf::{self, ChainSoFar, ParsedTx, Shelf};
+use crate::types::{Chain, Tip};
+
+/// Greatest number of bytes that are read at once.
+const READ_BYTES: u64 = 1 << 20;
+
+/// A long transaction. It is read and hashed in pieces, so that no step takes too long.
+#[derive(Serialize, Deserialize)]
+pub struct Long {
+    /// The end of the transaction before it in the current file, and its own length in bytes.
+    from: Tip,
+    len: usize,
+    /// What was read so far.
+    #[serde(serialize_with = "crate::tape::at_once")]
+    bytes: Vec<u8>,
+    /// The old chain proves that the right bytes were read. The new chain is for the next file.
+    old: ChainSoFar,
+    new: ChainSoFar,
+}
+
+impl Long {
+    fn new(from: Tip, len: u64, onto: &Chain) -> Long {
+        Long {
+            from,
+            len: len as usize,
+            bytes: Vec::with_capacity(len as usize),
+            old: ChainSoFar::new(&from.chain, len),
+            new: ChainSoFar::new(onto, len),
+        }
+    }
+
+    /// Number of bytes that were read.
+    pub fn done(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Reads and hashes the next piece. None if it cannot be read now.
+    fn go_on(&mut self, shelf: &Shelf, bytes_max: u64) -> Option<()> {
+        let at = self.from.offset + self.bytes.len() as u64;
+        let more = shelf.read_part(at, bytes_max.min((self.len - self.bytes.len()) as u64)).ok()?;
+        self.bytes.extend_from_slice(&more);
+        self.old.go_on(&self.bytes);
+        self.new.go_on(&self.bytes);
+        Some(())
+    }
+
+    /// Call this when all of the transaction was read. None if the disk has returned other bytes than were written.
+    fn finish(mut self) -> Option<(ParsedTx, Bytes)> {
+        let proved = shelf::verify_made(self.old.finish(), &self.bytes).ok()?;
+        let chain = self.new.finish();
+        let end = self.len - Chain::LEN;
+        self.bytes[end..].copy_from_slice(&chain.0);
+        Some((ParsedTx { chain, ..proved }, self.bytes.into()))
+    }
+}
+
+/// Re-chains transactions that `next` lacks and appends them to it, up to `bytes_max` bytes but at least one
+/// transaction. Each one is verified by its old chain first. Returns the new tip of `next`, the offset where the new
+/// bytes begin, and the bytes, which the caller must write. A transaction longer than `long_min` bytes takes several
+/// calls; `long` keeps its state.
+pub fn rechain_onto(
+    shelf: &Shelf,
+    next: &mut Shelf,
+    long: &mut Option<Long>,
+    bytes_max: u64,
+    long_min: u64,
+) -> Option<(Tip, u64, Bytes)> {
+    let begin = next.tip().offset;
+    let mut blob = Vec::new();
+    // What was already appended to `next` must be written to the disk. So a failed read only ends the loop.
+    'more: while next.tip().seq < shelf.tip().seq && (blob.len() as u64) < bytes_max {
+        let Some(from) = shelf.tip_at(next.tip().seq).ok().flatten() else { break };
+        let Some(end) = shelf.end_of(next.tip().seq.next()) else { break };
+        let len = end - from.offset;
+        if len > long_min {
+            return match blob.is_empty() {
+                true => rechain_long(shelf, next, long, (from, len), bytes_max.min(long_min)),
+                false => Some((next.tip(), begin, blob.into())),
+            };
+        }
+        let lacking = (bytes_max - blob.len() as u64).min(READ_BYTES).min(long_min);
+        let Ok(data) = shelf.read_range(from.offset, lacking) else { break };
+        let mut chain = from.chain;
+        for tx in shelf::split_transactions(&data) {
+            // The disk may return other bytes than were written. The chain shows that.
+            let proved = tx.ok().and_then(|tx| Some((tx, shelf::verify(&chain, tx).ok()?)));
+            let Some((tx, before)) = proved else { break 'more };
+            chain = before.tip(0).chain;
+            let built = shelf::rechain(&next.tip().chain, tx);
+            let parsed = shelf::parse(&built.bytes).expect("our own transaction");
+            blob.extend_from_slice(&built.bytes);
+            next.append(&parsed, built.bytes);
+        }
+    }
+    (!blob.is_empty()).then(|| (next.tip(), begin, blob.into()))
+}
+
+/// Re-chains the next piece of a long transaction. Returns the whole transaction after the last piece.
+fn rechain_long(
+    shelf: &Shelf,
+    next: &mut Shelf,
+    long: &mut Option<Long>,
+    (from, len): (Tip, u64),
+    bytes_max: u64,
+) -> Option<(Tip, u64, Bytes)> {
+    // After a cut, the file may have another transaction at this place.
+    long.take_if(|it| it.from != from || it.len as u64 != len);
+    let it = long.get_or_insert_with(|| Long::new(from, len, &next.tip().chain));
+    // If this fails, `long` keeps what was read. A caller that sees no progress knows that the file cannot be read.
+    it.go_on(shelf, bytes_max)?;
+    let (parsed, bytes) = long.take_if(|it| it.done() == it.len)?.finish()?;
+    let begin = next.tip().offset;
+    next.append(&parsed, bytes.clone());
+    Some((next.tip(), begin, bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::ground::local_file::FIRST;
+    use crate::shelf::testing::commit;
+    use crate::storage::Disk;
+    use crate::storage::mem::MemDisk;
+    use crate::types::{Oid, Seq};
+    use crate::work;
+
+    /// Each step read 1 MiB, whatever its bound was, and blocked the core's thread for that time.
+    #[test]
+    fn a_step_is_bounded_but_makes_at_least_one_transaction() {
+        let empty = || Shelf::create(&MemDisk::new(), FIRST).unwrap();
+        let (mut shelf, mut next) = (empty(), empty());
+        for _ in 0..10 {
+            commit(&mut shelf, &[(0, b"some data", &[])]);
+        }
+        let begin = next.tip();
+        let all = shelf.tip().offset - begin.offset;
+        for (bytes_max, transactions) in [(1, 1), (all * 3 / 10, 3), (u64::MAX, 6)] {
+            let before = next.tip();
+            let (tip, from, bytes) =
+                rechain_onto(&shelf, &mut next, &mut None, bytes_max, u64::MAX).unwrap();
+            assert_eq!((tip, from), (next.tip(), before.offset));
+            assert_eq!(tip.seq.0 - before.seq.0, transactions, "{bytes_max} bytes");
+            assert_eq!(bytes.len() as u64, tip.offset - before.offset);
+        }
+        assert_eq!(next.tip(), shelf.tip(), "on the same base, the same chain");
+        assert!(rechain_onto(&shelf, &mut next, &mut None, u64::MAX, u64::MAX).is_none());
+        next.index_to(shelf.tip().seq);
+        assert_eq!(next.load(Oid(0)).unwrap(), shelf.load(Oid(0)).unwrap());
+    }
+
+    /// A commit of 51 MB was read, hashed twice and copied in one step of 0.5 s, so the other nodes considered this
+    /// node dead.
+    #[test]
+    fn a_long_transaction_is_re_chained_in_steps() {
+        let disk = MemDisk::new();
+        let (mut shelf, mut next) =
+            (Shelf::create(&disk, FIRST).unwrap(), Shelf::create(&MemDisk::new(), FIRST).unwrap());
+        commit(&mut shelf, &[(0, b"short", &[])]);
+        commit(&mut shelf, &[(1, &[1; 50_000], &[0]), (2, &[2; 50_000], &[])]);
+        commit(&mut shelf, &[(0, b"short again", &[])]);
+        let (mut long, mut ends, mut most) = (None, Vec::new(), 0);
+        while next.tip().seq < shelf.tip().seq {
+            work::take();
+            let done = rechain_onto(&shelf, &mut next, &mut long, u64::MAX, 5000);
+            most = most.max(work::take().hashed_bytes);
+            ends.extend(done.map(|(tip, ..)| tip.seq.0));
+        }
+        assert_eq!(ends, [1, 2, 3]);
+        assert!(most <= 11_000, "{most} bytes in one step");
+        assert_eq!(next.tip(), shelf.tip());
+        // Bytes with a wrong chain are not used, and are read again.
+        let mut next = Shelf::create(&MemDisk::new(), FIRST).unwrap();
+        rechain_onto(&shelf, &mut next, &mut long, u64::MAX, 5000);
+        let place = shelf.end_of(Seq(1)).unwrap() + 30_000;
+        disk.open(FIRST).unwrap().write_at(place, b"x").unwrap();
+        let go_on = |next: &mut Shelf, long: &mut Option<Long>| {
+            (0..25).for_each(|_| _ = rechain_onto(&shelf, next, long, u64::MAX, 5000));
+            next.tip().seq
+        };
+        assert_eq!(go_on(&mut next, &mut long), Seq(1));
+        disk.open(FIRST).unwrap().write_at(place, &[1]).unwrap();
+        assert_eq!(go_on(&mut next, &mut long), Seq(3));
+        // After a failed read, the bytes read before are kept.
+        let file = disk.open(FIRST).unwrap();
+        let mut all = vec![0; file.len().unwrap() as usize];
+        file.read_at(0, &mut all).unwrap();
+        file.truncate(place).unwrap();
+        let mut next = Shelf::create(&MemDisk::new(), FIRST).unwrap();
+        assert_eq!(go_on(&mut next, &mut long), Seq(1));
+        let done = long.as_ref().unwrap().done();
+        assert!(done > 20_000 && done <= 30_000, "{done} bytes");
+        go_on(&mut next, &mut long);
+        assert_eq!(long.as_ref().unwrap().done(), done);
+        file.write_at(0, &all).unwrap();
+        assert_eq!(go_on(&mut next, &mut long), Seq(3));
+    }
+}

@@ -1,0 +1,41 @@
+//! Collects this node's heartbeat and report from the machines. `status::beats` decides when they are sent.
+
+use packmaster_proto::control::Beat;
+
+use super::Core;
+use super::machines::status::beats;
+
+/// The heartbeat that elections and packs need. Each machine fills in its own fields.
+pub(super) fn own_beat(core: &Core) -> Beat {
+    let cx = &core.cx;
+    let mut beat = beats::beat(cx);
+    core.role.put_beat(&mut beat, cx);
+    core.generations.put_beat(&mut beat, cx);
+    core.leading.put_beat(&mut beat);
+    beat
+}
+
+/// The heartbeat with the report for people and scripts.
+pub(super) fn full_beat(core: &Core) -> Beat {
+    let cx = &core.cx;
+    let mut report = beats::report(cx);
+    core.role.put_report(&mut report, cx);
+    core.generations.put_report(&mut report, cx);
+    core.leading.put_report(&mut report);
+    report.clients = core.clients.count() as u64;
+    report.proxies = core.proxies.report(cx);
+    report.stray_proxies = core.proxies.strays(cx);
+    report.commit_latency = core.clients.commit_latency(cx);
+    report.scrub = Some(core.scrub.scrubbing(cx));
+    report.unrestored_from = cx.voter.unrestored_at.map_or(0, |offset| offset + 1);
+    report.files = core.names.files_report(cx);
+    if cx.setup.timing.reports_times {
+        (report.recent_commits, report.recent_conflicts) =
+            core.proxies.add_outcomes(core.clients.recent_outcomes(cx));
+    }
+    report.state = beats::unsound_text(cx)
+        .or_else(|| core.generations.rebase_text(cx))
+        .or_else(|| beats::busy_text(cx))
+        .unwrap_or_else(|| core.role.text(core.generations.is_fetching_tail(), cx));
+    Beat { report: Some(Box::new(report)), ..own_beat(core) }
+}

@@ -1,0 +1,327 @@
+//! Packs, and the ways in which a node that is behind reaches the current generation. Each has a file of its own.
+//!
+//! This file manages the data files other than the current one: older generations, which are kept as `policy::keep`
+//! decides, and leftovers of packs that were cancelled.
+//!
+//! The directory itself shows which files exist, so leftovers are found even after a crash: their generation does not
+//! exist yet, or another base was agreed for it. They are not removed during a pack or a rebase, which could use them.
+
+pub mod base_fetch;
+pub mod fetch_server;
+pub mod new_base;
+pub mod packing;
+pub mod rebase;
+pub mod rebase_stats;
+pub mod tail_fetch;
+
+use std::cmp::Ordering;
+
+use packmaster_proto::control::{Beat, NodeReport, OldFile};
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{OLD_FILES_EVERY_MS, Retry};
+use crate::node::ground::context::Context;
+use crate::node::ground::jobs::{GenerationJob, JobDone};
+use crate::node::ground::local_file::FIRST;
+use crate::node::ground::local_file::follow::Next;
+use crate::node::machines::generations::base_fetch::BaseFetch;
+use crate::node::machines::generations::fetch_server::FetchServer;
+use crate::node::machines::generations::packing::PackRun;
+use crate::node::machines::generations::rebase::Rebase;
+use crate::node::machines::generations::rebase_stats::RebaseStats;
+use crate::node::machines::generations::tail_fetch::TailFetch;
+use crate::pack::JobOutcome;
+use crate::policy::keep::{Old, Other, Rules, why_kept};
+use crate::replication::wire;
+use crate::storage::task::generation_of;
+use crate::types::{Chain, Generation};
+
+/// Prefix of the names of bases that are being built.
+const BUILDING: &str = "building";
+
+/// The name of the base that this job builds. Each job has its own name, so that a cancelled job cannot interfere with
+/// the next one.
+pub fn building_name(job: u64) -> String {
+    format!("{BUILDING}-{job}.durus")
+}
+
+/// Nothing waits for this job any more. If it has built a base, the file is removed.
+pub fn discard(done: JobDone, cx: &mut Context) {
+    if let Ok(JobOutcome::Built(_)) = done.result {
+        cx.remove(vec![building_name(done.job)]);
+    }
+}
+
+/// Whether this is the name of a base that is being built, or that a crash has left unfinished.
+pub fn is_building(name: &str) -> bool {
+    name.starts_with(BUILDING)
+}
+
+/// The file name of a generation that was made by a pack.
+pub fn file_name(generation: Generation, base_hash: Chain) -> String {
+    format!("g{:08}-{}.durus", generation.0, &base_hash.to_string()[..8])
+}
+
+/// Whether the file is a leftover of a pack that was cancelled. A pack never makes the first generation. If it is not
+/// known which base was agreed for a generation, its files are kept.
+fn is_left(
+    name: &str,
+    current: (Generation, &str),
+    agreed: impl Fn(Generation) -> Option<Chain>,
+) -> bool {
+    let Some(generation) = generation_of(name) else { return is_building(name) };
+    match generation.cmp(&current.0) {
+        Ordering::Greater => true,
+        _ if generation == Generation(1) => false,
+        Ordering::Equal => name != current.1,
+        Ordering::Less => {
+            agreed(generation).is_some_and(|base| name != file_name(generation, base))
+        }
+    }
+}
+
+/// Finds the file of this base. The first generation's file may have any name with its number.
+pub fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) -> Option<String> {
+    let base = wire::chain("base hash", base_hash).ok()?;
+    let exact = file_name(generation, base);
+    let named = |wanted: &str| names.iter().find(|name| *name == wanted);
+    let first =
+        || named(FIRST).or_else(|| names.iter().find(|it| generation_of(it) == Some(generation)));
+    let found = named(&exact).or_else(|| if generation == Generation(1) { first() } else { None });
+    found.cloned()
+}
+
+/// This node's packs and rebases, and its files of other generations.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Generations {
+    pack: PackRun,
+    rebase: Option<Rebase>,
+    tail_fetch: Option<TailFetch>,
+    /// A tail fetch whose epoch has ended. Its last answer may still arrive.
+    late_fetch: Option<tail_fetch::Late>,
+    base_fetch: Option<BaseFetch>,
+    past_fetches: base_fetch::Past,
+    fetch_server: FetchServer,
+    rebase_stats: RebaseStats,
+    /// How the last rebase was done, for the status.
+    last_rebase: Option<String>,
+    /// No peer had the transactions that this node lacks to reach the cut of that generation.
+    tail_failed_for: Option<Generation>,
+    /// The job that opens an older file for other nodes, and the file's generation and name.
+    opening_old: Option<(u64, Generation, String)>,
+    /// The older file that could not be opened at the last attempt.
+    unopened_old: Option<String>,
+    /// The files of older generations on the disk, open or not.
+    old_files: OldFiles,
+    /// A generation, and how many bytes of unreachable objects a mark has found in its file.
+    dead_bytes: (Generation, u64),
+}
+
+impl Generations {
+    /// Whether this node is moving to another generation, or fetching what its file lacks.
+    pub fn is_moving(&self) -> bool {
+        self.rebase.is_some() || self.tail_fetch.is_some()
+    }
+
+    pub fn is_rebasing(&self) -> bool {
+        self.rebase.is_some()
+    }
+
+    pub fn is_fetching_tail(&self) -> bool {
+        self.tail_fetch.is_some()
+    }
+
+    /// Takes the next generation's file if it is complete and its generation was elected. It must become the current one.
+    pub fn take_elected(&mut self, cx: &mut Context) -> Option<Next> {
+        let is_time = cx.next_is_elected() && cx.next_complete().is_some();
+        let next = cx.file.next.take_if(|_| is_time)?;
+        self.pack.forget_building();
+        Some(next)
+    }
+
+    /// Another file has become the current one.
+    pub fn on_flipped(&mut self) {
+        self.old_files.search_soon();
+    }
+
+    /// A job has ended. The pack, rebase or fetch that started it may have ended before.
+    pub fn on_job(&mut self, purpose: GenerationJob, done: JobDone, cx: &mut Context) {
+        let job = done.job;
+        match purpose {
+            GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job(done, cx),
+            GenerationJob::NewBase if self.pack.has_job(job) => {
+                cx.beat_soon();
+                self.advance_pack(|base, cx| base.on_job(done, None, cx), cx);
+            }
+            GenerationJob::NewBase if self.is_rebase_job(job) => {
+                self.advance_rebase(|base, record, cx| base.on_job(done, Some(record), cx), cx);
+            }
+            GenerationJob::CheckPartial if self.is_fetch_job(job) => {
+                self.on_fetch_job(done.result, cx)
+            }
+            GenerationJob::Mark | GenerationJob::NewBase | GenerationJob::CheckPartial => {
+                discard(done, cx)
+            }
+            GenerationJob::OpenOld => self.on_old_opened(done.result, cx),
+            GenerationJob::Serve => self.on_served(job, done.result, cx),
+        }
+    }
+
+    /// The disk has renamed a base.
+    pub fn on_base_named(&mut self, task: u64, cx: &mut Context) {
+        self.advance_pack(|base, cx| base.on_named(task, cx), cx);
+        self.advance_rebase(|base, _, cx| base.on_named(task, cx), cx);
+    }
+
+    pub fn on_job_progress(&mut self, job: u64, permille: u32, moved: u64, cx: &mut Context) {
+        self.pack.on_progress(job, permille, moved);
+        self.on_rebase_progress(job, permille, cx);
+    }
+
+    /// The current file was cut back. The file that followed it may be gone.
+    pub fn on_cut(&mut self, cx: &Context) {
+        if cx.file.next.is_none() {
+            self.pack.next_gone();
+        }
+    }
+
+    /// Fills in the fields of a heartbeat that are about generations.
+    pub fn put_beat(&self, beat: &mut Beat, cx: &Context) {
+        beat.pack = self.pack_progress(cx);
+        beat.garbage_bytes = self.garbage_bytes(cx);
+    }
+
+    pub fn put_report(&self, report: &mut NodeReport, cx: &Context) {
+        report.rebase = self.last_rebase.clone().unwrap_or_default();
+        report.rebases = Some(self.rebase_stats.report(cx.now));
+        report.old_files = self.old_files.told();
+    }
+}
+
+/// The data files of older generations, as they were when the directory was last searched.
+#[derive(Default, Serialize, Deserialize)]
+pub struct OldFiles {
+    searched: Retry,
+    files: Vec<Known>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Known {
+    name: String,
+    generation: Generation,
+    bytes: u64,
+}
+
+impl OldFiles {
+    /// The next `poll_generations` searches the directory.
+    pub fn search_soon(&mut self) {
+        self.searched.reset();
+    }
+
+    /// Generation, name and length in bytes of each file.
+    pub fn there(&self) -> impl Iterator<Item = (Generation, &str, u64)> {
+        self.files.iter().map(|file| (file.generation, file.name.as_str(), file.bytes))
+    }
+
+    /// For this node's report.
+    pub fn told(&self) -> Vec<OldFile> {
+        let told = |file: &Known| OldFile { generation: file.generation.0, bytes: file.bytes };
+        self.files.iter().map(told).collect()
+    }
+}
+
+/// Removes leftovers of packs that were cancelled, perhaps while this node was not running. They are also removed
+/// from `names`.
+fn remove_leftovers(names: &mut Vec<String>, cx: &mut Context) {
+    let current = (cx.file.shelf.generation(), cx.file.shelf.name());
+    let agreed = |of| cx.control.generation_record(of).map(|record| record.base_hash);
+    let left: Vec<String> = names.extract_if(.., |name| is_left(name, current, agreed)).collect();
+    if !left.is_empty() {
+        cx.file.old.retain(|_, shelf| !left.iter().any(|name| name == shelf.name()));
+        slog::info!(cx.log, "removing what a pack has left"; "files" => left.join(" "));
+        cx.remove(left);
+    }
+}
+
+impl Generations {
+    /// Searches the directory from time to time, and removes files that nothing keeps. Waits while this node rebases.
+    pub fn poll_generations(&mut self, cx: &mut Context) {
+        let due = self.old_files.searched.is_due(OLD_FILES_EVERY_MS, cx.now);
+        let settled = cx.is_current_file()
+            && cx.voter.quarantined.is_none()
+            && cx.voter.recovering.is_none()
+            && self.rebase.is_none()
+            && self.tail_fetch.is_none();
+        if !due || !settled {
+            return;
+        }
+        self.old_files.searched = Retry::since(cx.now);
+        // Other code notices a disk that does not answer.
+        let Ok(mut names) = cx.setup.disk.list() else { return };
+        if cx.control.pack().is_none() && cx.file.next.is_none() {
+            remove_leftovers(&mut names, cx);
+        }
+        self.list_old(&names, cx);
+        self.remove_old(cx);
+    }
+
+    fn list_old(&mut self, names: &[String], cx: &mut Context) {
+        let current = cx.file.shelf.generation();
+        let before = std::mem::take(&mut self.old_files.files);
+        // An imported file has the name of the first generation, whichever it is.
+        for name in names.iter().filter(|name| *name != cx.file.shelf.name()) {
+            let Some(generation) = generation_of(name).filter(|it| *it < current) else { continue };
+            // An old file does not change any more.
+            let known = before.iter().find(|file| file.name == *name).map(|file| file.bytes);
+            let measured = || cx.setup.disk.open(name).and_then(|file| file.len()).unwrap_or(0);
+            let bytes = known.unwrap_or_else(measured);
+            self.old_files.files.push(Known { name: name.clone(), generation, bytes });
+        }
+        self.old_files.files.sort_by_key(|file| file.generation);
+    }
+
+    fn remove_old(&mut self, cx: &mut Context) {
+        let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
+        let members: Vec<Other> = others
+            .map(|member| {
+                let beat = cx.peers.health.beat(member.id);
+                let position = beat.and_then(|beat| beat.position.as_ref());
+                let generation = position.map(|position| position.generation);
+                Other { name: member.name.clone(), generation, answers: cx.is_heard(member.id) }
+            })
+            .collect();
+        let since = cx.control.generations().map(|it| (it.number.0, it.since_wall_us)).collect();
+        let rules = Rules {
+            settings: &cx.settings,
+            keep_generations: u64::from(cx.setup.keep_generations),
+            members: &members,
+            since_wall_us: &since,
+            now_wall_us: cx.now.wall_us,
+        };
+        let old: Vec<Old> = self
+            .old_files
+            .files
+            .iter()
+            .map(|file| Old { generation: file.generation.0, bytes: file.bytes })
+            .collect();
+        let mut kept = why_kept(&old, &rules).into_iter();
+        let files = std::mem::take(&mut self.old_files.files);
+        let (keep, gone): (Vec<Known>, Vec<Known>) =
+            files.into_iter().partition(|_| kept.next().flatten().is_some());
+        self.old_files.files = keep;
+        if gone.is_empty() {
+            return;
+        }
+        let open: Vec<_> = gone.iter().map(|file| cx.file.old.remove(&file.generation)).collect();
+        cx.free(open);
+        let oldest =
+            self.old_files.files.first().map_or(cx.file.shelf.generation(), |old| old.generation);
+        cx.drop_lists_below(oldest);
+        let names: Vec<String> = gone.into_iter().map(|file| file.name).collect();
+        slog::info!(cx.log, "removing older generations that nothing keeps"; "files" => names.join(" "));
+        cx.remove(names);
+    }
+}
+
+#[cfg(test)]
+mod tests;

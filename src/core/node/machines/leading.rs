@@ -1,0 +1,98 @@
+//! The decisions of this node while it is the Raft leader: elections, promotes and packs (`failover::controller`).
+
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Beat, FenceRequest, NodeReport, PackTurn};
+use serde::{Deserialize, Serialize};
+
+use crate::delays::CONTROLLER_EVERY_US;
+use crate::failover::controller::{Controller, ControllerAction, PromoteAsked, preflight};
+use crate::failover::election::Report;
+use crate::node::ground::context::Context;
+use crate::types::{Epoch, NodeId};
+
+#[derive(Default, Serialize, Deserialize)]
+pub(in crate::node) struct Leading {
+    controller: Controller,
+    /// When the controller runs next, in microseconds of the monotonic clock.
+    due_us: u64,
+}
+
+impl Leading {
+    /// Whether the controller must run now. A node that is no longer the leader forgets what it knew as leader.
+    pub(in crate::node) fn is_due(&mut self, cx: &mut Context) -> bool {
+        if !cx.raft.driver.is_leader() || cx.voter.quarantined.is_some() {
+            self.controller.forget();
+            cx.raft.packs_asked.clear();
+            return false;
+        }
+        let is_asked = cx.take_decide_soon();
+        let due = cx.now.mono_us >= self.due_us || is_asked || cx.is_beat_soon();
+        if due {
+            self.due_us = cx.now.mono_us + CONTROLLER_EVERY_US;
+        }
+        due || !cx.raft.packs_asked.is_empty()
+    }
+
+    pub(in crate::node) fn decide(&mut self, own: &Beat, cx: &mut Context) {
+        for decision in self.controller.decide(&cx.view(own)) {
+            carry_out(decision, cx);
+        }
+        cx.let_moved_in();
+        cx.let_new_disk_in(own);
+        for command in std::mem::take(&mut cx.raft.packs_asked) {
+            match preflight(&cx.view(own)) {
+                Ok(()) => cx.try_propose(&command),
+                Err(why) => slog::info!(cx.log, "no pack now"; "why" => %why),
+            }
+        }
+    }
+
+    pub(in crate::node) fn on_state_changed(&mut self) {
+        self.controller.on_state_changed();
+    }
+
+    pub(in crate::node) fn on_report(&mut self, from: NodeId, report: Report) {
+        self.controller.on_report(from, report);
+    }
+
+    pub(in crate::node) fn ask_promote(&mut self, asked: PromoteAsked, epoch: Epoch, cx: &Context) {
+        self.controller.ask_promote(asked, epoch, cx.now);
+    }
+
+    pub(in crate::node) fn put_report(&self, report: &mut NodeReport) {
+        report.promote = self.controller.promote_progress();
+    }
+
+    pub(in crate::node) fn put_beat(&self, beat: &mut Beat) {
+        beat.no_election = self.controller.blocked_reason().unwrap_or_default().into();
+    }
+}
+
+fn carry_out(decision: ControllerAction, cx: &mut Context) {
+    match decision {
+        ControllerAction::Propose(kind) => cx.propose(kind),
+        ControllerAction::AskFence { voter, epoch } => {
+            cx.send(voter, Kind::FenceRequest(FenceRequest { epoch: epoch.0 }));
+        }
+        ControllerAction::PackTurn { node, pack, generation, heir } => {
+            let hold_for = heir.map_or(0, |id| id.0);
+            let turn = PackTurn { generation: generation.0, hold_for, pack: pack.0 };
+            cx.send(node, Kind::PackTurn(turn));
+        }
+        ControllerAction::PackWaits { cause, why } => {
+            slog::warn!(cx.log, "a pack is due and can't begin"; "cause" => cause, "why" => why);
+        }
+        ControllerAction::PromoteWaits { target, lacks_bytes } => {
+            slog::info!(cx.log, "promote: the target catches up first"; "target" => target.0,
+                "lacks_bytes" => lacks_bytes);
+        }
+        ControllerAction::PromoteCancelled { target, asked_by, why } => {
+            slog::warn!(cx.log, "promote: cancelled; the present master continues"; "target" => target.0,
+                "asked_by" => asked_by, "why" => why);
+        }
+        ControllerAction::LeadRaft(heir) => cx.raft.driver.transfer_leader(heir),
+        ControllerAction::Alarm(why) => {
+            slog::crit!(cx.log, "election stopped: a person must look"; "why" => &why);
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Repairs damaged blocks while the node runs.
+//!
+//! If a read of a data file returns other bytes than were written, a block of 4 KiB becomes doubtful. The core's own
+//! reads note that in the shelf, and jobs report it in their error. All doubts are collected in `local_file::damage`.
+//! Whatever needs the block waits: a session keeps its command, a job starts again after the repair, and another node
+//! is refused and asks elsewhere.
+//!
+//! One block is repaired after the other. Together with all other doubtful blocks that the same hashes cover, it forms
+//! a *case* (`case`):
+//!
+//! 1. A job checks this node's own bytes. If they are right, the table of checksums was wrong, and is corrected.
+//! 2. Otherwise a peer that has the same transactions is asked for the bytes at this place. This is only done up to a
+//!    position that is known to be committed, because files differ between nodes after it.
+//! 3. The peer's bytes are checked in the same way, in their place between the own ones. If they are wrong, another
+//!    peer is asked.
+//! 4. If they are right, the old bytes are kept aside, and the new ones are written, synced and read back.
+//!
+//! So checksums find the damage, but SHA-1 decides. A block that no peer can send stays damaged. It is tried again
+//! after increasing pauses, and at once when a peer connects. Damage above the committed position waits until more is
+//! committed, or until an election cuts it off. In its report to an election, the node says where its file is damaged.
+//! It is not elected, and is no source for that part (`failover::election`).
+//!
+//! If no peer can send any of the blocks, the node finds out whether they hold only garbage (`examine`). Then it takes
+//! part in elections like an undamaged node, and a pack removes the damage.
+//!
+//! Nothing here trusts a checksum to say which bytes are right, and no byte is written that a hash has not verified.
+
+mod case;
+mod examine;
+mod lend;
+
+use std::collections::BTreeSet;
+
+use case::{Case, new_case};
+use examine::Examining;
+use lend::Lending;
+#[cfg(test)]
+use lend::REPAIR_BYTES_MAX;
+use serde::{Deserialize, Serialize};
+
+use crate::node::ground::context::Context;
+use crate::node::ground::events::Event;
+use crate::node::ground::local_file::damage::Why;
+use crate::types::NodeId;
+
+/// The present repair, and the reads for other nodes.
+#[derive(Default, Serialize, Deserialize)]
+pub(in crate::node) struct Mending {
+    case: Option<Case>,
+    examining: Examining,
+    lending: Lending,
+}
+
+impl Mending {
+    /// When the next action is due, in microseconds of the monotonic clock.
+    pub(in crate::node) fn mend_due_us(&self, cx: &Context) -> Option<u64> {
+        match &self.case {
+            Some(case) => case.due_us(),
+            None => cx.damage.first_due(cx.file.committed).map(|(_, due_us)| due_us),
+        }
+    }
+
+    /// A connection to a peer was opened or lost. A new peer may have what no other one had.
+    pub(in crate::node) fn mend_connection(&mut self, peer: NodeId, up: bool, cx: &mut Context) {
+        if up {
+            cx.damage.retry_now(cx.now);
+        } else if let Some(case) = &mut self.case {
+            case.lost(peer);
+        }
+    }
+}
+
+/// Continues everything that waited for the repair, and also what waits for a repair that is impossible.
+fn after_repair(cx: &mut Context) {
+    cx.tell(Event::Repaired);
+}
+
+impl Mending {
+    /// Begins a case with the block that is due first. Returns whether there is a case.
+    fn begin_case(&mut self, cx: &mut Context) -> bool {
+        let first = cx.damage.first_due(cx.file.committed);
+        let Some(((generation, block), _)) = first.filter(|(_, due_us)| *due_us <= cx.now.mono_us)
+        else {
+            return false;
+        };
+        match new_case(generation, BTreeSet::from([block]), cx) {
+            Ok(case) => {
+                self.case = Some(case);
+                self.judge_ours(cx);
+            }
+            Err(why) => {
+                cx.put_off(generation, &BTreeSet::from([block]), Why::Soon(why.to_string()))
+            }
+        }
+        self.case.is_some()
+    }
+}
+
+impl Mending {
+    // ---- progress ----
+
+    pub(in crate::node) fn poll_mend(&mut self, cx: &mut Context) {
+        cx.note_doubts();
+        cx.forget_gone();
+        self.poll_examination(cx);
+        if self.case.is_none() && !self.begin_case(cx) {
+            return;
+        }
+        self.poll_case(cx);
+    }
+}
+
+#[cfg(test)]
+mod tests;

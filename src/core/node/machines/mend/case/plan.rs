@@ -1,0 +1,94 @@
+//! Finds out which hashes cover the damaged blocks, and what else they cover.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{Case, RepairStage};
+use crate::node::ground::context::Context;
+use crate::pack::{Blocks, Proof};
+use crate::shelf::Shelf;
+use crate::storage::CHECK_BLOCK;
+use crate::types::{BlockRoot, Chain, Generation};
+
+/// What prevents a repair for now.
+#[derive(Debug, thiserror::Error)]
+pub enum NotNow {
+    #[error("its file is closed")]
+    Closed,
+    #[error("the data after it is still being written")]
+    BeingWritten,
+}
+
+pub(super) fn agreed_root(generation: Generation, base: Chain, cx: &Context) -> Option<BlockRoot> {
+    let record = cx.control.generation_record(generation)?;
+    record.block_root.filter(|_| record.base_hash == base)
+}
+
+/// Finds the hashes that cover these blocks, and all doubtful blocks that they cover.
+pub fn new_case(
+    generation: Generation,
+    mut starts: BTreeSet<u64>,
+    cx: &mut Context,
+) -> Result<Case, NotNow> {
+    let id = cx.next_job();
+    let shelf = cx.shelf_of(generation).ok_or(NotNow::Closed)?;
+    let list = agreed_list(shelf, cx);
+    let bad = cx.damage.of(generation);
+    let end = shelf.tip().offset;
+    let (proof, anchor) = loop {
+        let mut all = bad.clone();
+        all.extend(&starts);
+        let (from, to) =
+            (starts.first().copied().unwrap_or(0), starts.last().copied().unwrap_or(0));
+        let to = (to + CHECK_BLOCK).min(end);
+        let mut proof = Proof::default();
+        let base_end = shelf.base_end();
+        if from < base_end {
+            match &list {
+                Some(blocks) => proof.blocks(blocks, starts.range(..base_end).copied()),
+                None => proof.base(shelf.seal_begin(), base_end, shelf.base_hash()),
+            }
+        }
+        let span = shelf.span(from, to, &all);
+        if let Some(span) = &span {
+            proof.span(span);
+        }
+        let covers = |at: &u64| {
+            let within = |(from, to): &(u64, u64)| at < to && at + CHECK_BLOCK > *from;
+            proof.ranges().iter().any(within)
+        };
+        let covered: BTreeSet<u64> = all.into_iter().filter(covers).collect();
+        if covered.is_subset(&starts) {
+            break (proof, span.map(|span| span.after));
+        }
+        starts.extend(covered);
+    };
+    let is_current = generation == cx.file.shelf.generation();
+    let on_disk = if is_current { cx.file.durable.offset } else { end };
+    if anchor.is_some_and(|tip| tip.offset > on_disk) || (is_current && cx.file.cutting) {
+        return Err(NotNow::BeingWritten);
+    }
+    let blocks = starts.into_iter().map(|at| (at, CHECK_BLOCK.min(end - at)));
+    let job = 0;
+    Ok(Case {
+        id,
+        generation,
+        base_hash: shelf.base_hash(),
+        name: shelf.name().to_string(),
+        file: shelf.file(),
+        proof,
+        blocks: blocks.collect(),
+        anchor,
+        got: BTreeMap::new(),
+        tried: BTreeMap::new(),
+        widened: false,
+        without_list: false,
+        stage: RepairStage::Ours { job },
+    })
+}
+
+/// The list of a base's blocks, if it is here and has the agreed root.
+pub(super) fn agreed_list(shelf: &Shelf, cx: &Context) -> Option<Arc<Blocks>> {
+    let root = agreed_root(shelf.generation(), shelf.base_hash(), cx)?;
+    cx.list_here(shelf.generation(), shelf.base_hash()).filter(|blocks| blocks.root() == root)
+}

@@ -1,0 +1,22 @@
+//! The state machines of a node. Each has its own state, and none calls another one. If something concerns another
+//! machine, it emits an `Event`, which the router delivers.
+//!
+//! * `role`: master, slave or neither, and the master's answers to other nodes.
+//! * `clients`: the Durus clients of this node, and what they ask of the master.
+//! * `proxies`: the proxies that are connected to this node.
+//! * `generations`: packs, and the ways in which a node that is behind reaches the current generation.
+//! * `leading`: the decisions of this node while it is the Raft leader.
+//! * `mend` repairs damaged blocks, and `restore` a damaged file from the damaged files of others.
+//! * `scrub` verifies the whole file, and `names` checks that the files still exist.
+//! * `status`: heartbeats, and the answers to administrators and tools.
+
+pub(super) mod clients;
+pub(super) mod generations;
+pub(super) mod leading;
+pub(super) mod mend;
+pub(super) mod names;
+pub(super) mod proxies;
+pub(super) mod restore;
+pub(super) mod role;
+pub(super) mod scrub;
+pub(super) mod status;

@@ -1,0 +1,165 @@
+//! Checks that this node's files still exist under their names while it runs.
+//!
+//! Twice a second, the disk's thread checks the data files (`storage::names`), and the Raft log's thread checks its
+//! log. They restore whatever was removed, renamed or replaced, from the open file or from memory. Between two checks,
+//! this node may acknowledge transactions that only a file without a name has, but no longer than that: if the data
+//! file cannot be restored, nothing that is written from then on counts as durable until a later check has restored it.
+//! The other nodes continue without this one, which reports the reason, and hands over if it is master. It does not
+//! stop by itself, since its open file may be the last copy.
+
+use packmaster_proto::control::FilesReport;
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{NAMES_EVERY_MS, Retry, SAY_AGAIN_MS};
+use crate::node::Action;
+use crate::node::ground::context::Context;
+use crate::node::ground::events::Event;
+use crate::node::ground::local_file::tasks::Purpose;
+use crate::storage::DiskError;
+use crate::storage::names::{Expected, Looked};
+use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
+use crate::types::Now;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(in crate::node) struct Names {
+    /// When the next check begins, in microseconds of the monotonic clock.
+    due_us: u64,
+    checking: bool,
+    checking_raft_log: bool,
+    /// How many names this process has restored.
+    restored: u64,
+    /// What cannot be restored, for the status.
+    failed: Vec<String>,
+    said: Retry,
+}
+
+impl Names {
+    pub(in crate::node) fn begin_at(now: Now) -> Names {
+        Names { due_us: now.mono_us + 1000 * NAMES_EVERY_MS, ..Names::default() }
+    }
+
+    fn is_checking(&self) -> bool {
+        self.checking || self.checking_raft_log
+    }
+}
+
+/// The files as they must be after the disk has done all its present tasks.
+fn expected(cx: &Context) -> Expected {
+    // A lost promise must not be replaced by a smaller one.
+    let trusted = cx.voter.quarantined.is_none() && cx.voter.lost_promise.is_none();
+    // The mark is being removed.
+    let recovered = cx.has_task(|purpose| matches!(purpose, Purpose::Recovered));
+    let rejoined = cx.has_task(|purpose| matches!(purpose, Purpose::Rejoined));
+    let rejoins = cx.voter.rejoins && !cx.voter.is_new && !rejoined;
+    let marks = [
+        (CONFIRMED, cx.voter.amnesia_confirmed),
+        (AMNESIAC, cx.voter.amnesiac),
+        (REJOINING, rejoins),
+    ];
+    Expected {
+        file: cx.file.shelf.file(),
+        name: cx.file.shelf.name().to_owned(),
+        synced: (!cx.file.cutting).then(|| (cx.file.shelf.generation(), cx.file.durable.offset)),
+        promised: trusted.then_some(cx.voter.promised),
+        loss: cx.voter.recovering.filter(|_| !recovered),
+        marks: marks.into_iter().filter(|it| it.1).map(|it| it.0).collect(),
+        kept: cx.setup.kept.clone(),
+        aside: cx.now.wall_us.to_string(),
+    }
+}
+
+impl Names {
+    pub(in crate::node) fn names_due_us(&self) -> u64 {
+        if self.is_checking() { u64::MAX } else { self.due_us }
+    }
+
+    pub(in crate::node) fn poll_names(&mut self, cx: &mut Context) {
+        if cx.now.mono_us < self.names_due_us() || cx.is_exited() {
+            return;
+        }
+        let expected = expected(cx);
+        cx.disk(Purpose::Names, DiskTask::LookAtNames(expected));
+        cx.out.push(Action::RaftLook);
+        (self.checking, self.checking_raft_log) = (true, true);
+    }
+
+    pub(in crate::node) fn on_raft_checked(
+        &mut self,
+        result: Result<bool, DiskError>,
+        cx: &mut Context,
+    ) {
+        self.checking_raft_log = false;
+        match result {
+            Ok(false) => {}
+            Ok(true) => self.on_restored("raft-a.log and raft-b.log", cx),
+            Err(error) => cx.exit(&format!("the Raft log can't be written: {error}"), true),
+        }
+    }
+
+    fn on_restored(&mut self, name: &str, cx: &mut Context) {
+        self.restored += 1;
+        cx.beat_soon();
+        slog::crit!(cx.log, "a file of this running node was removed, renamed, replaced or damaged: it is put back, and nothing \
+            is lost. Find the cause before it happens again"; "file" => name);
+    }
+
+    fn note_failed(&mut self, failed: Vec<String>, cx: &mut Context) {
+        let is_new = failed != self.failed;
+        if !failed.is_empty() && (is_new || self.said.is_due(SAY_AGAIN_MS, cx.now)) {
+            self.said = Retry::since(cx.now);
+            slog::error!(cx.log, "a file of this running node is missing, and can't be restored yet"; "why" => failed.join("; "));
+        }
+        if is_new {
+            self.failed = failed;
+            cx.beat_soon();
+        }
+    }
+
+    /// For this node's report.
+    pub(in crate::node) fn files_report(&self, cx: &Context) -> Option<FilesReport> {
+        let Names { restored, failed, .. } = self;
+        let report = FilesReport {
+            restored: *restored,
+            nameless: cx.file.nameless.clone().unwrap_or_default(),
+            failed: failed.join("; "),
+        };
+        (report != FilesReport::default()).then_some(report)
+    }
+}
+
+fn on_nameless(nameless: Option<String>, cx: &mut Context) {
+    let was = cx.file.nameless.is_some();
+    if was != nameless.is_some() {
+        cx.beat_soon();
+    }
+    if let Some(why) = nameless.as_ref().filter(|_| !was) {
+        slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node runs, and can't be restored: \
+            nothing that is written counts until it is. Do not stop this node: its open file may be the last \
+            copy"; "file" => cx.file.shelf.name(), "why" => why);
+    }
+    cx.file.nameless = nameless;
+    if cx.file.nameless.is_none()
+        && let Some((generation, tip)) = cx.file.held_nameless.take()
+    {
+        cx.on_appended(generation, tip);
+    }
+}
+
+impl Names {
+    pub(in crate::node) fn on_checked(&mut self, looked: Looked, cx: &mut Context) {
+        self.checking = false;
+        self.due_us = cx.now.mono_us + 1000 * NAMES_EVERY_MS;
+        let Looked { restored, failed, nameless } = looked;
+        restored.iter().for_each(|name| self.on_restored(name, cx));
+        if restored.iter().any(|name| name == cx.file.shelf.name() || name == CURRENT) {
+            cx.tell(Event::VerifyAgain);
+        }
+        self.note_failed(failed, cx);
+        on_nameless(nameless, cx);
+        // After the last append before a pause, only this notes how far the file is synced.
+        cx.note_synced();
+    }
+}
+
+#[cfg(test)]
+mod tests;

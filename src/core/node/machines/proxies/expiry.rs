@@ -1,0 +1,84 @@
+//! Ends the enrollment of proxies that have died without leaving.
+//!
+//! Every node keeps the times, so that they do not begin again with each master. Safety does not depend on them: a proxy that was
+//! forgotten by mistake disconnects its clients.
+//!
+//! A proxy that holds the oid of a missing root is forgotten much sooner: nobody else can use the database before.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::command::Kind;
+use packmaster_proto::control::{ProxyForgotten, ProxyReport};
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{ROOT_HOLDER_SILENT_MS, Retry};
+use crate::node::ground::context::Context;
+use crate::types::{BootId, Now};
+
+/// A proxy is forgotten after this many checks in a row that have not found it. Checks are counted instead of time, so that it does
+/// not count while this node is suspended or has no master.
+const CHECKS: u64 = 20;
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Expiry {
+    missed: BTreeMap<BootId, u64>,
+    checked: Retry,
+    /// The proxy that blocks the root, and since when no node hears it.
+    blocker: Option<(BootId, Now)>,
+}
+
+impl Expiry {
+    pub fn is_due(&mut self, cx: &Context) -> bool {
+        self.checked.take(cx.setup.timing.proxy_forgotten_ms / CHECKS, cx.now)
+    }
+
+    /// `own`: the proxies that use this node.
+    pub fn poll_root(&mut self, blocker: Option<BootId>, own: &[ProxyReport], cx: &mut Context) {
+        let is_silent = |proxy: &BootId| {
+            let others = cx.control.members().map(|member| member.id);
+            let heard = others.filter(|id| *id != cx.setup.id && cx.is_heard(*id));
+            let beats = heard.filter_map(|id| cx.peers.health.beat(id));
+            beats
+                .flat_map(|beat| &beat.report().proxies)
+                .chain(own)
+                .all(|report| report.id != proxy.0)
+        };
+        self.blocker = blocker.filter(is_silent).map(|proxy| {
+            self.blocker.filter(|(before, _)| *before == proxy).unwrap_or((proxy, cx.now))
+        });
+        let is_over =
+            |(_, since): &mut (BootId, Now)| cx.now.since_ms(*since) >= ROOT_HOLDER_SILENT_MS;
+        if let Some((proxy, _)) = self.blocker.take_if(is_over)
+            && let Some(enrolled) = cx.control.enrolled(proxy)
+        {
+            slog::info!(cx.log, "forgetting a silent proxy that holds the oid of the missing root";
+                "id" => format!("{:016x}", proxy.0));
+            cx.propose(Kind::ProxyForgotten(ProxyForgotten { proxy: proxy.0, enrolled }));
+        }
+    }
+
+    /// `own`: the proxies that use this node.
+    pub fn poll(&mut self, own: &[ProxyReport], cx: &mut Context) {
+        let me = cx.setup.id;
+        let heard = cx.control.members().map(|it| it.id).filter(|id| *id != me && cx.is_heard(*id));
+        let heard: Vec<_> = heard.collect();
+        let master = cx.followed_master().map(|(_, id)| id);
+        let voters = cx.control.raft_voters();
+        let present = voters.iter().filter(|id| **id == me || heard.contains(id)).count();
+        if master.is_none() || 2 * present <= voters.len() {
+            return;
+        }
+        let missed = |(id, _)| (id, self.missed.get(&id).map_or(1, |it| it + 1));
+        self.missed = cx.control.proxies().map(missed).collect();
+        let beats = heard.iter().filter_map(|id| cx.peers.health.beat(*id));
+        for proxy in beats.flat_map(|beat| &beat.report().proxies).chain(own) {
+            self.missed.remove(&BootId(proxy.id));
+        }
+        let is_gone = |id| master == Some(me) && self.missed.get(&id) > Some(&CHECKS);
+        let gone: Vec<_> = cx.control.proxies().filter(|(id, _)| is_gone(*id)).collect();
+        for (id, enrolled) in gone {
+            slog::info!(cx.log, "forgetting a silent proxy"; "id" => format!("{:016x}", id.0));
+            cx.propose(Kind::ProxyForgotten(ProxyForgotten { proxy: id.0, enrolled }));
+        }
+    }
+}

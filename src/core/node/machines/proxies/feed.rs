@@ -1,0 +1,232 @@
+//! What a node sends to one proxy: the oids of each committed transaction, what packs have removed, and the records that it asks for.
+//!
+//! All of it is one ordered stream. So the node knows the proxy's position at the moment when a record arrives, and can say whether the
+//! record is still current there. Changes come from the memory of the commit checker, which every node has. If that does not reach back
+//! to the proxy's position, or the position is not proved, the feed has a gap.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use packmaster_proto::proxy as pb;
+use packmaster_proto::proxy::link_message::Kind;
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::proof::chain_at;
+use crate::durus::{OIDS_AT_ONCE, Unread};
+use crate::mutants::{self, Mutant};
+use crate::node::Action;
+use crate::node::ground::context::{Context, Handled, bad};
+use crate::proxy::{LOADED_WINDOW_BYTES, LOADS_MAX};
+use crate::replication::requests::put_oid_set;
+use crate::replication::wire::put_chain;
+use crate::types::{ConnId, Generation, LinkId, Oid, Seq};
+
+/// Reads of the disk are numbered like clients' connections. Those for proxies begin here.
+pub const FIRST_READ: u64 = 1 << 63;
+/// A message ends with the transaction or record that reaches one of these.
+const CHANGES_MAX: usize = 1024;
+const CHANGED_OIDS_MAX: usize = 64 << 10;
+const LOADED_BYTES_MAX: usize = 1 << 20;
+
+/// The newest transaction that proxies may see. With durability `local`, the master shows more to its own clients.
+pub fn newest(cx: &Context) -> Seq {
+    match mutants::broken(Mutant::ProxyFedUncommitted) {
+        true => cx.file.shelf.indexed(),
+        false => cx.file.shelf.indexed().min(cx.file.committed),
+    }
+}
+
+/// This node's last change of the generation.
+#[derive(Serialize, Deserialize)]
+pub struct Flip {
+    from: Generation,
+    /// In earlier states, the removed objects may still be reachable.
+    at: Seq,
+    removed: Bytes,
+}
+
+impl Flip {
+    pub fn new(from: Generation, removed: &RoaringTreemap, cx: &Context) -> Flip {
+        let none = RoaringTreemap::new();
+        let removed = if mutants::broken(Mutant::ProxyNotToldOfPack) { &none } else { removed };
+        Flip { from, at: newest(cx).max(cx.file.shelf.cut()), removed: put_oid_set(removed) }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Feed {
+    link: LinkId,
+    incarnation: u64,
+    /// The proxy's position when everything that was sent has arrived.
+    seq: Seq,
+    generation: Generation,
+    oldest: Seq,
+    /// The next message is a gap with this `proved_from`.
+    unproved: Option<Seq>,
+    /// The proxy has come without a chain, and gets one even if nothing changes.
+    lacks_chain: bool,
+    loads: VecDeque<pb::Load>,
+    /// Loads that wait for the disk, with the number of the read.
+    reading: Vec<(ConnId, pb::Load)>,
+    /// Bytes of records that were sent, and that have arrived.
+    sent_bytes: u64,
+    arrived_bytes: u64,
+}
+
+impl Feed {
+    pub fn new(link: LinkId, incarnation: u64, follow: &pb::Follow) -> Feed {
+        Feed {
+            link,
+            incarnation,
+            seq: Seq(follow.seq),
+            generation: Generation(follow.generation),
+            oldest: Seq(follow.seq),
+            unproved: None,
+            lacks_chain: follow.chain.is_empty(),
+            loads: VecDeque::new(),
+            reading: Vec::new(),
+            sent_bytes: 0,
+            arrived_bytes: 0,
+        }
+    }
+
+    /// The oldest state that the proxy may still read. None if it has no position.
+    pub fn oldest(&self) -> Option<Seq> {
+        (self.generation > Generation(0)).then_some(self.oldest)
+    }
+
+    pub fn begin_with_gap(&mut self, proved_from: Seq) {
+        self.unproved = Some(proved_from);
+    }
+
+    /// Whether the proxy knows all that this node has committed.
+    pub fn is_at_end(&self, cx: &Context) -> bool {
+        (self.seq, self.generation) == (newest(cx), cx.file.shelf.generation())
+    }
+
+    pub fn on_ping(&mut self, ping: &pb::Ping) {
+        self.oldest = Seq(ping.oldest_seq).min(self.seq);
+        self.arrived_bytes = ping.loaded_bytes.min(self.sent_bytes);
+    }
+
+    pub fn on_load(&mut self, load: pb::Load) -> Handled {
+        let is_full = self.loads.len() + self.reading.len() >= LOADS_MAX;
+        if is_full || load.oids.len() > OIDS_AT_ONCE || load.seq > self.seq.0 {
+            return bad("it asks for too many objects, or for a state that it was not told of");
+        }
+        self.loads.push_back(load);
+        Ok(())
+    }
+
+    /// What was read is in memory during this step only, so its load comes first.
+    pub fn on_read(&mut self, number: ConnId) {
+        if let Some(at) = self.reading.iter().position(|(of, _)| *of == number) {
+            self.loads.push_front(self.reading.swap_remove(at).1);
+        }
+    }
+
+    /// Sends at most one message with changes, and answers at most one load. Returns whether more can be done at once.
+    pub fn serve(&mut self, flip: Option<&Flip>, reads: &mut u64, cx: &mut Context) -> bool {
+        let end = (newest(cx), cx.file.shelf.generation());
+        // The proxy may come from a node that is ahead.
+        if self.seq > end.0 || self.generation > end.1 || end.0 < cx.file.shelf.cut() {
+            return false;
+        }
+        let lacks_chain = std::mem::take(&mut self.lacks_chain);
+        if (self.seq, self.generation) != end || self.unproved.is_some() || lacks_chain {
+            let next = if self.unproved.is_some() { None } else { self.next(flip, cx) };
+            let feed = next.unwrap_or_else(|| self.gap(cx));
+            let acknowledged_seq = cx.acknowledged().min(self.seq).0;
+            let chain = chain_at(self.generation, self.seq, cx).map(put_chain).unwrap_or_default();
+            self.send(Kind::Feed(pb::Feed { acknowledged_seq, chain, ..feed }), cx);
+        }
+        if (self.seq, self.generation) != end {
+            return true;
+        }
+        if self.sent_bytes - self.arrived_bytes >= LOADED_WINDOW_BYTES
+            || !cx.file.shelf.knows_state(self.seq)
+        {
+            return false;
+        }
+        if let Some(load) = self.loads.pop_front() {
+            self.answer(load, reads, cx);
+        }
+        !self.loads.is_empty()
+    }
+
+    /// None if this node does not know what follows the proxy's position.
+    fn next(&mut self, flip: Option<&Flip>, cx: &Context) -> Option<pb::Feed> {
+        let (mut feed, mut end) = (pb::Feed::default(), newest(cx));
+        if self.generation < cx.file.shelf.generation() {
+            let flip = flip.filter(|flip| flip.from == self.generation)?;
+            end = end.min(flip.at);
+            if self.seq >= end {
+                self.generation = cx.file.shelf.generation();
+                feed.packed = Some(pb::Packed {
+                    generation: self.generation.0,
+                    removed: flip.removed.clone(),
+                });
+            }
+        }
+        let mut count = 0;
+        while self.seq < end && feed.changes.len() < CHANGES_MAX && count < CHANGED_OIDS_MAX {
+            let (commit_id, oids) = cx.file.checker.transaction(self.seq.next())?;
+            self.seq = self.seq.next();
+            count += oids.len();
+            let (commit_id, oids) =
+                (commit_id.0.to_vec().into(), oids.iter().map(|oid| oid.0).collect());
+            feed.changes.push(pb::Change { seq: self.seq.0, commit_id, oids });
+        }
+        Some(feed)
+    }
+
+    fn gap(&mut self, cx: &Context) -> pb::Feed {
+        (self.seq, self.generation) = (newest(cx), cx.file.shelf.generation());
+        let has_root = cx.file.shelf.contains(Oid::ROOT);
+        let proved_from = self.unproved.take().unwrap_or_default().0;
+        let gap = pb::Gap { seq: self.seq.0, generation: self.generation.0, has_root, proved_from };
+        pb::Feed { gap: Some(gap), ..pb::Feed::default() }
+    }
+
+    fn answer(&mut self, load: pb::Load, reads: &mut u64, cx: &mut Context) {
+        let shelf = &cx.file.shelf;
+        let at = Some(Seq(load.seq)).filter(|at| shelf.knows_state(*at)).unwrap_or(self.seq);
+        let oids = load.oids.iter().copied().map(Oid);
+        let (mut loaded, mut bytes) =
+            (pb::Loaded { id: load.id, seq: at.0, ..Default::default() }, 0);
+        for oid in oids.clone() {
+            let found = shelf.load_before(oid, at);
+            match found.map_err(|error| cx.damage.unread(shelf.generation(), &error)) {
+                Ok(record) => {
+                    let record = record.expect("the state is known").unwrap_or_default();
+                    bytes += record.len();
+                    loaded.objects.push(pb::Version {
+                        record,
+                        current: shelf.is_unchanged(oid, at, self.seq),
+                    });
+                    if bytes < LOADED_BYTES_MAX {
+                        continue;
+                    }
+                }
+                Err(_) if !loaded.objects.is_empty() => {}
+                Err(Unread::Damaged) => {}
+                Err(Unread::Failed(why)) => loaded.failed = why,
+                Err(Unread::NotCached) => {
+                    *reads += 1;
+                    let (conn, read) =
+                        (ConnId(FIRST_READ + *reads), shelf.prefetch(&Vec::from_iter(oids), at));
+                    cx.out.push(Action::Prefetch { conn, read });
+                    return self.reading.push((conn, load));
+                }
+            }
+            break;
+        }
+        self.sent_bytes += bytes as u64;
+        self.send(Kind::Loaded(loaded), cx);
+    }
+
+    fn send(&self, kind: Kind, cx: &mut Context) {
+        cx.out.push(Action::on_link(self.link, self.incarnation, kind));
+    }
+}

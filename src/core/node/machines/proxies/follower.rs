@@ -1,0 +1,235 @@
+//! One proxy that follows this node: its admission, and its requests on their way to the master.
+//!
+//! A proxy that comes with a position is *admitted* when this node has judged the position (`proof`), and the master has judged its
+//! oids. Before that it gets no answer to its registration, so it sends no request, and it learns of no change.
+
+use packmaster_proto::control::{ProxyReport, peer_message};
+use packmaster_proto::proxy::link_message::Kind;
+use packmaster_proto::proxy::{Follow, Load, Ping};
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use super::feed::{self, Feed, Flip};
+use super::proof::{Claim, Proof};
+use crate::durus::{Answer, Ask, Limits};
+use crate::node::Action;
+use crate::node::ground::context::{Context, Handled, bad};
+use crate::replication::requests::{self, Reply, Request};
+use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
+
+#[derive(Serialize, Deserialize)]
+pub struct Follower {
+    link: LinkId,
+    proxy: BootId,
+    incarnation: u64,
+    enrolled: u64,
+    name: String,
+    clients: u64,
+    /// Recent commits and conflicts.
+    outcomes: (u64, u64),
+    feed: Feed,
+    claim: Option<Claim>,
+    proof: Proof,
+    /// The master's answer, while the proof is pending.
+    registered: Option<pb::RegisterReply>,
+    is_admitted: bool,
+    /// Commits with an earlier base may have read what is lost.
+    proved_from: Seq,
+}
+
+impl Follower {
+    pub fn new(link: LinkId, incarnation: u64, name: String, follow: &Follow) -> Follower {
+        let claim = Claim::of(follow);
+        Follower {
+            link,
+            proxy: BootId(follow.proxy),
+            incarnation,
+            enrolled: follow.enrolled,
+            name,
+            clients: 0,
+            outcomes: (0, 0),
+            feed: Feed::new(link, incarnation, follow),
+            claim,
+            proof: claim.map_or(Proof::Proved, |_| Proof::Pending),
+            registered: None,
+            is_admitted: claim.is_none(),
+            proved_from: Seq(follow.proved_from),
+        }
+    }
+
+    pub fn proxy(&self) -> BootId {
+        self.proxy
+    }
+
+    pub fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub fn outcomes(&self) -> (u64, u64) {
+        self.outcomes
+    }
+
+    /// The oldest state that the proxy may still read.
+    pub fn oldest(&self) -> Option<Seq> {
+        self.feed.oldest()
+    }
+
+    /// Whether the proxy's present position is known to be in this history.
+    pub fn is_proved(&self) -> bool {
+        self.proof == Proof::Proved
+    }
+
+    pub fn report(&self) -> ProxyReport {
+        ProxyReport {
+            id: self.proxy.0,
+            incarnation: self.incarnation,
+            name: self.name.clone(),
+            clients: self.clients,
+            unproved: !self.is_proved(),
+        }
+    }
+
+    pub fn on_ping(&mut self, ping: &Ping) {
+        self.clients = ping.clients;
+        self.outcomes = (ping.recent_commits, ping.recent_conflicts);
+        self.feed.on_ping(ping);
+        let has_left_it = self.claim.is_some_and(|claim| ping.oldest_seq > claim.seq.0);
+        if self.proof == Proof::Unproved && has_left_it {
+            self.proof = Proof::Proved;
+        }
+    }
+
+    pub fn on_load(&mut self, load: Load) -> Handled {
+        self.feed.on_load(load)
+    }
+
+    pub fn on_read(&mut self, number: ConnId) {
+        self.feed.on_read(number);
+    }
+
+    /// For a node that serves. Returns whether more can be done at once.
+    pub fn serve(
+        &mut self,
+        is_known: bool,
+        flip: Option<&Flip>,
+        reads: &mut u64,
+        cx: &mut Context,
+    ) -> bool {
+        // Without this enrollment, the proxy's position may be one of another history.
+        if cx.control.enrolled(self.proxy) != Some(self.enrolled) {
+            return false;
+        }
+        if let Some(claim) = self.claim.filter(|_| self.proof == Proof::Pending) {
+            self.judge(claim, is_known, cx);
+        }
+        // Loads need no master, as long as the position stays.
+        let may_read = self.is_admitted || self.is_proved() && self.feed.is_at_end(cx);
+        may_read && self.feed.serve(flip, reads, cx)
+    }
+
+    fn judge(&mut self, claim: Claim, is_known: bool, cx: &mut Context) {
+        self.proof = claim.judge(is_known, cx);
+        match self.proof {
+            Proof::Pending => return,
+            Proof::Proved => {}
+            Proof::Unproved => {
+                slog::info!(cx.log, "a proxy cannot prove its position, and must empty its cache";
+                    "proxy" => &self.name, "seq" => claim.seq.0);
+                self.proved_from = claim.seq.next().min(feed::newest(cx));
+                self.feed.begin_with_gap(self.proved_from);
+            }
+            Proof::Lost => {
+                slog::warn!(cx.log, "a proxy has seen a transaction that this cluster does not have: its clients are \
+                    disconnected. Were the disks put back to an earlier state?"; "proxy" => &self.name, "seq" => claim.seq.0);
+            }
+        }
+        if let Some(reply) = self.registered.take() {
+            self.on_register_reply(reply, cx);
+        }
+    }
+
+    pub fn pass_register(&self, mut register: pb::Register, cx: &mut Context) -> Handled {
+        let is_own = |said: &&mut pb::Enrollment| said.incarnation == self.incarnation;
+        let Some(said) = register.proxy.as_mut().filter(is_own) else {
+            return bad("it registers in the name of another");
+        };
+        if register.boot != self.proxy.0 {
+            return bad("it registers in the name of another");
+        }
+        said.leaves |= self.proof == Proof::Lost;
+        if let Some(claim) = self.claim.filter(|_| self.proof == Proof::Pending) {
+            (said.seq, said.generation) = (claim.seq.0, claim.generation.0);
+        }
+        if let Some((_, master)) =
+            cx.followed_master().filter(|(epoch, _)| epoch.0 == register.epoch)
+        {
+            cx.send(master, peer_message::Kind::Register(register));
+        }
+        Ok(())
+    }
+
+    pub fn on_register_reply(&mut self, reply: pb::RegisterReply, cx: &mut Context) {
+        match self.proof {
+            _ if reply.enrolled == 0 => self.send(Kind::RegisterReply(reply), cx),
+            Proof::Pending => self.registered = Some(reply),
+            Proof::Proved | Proof::Unproved => {
+                self.is_admitted = true;
+                self.send(Kind::RegisterReply(reply), cx);
+            }
+            Proof::Lost => {}
+        }
+    }
+
+    pub fn pass_request(&self, request: pb::ClientRequest, cx: &mut Context) -> Handled {
+        let request = requests::request(request)?;
+        let Request { epoch, boot, incarnation, id, .. } = request;
+        let is_own_commit = match &request.ask {
+            Ask::Commit(commit) => commit.commit_id == CommitId::new(boot, id),
+            Ask::CommitAgain { commit_id, .. } => *commit_id == CommitId::new(boot, id),
+            _ => true,
+        };
+        if (boot, incarnation) != (self.proxy, self.incarnation) || !is_own_commit {
+            return bad("it asks in the name of another");
+        }
+        if let Some(why) = self.refusal(&request.ask, cx) {
+            let reply = Reply { epoch, boot, id, answer: Answer::Refused(why) };
+            self.send(Kind::Reply(requests::put_reply(reply)), cx);
+        } else if let Some((_, master)) = cx.followed_master().filter(|(of, _)| *of == epoch) {
+            cx.ask(master, request);
+        }
+        Ok(())
+    }
+
+    fn refusal(&self, ask: &Ask, cx: &Context) -> Option<String> {
+        // An earlier copy may be stored, so this is not a conflict.
+        if let Ask::Commit(commit) = ask
+            && commit.base < self.proved_from
+        {
+            let base = commit.base;
+            return Some(format!("outcome unknown: based on {base}, which the proxy cannot prove"));
+        }
+        let key = exceeded(ask, &cx.setup.limits)?;
+        Some(format!("the commit exceeds limits.{key} of node {}", cx.setup.me.name))
+    }
+
+    pub fn send(&self, kind: Kind, cx: &mut Context) {
+        cx.out.push(Action::on_link(self.link, self.incarnation, kind));
+    }
+}
+
+/// A proxy has limits of its own, which may be higher.
+fn exceeded(ask: &Ask, limits: &Limits) -> Option<&'static str> {
+    let Ask::Commit(commit) = ask else { return None };
+    let longest = commit.records.iter().map(|(_, record)| record.len() as u64).max();
+    [
+        (commit.bytes() > limits.transaction_bytes_max, "transaction_bytes_max"),
+        (commit.records.len() > limits.objects_per_transaction_max, "objects_per_transaction_max"),
+        (longest > Some(limits.record_bytes_max), "record_bytes_max"),
+    ]
+    .into_iter()
+    .find_map(|(is_exceeded, key)| is_exceeded.then_some(key))
+}

@@ -1,0 +1,321 @@
+//! The proxies that are connected to this node.
+//!
+//! Every proxy is told this node's state and the members, so that it can choose. For one that *follows* this node, `follower` passes
+//! requests on to the master and answers back, and `feed` sends changes and answers loads. Nothing here belongs to a session, and
+//! nothing is repeated: the proxy does that.
+
+mod expiry;
+mod feed;
+mod follower;
+mod proof;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use packmaster_proto::control::ProxyReport;
+use packmaster_proto::proxy::link_message::Kind;
+use packmaster_proto::proxy::{LinkMessage, Member, NodeState, Ping, Pong};
+use packmaster_proto::replication as pb;
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use self::expiry::Expiry;
+use self::feed::Flip;
+use self::follower::Follower;
+use crate::admin::shell::printable;
+use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, Retry};
+use crate::node::Action;
+use crate::node::ground::context::{Context, Handled, bad};
+use crate::replication::requests::{self, Reply};
+use crate::shelf::Prefetched;
+use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
+
+/// Characters of the name that a proxy gives itself.
+const NAME_MAX: usize = 64;
+/// So many proxies of other clusters are named in a report.
+const STRAYS_MAX: usize = 16;
+const PONG_EVERY_US: u64 = PING_EVERY_MS * 1500;
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Proxies {
+    links: BTreeMap<LinkId, Link>,
+    flip: Option<Flip>,
+    /// What `poll` has last acted on: the state, the newest transaction for proxies, and the last Raft index.
+    polled: (NodeState, Seq, u64),
+    due_us: u64,
+    /// Number of reads of the disk so far.
+    reads: u64,
+    expiry: Expiry,
+    /// The proxies that this process has seen with a position in its history (`proof`).
+    known: BTreeSet<BootId>,
+    /// Those with data, as proxies are told.
+    members: Vec<Member>,
+    /// When `known` and `members` were last brought up to date.
+    learned: Retry,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Link {
+    peer: String,
+    heard: Now,
+    pong_due_us: u64,
+    follower: Option<Follower>,
+    knows_members: bool,
+    /// The proxy's name, if it is of another cluster and reaches no node of its own.
+    stray: Option<String>,
+}
+
+impl Proxies {
+    pub fn on_opened(&mut self, link: LinkId, peer: String, cx: &Context) {
+        let (follower, stray) = (None, None);
+        let opened =
+            Link { peer, heard: cx.now, pong_due_us: 0, follower, knows_members: false, stray };
+        self.links.insert(link, opened);
+        self.learn_members(cx);
+        self.due_us = 0;
+    }
+
+    pub fn on_closed(&mut self, link: LinkId) {
+        self.links.remove(&link);
+    }
+
+    pub fn on_message(&mut self, link: LinkId, message: LinkMessage, cx: &mut Context) {
+        if let Err(wrong) = self.take(link, message, cx) {
+            self.links.remove(&link);
+            cx.out.push(Action::LinkClose { link, reason: wrong.why().to_owned() });
+        }
+    }
+
+    fn take(&mut self, id: LinkId, message: LinkMessage, cx: &mut Context) -> Handled {
+        let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
+        link.heard = cx.now;
+        let LinkMessage { incarnation, kind: Some(kind) } = message else { return Ok(()) };
+        let state = self.polled.0;
+        match (kind, &mut link.follower) {
+            (Kind::Ping(ping), follower) => {
+                follower.take_if(|_| !ping.follows);
+                if let Some(follower) = follower {
+                    follower.on_ping(&ping);
+                }
+                link.stray = (!ping.stray.is_empty()).then(|| link.name(&ping.stray));
+                link.pong(id, ping.sent_us, state, &self.members, cx);
+            }
+            (Kind::Follow(follow), _)
+                if incarnation > 0 && BootId(follow.proxy).for_proxy().0 == follow.proxy =>
+            {
+                let name = link.name(&follow.name);
+                link.follower = Some(Follower::new(id, incarnation, name, &follow));
+            }
+            (Kind::Load(load), Some(follower)) => follower.on_load(load)?,
+            (Kind::Register(it), Some(follower)) => return follower.pass_register(it, cx),
+            (Kind::Request(it), Some(follower)) => return follower.pass_request(it, cx),
+            _ => return bad("it has sent a message that no proxy sends here"),
+        }
+        if link.serve(state, &mut self.known, self.flip.as_ref(), &mut self.reads, cx) {
+            self.due_us = 0;
+        }
+        Ok(())
+    }
+
+    pub fn on_reply(&mut self, from: NodeId, reply: Reply, cx: &mut Context) {
+        if let Some(follower) = self.follower(reply.boot)
+            && cx.believes_answer(from, &reply.answer)
+        {
+            follower.send(Kind::Reply(requests::put_reply(reply)), cx);
+        }
+    }
+
+    pub fn on_register_reply(&mut self, reply: pb::RegisterReply, cx: &mut Context) -> Handled {
+        if let Some(follower) = self.follower(BootId(reply.boot)) {
+            follower.on_register_reply(reply, cx);
+            self.due_us = 0;
+        }
+        Ok(())
+    }
+
+    /// Its newest incarnation. This node may not have noticed yet that an earlier link of the proxy is gone.
+    fn follower(&mut self, proxy: BootId) -> Option<&mut Follower> {
+        let all = self.links.values_mut().filter_map(|link| link.follower.as_mut());
+        all.filter(|follower| follower.proxy() == proxy)
+            .max_by_key(|follower| follower.incarnation())
+    }
+
+    fn followers(&self) -> impl Iterator<Item = &Follower> {
+        self.links.values().filter_map(|link| link.follower.as_ref())
+    }
+
+    /// The sender's name, if this is a ping of a proxy that follows this node.
+    pub fn as_ping<'a>(&self, link: LinkId, message: &'a LinkMessage) -> Option<(&str, &'a Ping)> {
+        let Some(Kind::Ping(ping)) = &message.kind else { return None };
+        Some((self.links.get(&link)?.follower.as_ref()?.name(), ping))
+    }
+
+    /// Adds the proxies' recent commits and conflicts to those of this node's own clients.
+    pub fn add_outcomes(&self, own: (u64, u64)) -> (u64, u64) {
+        let add = |sum: u64, said: u64| sum + said.min(u32::MAX.into());
+        let said = self.followers().map(Follower::outcomes);
+        said.fold(own, |sum, said| (add(sum.0, said.0), add(sum.1, said.1)))
+    }
+
+    /// Whether this read of the disk was made for a proxy.
+    pub fn has_asked(&self, read: ConnId) -> bool {
+        read.0 >= feed::FIRST_READ
+    }
+
+    pub fn on_prefetched(&mut self, number: ConnId, read: Prefetched, cx: &mut Context) {
+        cx.file.shelf.give(read);
+        let followers = self.links.values_mut().filter_map(|link| link.follower.as_mut());
+        followers.for_each(|follower| follower.on_read(number));
+        self.due_us = 0;
+    }
+
+    /// The current file has replaced one of generation `from`. None: it is not known what that has removed.
+    pub fn on_flipped(&mut self, from: Generation, removed: Option<&RoaringTreemap>, cx: &Context) {
+        self.flip =
+            removed.filter(|_| cx.control.proxies().len() > 0).map(|it| Flip::new(from, it, cx));
+        self.due_us = 0;
+    }
+
+    /// The oldest state that a proxy may still read.
+    pub fn reads_before(&self) -> Option<Seq> {
+        self.followers().filter_map(Follower::oldest).min()
+    }
+
+    /// `blocker`: the proxy that holds the oid of a missing root, for which another client waits at this master.
+    pub fn poll_expiry(&mut self, blocker: Option<BootId>, cx: &mut Context) {
+        let own = blocker.map(|_| self.report(cx)).unwrap_or_default();
+        self.expiry.poll_root(blocker, &own, cx);
+        if self.expiry.is_due(cx) {
+            self.expiry.poll(&self.report(cx), cx);
+        }
+    }
+
+    /// Called at the end of every step. `serving`: whether this node serves its own clients; `counts`: for `ctl top`.
+    pub fn poll(&mut self, serving: bool, counts: bool, cx: &mut Context) {
+        if self.links.is_empty() {
+            return;
+        }
+        let state = state(serving, counts, cx);
+        let before =
+            std::mem::replace(&mut self.polled, (state, feed::newest(cx), cx.control.applied()));
+        if before == self.polled && cx.now.mono_us < self.due_us {
+            return;
+        }
+        if self.learned.take(PING_EVERY_MS, cx.now) {
+            self.learn_known(cx);
+            self.learn_members(cx);
+        }
+        self.due_us = u64::MAX;
+        self.links.retain(|id, link| {
+            if cx.now.since_ms(link.heard) >= LINK_SILENT_MS {
+                cx.out.push(Action::LinkClose { link: *id, reason: "the proxy is silent".into() });
+                return false;
+            }
+            if state != before.0 || cx.now.mono_us >= link.pong_due_us {
+                link.pong(*id, 0, state, &self.members, cx);
+            }
+            let has_more =
+                link.serve(state, &mut self.known, self.flip.as_ref(), &mut self.reads, cx);
+            self.due_us = self.due_us.min(if has_more { 0 } else { link.pong_due_us });
+            true
+        });
+    }
+
+    /// In microseconds of the monotonic clock.
+    pub fn due_us(&self) -> Option<u64> {
+        (!self.links.is_empty()).then_some(self.due_us)
+    }
+
+    pub fn report(&self, cx: &Context) -> Vec<ProxyReport> {
+        let heard = self.links.values().filter(|link| link.is_heard(cx));
+        heard.flat_map(|link| &link.follower).map(Follower::report).collect()
+    }
+
+    /// The names of proxies of another cluster that reach only this one.
+    pub fn strays(&self, cx: &Context) -> Vec<String> {
+        let heard = self.links.values().filter(|link| link.is_heard(cx));
+        heard.filter_map(|link| link.stray.clone()).take(STRAYS_MAX).collect()
+    }
+
+    /// Notes the proxies whose positions other nodes have proved.
+    fn learn_known(&mut self, cx: &Context) {
+        let beats = cx.control.members().filter_map(|member| cx.peers.health.beat(member.id));
+        let reports = beats.flat_map(|beat| &beat.report().proxies);
+        self.known
+            .extend(reports.filter(|report| !report.unproved).map(|report| BootId(report.id)));
+        self.known.retain(|proxy| cx.control.enrolled(*proxy).is_some());
+    }
+
+    fn learn_members(&mut self, cx: &Context) {
+        let members = cx.control.data_members().filter(|member| !member.peer.is_empty());
+        let members =
+            members.map(|member| Member { name: member.name.clone(), peer: member.peer.clone() });
+        let members: Vec<Member> = members.collect();
+        if members != self.members {
+            self.members = members;
+            self.links.values_mut().for_each(|link| link.knows_members = false);
+        }
+    }
+}
+
+fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
+    let (me, master) = (cx.setup.id, cx.followed_master());
+    NodeState {
+        epoch: master.map_or(0, |(epoch, _)| epoch.0),
+        serves: serving && cx.voter.quarantined.is_none() && cx.is_current_file(),
+        hears_master: master.is_some_and(|(_, id)| id == me || cx.is_heard(id)),
+        is_master: master.is_some_and(|(_, id)| id == me),
+        drained: cx.control.sends_clients_away(me) || cx.is_leaving(),
+        counts,
+    }
+}
+
+impl Link {
+    fn pong(
+        &mut self,
+        id: LinkId,
+        sent_us: u64,
+        state: NodeState,
+        members: &[Member],
+        cx: &mut Context,
+    ) {
+        self.pong_due_us = cx.now.mono_us + PONG_EVERY_US;
+        let knows_members = std::mem::replace(&mut self.knows_members, true);
+        let pong = Pong {
+            sent_us,
+            unheard_ms: cx.now.since_ms(self.heard),
+            name: cx.control.member(cx.setup.id).map_or(&cx.setup.me.name, |me| &me.name).clone(),
+            origin: cx.control.origin().map(|it| it.to_vec().into()).unwrap_or_default(),
+            seq: feed::newest(cx).0,
+            state: Some(state),
+            members: if knows_members { Vec::new() } else { members.to_vec() },
+        };
+        cx.out.push(Action::on_link(id, 0, Kind::Pong(pong)));
+    }
+
+    /// Returns whether more can be done at once.
+    fn serve(
+        &mut self,
+        state: NodeState,
+        known: &mut BTreeSet<BootId>,
+        flip: Option<&Flip>,
+        reads: &mut u64,
+        cx: &mut Context,
+    ) -> bool {
+        let Some(follower) = self.follower.as_mut().filter(|_| state.serves) else { return false };
+        let has_more = follower.serve(known.contains(&follower.proxy()), flip, reads, cx);
+        if follower.is_proved() {
+            known.insert(follower.proxy());
+        }
+        has_more
+    }
+
+    fn is_heard(&self, cx: &Context) -> bool {
+        cx.now.since_ms(self.heard) < NODE_SILENT_MS
+    }
+
+    /// The name that a proxy gives itself, and what its connection proves.
+    fn name(&self, said: &str) -> String {
+        let said: String = said.chars().take(NAME_MAX).collect();
+        format!("{} ({})", printable(&said), self.peer)
+    }
+}

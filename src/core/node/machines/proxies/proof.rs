@@ -1,0 +1,96 @@
+//! Decides whether a proxy's position is one of this node's history.
+//!
+//! If all disks are put back from snapshots, the cluster uses the same seqs, epochs and oids again, and cannot know that. Only a proxy
+//! that has lived through it remembers the lost history. So a proxy names the chain at its position, and the node compares it with its
+//! own.
+//!
+//! That is impossible if packs have removed the file with that chain, or if the proxy is of version 0.2.0. Then it is enough that this
+//! process has seen the proxy in its history before, since no process outlives the reset of its disk.
+
+use packmaster_proto::proxy::Follow;
+use serde::{Deserialize, Serialize};
+
+use super::feed::newest;
+use crate::mutants::{self, Mutant};
+use crate::node::ground::context::Context;
+use crate::shelf::Shelf;
+use crate::types::{Chain, CommitId, Generation, Seq};
+
+/// A proxy's position when it began to follow this node.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Claim {
+    pub(super) seq: Seq,
+    pub(super) generation: Generation,
+    chain: Option<Chain>,
+    commit_id: Option<CommitId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Proof {
+    /// This node has not come that far yet. If the master has not either, the position is lost.
+    Pending,
+    Proved,
+    /// The proxy must drop its cache, and no commit may be stored that is based on its position.
+    Unproved,
+    /// The history has another transaction there. The proxy's sessions must end.
+    Lost,
+}
+
+impl Claim {
+    /// None if the proxy has no position.
+    pub fn of(follow: &Follow) -> Option<Claim> {
+        (follow.generation > 0).then(|| Claim {
+            seq: Seq(follow.seq),
+            generation: Generation(follow.generation),
+            chain: Chain::from_slice(&follow.chain),
+            commit_id: follow.commit_id[..].try_into().ok().map(CommitId),
+        })
+    }
+
+    /// `is_known`: this process has seen the proxy with a position in its history.
+    pub fn judge(&self, is_known: bool, cx: &Context) -> Proof {
+        let (shelf, newest) = (&cx.file.shelf, newest(cx));
+        // A generation begins with an election, whose transaction follows all positions in earlier generations.
+        let lacks_start = self.generation < shelf.generation() && self.seq == newest;
+        if self.seq > newest || self.generation > shelf.generation() || lacks_start {
+            return Proof::Pending;
+        }
+        if mutants::broken(Mutant::PositionNotProved) {
+            return Proof::Proved;
+        }
+        match self.chain.zip(chain_at(self.generation, self.seq, cx)) {
+            Some((theirs, ours)) if theirs == ours => Proof::Proved,
+            Some(_) => Proof::Lost,
+            None if self.names_another_commit(shelf) => Proof::Lost,
+            None if is_known => Proof::Proved,
+            None => Proof::Unproved,
+        }
+    }
+
+    /// A pack changes the chains after its cut, but not the commit ids.
+    fn names_another_commit(&self, shelf: &Shelf) -> bool {
+        let Some(theirs) = self.commit_id.filter(|_| self.seq > shelf.cut()) else { return false };
+        shelf.meta_at(self.seq).is_ok_and(|ours| ours.is_some_and(|ours| ours.commit_id != theirs))
+    }
+}
+
+/// The chain that the committed transaction `seq` has in `generation`; zeros if it is before that generation's cut. None if no open
+/// file shows it.
+pub fn chain_at(generation: Generation, seq: Seq, cx: &Context) -> Option<Chain> {
+    let mut shelf = &cx.file.shelf;
+    while shelf.generation() > generation {
+        let older = cx.file.old.get(&Generation(shelf.generation().0 - 1))?;
+        let is_parent = older.tip_at(shelf.cut()).ok()??.chain == shelf.seal().previous_chain;
+        // After the cut, the older file may end with transactions that were never committed.
+        let has_it =
+            seq <= shelf.cut() || older.meta_at(seq).ok()?? == shelf.meta_at(seq).ok()??;
+        if !is_parent || !has_it {
+            return None;
+        }
+        shelf = older;
+    }
+    if seq < shelf.cut() {
+        return Some(Chain::ZERO);
+    }
+    Some(shelf.tip_at(seq).ok()??.chain)
+}

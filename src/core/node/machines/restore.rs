@@ -1,0 +1,408 @@
+//! Restores this node's file from the files of the other nodes, when these are damaged too.
+//!
+//! The usual ways need an undamaged source. A node that has started with a damaged file gets the rest from a master, and
+//! `mend` gets a committed block from a node that has all of it intact. If neither has helped after a while, this
+//! machine makes an *attempt*, which needs no master, no Raft leader and no commit position:
+//!
+//! 1. It sends the checksums of the damaged file's blocks to one node after the other. Each answers with those of its
+//!    own blocks that differ, whatever state they are in (`lend`).
+//! 2. A job looks for the mixture of all these bytes that gives the file as it was before the damage (`shelf::restore`).
+//! 3. If the file is in use, the right blocks are written over the damaged ones. If a start has put it aside
+//!    (`storage::kept`), they are saved, and the node starts again with its whole file.
+//!
+//! The node is then like one whose file was never damaged, so elections need no rule for it. An attempt that fails
+//! changes nothing, and the status names the place. It is repeated after a pause, and at once when another node appears.
+
+mod lend;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{LENDER_PATIENCE_MS, RESTORE_AFTER_MS, RESTORE_AGAIN_MS_MAX};
+use crate::mutants::{self, Mutant};
+use crate::node::ground::context::{Context, Handled, bad};
+use crate::node::ground::events::Event;
+use crate::node::ground::jobs::JobPurpose;
+use crate::node::ground::local_file::tasks::Purpose;
+use crate::pack::{Job, JobError, JobOutcome};
+use crate::policy::disk_space::FREE_BYTES_MIN;
+use crate::policy::eligible;
+use crate::shelf::restore::{
+    COMPARED_BYTES_MAX, DIFFERING_BYTES_MAX, Damaged, Done, Merged, Patches, Restored, Work,
+};
+use crate::storage::CHECK_BLOCK;
+use crate::storage::kept::Kept;
+use crate::storage::mend::{Mend, Mended};
+use crate::storage::task::{DiskTask, TaskDone};
+use crate::types::{NodeId, Now};
+
+/// An attempt reads the whole file on every node. So the pause after it is a millisecond longer for so many bytes.
+const BYTES_PER_PAUSE_MS: u64 = 10_000;
+/// How often a question is repeated. The first one to a node is not, since version 0.2.0 never answers.
+const REPEATS_MAX: u32 = 3;
+
+/// The present attempt, and the comparisons for other nodes.
+#[derive(Default, Serialize, Deserialize)]
+pub(in crate::node) struct Restoring {
+    /// The file that a start has put aside, while this node recovers.
+    kept: Option<Kept>,
+    /// None while nothing is to be restored.
+    pause: Option<Pause>,
+    attempt: Option<Attempt>,
+    lending: lend::Lending,
+}
+
+/// The time before the next attempt.
+#[derive(Serialize, Deserialize)]
+struct Pause {
+    since: Now,
+    ms: u64,
+    /// How many attempts have ended without success.
+    failures: u32,
+    /// The processes that ran when the last of them began.
+    asked: BTreeSet<(NodeId, u64)>,
+    /// A checksum of the blocks with which a merge has failed. With the same ones it would fail again.
+    useless: Option<u32>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Attempt {
+    damaged: Damaged,
+    /// The nodes that are still to be compared. The last one is compared now, and has got as far as `offset`.
+    peers: Vec<NodeId>,
+    offset: u64,
+    /// The blocks of each node that differ.
+    copies: BTreeMap<NodeId, Patches>,
+    stage: Stage,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Stage {
+    Summing { job: u64 },
+    Asking { id: u64, sums: Bytes, at: Now, repeats: u32 },
+    Merging { job: u64, checksum: u32 },
+    Saving { job: u64 },
+    Writing { task: u64, blocks: Vec<u64> },
+}
+
+impl Attempt {
+    fn job(&self) -> Option<u64> {
+        match self.stage {
+            Stage::Summing { job } | Stage::Merging { job, .. } | Stage::Saving { job } => {
+                Some(job)
+            }
+            Stage::Asking { .. } | Stage::Writing { .. } => None,
+        }
+    }
+
+    /// The end of the bytes that are compared now.
+    fn until(&self) -> u64 {
+        self.damaged.end().min((self.offset / COMPARED_BYTES_MAX + 1) * COMPARED_BYTES_MAX)
+    }
+
+    fn ask(&mut self, sums: Bytes, repeats: u32, cx: &mut Context) {
+        let Some(peer) = self.peers.last() else { return };
+        let id = cx.next_job();
+        let request = pb::CompareRequest {
+            id,
+            generation: self.damaged.generation().0,
+            offset: self.offset,
+            len: self.until() - self.offset,
+            sums: sums.clone(),
+        };
+        cx.send(*peer, Kind::CompareRequest(request));
+        self.stage = Stage::Asking { id, sums, at: cx.now, repeats };
+    }
+}
+
+fn start(work: Work, cx: &mut Context) -> u64 {
+    cx.start_job(JobPurpose::Restore, Job::Restore(Box::new(work)))
+}
+
+/// The running processes of the other nodes that keep the data.
+fn others(cx: &Context) -> BTreeSet<(NodeId, u64)> {
+    let ids = cx.control.data_members().map(|member| member.id);
+    let running = ids.filter(|id| *id != cx.setup.id && cx.is_heard(*id));
+    running.filter_map(|id| Some((id, cx.peers.health.beat(id)?.boot))).collect()
+}
+
+/// Whether a master with an undamaged file sends this node what it lacks.
+fn has_sound_master(cx: &Context) -> bool {
+    let master = cx.control.master().map(|(id, _)| id).filter(|id| cx.is_heard(*id));
+    let beat = master.and_then(|id| cx.peers.health.beat(id));
+    beat.is_some_and(|beat| beat.open && eligible::damage(beat).is_none())
+}
+
+impl Restoring {
+    pub(in crate::node) fn new(kept: Option<Kept>) -> Restoring {
+        Restoring { kept, ..Restoring::default() }
+    }
+
+    pub(in crate::node) fn poll_restore(&mut self, cx: &mut Context) {
+        self.kept.take_if(|_| cx.voter.recovering.is_none());
+        let Some(damaged) = self.damaged(cx) else { return self.rest(cx) };
+        let pause = self.pause.get_or_insert_with(|| Pause {
+            since: cx.now,
+            ms: RESTORE_AFTER_MS,
+            failures: 0,
+            asked: BTreeSet::new(),
+            useless: None,
+        });
+        if let Some(attempt) = &mut self.attempt {
+            if let Stage::Asking { sums, at, repeats, .. } = &attempt.stage
+                && cx.now.since_ms(*at) >= LENDER_PATIENCE_MS
+            {
+                if attempt.offset > 0 && *repeats < REPEATS_MAX {
+                    return attempt.ask(sums.clone(), repeats + 1, cx);
+                }
+                self.next_peer(cx);
+            }
+            return;
+        }
+        let running = others(cx);
+        let has_news = pause.failures > 0 && !running.is_subset(&pause.asked);
+        if !has_news && cx.now.since_ms(pause.since) < pause.ms {
+            return;
+        }
+        let peers = running.iter().rev().map(|(id, _)| *id).collect();
+        pause.asked = running;
+        let (copies, stage) = (BTreeMap::new(), Stage::Summing { job: 0 });
+        self.attempt = Some(Attempt { damaged, peers, offset: 0, copies, stage });
+        self.compare_on(cx);
+    }
+
+    /// Whether a rebase must wait for the first attempt. It would leave out the transactions that were put aside.
+    pub(in crate::node) fn needs_old_file(&self, cx: &Context) -> bool {
+        self.kept.is_some()
+            && !cx.file.shelf.is_placeholder()
+            && self.pause.as_ref().is_none_or(|pause| pause.failures == 0)
+            && matches!(self.damaged(cx), Some(Damaged::Kept(_)))
+    }
+
+    /// The file to restore, if the usual ways do not work at present.
+    fn damaged(&self, cx: &Context) -> Option<Damaged> {
+        if cx.voter.quarantined.is_some() || mutants::broken(Mutant::DamagedWaitForSound) {
+            return None;
+        }
+        let shelf = &cx.file.shelf;
+        let (generation, tip) = (shelf.generation(), cx.file.durable);
+        if let Some(kept) = &self.kept
+            && kept.is_all
+            && (kept.generation == generation || shelf.is_placeholder())
+            && !has_sound_master(cx)
+        {
+            return Some(Damaged::Kept(kept.clone()));
+        }
+        let waits = cx.nobody_repairs() || cx.uncommitted_damage(0, 0).is_some();
+        (waits && !cx.file.cutting && cx.control.data_members().count() > 1)
+            .then(|| Damaged::InUse { name: shelf.name().to_owned(), generation, tip })
+    }
+
+    fn rest(&mut self, cx: &mut Context) {
+        if let Some(job) = self.attempt.take().and_then(|attempt| attempt.job()) {
+            cx.cancel_job(job);
+        }
+        self.pause = None;
+        cx.voter.unrestored_at = None;
+    }
+
+    /// Ends the attempt without success.
+    fn fail(&mut self, cx: &Context) {
+        let (Some(attempt), Some(pause)) = (self.attempt.take(), &mut self.pause) else { return };
+        let ms = (RESTORE_AFTER_MS << pause.failures.min(8)).min(RESTORE_AGAIN_MS_MAX);
+        (pause.since, pause.ms) = (cx.now, ms + attempt.damaged.end() / BYTES_PER_PAUSE_MS);
+        pause.failures += 1;
+    }
+
+    // ---- comparing ----
+
+    fn next_peer(&mut self, cx: &mut Context) {
+        let Some(attempt) = &mut self.attempt else { return };
+        attempt.peers.pop();
+        attempt.offset = 0;
+        self.compare_on(cx);
+    }
+
+    /// Compares the next bytes. When all nodes are compared, the merge begins.
+    fn compare_on(&mut self, cx: &mut Context) {
+        let Some(attempt) = &mut self.attempt else { return };
+        let damaged = attempt.damaged.clone();
+        if !attempt.peers.is_empty() {
+            let job = start(Work::Sums(damaged, attempt.offset..attempt.until()), cx);
+            attempt.stage = Stage::Summing { job };
+            return;
+        }
+        let copies: Vec<Patches> = std::mem::take(&mut attempt.copies).into_values().collect();
+        let blocks = || copies.iter().flat_map(Patches::values);
+        let checksum = blocks().fold(0, |sum, block| crc32c::crc32c_append(sum, block));
+        let is_useless = match damaged {
+            Damaged::Kept(_) => {
+                self.pause.as_ref().is_some_and(|pause| pause.useless == Some(checksum))
+            }
+            Damaged::InUse { .. } => blocks().next().is_none(),
+        };
+        if is_useless {
+            return self.fail(cx);
+        }
+        attempt.stage = Stage::Merging { job: start(Work::Merge(damaged, copies), cx), checksum };
+    }
+
+    /// A node has sent its blocks that differ.
+    pub(in crate::node) fn on_compare_reply(
+        &mut self,
+        from: NodeId,
+        reply: pb::CompareReply,
+        cx: &mut Context,
+    ) -> Handled {
+        let Some(attempt) = &mut self.attempt else { return Ok(()) };
+        let Stage::Asking { id, sums, .. } = &attempt.stage else { return Ok(()) };
+        if (reply.id, Some(&from)) != (*id, attempt.peers.last()) {
+            return Ok(());
+        }
+        let (offset, until, upto) = (attempt.offset, attempt.until(), reply.upto);
+        let fits = |block: &pb::DifferingBlock| {
+            (offset..until).contains(&block.offset)
+                && block.offset.is_multiple_of(CHECK_BLOCK)
+                && block.data.len() as u64 <= CHECK_BLOCK.min(until - block.offset)
+        };
+        let ends_a_block = upto == until || (upto < until && upto.is_multiple_of(CHECK_BLOCK));
+        if !ends_a_block || !reply.blocks.iter().all(fits) {
+            return bad(format!(
+                "comparison: the answer is not about the bytes {offset} to {until}"
+            ));
+        }
+        let copy = attempt.copies.entry(from).or_default();
+        for block in reply.blocks {
+            cx.file.fetched_bytes += block.data.len() as u64;
+            copy.insert(block.offset, block.data);
+        }
+        let is_full = copy.len() * CHECK_BLOCK as usize >= DIFFERING_BYTES_MAX;
+        attempt.offset = upto;
+        if upto <= offset || upto == attempt.damaged.end() || is_full {
+            self.next_peer(cx);
+        } else if upto == until {
+            self.compare_on(cx);
+        } else {
+            let rest = sums.slice(4 * ((upto - offset) / CHECK_BLOCK) as usize..);
+            attempt.ask(rest, 0, cx);
+        }
+        Ok(())
+    }
+
+    pub(in crate::node) fn on_job(
+        &mut self,
+        job: u64,
+        result: Result<JobOutcome, JobError>,
+        cx: &mut Context,
+    ) {
+        let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.job() == Some(job))
+        else {
+            return self.on_compared(job, result, cx);
+        };
+        match result {
+            Ok(JobOutcome::Restore(Done::Sums(sums))) => attempt.ask(sums, 0, cx),
+            Ok(JobOutcome::Restore(Done::Merged(Merged::Whole(restored)))) => {
+                self.on_whole(restored, cx)
+            }
+            Ok(JobOutcome::Restore(Done::Merged(Merged::Lacks(offset)))) => {
+                self.on_lacks(offset, cx)
+            }
+            Ok(JobOutcome::Restore(Done::Saved(true))) => {
+                cx.start_again("its damaged file is restored, and the next start takes it")
+            }
+            Ok(_) => self.fail(cx),
+            Err(error) => {
+                slog::warn!(cx.log, "cannot restore the damaged file; trying again"; "error" => %error);
+                self.fail(cx);
+            }
+        }
+    }
+
+    // ---- the result ----
+
+    fn on_lacks(&mut self, offset: u64, cx: &mut Context) {
+        if let Some(Attempt { damaged: Damaged::Kept(kept), stage, .. }) = &self.attempt
+            && let (Stage::Merging { checksum, .. }, Some(pause)) = (stage, &mut self.pause)
+        {
+            pause.useless = Some(*checksum);
+            if cx.voter.unrestored_at.replace(offset) != Some(offset) {
+                slog::crit!(cx.log, "the damaged file cannot be restored: no node that answers has these bytes intact. \
+                    Nothing is deleted; `packmaster ctl status` says what to do";
+                    "offset" => offset, "kept_as" => &kept.pieces[0].name);
+                cx.beat_soon();
+            }
+        }
+        self.fail(cx);
+    }
+
+    fn on_whole(&mut self, restored: Restored, cx: &mut Context) {
+        let Some(attempt) = &mut self.attempt else { return };
+        let (shelf, tip) = (&cx.file.shelf, restored.tip);
+        let has_it = shelf.tip() == tip || shelf.find(&tip).unwrap_or(false);
+        let stage = match &attempt.damaged {
+            // If others have heard of more, the file was too short before it was damaged.
+            Damaged::Kept(kept) => {
+                let epochs = [kept.epoch, cx.voter.promised];
+                let is_short = epochs.iter().any(|epoch| cx.is_remembered_beyond(*epoch, tip.seq));
+                let continues = (!has_it && !shelf.is_placeholder()).then(|| shelf.tip());
+                let save = Work::Save { kept: kept.clone(), restored, continues };
+                (!is_short).then(|| Stage::Saving { job: start(save, cx) })
+            }
+            Damaged::InUse { name, .. } if has_it && name == shelf.name() && !cx.file.cutting => {
+                write(restored.blocks, cx)
+            }
+            Damaged::InUse { .. } => None,
+        };
+        match stage {
+            Some(stage) => attempt.stage = stage,
+            None => self.fail(cx),
+        }
+    }
+
+    /// The disk has written the restored blocks of the current file, or could not.
+    pub(in crate::node) fn on_written(&mut self, done: u64, result: TaskDone, cx: &mut Context) {
+        let Some(Attempt { damaged, stage: Stage::Writing { task, blocks }, .. }) = &self.attempt
+        else {
+            return;
+        };
+        if *task != done {
+            return;
+        }
+        if !matches!(result, TaskDone::Mended(Mended::Done)) {
+            return self.fail(cx);
+        }
+        slog::warn!(cx.log, "damaged blocks are restored from the damaged files of other nodes; the old bytes are kept \
+            in orphans/"; "generation" => damaged.generation().0, "offset" => blocks.first(), "blocks" => blocks.len());
+        cx.damage.repaired += blocks.len() as u64;
+        cx.made_right(damaged.generation(), blocks.iter().copied());
+        cx.damage.retry_now(cx.now);
+        cx.tell(Event::Repaired);
+        self.rest(cx);
+    }
+}
+
+/// Gives the disk verified blocks of the current file. None if there are none, or no space for the old ones.
+fn write(blocks: Patches, cx: &mut Context) -> Option<Stage> {
+    let first = *blocks.first_key_value()?.0;
+    let free = cx.setup.disk.free_bytes().unwrap_or(u64::MAX);
+    if free < blocks.len() as u64 * CHECK_BLOCK + FREE_BYTES_MIN {
+        return None;
+    }
+    let (shelf, now) = (&cx.file.shelf, cx.now.wall_us);
+    let generation = shelf.generation();
+    let keep_as = format!("orphans/rot-g{:08}-at-{first}-{now}", generation.0);
+    let places = blocks.iter().map(|(at, bytes)| format!("block {at} {}\n", bytes.len()));
+    let header = format!(
+        "packmaster rot 1\ngeneration {generation}\nbase_hash {}\nfile {}\nkept_at_wall_us {now}\n{}\n",
+        shelf.base_hash(),
+        shelf.name(),
+        places.collect::<String>(),
+    );
+    let offsets = blocks.keys().copied().collect();
+    let mend = Mend { file: shelf.file(), blocks: blocks.into_iter().collect(), keep_as, header };
+    Some(Stage::Writing { task: cx.disk(Purpose::Restore, DiskTask::Mend(mend)), blocks: offsets })
+}

@@ -1,0 +1,92 @@
+//! Sends another node the blocks in which this node's file differs from that node's damaged one.
+//!
+//! The blocks may be damaged themselves, or belong to transactions that are not committed. They are read unchecked, also
+//! from what a start has put aside. The other node uses only what its own hashes prove.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use super::{Restoring, start};
+use crate::node::ground::context::{Context, Handled, bad};
+use crate::pack::{JobError, JobOutcome};
+use crate::shelf::restore::{COMPARED_BYTES_MAX, Done, Work};
+use crate::storage::CHECK_BLOCK;
+use crate::storage::kept::Piece;
+use crate::storage::task::generation_of;
+use crate::types::{Generation, NodeId};
+
+/// The comparisons in progress, at most one for each node.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Lending {
+    jobs: BTreeMap<NodeId, Comparison>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Comparison {
+    job: u64,
+    /// That of the request.
+    id: u64,
+}
+
+impl Restoring {
+    /// Another node asks which of this node's blocks have other checksums than its own.
+    pub fn on_compare_request(
+        &mut self,
+        from: NodeId,
+        request: pb::CompareRequest,
+        cx: &mut Context,
+    ) -> Handled {
+        let pb::CompareRequest { id, generation, offset, len, sums } = request;
+        let fits = offset.is_multiple_of(CHECK_BLOCK)
+            && len <= COMPARED_BYTES_MAX
+            && sums.len() as u64 == 4 * len.div_ceil(CHECK_BLOCK);
+        let Some(end) = offset.checked_add(len).filter(|_| fits) else {
+            return bad(format!(
+                "comparison: {} bytes of checksums for {len} at {offset}",
+                sums.len()
+            ));
+        };
+        let layers = self.layers(Generation(generation), cx);
+        let job = start(Work::Compare { layers, range: offset..end, sums }, cx);
+        if let Some(earlier) = self.lending.jobs.insert(from, Comparison { job, id }) {
+            cx.cancel_job(earlier.job);
+        }
+        Ok(())
+    }
+
+    /// The files that have this node's bytes of that generation.
+    fn layers(&self, generation: Generation, cx: &Context) -> Vec<Piece> {
+        let whole = |name: &str| Piece { offset: 0, name: name.to_owned() };
+        let open = cx.shelf_of(generation).filter(|shelf| !shelf.is_placeholder());
+        let mut layers = Vec::from_iter(open.map(|shelf| whole(shelf.name())));
+        let kept = self.kept.iter().filter(|kept| kept.generation == generation);
+        layers.extend(kept.flat_map(|kept| kept.layers()));
+        if layers.is_empty() && generation < cx.file.shelf.generation() {
+            let names = cx.setup.disk.list().unwrap_or_default();
+            let older = names.iter().rfind(|name| generation_of(name) == Some(generation));
+            layers.extend(older.map(|name| whole(name)));
+        }
+        layers
+    }
+
+    pub(super) fn on_compared(
+        &mut self,
+        job: u64,
+        result: Result<JobOutcome, JobError>,
+        cx: &mut Context,
+    ) {
+        let asker = self.lending.jobs.iter().find(|(_, comparison)| comparison.job == job);
+        let Some((to, id)) = asker.map(|(to, comparison)| (*to, comparison.id)) else { return };
+        self.lending.jobs.remove(&to);
+        let mut reply = pb::CompareReply { id, ..Default::default() };
+        if let Ok(JobOutcome::Restore(Done::Compared(found))) = result {
+            let block = |(offset, data)| pb::DifferingBlock { offset, data };
+            (reply.upto, reply.blocks) =
+                (found.upto, found.blocks.into_iter().map(block).collect());
+        }
+        cx.send(to, Kind::CompareReply(reply));
+    }
+}

@@ -1,0 +1,225 @@
+//! The scrub verifies this node's whole file by its chain, regularly and when an administrator asks (`ctl verify`).
+//!
+//! A job reads what was committed and durable when it began, at a limited rate, so that clients are not slowed down.
+//! The status shows the last result, with seq and time. If a block is damaged, it is repaired (`mend`), and then the
+//! pass begins again. If every block has the right checksum, but the chain is wrong, this process has nothing to check
+//! its own reads with, and stops. The next start examines the file and repairs it from the other nodes. A node alone
+//! has no others, so it continues, and reports what it has found.
+//!
+//! A pass also begins again when the next generation's file becomes the current one.
+
+use packmaster_proto::control::Scrubbing;
+use serde::{Deserialize, Serialize};
+
+use crate::control::Refusal;
+use crate::delays::SCRUB_AGAIN_MS;
+use crate::node::Action;
+use crate::node::ground::context::Context;
+use crate::node::ground::jobs::{JobDone, JobPurpose};
+use crate::pack::{Job, JobError, JobOutcome, Rates};
+use crate::shelf::{ShelfError, Verified, Verify};
+use crate::types::{Generation, Now, Tip};
+
+#[derive(Default, Serialize, Deserialize)]
+pub(in crate::node) struct Scrub {
+    running: Option<Running>,
+    /// When the file was last verified, or when that was last tried.
+    last: Option<Now>,
+    /// The last pass failed.
+    failed: bool,
+    /// An administrator waits for a pass: it begins now, at the rate of jobs instead of the rate of scrubs.
+    asked: bool,
+    /// The damage that the last pass has found.
+    found: Option<String>,
+    /// The last pass has found a damaged block, with this error. The next pass begins when the block is repaired.
+    waits: Option<String>,
+    /// The rates that were last sent to the shell.
+    rates: Option<Rates>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Running {
+    job: u64,
+    generation: Generation,
+    until: Tip,
+    /// A regular pass, at the rate of scrubs.
+    paced: bool,
+    permille: u32,
+}
+
+impl Scrub {
+    /// The start has read and verified the whole file.
+    pub(in crate::node) fn verified_at(now: Now) -> Scrub {
+        Scrub { last: Some(now), ..Scrub::default() }
+    }
+
+    /// The start has found damaged blocks. A pass begins when they are repaired.
+    pub(in crate::node) fn waiting() -> Scrub {
+        let waits = "blocks of the base were damaged at the start".to_string();
+        Scrub { waits: Some(waits), ..Scrub::default() }
+    }
+}
+
+impl Scrub {
+    /// Another file has become current. It was verified when it was opened.
+    pub(in crate::node) fn scrubbed(&mut self, cx: &mut Context) {
+        cx.file.verified = (cx.file.durable.seq, cx.now.wall_us);
+        self.last = Some(cx.now);
+        self.found = None;
+    }
+
+    /// Sends the rates to the shell, which does not know the cluster's settings.
+    fn tell_rates(&mut self, cx: &mut Context) {
+        let rates = Rates { jobs: cx.settings.rate, scrub: cx.settings.scrub_rate };
+        if self.rates != Some(rates) {
+            self.rates = Some(rates);
+            cx.out.push(Action::JobRates(rates));
+        }
+    }
+
+    fn scrub_due_us(&self, cx: &Context) -> Option<u64> {
+        let every_ms = Some(cx.settings.scrub_every_ms).filter(|every| *every > 0)?;
+        let wait_ms = if self.failed { every_ms.max(SCRUB_AGAIN_MS) } else { every_ms };
+        self.last.map(|last| last.mono_us.saturating_add(wait_ms.saturating_mul(1000)))
+    }
+
+    pub(in crate::node) fn on_scrub_progress(&mut self, job: u64, permille: u32) {
+        if let Some(running) = self.running.as_mut().filter(|running| running.job == job) {
+            running.permille = permille;
+        }
+    }
+
+    pub(in crate::node) fn on_job(&mut self, done: JobDone, cx: &mut Context) {
+        let JobDone { job, result, damaged } = done;
+        let Some(running) = self.running.take_if(|it| it.job == job) else { return };
+        self.last = Some(cx.now);
+        cx.beat_soon();
+        match result {
+            Ok(JobOutcome::Verified(Verified { generation, tip })) => {
+                self.failed = false;
+                if generation == cx.file.shelf.generation() {
+                    self.found = None;
+                    cx.file.verified = (tip.seq, cx.now.wall_us);
+                }
+                slog::info!(cx.log, "scrub: the file is undamaged"; "generation" => generation.0,
+                    "seq" => tip.seq.0, "bytes" => tip.offset);
+            }
+            Ok(_) => {}
+            Err(JobError::Disk(error) | JobError::Shelf(ShelfError::Io(error))) if damaged => {
+                self.asked |= !running.paced;
+                self.waits = Some(error.to_string());
+            }
+            Err(error) => self.on_scrub_failed(&running, &error, cx),
+        }
+    }
+
+    fn on_scrub_failed(&mut self, running: &Running, error: &JobError, cx: &mut Context) {
+        self.failed = true;
+        if running.generation != cx.file.shelf.generation() {
+            return;
+        }
+        self.found = Some(error.to_string());
+        slog::error!(cx.log, "scrub: the file is damaged"; "generation" => running.generation.0,
+            "until_seq" => running.until.seq.0, "error" => %error);
+        let damaged = matches!(error, JobError::Shelf(ShelfError::Corrupt { .. }));
+        if damaged && cx.control.voters().len() > 1 {
+            let reason = format!("{error}: the next start repairs it from the other nodes");
+            cx.exit(&reason, true);
+        }
+    }
+
+    /// The file was restored under its name. A pass must verify that it has not changed.
+    pub(in crate::node) fn verify_again(&mut self) {
+        self.found = None;
+        self.asked = true;
+    }
+
+    /// For this node's report.
+    pub(in crate::node) fn scrubbing(&self, cx: &Context) -> Scrubbing {
+        let running = self.running.as_ref();
+        let waits = self.waits.as_ref().filter(|_| cx.nobody_repairs());
+        Scrubbing {
+            running: running.is_some() || self.asked || self.waits.is_some(),
+            permille: running.map_or(0, |running| running.permille),
+            until_seq: running.map_or(0, |running| running.until.seq.0),
+            found: waits.or(self.found.as_ref()).cloned().unwrap_or_default(),
+        }
+    }
+
+    pub(in crate::node) fn scrub_deadline_us(&self, cx: &Context) -> Option<u64> {
+        match self.running {
+            None => self.scrub_due_us(cx),
+            Some(_) => None,
+        }
+    }
+}
+
+impl Scrub {
+    pub(in crate::node) fn poll_scrub(&mut self, is_moving: bool, cx: &mut Context) {
+        self.tell_rates(cx);
+        let current = cx.file.shelf.generation();
+        if let Some(running) = &self.running {
+            let outrun = self.asked && running.paced;
+            if running.generation == current && !outrun {
+                return;
+            }
+            cx.cancel_job(running.job);
+            self.running = None;
+        }
+        if !self.scrub_is_due(is_moving, cx) {
+            return;
+        }
+        let seq = cx.file.committed.min(cx.file.durable.seq);
+        let Ok(Some(until)) = cx.file.shelf.tip_at(seq) else { return };
+        let paced = !std::mem::take(&mut self.asked);
+        self.waits = None;
+        let verify = Box::new(Verify::new(cx.file.shelf.name().to_owned(), until));
+        let job = cx.start_job(JobPurpose::Scrub, Job::Verify { verify, paced });
+        self.running = Some(Running { job, generation: current, until, paced, permille: 0 });
+        self.last = Some(cx.now);
+        cx.beat_soon();
+    }
+
+    fn scrub_is_due(&self, is_moving: bool, cx: &Context) -> bool {
+        let settled = cx.is_current_file()
+            && cx.voter.quarantined.is_none()
+            && cx.voter.recovering.is_none()
+            && !is_moving
+            && !cx.file.cutting
+            && !cx.is_leaving()
+            && cx.bad_from().is_none();
+        // For a moment after a flip, the committed position can be before the file's seal.
+        settled
+            && cx.file.committed.min(cx.file.durable.seq) >= cx.file.shelf.cut()
+            && (self.asked
+                || self.waits.is_some()
+                || self.scrub_due_us(cx).is_some_and(|due| due <= cx.now.mono_us))
+    }
+
+    /// An administrator wants the file to be verified now. Returns the answer.
+    pub(in crate::node) fn ask_scrub(
+        &mut self,
+        is_rebasing: bool,
+        cx: &mut Context,
+    ) -> Result<String, Refusal> {
+        if cx.voter.quarantined.is_some() {
+            return Err(format!("this node is quarantined: {}", cx.voter.why_quarantined()).into());
+        }
+        if cx.is_witness() {
+            return Err("this node is a witness, and has no data to verify".into());
+        }
+        if cx.voter.recovering.is_some() || is_rebasing {
+            return Err("this node is fetching what its file lacks, which also verifies it: \
+                `packmaster ctl status` shows when that is done"
+                .into());
+        }
+        if self.running.as_ref().is_none_or(|running| running.paced) {
+            self.asked = true;
+        }
+        let (generation, len) = (cx.file.shelf.generation(), cx.file.shelf.tip().offset);
+        Ok(format!("verifying generation {generation}, {len} bytes"))
+    }
+}
+
+#[cfg(test)]
+mod tests;

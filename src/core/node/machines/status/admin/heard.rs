@@ -1,0 +1,73 @@
+//! The requests that other nodes have passed on to this Raft leader, so that a repeated one is carried out only once.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use packmaster_proto::control::Asked;
+use serde::{Deserialize, Serialize};
+
+use crate::mutants::{self, Mutant};
+
+/// Greatest number of requests that a leader remembers. Beyond it, the oldest are forgotten.
+const HEARD_MAX: usize = 10_000;
+
+/// Node, boot and number, as in `Asked`.
+type Key = (u64, u64, u64);
+
+/// The requests of one term. No other process leads in that term, so they need not be durable.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Heard {
+    term: u64,
+    /// The encoded answers. None: a command was proposed, and the log shows the result.
+    answers: BTreeMap<Key, Option<Bytes>>,
+    /// Oldest first.
+    order: VecDeque<Key>,
+}
+
+impl Heard {
+    /// Calls `carry_out` if the request is new. Returns its answer, which is the same each time.
+    pub fn once(
+        &mut self,
+        term: u64,
+        asked: &Asked,
+        carry_out: impl FnOnce() -> Option<Bytes>,
+    ) -> Option<Bytes> {
+        if self.term != term {
+            *self = Heard { term, ..Heard::default() };
+        }
+        let key = (asked.node, asked.boot, asked.number);
+        match self.answers.get(&key) {
+            Some(_) if mutants::broken(Mutant::HeardTwice) => return carry_out(),
+            Some(_) if mutants::broken(Mutant::AnsweredOnce) => return None,
+            Some(answer) => return answer.clone(),
+            None => {}
+        }
+        let answer = carry_out();
+        self.answers.insert(key, answer.clone());
+        self.order.push_back(key);
+        if self.order.len() > HEARD_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.answers.remove(&oldest);
+        }
+        answer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_request_gets_the_first_answer_also_when_the_memory_is_full() {
+        let mut heard = Heard::default();
+        for number in 0..HEARD_MAX as u64 {
+            heard.once(1, &Asked { node: 3, boot: 1, number }, || None);
+        }
+        let asked = Asked { node: 2, boot: 1, number: 1 };
+        let answer = |text: &'static str| Some(Bytes::from(text));
+        assert_eq!(heard.once(1, &asked, || answer("first")), answer("first"));
+        assert_eq!(heard.once(1, &asked, || answer("second")), answer("first"));
+        assert_eq!(heard.answers.len(), HEARD_MAX);
+    }
+}

@@ -1,0 +1,347 @@
+//! Heartbeats: what this node says about itself, and how often.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Beat, Disbelief, NodeReport};
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{
+    BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
+};
+use crate::mutants::{self, Mutant};
+use crate::node::ground::context::{Context, Handled};
+use crate::plausible::Disbelieved;
+use crate::replication::wire;
+use crate::types::{BootId, Epoch, NodeId, Now};
+
+/// When this node last sent heartbeats, and which peers have had a full report.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Beats {
+    sent: Option<Now>,
+    complained: BTreeMap<NodeId, Retry>,
+    free_space_read: Retry,
+    /// For each connected peer: when it last got a report on the present connection.
+    told: BTreeMap<NodeId, Told>,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Told {
+    report: Retry,
+    /// The part of a report that says where and how this process runs.
+    process: Retry,
+}
+
+impl Beats {
+    /// When the next heartbeat is due, in microseconds of the monotonic clock.
+    pub fn due_us(&self, cx: &Context) -> u64 {
+        match self.sent {
+            Some(sent) if cx.is_beat_soon() => sent.mono_us + BEAT_SOON_US,
+            Some(sent) => sent.mono_us + cx.setup.timing.beat_ms * 1000,
+            None => 0,
+        }
+    }
+
+    pub fn on_peer_up(&mut self, peer: NodeId) {
+        self.told.insert(peer, Told::default());
+    }
+
+    pub fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
+        // An election may wait for this news, so it does not wait for `BEAT_SOON_US`. It comes once for each process.
+        if self.told.remove(&peer).is_some() && refused {
+            self.sent = None;
+        }
+    }
+
+    /// Logs that a peer comes with an unknown disk, at most once per `COMPLAIN_EVERY_MS`.
+    pub fn complain_about_disk(&mut self, from: NodeId, cx: &Context) {
+        if self.complained.entry(from).or_default().take(COMPLAIN_EVERY_MS, cx.now) {
+            slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If the \
+                old disk is gone for good, let the new one in: packmaster ctl member replace"; "node" => from.0);
+        }
+    }
+}
+
+/// Remembers what the sender has promised and acknowledged, and reminds it if its disk should forget that. A wrong
+/// number would accuse a sound disk. So it is only remembered when this node's own log or file confirms that it is
+/// possible.
+fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
+    let fenced = beat.promise_durable <= cx.control.epoch().0;
+    if fenced || mutants::broken(Mutant::ViewBelieved) {
+        cx.peers.health.on_promised(from, beat.promise_durable);
+    }
+    let position = beat.position.as_ref().filter(|_| beat.open && fenced);
+    let tip = position.and_then(|at| wire::tip("tip", at.tip.as_ref()).ok());
+    if let Some(tip) = tip.filter(|tip| cx.file.shelf.find(tip).unwrap_or(false)) {
+        cx.peers.health.on_acked(from, beat.promised, tip.seq.0);
+    }
+    // A witness has no file to compare, and takes the master's word. Nobody else can tell a data node that is elected alone.
+    let is_master = cx.control.master() == Some((from, BootId(beat.boot)))
+        && beat.promised == cx.control.epoch().0;
+    if let Some(tip) = tip.filter(|_| is_master && cx.is_witness()) {
+        let slaves = beat
+            .views
+            .iter()
+            .filter(|it| it.acked_epoch == beat.promised && it.acked_seq <= beat.written_seq);
+        for (node, seq) in
+            slaves.map(|it| (NodeId(it.node), it.acked_seq)).chain([(from, tip.seq.0)])
+        {
+            cx.peers.health.on_acked(node, beat.promised, seq);
+        }
+    }
+}
+
+fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
+    let told = cx.peers.disbelieved.iter().map(|(node, kind, it)| Disbelief {
+        node: node.0,
+        kind: kind.into(),
+        what: it.text.clone(),
+        age_ms: cx.now.since_ms(it.last),
+        times: it.times,
+    });
+    told.collect()
+}
+
+impl Beats {
+    fn read_free_space(&mut self, cx: &mut Context) {
+        if self.free_space_read.take(FREE_SPACE_EVERY_MS, cx.now) {
+            cx.free_bytes = cx.setup.disk.free_bytes().ok();
+        }
+    }
+}
+
+pub fn on_beat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
+    // The controller derives the next epoch from the greatest promised one.
+    if !cx.believes_epoch(from, "promised epoch", Epoch(beat.promised)) {
+        return Ok(());
+    }
+    if let Err(number) = check_seqs(&beat) {
+        cx.disbelieve(from, &number.to_string());
+        return Ok(());
+    }
+    cx.on_view_of_me(from, &beat);
+    note_what_it_had(from, &beat, cx);
+    if !cx.peers.health.admits(from, &beat, &cx.control, &cx.setup.timing, cx.now) {
+        return Ok(());
+    }
+    if let Some(report) = &mut beat.report {
+        report.received_wall_us = cx.now.wall_us;
+    }
+    let known = cx.peers.health.beat(from).filter(|known| known.boot == beat.boot);
+    let newer = known.is_none();
+    if let Some(known) = known {
+        match &mut beat.report {
+            None => beat.report.clone_from(&known.report),
+            Some(report) if report.process.is_none() => {
+                report.process.clone_from(&known.report().process);
+            }
+            Some(_) => {}
+        }
+    }
+    cx.peers.health.on_beat(from, beat, cx.now);
+    cx.decide_soon();
+    if newer {
+        cx.beat_soon();
+    }
+    Ok(())
+}
+
+impl Beats {
+    /// Whether a heartbeat is due. If so, also reads the free space of the disk from time to time.
+    pub fn poll(&mut self, cx: &mut Context) -> bool {
+        let due = cx.now.mono_us >= self.due_us(cx) && !cx.is_exited();
+        if due {
+            self.read_free_space(cx);
+        }
+        due
+    }
+
+    /// Whether the next heartbeat has a report for any peer: at once if there is news, and otherwise at intervals.
+    pub fn reports(&self, cx: &Context) -> bool {
+        let due = |peer: &NodeId| {
+            self.told.get(peer).is_none_or(|told| told.report.is_due(REPORT_EVERY_MS, cx.now))
+        };
+        cx.is_beat_soon() || other_members(cx).iter().any(due)
+    }
+
+    /// `beat` must have a report if [`Beats::reports`] returns true.
+    pub fn send(&mut self, beat: &Beat, cx: &mut Context) {
+        self.sent = Some(cx.now);
+        let soon = cx.is_beat_soon();
+        cx.beat_sent();
+        for peer in other_members(cx) {
+            let mut beat = beat.clone();
+            // A connection may be open before this core is told of it. So whatever comes first on it has a full report.
+            if let Some(told) = self.told.get_mut(&peer) {
+                if !told.report.take(REPORT_EVERY_MS, cx.now) && !soon {
+                    beat.report = None;
+                }
+                if let Some(report) = &mut beat.report
+                    && !told.process.take(PROCESS_EVERY_MS, cx.now)
+                {
+                    report.process = None;
+                }
+            }
+            if let Some(report) = beat.report.as_mut().filter(|_| cx.setup.timing.reports_times) {
+                report.wall_us = cx.now.wall_us;
+            }
+            cx.send(peer, Kind::Beat(Box::new(beat)));
+        }
+    }
+}
+
+fn other_members(cx: &Context) -> Vec<NodeId> {
+    let members = cx.control.members().map(|member| member.id);
+    let others = members.chain(cx.peers.hinted.keys().copied());
+    others.filter(|id| *id != cx.setup.id).collect()
+}
+
+/// This node's heartbeat, without the fields that the machines fill in.
+pub fn beat(cx: &Context) -> Beat {
+    let (shelf, voter) = (&cx.file.shelf, &cx.voter);
+    let awaits_epoch = voter.awaits_epoch.filter(|epoch| *epoch == voter.promised);
+    Beat {
+        boot: cx.setup.boot.0,
+        promised: voter.promised.0,
+        promise_durable: voter.promise_durable.0,
+        awaits_epoch: awaits_epoch.map_or(0, |epoch| epoch.0),
+        takes_part: !cx.is_silent(),
+        rejoins: cx.voter.rejoins,
+        raft_blank: cx.is_blank_in_raft(),
+        founders: if cx.is_blank_in_raft() { cx.founders() } else { Vec::new() },
+        quarantined: cx.told_quarantine(),
+        position: Some(wire::put_position(&cx.position())),
+        written_seq: shelf.tip().seq.0,
+        committed_seq: cx.file.committed.0,
+        incoming_bytes: cx.incoming_after_tip().map_or(0, |(_, bytes)| bytes),
+        seal_seq: shelf.cut().0,
+        blank: shelf.is_blank(),
+        file_bytes: shelf.tip().offset,
+        tail_bytes: cx.tail_bytes(),
+        rot: cx.rot_report().map(Box::new),
+        free_bytes: cx.free_bytes.unwrap_or(0),
+        raft_leader: cx.raft.driver.leader().map_or(0, |leader| leader.0),
+        raft_applied: cx.raft.driver.applied(),
+        raft_commit_unstored: cx.raft.driver.is_commit_unstored(),
+        views: cx.views(),
+        leaving: cx.is_leaving(),
+        stopped: cx.stopped().unwrap_or_default().to_owned(),
+        command_level: cx.setup.command_level,
+        replacements: Some(cx.control.replacements().of(cx.setup.id)),
+        rescues: cx.control.rescues().iter().map(|id| Bytes::copy_from_slice(id)).collect(),
+        ..Beat::default()
+    }
+}
+
+/// This node's report, without the fields that the machines fill in.
+pub fn report(cx: &Context) -> NodeReport {
+    NodeReport {
+        tip_wall_us: cx.file.shelf.last_time_us(),
+        verified_seq: cx.file.verified.0.0,
+        verified_wall_us: cx.file.verified.1,
+        fetched_bytes: cx.file.fetched_bytes,
+        slow_disk_ms: cx.slow_disk_ms().unwrap_or(0),
+        disbeliefs: told_disbeliefs(cx),
+        keep_generations: u64::from(cx.setup.keep_generations),
+        version: cx.setup.version.clone(),
+        process: Some(cx.setup.process.clone()),
+        certificate: cx.certificate().cloned(),
+        ..NodeReport::default()
+    }
+}
+
+/// What is wrong with this node, for the status.
+pub fn unsound_text(cx: &Context) -> Option<String> {
+    if cx.voter.quarantined.is_some() {
+        return Some("quarantined".into());
+    }
+    if cx.voter.is_new {
+        let waits = || "new: waiting until it has heard from all members, or is let in".into();
+        return Some(cx.other_founders().unwrap_or_else(waits));
+    }
+    if cx.voter.rejoins {
+        let text = match cx.has_successor() {
+            true => "its cluster was given up: waiting to be let into the new one",
+            false => "waiting for the Raft leader, since its disk has lost its Raft log",
+        };
+        return Some(text.into());
+    }
+    if cx.voter.lost_promise.is_some() {
+        return Some("waiting for Raft, since its disk has lost its promise".into());
+    }
+    let recovering = cx.voter.recovering.map(|_| "recovering what its disk lost".into());
+    recovering.or_else(|| cx.nameless_text())
+}
+
+/// What keeps this node from its role, for the status.
+pub fn busy_text(cx: &Context) -> Option<String> {
+    match (cx.is_leaving(), cx.file.cutting) {
+        (true, _) => Some("leaving".into()),
+        (false, true) => Some("cutting back".into()),
+        (false, false) => None,
+    }
+}
+
+/// Checks that base, durable and committed seq are at most the written one, as in every file. The committed position
+/// becomes part of the replicated state when an epoch opens.
+fn check_seqs(beat: &Beat) -> Result<(), Disbelieved> {
+    let durable = beat.position.as_ref().and_then(|at| at.tip.as_ref()).map_or(0, |tip| tip.seq);
+    let ours = beat.written_seq;
+    let all = [
+        ("seq of its base", beat.seal_seq),
+        ("durable seq", durable),
+        ("committed seq", beat.committed_seq),
+        ("seq of its epoch start", beat.ready_seq),
+    ];
+    match all.into_iter().find(|(_, theirs)| *theirs > ours) {
+        Some((what, theirs)) => Err(Disbelieved { what, theirs, ours }),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::node::{Action, Core, Input, testing};
+    use crate::storage::mem::MemDisk;
+
+    fn at(ms: u64) -> Now {
+        Now { mono_us: 1 + ms * 1000, wall_us: 1 + ms * 1000 }
+    }
+
+    /// The nodes that are sent a heartbeat, and whether it describes the process.
+    fn told(core: &mut Core, ms: u64, input: Input) -> Vec<(u64, bool)> {
+        let mut out = Vec::new();
+        core.step(at(ms), input, &mut out);
+        let beats = out.into_iter().filter_map(|action| match action {
+            Action::Send { to, message } => match message.kind {
+                Some(Kind::Beat(beat)) => Some((to.0, beat.report().process.is_some())),
+                _ => None,
+            },
+            _ => None,
+        });
+        beats.collect()
+    }
+
+    /// The first heartbeats of a process may be sent before any connection exists, or before the core is told of one. A node was
+    /// killed within two seconds of its start, and no other node could say how to start it again. And the advice to stop a
+    /// node did not name its process.
+    #[test]
+    fn the_first_heartbeat_of_a_connection_describes_the_process() {
+        let mut core = testing::first_of_three(Arc::new(MemDisk::default()), at(0));
+        assert_eq!(told(&mut core, 0, Input::Tick), [(2, true), (3, true)]);
+        assert_eq!(told(&mut core, 100, Input::Tick), [(2, true), (3, true)]);
+        let opened = Input::PeerUp { peer: NodeId(3) };
+        assert_eq!(told(&mut core, 120, opened), [(2, true), (3, true)]);
+        assert_eq!(told(&mut core, 200, Input::Tick), [(2, true), (3, false)]);
+        let later = 120 + PROCESS_EVERY_MS;
+        assert_eq!(told(&mut core, later, Input::Tick), [(2, true), (3, true)]);
+        assert_eq!(told(&mut core, later + 100, Input::Tick), [(2, true), (3, false)]);
+        let closed = Input::PeerDown { peer: NodeId(3), refused: false };
+        told(&mut core, later + 110, closed);
+        assert_eq!(told(&mut core, later + 200, Input::Tick), [(2, true), (3, true)]);
+    }
+}

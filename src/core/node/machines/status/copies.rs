@@ -1,0 +1,262 @@
+//! Serves this node's files to tools that copy them, such as `packmaster replicate`.
+//!
+//! A list of files is given only when the current file has every commit that was acknowledged before the request
+//! (`confirm`). Of that file, tools see only what is committed, so that a copy never has transactions that are cut off
+//! later. A tool that allows a stale copy gets all that this node holds, at once. Tools also get the files in
+//! `orphans/`, which keep what was cut off. Jobs read the files, at the rate of all jobs.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{
+    AdminReply, AdminRequest, ListFiles, OfferedFile, Outcome, ReadFile, STALE_FILE,
+};
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use crate::admin::{done_reply, refusal};
+use crate::control::Refusal;
+use crate::delays::CONFIRM_COPY_MS;
+use crate::mutants::{self, Mutant};
+use crate::node::FETCH_BYTES_MAX;
+use crate::node::ground::context::Context;
+use crate::node::ground::jobs::JobPurpose;
+use crate::node::ground::local_file::served::{Extent, Given};
+use crate::pack::blocks::Read;
+use crate::pack::{Job, JobError, JobOutcome};
+use crate::replication::requests::Reply;
+use crate::storage::DiskError;
+use crate::types::{NodeId, Now};
+
+mod confirm;
+mod list;
+
+use confirm::Confirmation;
+pub use confirm::is_own_id;
+
+/// Number of reads for all tools that run at once, and of the lists that wait for their confirmation.
+const READS_MAX: usize = 64;
+const LISTS_MAX: usize = 64;
+/// Prefix of the names of files that were kept aside, and how many of them are listed.
+const ORPHANS: &str = "orphans/";
+const ORPHANS_MAX: usize = 1000;
+
+/// Returns the files that tools may copy, newest generation first, or why there are none.
+pub type Files<'a> = &'a dyn Fn(Extent, &Context) -> Result<Vec<Given>, Refusal>;
+
+/// The requests of tools that are not answered yet.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Copies {
+    /// By job: the shell's number of the request, and the tool's.
+    reads: BTreeMap<u64, (u64, u64)>,
+    lists: Vec<OpenList>,
+    /// Number of confirmations that this process has begun.
+    begun: u64,
+}
+
+/// A request for the list of files that waits for its confirmation.
+#[derive(Serialize, Deserialize)]
+struct OpenList {
+    /// The shell's number of the request, and the tool's.
+    request: u64,
+    id: u64,
+    since: Now,
+    /// None while there is no master to ask.
+    confirmation: Option<Confirmation>,
+}
+
+/// The files that were kept aside.
+fn orphans(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
+    let disk = &cx.setup.disk;
+    let mut names = disk.list()?;
+    names.retain(|name| name.starts_with(ORPHANS));
+    let last = names.split_off(names.len().saturating_sub(ORPHANS_MAX));
+    let offered = |name: String| {
+        let len = disk.open(&name)?.len()?;
+        Ok(OfferedFile { name, len, ..OfferedFile::default() })
+    };
+    last.into_iter().map(offered).collect()
+}
+
+impl Copies {
+    /// Returns None if the request is not about copying. A list is answered when it is confirmed, and a read when its
+    /// job has ended.
+    pub fn on_copying(
+        &mut self,
+        request: u64,
+        message: &AdminRequest,
+        files: Files<'_>,
+        cx: &mut Context,
+    ) -> Option<()> {
+        let id = message.id;
+        let reply = match &message.verb {
+            Some(Verb::ListFiles(ListFiles { orphans: true, .. })) => match orphans(cx) {
+                Ok(files) => AdminReply { files, ..done_reply(id, String::new(), Vec::new()) },
+                Err(error) => refusal(id, error.to_string()),
+            },
+            Some(Verb::ListFiles(ListFiles { allow_stale: true, .. })) => {
+                listed(id, Extent::Held, files, cx)
+            }
+            Some(Verb::ListFiles(_)) => match self.may_wait(cx) {
+                Ok(()) => {
+                    self.lists.push(OpenList { request, id, since: cx.now, confirmation: None });
+                    return Some(());
+                }
+                Err(why) => elsewhere(id, why.0),
+            },
+            Some(Verb::ReadFile(read)) => match self.read_for_copy(read, files, cx) {
+                Ok(work) => {
+                    let job = cx.start_job(JobPurpose::Copy, Job::Read(work));
+                    self.reads.insert(job, (request, id));
+                    return Some(());
+                }
+                Err(why) => elsewhere(id, why.0),
+            },
+            // These are not needed for a node's files, and get an empty answer: their chains prove them without a hash,
+            // and tools ask for changes themselves.
+            Some(Verb::HashFile(_) | Verb::WaitFiles(_)) => {
+                done_reply(id, String::new(), Vec::new())
+            }
+            _ => return None,
+        };
+        cx.answer_request(request, reply);
+        Some(())
+    }
+
+    // ---- lists ----
+
+    fn may_wait(&self, cx: &Context) -> Result<(), Refusal> {
+        if self.lists.len() >= LISTS_MAX {
+            return Err(too_many(cx));
+        }
+        cx.may_give(Extent::Committed)
+    }
+
+    /// Asks the master, and answers the requests for lists that are confirmed or have waited too long.
+    pub fn poll_lists(&mut self, files: Files<'_>, cx: &mut Context) {
+        let Copies { lists, begun, .. } = self;
+        lists.retain_mut(|list| {
+            let reply = if list.poll(begun, cx) {
+                listed(list.id, Extent::Committed, files, cx)
+            } else if cx.now.since_ms(list.since) >= CONFIRM_COPY_MS {
+                elsewhere(list.id, list.why_open(cx))
+            } else {
+                return true;
+            };
+            cx.answer_request(list.request, reply);
+            false
+        });
+    }
+
+    /// A node has said where its file ends.
+    pub fn on_probe_reply(&mut self, from: NodeId, reply: &pb::ProbeReply) {
+        self.confirmations().for_each(|confirmation| confirmation.on_probe_reply(from, reply));
+    }
+
+    /// A master has answered a sync.
+    pub fn on_reply(&mut self, from: NodeId, reply: &Reply, cx: &mut Context) {
+        self.confirmations().for_each(|confirmation| confirmation.on_reply(from, reply, cx));
+    }
+
+    fn confirmations(&mut self) -> impl Iterator<Item = &mut Confirmation> {
+        self.lists.iter_mut().filter_map(|list| list.confirmation.as_mut())
+    }
+
+    // ---- reads ----
+
+    fn read_for_copy(
+        &self,
+        read: &ReadFile,
+        files: Files<'_>,
+        cx: &Context,
+    ) -> Result<Read, Refusal> {
+        if self.reads.len() >= READS_MAX {
+            return Err(too_many(cx));
+        }
+        let (name, len) = match read.orphan.as_str() {
+            "" => {
+                let is_stale = read.file & STALE_FILE != 0;
+                let extent = if is_stale { Extent::Held } else { Extent::Committed };
+                let mut given = files(extent, cx)?.into_iter();
+                let file = given.find(|file| file.id() == read.file & !STALE_FILE);
+                let file = file.ok_or("that generation is gone: list the files again")?;
+                (file.name, file.len)
+            }
+            orphan if orphan.starts_with(ORPHANS) => {
+                let len = cx.setup.disk.open(orphan).and_then(|file| file.len());
+                (orphan.to_owned(), len.map_err(|error| error.to_string())?)
+            }
+            other => return Err(format!("{other} is not an orphan file").into()),
+        };
+        let len = len.saturating_sub(read.offset).min(read.len.min(FETCH_BYTES_MAX).into());
+        match len {
+            0 => {
+                Err(format!("there is nothing at offset {} that is committed", read.offset).into())
+            }
+            len => Ok(Read { name, offset: read.offset, len }),
+        }
+    }
+
+    pub fn on_copy_job(
+        &mut self,
+        job: u64,
+        result: Result<JobOutcome, JobError>,
+        cx: &mut Context,
+    ) {
+        let Some((request, id)) = self.reads.remove(&job) else { return };
+        let reply = match result {
+            Ok(JobOutcome::Read(data)) => {
+                AdminReply { data, ..done_reply(id, String::new(), Vec::new()) }
+            }
+            Ok(_) => elsewhere(id, "the read had another result".to_owned()),
+            Err(error) => elsewhere(id, error.to_string()),
+        };
+        cx.answer_request(request, reply);
+    }
+}
+
+impl OpenList {
+    /// Whether the list can be given now. `begun` counts the confirmations.
+    fn poll(&mut self, begun: &mut u64, cx: &mut Context) -> bool {
+        if mutants::broken(Mutant::CopyUnconfirmed) {
+            return true;
+        }
+        let Some((epoch, master)) = confirm::master_to_ask(cx) else {
+            self.confirmation = None;
+            return false;
+        };
+        self.confirmation.take_if(|confirmation| !confirmation.is_of(epoch));
+        let confirmation = self.confirmation.get_or_insert_with(|| {
+            *begun += 1;
+            Confirmation::new(*begun, (epoch, master), cx)
+        });
+        confirmation.poll(cx)
+    }
+
+    fn why_open(&self, cx: &Context) -> String {
+        let why = match &self.confirmation {
+            Some(confirmation) if !cx.is_unproved() => confirmation.why_open(cx),
+            _ => confirm::why_no_master(cx).to_owned(),
+        };
+        format!("{} {why}, so its data may be stale", cx.setup.me.name)
+    }
+}
+
+fn listed(id: u64, extent: Extent, files: Files<'_>, cx: &Context) -> AdminReply {
+    match files(extent, cx) {
+        Ok(given) => list::reply(id, &given, extent, cx),
+        Err(why) => elsewhere(id, why.0),
+    }
+}
+
+fn too_many(cx: &Context) -> Refusal {
+    format!("too many copies are being made of the files of {}: ask again", cx.setup.me.name).into()
+}
+
+/// Refuses a request that another node could answer, or this one later.
+fn elsewhere(id: u64, why: String) -> AdminReply {
+    AdminReply { outcome: Outcome::Elsewhere.into(), ..refusal(id, why) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,143 @@
+//! Finds out how far this node's file must be committed to have every commit that was acknowledged before a request.
+//!
+//! The master answers that as it answers a client's sync: after a majority has confirmed its mastership. But it tells
+//! other nodes only what is committed, and with durability `local` it has acknowledged more to its own clients. This
+//! node may not have applied that setting yet. So it always asks first where the master's file ends, and waits until
+//! that much is committed, too. The sync that follows proves that the end was reported by the epoch's open master.
+//!
+//! What a master has acknowledged alone can be lost with its epoch. So in each new epoch all of this begins again.
+
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{ASK_AGAIN_MS, Retry};
+use crate::durus::{Answer, Ask};
+use crate::mutants::{self, Mutant};
+use crate::node::ground::context::Context;
+use crate::node::ground::events::Event;
+use crate::replication::requests::{Reply, Request};
+use crate::replication::wire;
+use crate::types::{Epoch, NodeId, Seq};
+
+/// The numbers of sessions' requests and of fetches count from 1, and never have this bit.
+const OWN_ID: u64 = 1 << 63;
+
+/// The questions to one master, for one request.
+#[derive(Serialize, Deserialize)]
+pub struct Confirmation {
+    /// Of the probe and of the sync.
+    id: u64,
+    epoch: Epoch,
+    master: NodeId,
+    stage: Stage,
+    asked: Retry,
+}
+
+/// `len` is the length of the master's file in bytes.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Stage {
+    Probing,
+    Syncing { len: u64 },
+    CatchingUp { len: u64, seq: Seq },
+}
+
+/// The master that can confirm a position in this node's file.
+pub fn master_to_ask(cx: &Context) -> Option<(Epoch, NodeId)> {
+    cx.followed_master().filter(|_| cx.control.is_open() && cx.is_current_file())
+}
+
+impl Confirmation {
+    /// `number` must be new in this process.
+    pub fn new(number: u64, (epoch, master): (Epoch, NodeId), cx: &Context) -> Confirmation {
+        // The answer to a probe does not name the process that has asked, so its id must differ between processes.
+        let id = cx.setup.boot.0.wrapping_add(number) | OWN_ID;
+        // The master's answer to its own node covers what it has acknowledged alone.
+        let stage = if master == cx.setup.id { Stage::Syncing { len: 0 } } else { Stage::Probing };
+        Confirmation { id, epoch, master, stage, asked: Retry::default() }
+    }
+
+    pub fn is_of(&self, epoch: Epoch) -> bool {
+        self.epoch == epoch
+    }
+
+    /// Sends the open question if it is due. Returns whether this node's file has all that the master has named.
+    pub fn poll(&mut self, cx: &mut Context) -> bool {
+        let (id, epoch) = (self.id, self.epoch);
+        match self.stage {
+            Stage::CatchingUp { .. } if mutants::broken(Mutant::CopyNotAwaited) => return true,
+            Stage::CatchingUp { len, seq } => {
+                let (committed, end) = cx.committed_end();
+                return committed >= seq && (end >= len || mutants::broken(Mutant::CopyLacksAlone));
+            }
+            _ if !self.asked.take(ASK_AGAIN_MS, cx.now) => {}
+            Stage::Probing => {
+                let generation = cx.file.shelf.generation().0;
+                let base_hash = wire::put_chain(cx.file.shelf.base_hash());
+                let probe = pb::Probe { id, generation, base_hash, points: Vec::new() };
+                cx.send(self.master, Kind::Probe(probe));
+            }
+            Stage::Syncing { .. } => {
+                let boot = cx.setup.boot;
+                cx.ask(self.master, Request { epoch, boot, incarnation: 0, id, ask: Ask::Sync });
+            }
+        }
+        false
+    }
+
+    pub fn on_probe_reply(&mut self, from: NodeId, reply: &pb::ProbeReply) {
+        let is_awaited = (from, reply.id) == (self.master, self.id);
+        if is_awaited && reply.has_file && matches!(self.stage, Stage::Probing) {
+            self.stage = Stage::Syncing { len: reply.file_len };
+            self.asked.reset();
+        }
+    }
+
+    pub fn on_reply(&mut self, from: NodeId, reply: &Reply, cx: &mut Context) {
+        let Stage::Syncing { len } = self.stage else { return };
+        let is_awaited = (from, reply.epoch, reply.id) == (self.master, self.epoch, self.id);
+        if !is_awaited || !cx.believes_answer(from, &reply.answer) {
+            return;
+        }
+        match reply.answer {
+            Answer::Synced(seq) => self.stage = Stage::CatchingUp { len, seq },
+            Answer::RegisterFirst => cx.tell(Event::NotRegistered(self.epoch)),
+            _ => {}
+        }
+    }
+
+    /// What the request still waits for, in words that follow this node's name.
+    pub fn why_open(&self, cx: &Context) -> String {
+        let master = cx.name_of(self.master);
+        let is_master = self.master == cx.setup.id;
+        match self.stage {
+            Stage::Probing => format!("gets no answer from the master {master}"),
+            Stage::Syncing { .. } if is_master => "gets no answer from a majority".to_owned(),
+            Stage::Syncing { .. } => {
+                format!("has the master {master}, which no majority confirms")
+            }
+            Stage::CatchingUp { .. } if is_master => {
+                "has commits that are not yet on its own disk and on a majority".to_owned()
+            }
+            Stage::CatchingUp { .. } => {
+                format!("is behind the master {master}, or no majority has the newest commits yet")
+            }
+        }
+    }
+}
+
+/// Whether a reply of the master is for a confirmation, and not for a session.
+pub fn is_own_id(id: u64) -> bool {
+    id & OWN_ID != 0
+}
+
+/// Why there is no master to ask, in words that follow this node's name.
+pub fn why_no_master(cx: &Context) -> &'static str {
+    if cx.is_unproved() {
+        "has not heard from enough other nodes since its start"
+    } else if cx.followed_master().is_none() || !cx.control.is_open() {
+        "has no master"
+    } else {
+        "does not have the current generation yet"
+    }
+}

@@ -1,0 +1,57 @@
+//! The answer to `ListFiles`: the files, and which database they belong to.
+
+use bytes::Bytes;
+use packmaster_proto::admin::{AdminReply, KnownBase, OfferedFile, Provenance, STALE_FILE};
+
+use crate::admin::done_reply;
+use crate::control::GenerationRecord;
+use crate::node::ground::context::Context;
+use crate::node::ground::local_file::served::{Extent, Given};
+use crate::replication::wire;
+
+/// `Extent::Committed` says that a majority has confirmed the end of the newest file.
+pub fn reply(id: u64, given: &[Given], extent: Extent, cx: &Context) -> AdminReply {
+    AdminReply {
+        files: given.iter().map(|file| offered(file, extent, cx)).collect(),
+        provenance: Some(provenance(extent == Extent::Committed, cx)),
+        ..done_reply(id, String::new(), Vec::new())
+    }
+}
+
+fn offered(file: &Given, extent: Extent, cx: &Context) -> OfferedFile {
+    let Given { generation, len, .. } = file;
+    let base = if *generation == cx.file.shelf.generation() {
+        Some(cx.file.shelf.base_hash())
+    } else {
+        cx.control.generation_record(*generation).map(|record| record.base_hash)
+    };
+    let base = base.map_or_else(|| file.name.clone(), |base| base.to_string());
+    let stale = if extent == Extent::Held { STALE_FILE } else { 0 };
+    OfferedFile {
+        id: file.id() | stale,
+        name: format!("generation {generation} of {}", cx.setup.cluster),
+        identity: format!("{}/{generation}/{base}", cx.setup.cluster),
+        len: *len,
+    }
+}
+
+fn provenance(confirmed: bool, cx: &Context) -> Provenance {
+    let state = &cx.control;
+    let peers = state.data_members().map(|member| member.peer.clone());
+    let known = |record: &GenerationRecord| KnownBase {
+        generation: record.number.0,
+        base_hash: wire::put_chain(record.base_hash),
+        cut_seq: record.cut_seq.0,
+        cut_chain: wire::put_chain(record.cut_chain),
+        since_us: record.since_wall_us,
+    };
+    Provenance {
+        cluster: cx.setup.cluster.clone(),
+        origin: state.origin().map(|origin| Bytes::copy_from_slice(&origin)).unwrap_or_default(),
+        node: cx.setup.me.name.clone(),
+        confirmed,
+        rollback_epoch: state.rollback_epoch().unwrap_or_default().0,
+        peers: peers.filter(|peer| !peer.is_empty()).collect(),
+        bases: state.generations().map(known).collect(),
+    }
+}

@@ -1,0 +1,691 @@
+//! The router delivers every input to the machine that handles it, and every event of a machine to those that it
+//! concerns.
+//!
+//! It decides nothing. If several machines must act in a certain order, that order is defined here and nowhere else.
+
+use std::mem;
+
+use packmaster_proto::admin::AdminRequest;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{PeerMessage, Seen};
+use packmaster_proto::proxy::LinkMessage;
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::ground::context::{BadMessage, Context, FromUs};
+use super::ground::events::{Event, Rebased};
+use super::ground::jobs::JobPurpose;
+use super::ground::local_file::tasks::Purpose;
+use super::ground::members::Ignored;
+use super::heartbeat::{full_beat, own_beat};
+use super::machines::clients::Clients;
+use super::machines::generations;
+use super::machines::generations::Generations;
+use super::machines::leading::Leading;
+use super::machines::mend::Mending;
+use super::machines::names::Names;
+use super::machines::proxies::Proxies;
+use super::machines::restore::Restoring;
+use super::machines::role::Role;
+use super::machines::scrub::Scrub;
+use super::machines::status::{admin, beats, copies};
+use super::{Action, Input, Poll, timers};
+use crate::control::{Applied, Mastership, Phase, State};
+use crate::mutants::{self, Mutant};
+use crate::node::machines::role::serve;
+use crate::pack::{JobError, JobOutcome};
+use crate::replication::quorum::Durability;
+use crate::replication::requests;
+use crate::shelf::Shelf;
+use crate::storage::DiskError;
+use crate::storage::task::TaskDone;
+use crate::types::{Epoch, Generation, LinkId, NodeId, Now, Tip};
+use crate::work::{self, Work};
+
+/// How often every machine is asked in a step. What is possible after that is done in the next step, so that each one ends.
+const PASSES_MAX: usize = 8;
+
+/// One node. See the module `core`.
+#[derive(Serialize, Deserialize)]
+pub struct Core {
+    pub(super) cx: Context,
+    /// The last step has left something over.
+    pub(super) goes_on: bool,
+    /// The work of the last step.
+    pub(super) work: Work,
+    pub(super) role: Role,
+    pub(super) clients: Clients,
+    pub(super) proxies: Proxies,
+    pub(super) generations: Generations,
+    pub(super) mending: Mending,
+    pub(super) restoring: Restoring,
+    pub(super) scrub: Scrub,
+    pub(super) names: Names,
+    pub(super) leading: Leading,
+    pub(super) beats: beats::Beats,
+    pub(super) admin: admin::Admin,
+    pub(super) copies: copies::Copies,
+}
+
+impl Core {
+    /// Whether its serialized form would have everything that a replay needs.
+    pub(crate) fn can_be_recorded(&self) -> bool {
+        self.cx.raft.driver.is_at_rest()
+    }
+
+    pub(crate) fn log_to(&mut self, log: slog::Logger) {
+        self.cx.log = log;
+    }
+
+    /// Handles one input. Time must never go back between calls.
+    pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
+        self.step_in_round(now, input, Poll::Now, out);
+    }
+
+    /// The same for one of several inputs that have arrived together. [`Input::poll_before`] gives `poll`.
+    pub fn step_in_round(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) {
+        self.work = Work::default();
+        if self.cx.is_exited() {
+            return;
+        }
+        // Drops the work that this thread has counted since the last step.
+        work::take();
+        mem::swap(&mut self.cx.out, out);
+        self.cx.now = now;
+        self.cx.file.shelf.keep_reads(true);
+        let cx = &mut self.cx;
+        match input {
+            Input::Tick => {
+                self.clients.read_on(cx);
+                self.role.prepare_on(cx);
+            }
+            Input::Peer { from, from_disk, message } => self.on_peer(from, from_disk, message),
+            Input::PeerUp { peer } => self.on_peer_up(peer),
+            Input::PeerDown { peer, refused } => self.on_peer_down(peer, refused),
+            Input::PeerUnusable { peer } => {
+                self.on_peer_down(peer, false);
+                self.cx.peers.health.on_accepted(peer);
+            }
+            Input::PeerOdd { peer, kind, what } => cx.on_peer_odd(peer, kind, &what),
+            Input::Certificate(report) => cx.on_certificate(report),
+            Input::Newcomer { member, last_node } => cx.on_newcomer(member, last_node),
+            Input::Moved { node, disk, peer, certified } => {
+                cx.on_moved(node, disk, peer, certified)
+            }
+            Input::MembersTold { members, last_node } => cx.on_members_told(members, last_node),
+            Input::ClientOpened { .. }
+            | Input::ClientData { .. }
+            | Input::ClientDrained { .. }
+            | Input::ClientFinished { .. }
+            | Input::ClientClosed { .. } => self.clients.on_client(input, cx),
+            Input::LinkOpened { link, peer, .. } => self.proxies.on_opened(link, peer, cx),
+            Input::Link { link, message } => self.on_link(link, *message),
+            Input::LinkClosed { link } => self.proxies.on_closed(link),
+            Input::Prefetched { conn, read } if self.proxies.has_asked(conn) => {
+                self.proxies.on_prefetched(conn, read, cx)
+            }
+            Input::Prefetched { conn, read } => self.clients.on_prefetched(conn, read, cx),
+            Input::Admin { request, message } => self.on_request(request, message),
+            Input::DiskDone { task, result } => self.on_disk_done(task, result),
+            Input::RaftDone { number, result } => cx.on_raft_done(number, result),
+            Input::RaftLooked { result } => self.names.on_raft_checked(result, cx),
+            Input::JobProgress { job, permille, moved } => {
+                self.generations.on_job_progress(job, permille, moved, cx);
+                self.scrub.on_scrub_progress(job, permille);
+            }
+            Input::JobDone { job, result } => self.on_job_done(job, result),
+            Input::Hold(_) => {}
+            Input::Stop => cx.on_stop(),
+        }
+        self.on_events();
+        match poll {
+            Poll::Now => self.poll(),
+            Poll::Later => self.goes_on = true,
+        }
+        self.cx.file.shelf.keep_reads(false);
+        if let Some(end) = self.cx.ends() {
+            if self.cx.stopped().is_some() {
+                // The other nodes show the reason until the next process of this node reports, and replace a master at
+                // once.
+                self.send_beats();
+            }
+            self.cx.out.push(end);
+        }
+        mem::swap(&mut self.cx.out, out);
+        self.work = work::take();
+    }
+
+    fn on_link(&mut self, link: LinkId, message: LinkMessage) {
+        if let Some((name, ping)) = self.proxies.as_ping(link, &message) {
+            self.clients.count_proxy(link, name, ping);
+        }
+        self.proxies.on_message(link, message, &mut self.cx);
+    }
+
+    /// The work of the last step.
+    pub fn work(&self) -> Work {
+        self.work
+    }
+
+    /// When the core needs a `Tick`, in microseconds of the monotonic clock.
+    pub fn deadline(&self) -> u64 {
+        timers::next_due_us(self)
+    }
+
+    /// The setting, as this node has applied it.
+    pub fn durability(&self) -> Durability {
+        self.cx.durability()
+    }
+
+    /// What an administrator's request acts on, as this node knows it now.
+    pub fn seen(&self, message: &AdminRequest) -> Seen {
+        admin::seen(message, &self.cx)
+    }
+
+    /// The generation of the current file.
+    pub fn generation(&self) -> Generation {
+        self.cx.file.shelf.generation()
+    }
+
+    /// Lets every machine continue that can: first the state, then data, then clients, and at the end the messages to
+    /// other nodes.
+    fn poll(&mut self) {
+        const POLLS: [fn(&mut Core); 23] = [
+            |core| core.cx.poll_durable(),
+            Core::poll_raft,
+            |core| core.cx.poll_amnesia_check(),
+            |core| core.cx.poll_new_disk(),
+            |core| core.cx.poll_barrier(),
+            |core| core.cx.poll_rejoins(),
+            |core| core.cx.poll_outdated(),
+            |core| core.cx.poll_removed(),
+            |core| core.cx.poll_connections(),
+            |core| {
+                if !core.restoring.needs_old_file(&core.cx) {
+                    core.generations.poll_rebase(&mut core.cx);
+                }
+            },
+            |core| core.generations.poll_pack(core.role.master_of(), &mut core.cx),
+            |core| core.generations.poll_generations(&mut core.cx),
+            |core| core.scrub.poll_scrub(core.generations.is_moving(), &mut core.cx),
+            |core| core.role.poll_master(core.generations.is_fetching_tail(), &mut core.cx),
+            |core| core.clients.poll_requests(&mut core.cx),
+            |core| {
+                let files = |extent, cx: &Context| core.generations.given(extent, cx);
+                core.copies.poll_lists(&files, &mut core.cx);
+            },
+            |core| core.proxies.poll_expiry(core.role.root_blocker(), &mut core.cx),
+            |core| core.cx.poll_losses(),
+            |core| {
+                if core.admin.has_open() {
+                    let own = full_beat(core);
+                    core.admin.poll_admin(&own, &mut core.cx);
+                }
+            },
+            Core::poll_leading,
+            |core| core.role.give_up_tail(&mut core.cx),
+            |core| core.restoring.poll_restore(&mut core.cx),
+            |core| core.mending.poll_mend(&mut core.cx),
+        ];
+        // Each pass can make the next one possible.
+        self.goes_on = (0..PASSES_MAX).all(|_| {
+            for poll in POLLS {
+                poll(self);
+                self.on_events();
+            }
+            let has_delivered = self.poll_loopback();
+            mem::take(&mut self.cx.raft.proposed) || has_delivered
+        });
+        self.proxies.poll(self.clients.is_serving(), self.clients.is_counting(), &mut self.cx);
+        self.role.poll_transfer(&mut self.cx);
+        self.names.poll_names(&mut self.cx);
+        self.poll_beats();
+        self.cx.poll_stop();
+        // Nothing is left over for the next step.
+        self.on_events();
+        self.cx.assert_frontiers();
+    }
+
+    /// Makes the decisions of the Raft leader.
+    fn poll_leading(&mut self) {
+        if self.leading.is_due(&mut self.cx) {
+            let own = own_beat(self);
+            self.leading.decide(&own, &mut self.cx);
+        }
+    }
+
+    /// Delivers the events that the machines have emitted.
+    pub(super) fn on_events(&mut self) {
+        while let Some(event) = self.cx.next_event() {
+            let cx = &mut self.cx;
+            match event {
+                Event::TakesPart => self.adopt_phase(None),
+                Event::Fenced => {
+                    self.generations.drop_floor_fetch();
+                    self.clients.hold_if_ahead(cx);
+                }
+                Event::Durable => {
+                    self.role.on_durable(cx);
+                    cx.note_synced();
+                    self.generations.go_on_with_tail(cx);
+                }
+                Event::Committed => self.apply_committed(),
+                Event::Grown => self.clients.wake_file(cx),
+                Event::Open if self.role.is_open_master() => {}
+                Event::Open => self.role.open(cx),
+                Event::LacksFloor(floor, holder) => self.generations.fetch_floor(floor, holder, cx),
+                Event::Cut(seq) => {
+                    self.clients.on_cut(seq, cx);
+                    self.generations.on_cut(cx);
+                }
+                Event::CutDone => {
+                    self.role.on_cut_back(cx);
+                    self.generations.go_on_with_tail(cx);
+                }
+                Event::Rebased(rebased) => self.on_rebased(*rebased),
+                Event::NextComplete => self.on_next_complete(),
+                Event::Repaired => {
+                    self.clients.mended_sessions(cx);
+                    self.generations.go_on_with_tail(cx);
+                    self.role.report_to_leader(cx);
+                    cx.beat_soon();
+                }
+                Event::VerifyAgain => self.scrub.verify_again(),
+                Event::Reported(from, report) => self.leading.on_report(from, *report),
+                Event::PromoteAsked(asked, epoch) => self.leading.ask_promote(asked, epoch, cx),
+                Event::HoldCommits(heir) => self.role.hold_commits(heir, cx),
+                Event::NotRegistered(epoch) => self.clients.on_not_registered(epoch),
+                Event::EndHold => self.role.end_hold(),
+            }
+        }
+    }
+
+    /// A request of an administrator or a tool.
+    fn on_request(&mut self, request: u64, message: AdminRequest) {
+        if let Some(Verb::Verify(_)) = message.verb {
+            let done = self.scrub.ask_scrub(self.generations.is_rebasing(), &mut self.cx);
+            return self.cx.answer_request(request, admin::reply(message.id, done));
+        }
+        if let Some(Verb::Top(top)) = message.verb {
+            return self.clients.ask_top(request, message.id, top.for_ms, &mut self.cx);
+        }
+        let files = |extent, cx: &Context| self.generations.given(extent, cx);
+        if self.copies.on_copying(request, &message, &files, &mut self.cx).is_none() {
+            let own = full_beat(self);
+            self.admin.on_admin(request, message, &own, &mut self.cx);
+        }
+    }
+
+    pub(super) fn on_disk_done(&mut self, task: u64, result: Result<TaskDone, DiskError>) {
+        let cx = &mut self.cx;
+        let Some(purpose) = cx.end_task(task) else { return };
+        let done = match result {
+            Ok(done) => done,
+            Err(_) if mutants::broken(Mutant::FailedSyncIgnored) => TaskDone::Nothing,
+            Err(error) => return cx.on_disk_failed(&error),
+        };
+        match purpose {
+            Purpose::Append { generation, tip } => cx.on_appended(generation, tip),
+            Purpose::AppendNext { generation, tip } => cx.on_next_appended(generation, tip),
+            Purpose::Promise { epoch } => self.role.on_promise_durable(epoch, cx),
+            Purpose::CutBack => cx.tell(Event::CutDone),
+            Purpose::Flip => cx.beat_soon(),
+            Purpose::BaseNamed => self.generations.on_base_named(task, cx),
+            Purpose::BaseFile { fetch } => self.generations.on_base_file(fetch, done, cx),
+            Purpose::BaseBlock { fetch, block } => {
+                self.generations.on_block_written(fetch, block, cx)
+            }
+            Purpose::Recovered => self.role.on_recovered(cx),
+            Purpose::Rejoined => cx.on_rejoining_ended(),
+            Purpose::Founded => cx.on_founded(),
+            Purpose::Outdated => cx.on_outdated_marked(),
+            Purpose::Mend => self.mending.on_mended(task, done, cx),
+            Purpose::Restore => self.restoring.on_written(task, done, cx),
+            Purpose::Names => {
+                if let TaskDone::Looked(looked) = done {
+                    self.names.on_checked(looked, cx);
+                }
+            }
+            Purpose::Housekeeping => {}
+        }
+    }
+
+    pub(super) fn on_job_done(&mut self, job: u64, result: Result<JobOutcome, JobError>) {
+        let cx = &mut self.cx;
+        let Some(done) = cx.check_job(job, result) else { return };
+        match cx.end_job(job) {
+            Some(JobPurpose::Generations(purpose)) => self.generations.on_job(purpose, done, cx),
+            Some(JobPurpose::Repair) => self.mending.on_mend_job(job, done.result, cx),
+            Some(JobPurpose::Examine) => self.mending.on_examined(done, cx),
+            Some(JobPurpose::Lend) => self.mending.on_lent(job, done.result, cx),
+            Some(JobPurpose::Restore) => self.restoring.on_job(job, done.result, cx),
+            Some(JobPurpose::Scrub) => self.scrub.on_job(done, cx),
+            Some(JobPurpose::Copy) => self.copies.on_copy_job(job, done.result, cx),
+            None => generations::discard(done, cx),
+        }
+    }
+
+    // ---- other nodes ----
+
+    fn on_peer(&mut self, from: NodeId, from_disk: [u8; 16], message: PeerMessage) {
+        match self.cx.admit(from, from_disk, message) {
+            Ok(message) => self.route(from, message),
+            Err(Ignored::OtherDisk) => self.beats.complain_about_disk(from, &self.cx),
+            Err(Ignored::NoMember | Ignored::InSuccessor) => {}
+        }
+    }
+
+    fn route(&mut self, from: NodeId, message: PeerMessage) {
+        let Some(kind) = message.kind else { return };
+        let cx = &mut self.cx;
+        let refused = match kind {
+            Kind::Raft(message) => cx.on_raft_message(from, message),
+            Kind::Beat(beat) => beats::on_beat(from, *beat, cx),
+            Kind::Pulse(_) => Ok(()),
+            Kind::FenceRequest(request) => self.role.on_fence_request(from, request, cx),
+            Kind::FenceReport(report) => cx.on_fence_report(from, report),
+            Kind::Propose(propose) => cx.on_propose(from, propose),
+            Kind::Rejoined(rejoined) => cx.on_rejoined(from, rejoined),
+            Kind::PackTurn(turn) => self.generations.on_pack_turn(turn, cx),
+            Kind::AdminForward(forward) => {
+                let own = full_beat(self);
+                self.admin.on_admin_forward(from, forward, &own, &mut self.cx)
+            }
+            Kind::AdminForwardReply(reply) => self.admin.on_admin_forward_reply(reply, cx),
+            Kind::Append(append) => self.role.on_append(from, append, cx),
+            Kind::AppendReply(reply) => self.role.on_append_reply(from, reply, cx),
+            Kind::CommonPoint(common) => self.role.on_common_point(from, common, cx),
+            Kind::Probe(probe) => self.generations.on_probe(from, probe, cx),
+            Kind::ProbeReply(reply) if copies::is_own_id(reply.id) => {
+                self.copies.on_probe_reply(from, &reply);
+                Ok(())
+            }
+            Kind::ProbeReply(reply) => self.generations.on_probe_reply(from, reply, cx),
+            Kind::Fetch(fetch) => self.generations.on_fetch(from, fetch, cx),
+            Kind::FetchReply(reply) => self.generations.on_fetch_reply(from, reply, cx),
+            Kind::BlockListRequest(request) => {
+                self.generations.on_block_list_request(from, request, cx)
+            }
+            Kind::BlockList(list) if self.mending.on_repair_list(from, &list, cx) => Ok(()),
+            Kind::BlockList(list) => self.generations.on_block_list(from, list, cx),
+            Kind::RepairRequest(request) => self.mending.on_repair_request(from, request, cx),
+            Kind::RepairReply(reply) => self.mending.on_repair_reply(from, reply, cx),
+            Kind::CompareRequest(request) => self.restoring.on_compare_request(from, request, cx),
+            Kind::CompareReply(reply) => self.restoring.on_compare_reply(from, reply, cx),
+            Kind::Confirm(confirm) => serve::on_confirm(from, confirm, cx),
+            Kind::ConfirmReply(reply) => self.role.on_confirm_reply(from, reply, cx),
+            Kind::Register(register) => self.role.on_register(from, register, cx),
+            Kind::RegisterReply(reply) if reply.boot != cx.setup.boot.0 => {
+                self.proxies.on_register_reply(reply, cx)
+            }
+            Kind::RegisterReply(reply) => self.clients.on_register_reply(from, reply, cx),
+            Kind::ClientRequest(request) => requests::request(request)
+                .map_err(BadMessage::from)
+                .and_then(|request| self.role.on_client_request(from, request, cx)),
+            Kind::ClientReply(reply) => requests::reply(reply)
+                .map(|reply| self.on_reply(from, reply))
+                .map_err(BadMessage::from),
+        };
+        self.cx.note_refused(from, refused);
+    }
+
+    fn on_reply(&mut self, from: NodeId, reply: requests::Reply) {
+        if reply.boot != self.cx.setup.boot {
+            self.proxies.on_reply(from, reply, &mut self.cx);
+        } else if copies::is_own_id(reply.id) {
+            self.copies.on_reply(from, &reply, &mut self.cx);
+        } else {
+            self.clients.on_client_reply(from, reply, &mut self.cx);
+        }
+    }
+
+    fn poll_loopback(&mut self) -> bool {
+        let mut any = false;
+        while let Some(message) = self.cx.next_from_us() {
+            any = true;
+            let me = self.cx.setup.id;
+            match message {
+                FromUs::Message(message) => self.route(me, message),
+                FromUs::Request(request) => {
+                    let done = self.role.on_client_request(me, request, &mut self.cx);
+                    self.cx.note_refused(me, done);
+                }
+                FromUs::Reply(reply) => self.on_reply(me, reply),
+            }
+            self.on_events();
+        }
+        any
+    }
+
+    fn on_peer_up(&mut self, peer: NodeId) {
+        self.cx.peers.health.on_up(peer);
+        self.beats.on_peer_up(peer);
+        self.cx.beat_soon();
+        self.generations.fetch_connection(peer, true);
+        self.mending.mend_connection(peer, true, &mut self.cx);
+        self.role.on_peer_up(peer, &self.cx);
+    }
+
+    fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
+        self.beats.on_peer_down(peer, refused);
+        self.generations.fetch_connection(peer, false);
+        self.mending.mend_connection(peer, false, &mut self.cx);
+        if self.cx.peers.health.on_down(peer, refused, self.cx.now) {
+            self.cx.raft.driver.report_unreachable(peer);
+            self.cx.beat_soon();
+        }
+    }
+
+    // ---- Raft ----
+
+    fn poll_raft(&mut self) {
+        self.cx.poll_raft_clock();
+        if self.cx.raft.driver.has_just_won() {
+            // A fence that is proposed now needs no syncs of its own.
+            self.cx.decide_soon();
+            self.poll_leading();
+        }
+        loop {
+            let polled = self.cx.poll_driver();
+            if polled.is_empty() {
+                break;
+            }
+            if let Some(snapshot) = polled.restore {
+                self.restore_control(&snapshot);
+            }
+            for (index, command) in polled.committed {
+                self.apply_command(index, &command);
+                if self.cx.is_exited() {
+                    return;
+                }
+            }
+            self.cx.keep_and_send(polled.persist, polled.messages);
+        }
+        self.cx.compact_raft();
+        self.cx.poll_member_up();
+    }
+
+    fn restore_control(&mut self, snapshot: &[u8]) {
+        if let Some(before) = self.cx.restore_control(snapshot) {
+            self.admin.on_log_skipped(&mut self.cx);
+            self.on_control_changed(&before);
+        }
+    }
+
+    pub(super) fn apply_command(&mut self, index: u64, bytes: &[u8]) {
+        let Some(command) = self.cx.known_command(index, bytes) else { return };
+        let before = self.cx.control.clone();
+        let outdated = command.on_epoch != before.epoch().0;
+        let applied = self.cx.control.apply(index, &command);
+        self.admin.on_asked_applied(&command, outdated, &applied, &mut self.cx);
+        match applied {
+            Applied::Changed => {
+                self.on_control_changed(&before);
+                match &command.kind {
+                    Some(CommandKind::Barrier(it)) => self.role.on_barrier(it, &mut self.cx),
+                    Some(CommandKind::Rejoin(it)) => self.cx.on_rejoin(it),
+                    Some(CommandKind::LossAccepted(it)) => self.cx.on_loss_accepted(it),
+                    _ => {}
+                }
+            }
+            Applied::Refused(why) => {
+                slog::debug!(self.cx.log, "command refused"; "index" => index, "why" => %why);
+                self.leading.on_state_changed();
+            }
+        }
+    }
+
+    /// Carries out what the cluster has decided.
+    fn on_control_changed(&mut self, before: &State) {
+        let is_formed = before.mastership().is_none() && self.cx.control.mastership().is_some();
+        if is_formed || before.members_changed() != self.cx.control.members_changed() {
+            self.cx.on_members_changed();
+        }
+        self.leading.on_state_changed();
+        self.cx.decide_soon();
+        self.cx.beat_soon();
+        self.role.on_control_changed(before, &mut self.cx);
+        self.cx.tell_of_decisions(before);
+        self.cx.check_elected_on_me();
+        self.adopt_phase(before.mastership().map(|old| old.epoch));
+        self.generations.on_pack_changed(&mut self.cx);
+    }
+
+    /// `known`: the epoch of the election that this node has already acted upon.
+    pub(super) fn adopt_phase(&mut self, known: Option<Epoch>) {
+        if self.cx.is_unproved() {
+            return;
+        }
+        match self.cx.control.phase() {
+            Phase::None => {}
+            Phase::Fencing { epoch } => {
+                if epoch > self.cx.voter.promised {
+                    self.role.promise(epoch, &mut self.cx);
+                    self.on_events();
+                }
+                self.role.report_to_leader(&mut self.cx);
+            }
+            Phase::Elected { .. } => {
+                let elected = self.cx.control.mastership().expect("a master was elected").clone();
+                if known != Some(elected.epoch) {
+                    self.on_elected(&elected);
+                }
+            }
+        }
+    }
+
+    fn on_elected(&mut self, elected: &Mastership) {
+        if elected.epoch < self.cx.voter.promised {
+            return; // this node has promised a newer epoch
+        }
+        if elected.epoch > self.cx.voter.promised {
+            self.role.promise(elected.epoch, &mut self.cx);
+            self.on_events();
+        }
+        self.flip_if_ready();
+        self.role.on_elected(elected, &mut self.cx);
+        self.on_events();
+    }
+
+    // ---- committed transactions, and the next generation ----
+
+    /// Shows everything that is committed, and tells the sessions.
+    pub(super) fn apply_committed(&mut self) {
+        let visible = self.role.visible(&self.cx);
+        self.clients.show(visible, self.proxies.reads_before(), &mut self.cx);
+    }
+
+    /// If the new generation was elected and its file is complete, that becomes the current file.
+    fn flip_if_ready(&mut self) {
+        self.cx.follow_at_once();
+        self.flip_if_complete();
+    }
+
+    fn flip_if_complete(&mut self) -> bool {
+        let Some(next) = self.generations.take_elected(&mut self.cx) else { return false };
+        // This must be computed when the next file has what came after the cut. Otherwise those objects would count as
+        // removed.
+        let removed = next.removed.unwrap_or_else(|| self.cx.file.shelf.oids() - next.shelf.oids());
+        self.flip_to(next.shelf, next.durable, removed, true);
+        true
+    }
+
+    /// Makes `shelf` the current file. It `continues` the old one unless that had another history.
+    fn flip_to(&mut self, shelf: Shelf, durable: Tip, removed: RoaringTreemap, continues: bool) {
+        let generation = shelf.generation();
+        slog::info!(self.cx.log, "changed to a new generation"; "generation" => generation.0,
+            "base_hash" => %shelf.base_hash(), "removed" => removed.len());
+        let from = self.cx.file.shelf.generation();
+        self.cx.take_file(shelf, durable);
+        self.proxies.on_flipped(
+            from,
+            Some(&removed).filter(|_| continues && self.clients.is_serving()),
+            &self.cx,
+        );
+        self.scrub.scrubbed(&mut self.cx);
+        self.generations.on_flipped();
+        self.clients.on_removed(generation, removed, &mut self.cx);
+        self.cx.beat_soon();
+    }
+
+    /// A node with an older generation changes to the base that it has built or fetched.
+    fn on_rebased(&mut self, rebased: Rebased) {
+        let Rebased { shelf, durable, removed, built, shares_cut } = rebased;
+        let end = shelf.tip().seq;
+        let old = self.cx.file.shelf.name().to_owned();
+        let is_given_up = !shares_cut && !self.cx.file.shelf.is_blank();
+        let removed = if shares_cut {
+            // The sessions must learn what is committed before the new file shows it.
+            self.apply_committed();
+            // This node's clients must be told what the pack has removed.
+            removed.unwrap_or_else(|| self.cx.file.shelf.oids() - shelf.oids())
+        } else {
+            self.clients.drop_shown(self.cx.file.committed, end, &mut self.cx);
+            self.cx.file.committed = end;
+            self.cx.file.checker.jumped(end);
+            self.clients.on_jumped(end);
+            removed.unwrap_or_default()
+        };
+        self.flip_to(shelf, durable, removed, shares_cut);
+        if is_given_up {
+            self.cx.keep_given_up(old);
+        }
+        self.after_flip(built);
+    }
+
+    /// The new generation was elected before this node was ready. Now it is.
+    fn on_next_complete(&mut self) {
+        let built = self.cx.file.next.as_ref().is_some_and(|next| next.removed.is_some());
+        if self.flip_if_complete() {
+            self.after_flip(built);
+        }
+    }
+
+    fn after_flip(&mut self, built: bool) {
+        let generation = self.cx.file.shelf.generation();
+        self.generations.note_rebased(generation, built, &mut self.cx);
+        self.role.hello_master(&mut self.cx);
+        self.role.report_to_leader(&mut self.cx);
+    }
+
+    // ---- heartbeats ----
+
+    fn poll_beats(&mut self) {
+        if self.beats.poll(&mut self.cx) {
+            self.send_beats();
+        }
+    }
+
+    fn send_beats(&mut self) {
+        let beat = match self.beats.reports(&self.cx) {
+            true => full_beat(self),
+            false => own_beat(self),
+        };
+        self.beats.send(&beat, &mut self.cx);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,538 @@
+//! Creates a running core from a data directory.
+//!
+//! Everything is read back and verified before this node sends any message: the Raft log, the promise, and the current
+//! file with its whole chain. An incomplete transaction at the end of the file is cut off and kept aside. Damage that
+//! cannot be repaired stops the start with advice for the administrator. If a sync of the previous process has failed,
+//! verified bytes may exist in the page cache only. So they are written again and synced before they count; in the data
+//! file, from where it was last noted as synced (`storage::synced`, `storage::again`). A flip or a build that a crash
+//! has interrupted needs nothing here: the link points to a complete file, the old or the new one, and the rebase does
+//! the rest.
+//!
+//! The first start creates these, each one durably before the next: the Raft log, the data file and the link to it, and
+//! the promise (of epoch 0). Then the shell notes in the node's identity that the disk is *born*. So if one of them is
+//! missing although something later in this order exists, it was lost. A crash during the first start never looks like
+//! a loss:
+//!
+//! | missing | although there is | meaning |
+//! | --- | --- | --- |
+//! | Raft log | a born disk, the link or the promise | The Raft log is lost (1). |
+//! | promise | a born disk | The promise is lost. Raft shows which epoch it can have been for (`voter::barrier`). |
+//! | link, or its file | a born disk, a promised epoch, or entries in the Raft log | The data is lost (2). |
+//! | anything | nothing | This is the first start, or one that was interrupted (3). |
+//!
+//! 1. The node could vote or acknowledge against what it has forgotten. It creates an empty log and takes no part until the
+//!    Raft leader has sent it everything that it can have helped to commit (`voter::rejoin`).
+//! 2. The node fetches the data from the others. Until it has everything, nothing that it acknowledges counts
+//!    (`storage::loss`).
+//! 3. The node takes no part until it knows whether the whole cluster is new (`voter::new_disk`). Only then it creates the promise.
+//!
+//! If only blocks of the base are damaged, and the table of checksums shows which, the running node fetches just these
+//! (`shelf::bad_base`, `mend`). If other parts of the file are damaged, it is put aside from there on (`storage::kept`).
+//! A master sends that again. Without one, the nodes restore their files from each other (`restore`, `put_back`). A file that lacks something before the offset that was noted as synced counts as damaged, too, even if it
+//! looks complete or as if a crash has interrupted an append.
+//!
+//! A file that is damaged in both copies is lost. If only the link is missing, nothing is lost, provided that it is
+//! certain which file it pointed to (`links`).
+//!
+//! Older programs did not mark disks as born, and made no promise before the first election. On their disks a missing
+//! promise counts as none, as it did for them, and the other nodes know if there was one (`amnesia_check`).
+
+use std::path::Path;
+use std::sync::Arc;
+
+use packmaster_proto::control::{Quarantine, QuarantineCause};
+use sha1::{Digest, Sha1};
+use slog::o;
+
+use crate::control::{Member, Role as MemberRole, Settings, State};
+use crate::delays::Retry;
+use crate::durus::CommitChecker;
+use crate::mutants::{self, Mutant};
+use crate::node::ground::consensus::Consensus;
+use crate::node::ground::context::{Context, Own};
+use crate::node::ground::jobs::Jobs;
+use crate::node::ground::local_file::acknowledged::Acknowledged;
+use crate::node::ground::local_file::damage::Damage;
+use crate::node::ground::local_file::losses::Losses;
+use crate::node::ground::local_file::{LocalFile, losses};
+use crate::node::ground::peers::Peers;
+use crate::node::ground::voter::amnesia_check::AmnesiaCheck;
+use crate::node::ground::voter::{LostPromise, Voter};
+use crate::node::machines::clients::Clients;
+use crate::node::machines::generations::Generations;
+use crate::node::machines::leading::Leading;
+use crate::node::machines::role::Role;
+use crate::node::machines::status::{admin, beats, copies};
+use crate::node::machines::{generations, mend, names, restore, scrub};
+use crate::node::{Core, REMEDY, Setup};
+use crate::raft::{Driver, DriverError, RaftLog, RaftLogError, Recovered};
+use crate::shelf::{self, Hashing, Shelf, ShelfError};
+use crate::storage::loss::{self, LossBound};
+use crate::storage::promise::{self, PromiseError};
+use crate::storage::synced::{self, Note};
+use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING};
+use crate::storage::{Disk, DiskError, again, disk_space, kept};
+use crate::types::{Epoch, NodeId, Now, Seq, Tip};
+use crate::work::Work;
+
+/// `REMEDY` for the only node of a cluster.
+const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when it last ran. No \
+    object is lost: current.durus is a Durus file, which stock Durus opens";
+
+/// How many of the newest transactions are read again, to recognise repeated commits.
+const REMEMBER_SEQS: u64 = 50_000;
+/// How many bytes of them are read at most.
+const REMEMBER_BYTES: u64 = 256 << 20;
+
+mod data_file;
+mod links;
+mod put_back;
+
+/// Why a node cannot start with its data directory or its configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data directory cannot be read or written.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The Raft log cannot be opened.
+    #[error("the Raft log: {0}")]
+    RaftLog(#[from] RaftLogError),
+    /// Raft cannot start with its log and members.
+    #[error("Raft: {0}")]
+    Raft(#[from] DriverError),
+    /// The file with the promise cannot be read.
+    #[error("the promise: {0}")]
+    Promise(#[from] PromiseError),
+    /// The data file cannot be used.
+    #[error("{name}: {error}")]
+    Shelf {
+        /// Its name in the data directory.
+        name: String,
+        /// What is wrong with it.
+        error: ShelfError,
+    },
+    /// This file is missing, although the directory has had data.
+    #[error(
+        "{0} is missing, and other files show that there was data here. Put the data directory back as it was, or its \
+         file {CURRENT} from a backup. With an empty directory, the node begins an empty database"
+    )]
+    DataLost(String),
+    /// The link to the current file is a plain file. The text is the name that this file should have.
+    #[error(
+        "{CURRENT} in the data directory is not a link, as after a copy that followed links, and no other file there is \
+         equal to it. If it is the newest one: mv {CURRENT} {0} && ln -s {0} {CURRENT}"
+    )]
+    Copied(String),
+    /// The [`Setup`] is inconsistent, or does not fit the data directory.
+    #[error("the configuration: {0}")]
+    Setup(String),
+}
+
+impl StartError {
+    /// Adds the directory to the commands that the text suggests, so that they work from anywhere.
+    pub fn in_directory(self, data: &Path) -> StartError {
+        match self {
+            StartError::Shelf { name, error } => {
+                StartError::Shelf { name, error: error.in_directory(data) }
+            }
+            other => other,
+        }
+    }
+
+    /// How many bytes must be free before another attempt is useful. None if lack of space is not the reason.
+    pub fn space_needed(&self) -> Option<u64> {
+        match self {
+            StartError::Disk(error)
+            | StartError::RaftLog(RaftLogError::Disk(error))
+            | StartError::Promise(PromiseError::Disk(error))
+            | StartError::Shelf { error: ShelfError::Io(error), .. } => error.space_needed(),
+            _ => None,
+        }
+    }
+}
+
+/// Reads and verifies everything. This blocks while the disk works. All repairs are durable when it returns.
+pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
+    start_with(setup, None, Box::new(Sha1::new()), now)
+}
+
+/// Like [`start`]. If `verified` is still the whole current file, that is not read again. It must come from [`untouched_file`], and be
+/// open on the same `Setup::disk`, which checks every later read. Otherwise `hashing` computes the hash of the file's base.
+pub fn start_with(
+    setup: Setup,
+    verified: Option<Shelf>,
+    hashing: Box<dyn Hashing>,
+    now: Now,
+) -> Result<(Core, RaftLog), StartError> {
+    let log = setup.log.new(o!("node" => setup.id.0));
+    let disk = setup.disk.clone();
+    // This must be read before anything is written.
+    let ended = synced::read(&*disk)?.filter(|note| note.clean);
+    synced::not_clean(&*disk)?;
+    let mut lost = find_lost(&*disk, setup.born)?;
+    let opened = match lost.raft_log {
+        None => RaftLog::open(disk.clone()),
+        Some(_) => Ok(RaftLog::lost(disk.clone())),
+    };
+    let (raft_log, recovered) = match opened {
+        Err(RaftLogError::Corrupt { offset, why }) => {
+            lost.raft_log = Some(format!("is damaged in both copies (byte {offset}: {why})"));
+            RaftLog::lost(disk.clone())
+        }
+        opened => opened?,
+    };
+    let members = members(&setup)?;
+    let now_members = match &recovered.snapshot {
+        None => members.len(),
+        Some(snapshot) => State::decode(&snapshot.data).map_or(1, |it| it.members().count()),
+    };
+    let others = now_members > 1;
+    let marked = disk.exists(REJOINING)?;
+    let outdated = marked && disk.exists(AMNESIAC)?;
+    if outdated && !recovered.is_empty() {
+        lost.raft_log = Some("is older than what this node has said".into());
+    }
+    let (raft_log, recovered) = match lost.raft_log.take_if(|_| others) {
+        Some(why) => {
+            // What is there already was created in place of a lost one.
+            let keep = !marked || outdated;
+            begin_raft_log_anew(&disk, marked, keep, &why, &log)?
+        }
+        None => (raft_log, recovered),
+    };
+    if outdated {
+        forget_promise(&*disk)?;
+        lost.promise = true;
+    }
+    // Nothing shows that this disk has ever taken part in a cluster.
+    // A member of a grown cluster may have a configuration that lists only itself.
+    let is_new = (others || setup.found_after_ms > 0)
+        && recovered.is_blank()
+        && !disk.exists(REJOINING)?
+        && !disk.exists(promise::NAME)?;
+    let rejoins = is_new || (others && disk.exists(REJOINING)? && recovered.is_empty());
+    if marked && !rejoins {
+        slog::warn!(log, "the Raft log is complete again");
+        disk.remove(REJOINING)?;
+        disk.sync_dir()?;
+    }
+    lost.promise |= rejoins && !disk.exists(promise::NAME)?;
+    if let Some(repaired) = &recovered.repaired {
+        slog::warn!(log, "the Raft log was repaired from its second copy"; "what" => repaired);
+    }
+    let promised = match promise::read(&*disk) {
+        Err(PromiseError::Damaged) => {
+            lost.promise = true;
+            None
+        }
+        read => read?,
+    };
+    let promised = promised.filter(|_| !mutants::broken(Mutant::PromiseForgotten));
+    let promised = promised.unwrap_or(Epoch(0));
+    remove_unfinished(&*disk)?;
+    crate::storage::names::clear(&*disk, &now.wall_us.to_string())?;
+    let was_used =
+        setup.born || (rejoins && !is_new) || promised > Epoch(0) || !recovered.is_blank();
+    let shelf = match verified {
+        Some(shelf) if data_file::is_current(&*disk, &shelf)? => shelf,
+        _ => data_file::open_current(&disk, promised, &log, now, others, was_used, hashing)?,
+    };
+    let (mut shelf, restored) = put_back::put_back(&*disk, shelf, &log, || {
+        // The time is in the names of orphans, which must differ from those that were just made.
+        let now = Now { wall_us: now.wall_us + 1, ..now };
+        data_file::open_current(&disk, promised, &log, now, others, true, Box::new(Sha1::new()))
+    })?;
+    write_again(&*disk, &shelf, ended, &log)?;
+    disk_space::begin(&*disk)?;
+    let cut_before = losses::cut_before(&*disk, setup.id)?;
+    let is_promise_lost = lost.promise && !mutants::broken(Mutant::PromiseWithoutBarrier);
+    let recovering = still_lost(&*disk, &shelf, loss::read(&*disk, promised)?, restored)?;
+    put_back::forget(&*disk)?;
+    // The loss counts from now on, so it must be durable.
+    recovering.map_or(Ok(()), |loss| loss::write(&*disk, loss))?;
+    let recovering = recovering.filter(|_| !mutants::broken(Mutant::LossForgotten));
+    let quarantined = quarantine_at_start(&*disk, &lost, others)?;
+    let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
+    let amnesia_confirmed = amnesiac && disk.exists(CONFIRMED)?;
+    if let Some(it) = &quarantined {
+        match others {
+            true => {
+                slog::warn!(log, "this node's disk has lost its memory: the node is quarantined"; "why" => &it.why)
+            }
+            false => {
+                slog::crit!(log, "this node's disk has lost its memory: the node takes no part"; "why" => &it.why)
+            }
+        }
+    } else if !lost.promise && !disk.exists(promise::NAME)? {
+        promise::write(&*disk, Epoch(0))?;
+    }
+    let founders: Vec<NodeId> = members.iter().map(|member| member.id).collect();
+    let rank = founders.iter().position(|id| *id == setup.id).expect("checked by members()");
+    // The number is different on every node, so that two of them rarely campaign at the same time.
+    let election_ticks = setup.timing.raft_election_ticks as usize + 3 * rank;
+    // A disk that has never promised anything cannot have forgotten anything, and a node alone has no others to ask.
+    let blank = recovered.fresh && promised == Epoch(0);
+    let amnesia_check =
+        ((!blank || rejoins) && others).then(|| AmnesiaCheck::new(now, shelf.tip().seq));
+    let lost_promise =
+        is_promise_lost.then(|| LostPromise::Unknown { barrier_proposed: Retry::default() });
+    let raft = Driver::new(setup.id, &founders, recovered, election_ticks, &log)?;
+    let checker =
+        remember(&shelf).map_err(|error| StartError::Shelf { name: shelf.name().into(), error })?;
+    let control = State::new(members);
+    let me = setup.id;
+    let peers = founders.iter().copied().filter(|id| *id != me);
+    shelf.cache_records(setup.record_cache_bytes);
+    let tip = shelf.tip();
+    let is_verified = !shelf.has_doubts();
+    slog::info!(log, "started"; "generation" => shelf.generation().0, "tip" => %tip, "promised" => promised.0);
+    let core = Core {
+        work: Work::default(),
+        role: Role::None,
+        clients: Clients::new(&setup, &shelf),
+        generations: Generations::default(),
+        mending: mend::Mending::default(),
+        restoring: restore::Restoring::new(kept::read(&*disk)?),
+        scrub: if is_verified { scrub::Scrub::verified_at(now) } else { scrub::Scrub::waiting() },
+        names: names::Names::begin_at(now),
+        goes_on: false,
+        leading: Leading::default(),
+        beats: beats::Beats::default(),
+        admin: admin::Admin::default(),
+        proxies: Default::default(),
+        copies: copies::Copies::default(),
+        cx: Context {
+            log,
+            now,
+            settings: Settings::of(&control),
+            control,
+            raft: Consensus::new(raft, now),
+            voter: Voter {
+                promised,
+                promise_durable: promised,
+                fence_asked_by: None,
+                quarantined,
+                amnesiac,
+                amnesia_confirmed,
+                succeeded: false,
+                rejoins,
+                is_new,
+                cluster_found: false,
+                lost_promise,
+                amnesia_check,
+                recovering,
+                awaits_epoch: None,
+                unrestored_at: None,
+            },
+            peers: Peers::new(peers, now),
+            file: LocalFile::new(shelf, checker, is_verified.then_some(now.wall_us)),
+            acknowledged: Acknowledged::default(),
+            losses: Losses::new(cut_before),
+            damage: Damage::default(),
+            free_bytes: None,
+            out: Vec::new(),
+            jobs: Jobs::default(),
+            own: Own::default(),
+            setup,
+        },
+    };
+    Ok((core, raft_log))
+}
+
+/// The file of a core that has ended, if it is exactly as its start has verified it, and no job can still be at work. This is so when a
+/// node finds at its start that its disk is an older copy.
+pub fn untouched_file(core: Core) -> Option<Shelf> {
+    let Context { file, jobs, .. } = core.cx;
+    let tip = file.shelf.tip();
+    let is_unused =
+        file.applied_epoch == Epoch(0) && file.fetched_bytes == 0 && jobs.has_begun_none();
+    let is_same = (file.durable, file.verified.0, file.shelf.indexed()) == (tip, tip.seq, tip.seq);
+    let is_sound = file.verified.1 != 0 && !file.shelf.has_doubts() && file.nameless.is_none();
+    (is_unused && is_same && is_sound).then_some(file.shelf)
+}
+
+/// After this, the whole file counts as durable. `ended` is the note of the previous process, if everything was durable
+/// at its end.
+fn write_again(
+    disk: &dyn Disk,
+    shelf: &Shelf,
+    ended: Option<Note>,
+    log: &slog::Logger,
+) -> Result<(), DiskError> {
+    let (generation, end) = (shelf.generation(), shelf.tip().offset);
+    let file = shelf.file();
+    if ended.is_some_and(|note| (note.generation, note.offset) == (generation, end)) {
+        // This only matters if the file was replaced while the node was stopped.
+        file.sync()?;
+    } else {
+        let from = synced::noted(disk, generation)?.min(end);
+        if !shelf.is_blank() {
+            // An imported or rescued file has no note, although nothing has crashed.
+            if from == 0 {
+                slog::info!(log, "the data file is not known to be synced, so all of it is written again"; "bytes" => end);
+            } else {
+                slog::info!(log, "the last stop was not clean: what is not noted as synced is written again";
+                    "from_offset" => from, "bytes" => end - from);
+            }
+        }
+        again::write_again(&*file, from, end)?;
+    }
+    again::link_again(disk, CURRENT)?;
+    synced::begin(disk, generation, end)?;
+    disk.sync_dir()
+}
+
+/// The mark comes first: a new log must never be taken for one that remembers what this node has voted for. With `keep`, what is
+/// there is kept for administrators.
+fn begin_raft_log_anew(
+    disk: &Arc<dyn Disk>,
+    marked: bool,
+    keep: bool,
+    why: &str,
+    log: &slog::Logger,
+) -> Result<(RaftLog, Recovered), StartError> {
+    if !marked {
+        disk.create(REJOINING)?.sync()?;
+        disk.sync_dir()?;
+    }
+    slog::warn!(log, "the Raft log is created anew; this node takes no part until the leader has sent what was in it";
+        "raft_log" => why);
+    Ok(RaftLog::anew(disk.clone(), keep)?)
+}
+
+/// The disk is an older copy of itself, and its Raft log is put aside (`voter::outdated`). With the mark, the reason is gone, too.
+fn forget_promise(disk: &dyn Disk) -> Result<(), DiskError> {
+    for name in [promise::NAME, CONFIRMED, AMNESIAC] {
+        if disk.exists(name)? {
+            disk.remove(name)?;
+            disk.sync_dir()?;
+        }
+    }
+    Ok(())
+}
+
+/// What is missing, but existed before.
+struct Lost {
+    /// What has happened to it, as the end of a sentence.
+    raft_log: Option<String>,
+    promise: bool,
+}
+
+/// Finds out what is missing, before anything is created. See the table at the beginning of this file.
+fn find_lost(disk: &dyn Disk, born: bool) -> Result<Lost, DiskError> {
+    let promised = disk.exists(promise::NAME)?;
+    let used = born || promised || disk.read_link(CURRENT)?.is_some() || disk.exists(CURRENT)?;
+    let gone = used && !RaftLog::exists(disk)? && !mutants::broken(Mutant::RaftLogMadeAnew);
+    let raft_log =
+        gone.then(|| "is gone, although other files show that there was one".to_string());
+    Ok(Lost { raft_log, promise: born && !promised })
+}
+
+/// Returns the loss, unless it is restored. If the file has the bound again, because it was put back or repaired, it
+/// also has everything that was acknowledged before the loss. The same holds for the end of a `restored` file.
+fn still_lost(
+    disk: &dyn Disk,
+    shelf: &Shelf,
+    loss: Option<LossBound>,
+    restored: Option<Tip>,
+) -> Result<Option<LossBound>, StartError> {
+    let Some(bound) = loss.and_then(|loss| restored.or(loss.bound)) else { return Ok(loss) };
+    if !at(shelf.name(), shelf.find(&bound))? {
+        return Ok(loss);
+    }
+    disk.remove(RECOVERING)?;
+    disk.sync_dir()?;
+    Ok(None)
+}
+
+/// Why this node takes no part; None if it does.
+fn quarantine_at_start(
+    disk: &dyn Disk,
+    lost: &Lost,
+    others: bool,
+) -> Result<Option<Quarantine>, DiskError> {
+    let what_to_do = if others { REMEDY } else { ALONE };
+    if let Some(why) = &lost.raft_log {
+        return Ok(forgotten(format!(
+            "its Raft log (raft-a.log and raft-b.log) {why}: it can't know what it has voted for and acknowledged. {what_to_do}"
+        )));
+    }
+    let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
+    Ok(match amnesiac {
+        true => forgotten(format!("this disk does not hold what this node has promised. {REMEDY}")),
+        false => None,
+    })
+}
+
+fn forgotten(why: String) -> Option<Quarantine> {
+    Some(Quarantine { cause: QuarantineCause::Forgotten.into(), why })
+}
+
+/// Removes bases that the previous process was building. This is durable with the next sync of the directory.
+fn remove_unfinished(disk: &dyn Disk) -> Result<(), DiskError> {
+    let names = disk.list()?;
+    names
+        .iter()
+        .filter(|name| generations::is_building(name))
+        .try_for_each(|name| disk.remove(name))
+}
+
+fn members(setup: &Setup) -> Result<Vec<Member>, StartError> {
+    if !setup.members.iter().any(|member| member.id == setup.id.0) {
+        return Err(StartError::Setup(format!("node {} is not among the members", setup.id)));
+    }
+    let member = |member: &packmaster_proto::control::Member| {
+        let role = MemberRole::from_name(&member.role).ok_or_else(|| {
+            StartError::Setup(format!("{}: there is no role {:?}", member.name, member.role))
+        })?;
+        Ok(Member {
+            id: NodeId(member.id),
+            name: member.name.clone(),
+            disk_uuid: None,
+            durus: member.durus.clone(),
+            peer: member.peer.clone(),
+            http: member.http.clone(),
+            role,
+            priority: member.priority,
+            may_be_master: member.may_be_master,
+            moved: false,
+            configured: None,
+        })
+    };
+    let mut members: Vec<Member> =
+        setup.members.iter().map(member).collect::<Result<_, StartError>>()?;
+    members.sort_by_key(|member| member.id);
+    Ok(members)
+}
+
+fn at<T>(name: &str, result: Result<T, ShelfError>) -> Result<T, StartError> {
+    result.map_err(|error| StartError::Shelf { name: name.into(), error })
+}
+
+/// Creates the commit checker, with the newest transactions of the file.
+fn remember(shelf: &Shelf) -> Result<CommitChecker, ShelfError> {
+    let tip = shelf.tip();
+    let mut from = Seq(shelf.cut().0.max(tip.seq.0.saturating_sub(REMEMBER_SEQS)));
+    let begins = |seq| shelf.tip_at(seq).map(|found| found.expect("between the seal and the tip"));
+    let mut at = begins(from)?;
+    while tip.offset - at.offset > REMEMBER_BYTES {
+        from = Seq(from.0 + (tip.seq.0 - from.0).div_ceil(2));
+        at = begins(from)?;
+    }
+    let mut checker = CommitChecker::new(from);
+    let mut offset = at.offset;
+    while offset < tip.offset {
+        let data = shelf.read_range(offset, 1 << 20)?;
+        for tx in shelf::split_transactions(&data) {
+            let tx = tx.expect("a verified file");
+            let parsed = shelf::parse(tx).expect("a verified file");
+            let oids: Vec<_> = parsed.records.iter().map(|record| record.oid).collect();
+            checker.noted(parsed.meta.seq, parsed.meta.commit_id, &oids);
+            offset += tx.len() as u64;
+        }
+    }
+    Ok(checker)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,319 @@
+//! Opens the current file at the start, or begins with a blank one if it is gone or damaged.
+
+use std::sync::Arc;
+
+use super::{StartError, at, links};
+use crate::mutants::{self, Mutant};
+use crate::node::ground::local_file::FIRST;
+use crate::shelf::restore::flipped_bit;
+use crate::shelf::{self, Hashing, Opened, Shelf, ShelfError};
+use crate::storage::kept::{self, Kept, Piece};
+use crate::storage::loss::{self, LossBound};
+use crate::storage::mend::as_it_is;
+use crate::storage::task::{CURRENT, RECOVERING, generation_of};
+use crate::storage::{Disk, DiskError, DiskFile, promise, synced};
+use crate::types::{Epoch, Generation, Now, Tip};
+
+/// The blank file that is current while the data is fetched from other nodes.
+const BLANK: &str = "g00000001-blank.durus";
+/// The same if that file is damaged itself.
+const BLANK_AGAIN: &str = "g00000001-blank-again.durus";
+
+/// The smallest unit that a disk writes, in bytes.
+const SECTOR: u64 = 512;
+
+/// Whether the link points to this file, and the file ends at its tip.
+pub(super) fn is_current(disk: &dyn Disk, shelf: &Shelf) -> Result<bool, StartError> {
+    let name = shelf.name();
+    Ok(disk.read_link(CURRENT)?.as_deref() == Some(name)
+        && disk.exists(name)?
+        && disk.open(name)?.len()? == shelf.tip().offset)
+}
+
+/// Opens and verifies the current file, and cuts off an incomplete transaction at its end. Creates a file if the
+/// directory is empty.
+pub(super) fn open_current(
+    disk: &Arc<dyn Disk>,
+    promised: Epoch,
+    log: &slog::Logger,
+    now: Now,
+    others: bool,
+    was_used: bool,
+    hashing: Box<dyn Hashing>,
+) -> Result<Shelf, StartError> {
+    let link = match disk.read_link(CURRENT)? {
+        None => links::find(&**disk, promised, log)?,
+        link => link,
+    };
+    let is_there = link.as_ref().map_or(Ok(false), |name| disk.exists(name))?;
+    if was_used && !is_there {
+        let what = link.unwrap_or_else(|| format!("the link {CURRENT}"));
+        if !others {
+            return Err(StartError::DataLost(what));
+        }
+        slog::crit!(log, "the data file is gone: it is fetched from the others; until then this node neither votes nor \
+            acknowledges"; "missing" => what);
+        return begin_anew(&**disk, promised, None, now);
+    }
+    let name = match link {
+        Some(name) => name,
+        None => {
+            if !disk.exists(FIRST)? {
+                slog::info!(log, "the data directory is empty: creating an empty database"; "file" => FIRST);
+                at(FIRST, Shelf::create(&**disk, FIRST))?;
+            }
+            // The file may be from a process that was killed before it had synced the directory. So its name must be
+            // durable before the link that points to it.
+            disk.sync_dir()?;
+            disk.set_link(CURRENT, FIRST)?;
+            disk.sync_dir()?;
+            FIRST.to_string()
+        }
+    };
+    finish_putting_aside(&**disk, &name)?;
+    let opened = Shelf::open_proved_by(&**disk, &name, hashing);
+    if let Err(damage @ (ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. })) = &opened
+        && others
+        && (promised > Epoch(0) || was_used && !matches!(promise::read(&**disk), Ok(Some(_))))
+    {
+        // This node has taken part in the cluster, or has lost the promise that would show it.
+        // So the others have the file.
+        if let Some(shelf) = open_with_bad_base(&**disk, &name, log)? {
+            return Ok(shelf);
+        }
+        let blocks = bad_blocks(&**disk, &name);
+        slog::crit!(log, "the file's base is damaged: it is kept aside, and fetched from the others; until then this \
+            node neither votes nor acknowledges"; "damage" => %damage, "bad_blocks" => blocks);
+        return begin_anew(&**disk, promised, Some(&name), now);
+    }
+    let (Opened { shelf, torn }, damage) = at(&name, opened)?;
+    let (generation, tip, file) = (shelf.generation(), shelf.tip(), shelf.file());
+    let noted = synced::noted(&**disk, generation)?;
+    let damage = judge_end(&shelf, damage, noted, others, log)?;
+    let damage = damage.filter(|_| !mutants::broken(Mutant::CorruptionCutAsTorn));
+    let what = if damage.is_some() || tip.offset < noted { "damaged" } else { "torn" };
+    let keep_as = format!("orphans/{name}-{what}-at-{}-{}", tip.offset, now.wall_us);
+    if let Some(torn) = &torn {
+        at(&name, Shelf::keep_torn(&**disk, &name, torn, &keep_as))?;
+    }
+    if let Some(damage) = &damage {
+        let blocks = bad_blocks(&**disk, &name);
+        slog::crit!(log, "the file is damaged: what is proved of it is used, the rest is kept aside; this node neither \
+            votes nor acknowledges until it has everything again"; "damage" => %damage,
+            "proved" => %tip, "bad_blocks" => blocks);
+        // The loss is noted before the cut. Otherwise a crash after the cut would leave a node that looks undamaged.
+        let len = file.len()?;
+        let (end, bound) = how_far(&name, &*file, len, noted)?;
+        let loss = LossBound { epoch: promised, generation, end, bound };
+        let piece = torn.as_ref().map(|_| Piece { offset: tip.offset, name: keep_as });
+        note_loss(&**disk, loss, &Found { name: &name, generation, len, noted }, piece)?;
+    } else if tip.offset < noted {
+        let ends = match torn {
+            Some(_) => "ends inside its last transaction: cut there, the piece is kept",
+            None => "ends with an earlier transaction",
+        };
+        slog::warn!(log, "the file has lost bytes that were synced, and {}. Unless an older copy was put here on \
+            purpose, acknowledged commits are missing. This node is alone, and continues with what is there", ends;
+            "synced_bytes" => noted, "proved" => %tip, "kept_as" => torn.as_ref().map(|_| &keep_as));
+    } else if let Some(torn) = &torn {
+        slog::warn!(log, "the file ends inside its last transaction: cut there, the piece is kept";
+            "offset" => torn.offset, "bytes" => torn.len, "kept_as" => &keep_as);
+    }
+    let Some(torn) = torn else { return Ok(shelf) };
+    file.truncate(torn.offset)?;
+    file.sync()?;
+    drop((shelf, file));
+    let Opened { shelf, torn } = at(&name, Shelf::open(&**disk, &name))?;
+    match torn {
+        None => Ok(shelf),
+        Some(torn) => Err(StartError::Setup(format!("{name} is torn again at {}", torn.offset))),
+    }
+}
+
+/// What is wrong after the verified part of the file, if acknowledged transactions may be there. `found` is what the
+/// scan has reported, and the file was noted as synced up to `noted`.
+fn judge_end(
+    shelf: &Shelf,
+    found: Option<ShelfError>,
+    noted: u64,
+    others: bool,
+    log: &slog::Logger,
+) -> Result<Option<ShelfError>, StartError> {
+    let (tip, file) = (shelf.tip(), shelf.file());
+    if let Some(ShelfError::Corrupt { offset, why, .. }) = &found
+        && !others
+        && tip.offset >= noted
+        && lacks_a_sector(&*file, &tip)?
+    {
+        slog::warn!(log, "the end of the file is not noted as synced, and a part of it never reached the disk, as after \
+            a power failure"; "offset" => offset, "what" => why);
+        return Ok(None);
+    }
+    // Data that was synced is missing, even if the rest looks as if an append was interrupted. If the file is too
+    // short, a node alone has nothing to restore it from, and an administrator may have put an older copy there.
+    if found.is_none() && tip.offset < noted && (others || file.len()? >= noted) {
+        let why = format!("{noted} bytes were on the disk, and not all of them are there");
+        let name = shelf.name().to_owned();
+        return Ok(Some(ShelfError::Corrupt { name, offset: tip.offset, seq: tip.seq, why }));
+    }
+    Ok(found)
+}
+
+/// Whether an unfinished write explains what is wrong with the transaction after `tip`: its part of a sector reads as
+/// zeros. The note of what is synced is up to a second behind, so other damage may be in an acknowledged commit.
+fn lacks_a_sector(file: &dyn DiskFile, tip: &Tip) -> Result<bool, DiskError> {
+    let len = shelf::u64_at(&as_it_is(file, tip.offset, 8)?, 0).unwrap_or_default();
+    let end = file.len()?.min(len.saturating_add(tip.offset + 8));
+    // Objects may contain zeros, and lengths begin with some.
+    let flipped = flipped_bit(file, tip.offset, &tip.chain)?.map(|(at, _)| at);
+    let mut from = tip.offset;
+    while from < end {
+        let to = end.min((from / SECTOR + 1) * SECTOR);
+        let is_zeros = as_it_is(file, from, (to - from) as usize)?.iter().all(|byte| *byte == 0);
+        if is_zeros && flipped.is_none_or(|at| (from..to).contains(&at)) {
+            return Ok(true);
+        }
+        from = to;
+    }
+    Ok(false)
+}
+
+/// A damaged file, as this start has found it.
+struct Found<'a> {
+    name: &'a str,
+    generation: Generation,
+    len: u64,
+    /// How far it was noted as synced.
+    noted: u64,
+}
+
+/// Makes the loss durable, together with the place where the damaged part of the file is kept.
+fn note_loss(
+    disk: &dyn Disk,
+    loss: LossBound,
+    found: &Found<'_>,
+    piece: Option<Piece>,
+) -> Result<(), DiskError> {
+    let Some(piece) = piece else { return loss::write(disk, loss) };
+    let mut kept = kept::read(disk)?.unwrap_or(Kept {
+        generation: found.generation,
+        epoch: loss.epoch,
+        end: found.len,
+        synced: found.noted,
+        is_all: found.len >= found.noted && !disk.exists(RECOVERING)?,
+        file: found.name.to_owned(),
+        pieces: Vec::new(),
+    });
+    if kept.file == found.name && !kept.pieces.contains(&piece) {
+        kept.pieces.push(piece);
+    }
+    loss::write_with(disk, loss, &kept)
+}
+
+/// The name that an interrupted start has recorded for this whole file, but not yet given to it.
+fn unused_name(disk: &dyn Disk, name: &str) -> Result<Option<String>, DiskError> {
+    let Some(Kept { file, mut pieces, end, .. }) = kept::read(disk)? else { return Ok(None) };
+    let first = pieces.swap_remove(0);
+    let is_it = file == name && first.offset == 0 && disk.open(name)?.len()? == end;
+    Ok((is_it && !disk.exists(&first.name)?).then_some(first.name))
+}
+
+/// Puts a damaged file aside, if a start was interrupted after it had made the blank file current.
+fn finish_putting_aside(disk: &dyn Disk, current: &str) -> Result<(), DiskError> {
+    if let Some(Kept { file, .. }) = kept::read(disk)?
+        && file != current
+        && disk.exists(&file)?
+        && let Some(keep_as) = unused_name(disk, &file)?
+    {
+        disk.rename(&file, &keep_as)?;
+        disk.sync_dir()?;
+    }
+    Ok(())
+}
+
+/// For a damaged file of `end` bytes: how long it was, and the greatest position that this node can have acknowledged.
+/// Both are unknown if the file is shorter than it was noted to be.
+fn how_far(
+    name: &str,
+    file: &dyn DiskFile,
+    end: u64,
+    noted: u64,
+) -> Result<(u64, Option<Tip>), StartError> {
+    match end < noted {
+        true => Ok((u64::MAX, None)),
+        false => Ok((end, at(name, shelf::end_tip(file))?)),
+    }
+}
+
+/// Opens the file if only blocks of its base are damaged, and it is known which. They are repaired while the node runs.
+fn open_with_bad_base(
+    disk: &dyn Disk,
+    name: &str,
+    log: &slog::Logger,
+) -> Result<Option<Shelf>, StartError> {
+    let Some(shelf) = at(name, Shelf::open_with_bad_base(disk, name))? else { return Ok(None) };
+    // Only what was verified is written again, and nothing may be missing at the end.
+    let noted = synced::noted(disk, shelf.generation())?;
+    if noted < shelf.base_end() || noted > shelf.tip().offset {
+        return Ok(None);
+    }
+    slog::warn!(log, "the file's base is damaged, and what comes after it is whole: the damaged blocks are repaired from the \
+        other nodes, and requests that need them wait"; "file" => name, "proved" => %shelf.tip());
+    Ok(Some(shelf))
+}
+
+/// Which blocks do not match the file's table of checksums, for the log.
+fn bad_blocks(disk: &dyn Disk, name: &str) -> String {
+    match disk.open(name).and_then(|file| file.bad_blocks()) {
+        Ok(Some(bad)) => bad.to_string(),
+        Ok(None) => "the file has no table of checksums".into(),
+        Err(error) => error.to_string(),
+    }
+}
+
+/// Begins with a blank file. All data is fetched from the other nodes.
+fn begin_anew(
+    disk: &dyn Disk,
+    promised: Epoch,
+    damaged: Option<&str>,
+    now: Now,
+) -> Result<Shelf, StartError> {
+    // The generation of the lost file is not known either, so within this epoch no later generation makes up for the
+    // loss. Of a missing file, not even the length is known.
+    let unknown =
+        LossBound { epoch: promised, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
+    let mut keep_as = None;
+    if let Some(name) = damaged {
+        // An imported file has the name of the first generation, whichever it is of.
+        let noted = synced::read(disk)?.map(|note| note.generation).filter(|noted| noted.0 > 0);
+        let generation = generation_of(name).filter(|_| name != FIRST).or(noted);
+        let generation = generation.unwrap_or(Generation(1));
+        let file = disk.open(name)?;
+        let (len, noted) = (file.len()?, synced::noted(disk, generation)?);
+        let (end, bound) = how_far(name, &*file, len, noted)?;
+        let fresh = || format!("orphans/{name}-damaged-{}", now.wall_us);
+        keep_as = Some(unused_name(disk, name)?.unwrap_or_else(fresh));
+        let piece = keep_as.clone().map(|name| Piece { offset: 0, name });
+        let found = Found { name, generation, len, noted };
+        note_loss(disk, LossBound { end, bound, ..unknown }, &found, piece)?;
+    } else {
+        loss::write(disk, unknown)?;
+    }
+    if disk.exists(synced::SYNCED)? {
+        synced::forget(disk)?;
+    }
+    // The link must never point to a missing file. So the damaged file keeps its name until the link points to another
+    // one.
+    let blank = if damaged == Some(BLANK) { BLANK_AGAIN } else { BLANK };
+    if disk.exists(blank)? {
+        disk.remove(blank)?;
+    }
+    let shelf = at(blank, Shelf::create(disk, blank))?;
+    disk.set_link(CURRENT, blank)?;
+    disk.sync_dir()?;
+    if let Some((damaged, keep_as)) = damaged.zip(keep_as) {
+        disk.rename(damaged, &keep_as)?;
+        disk.sync_dir()?;
+    }
+    Ok(shelf)
+}

@@ -1,0 +1,106 @@
+//! Restores the link to the current file if it is missing.
+//!
+//! The file of every generation is a complete database, and only the link says which one is current. An older file,
+//! which is kept for nodes that are behind, lacks what was acknowledged since. So the link is only restored if there is
+//! proof:
+//!
+//! * The directory was copied with its links followed. Then the file in the place of the link is equal to one of the
+//!   generations' files, byte by byte, and that one is current.
+//! * There is only one generation's file. It is undamaged, this node has noted that it was synced while it was current,
+//!   and it has a transaction of the promised epoch. Another file can only have become current in a later epoch, which
+//!   this node would have promised before.
+//!
+//! Without proof, the data is fetched from the other nodes, as if it was lost.
+
+use slog::Logger;
+
+use crate::node::start::StartError;
+use crate::shelf::Shelf;
+use crate::storage::task::{CURRENT, generation_of};
+use crate::storage::{Disk, DiskFile, synced};
+use crate::types::Epoch;
+
+/// Bytes that are compared at once.
+const PIECE: usize = 1 << 20;
+
+/// Finds the file that the link pointed to, and restores the link durably. None if it is not certain which file that
+/// was.
+pub(super) fn find(
+    disk: &dyn Disk,
+    promised: Epoch,
+    log: &Logger,
+) -> Result<Option<String>, StartError> {
+    let names: Vec<String> =
+        disk.list()?.into_iter().filter(|name| generation_of(name).is_some()).collect();
+    let copied = disk.exists(CURRENT)?;
+    let found = match copied {
+        true => equal_to_current(disk, &names)?,
+        false => the_only_one(disk, &names, promised)?,
+    };
+    let Some(name) = found else {
+        return match copied {
+            true => Err(StartError::Copied(name_for_current(disk, &names))),
+            false => Ok(None),
+        };
+    };
+    slog::warn!(log, "the link to the current file was missing; it is restored, since it is certain where it pointed";
+        "link" => CURRENT, "file" => &name);
+    disk.set_link(CURRENT, &name)?;
+    disk.sync_dir()?;
+    Ok(Some(name))
+}
+
+fn equal_to_current(disk: &dyn Disk, names: &[String]) -> Result<Option<String>, StartError> {
+    let current = disk.open(CURRENT)?;
+    for name in names {
+        let file = disk.open(name)?;
+        if are_equal(&*current, &*file)? {
+            // The file may be in the page cache only.
+            file.sync()?;
+            return Ok(Some(name.clone()));
+        }
+    }
+    Ok(None)
+}
+
+fn are_equal(a: &dyn DiskFile, b: &dyn DiskFile) -> Result<bool, StartError> {
+    let len = a.len()?;
+    if len != b.len()? {
+        return Ok(false);
+    }
+    let mut at = 0;
+    let (mut left, mut right) = (vec![0; PIECE], vec![0; PIECE]);
+    while at < len {
+        let piece = PIECE.min((len - at) as usize);
+        a.read_at(at, &mut left[..piece])?;
+        b.read_at(at, &mut right[..piece])?;
+        if left[..piece] != right[..piece] {
+            return Ok(false);
+        }
+        at += piece as u64;
+    }
+    Ok(true)
+}
+
+fn the_only_one(
+    disk: &dyn Disk,
+    names: &[String],
+    promised: Epoch,
+) -> Result<Option<String>, StartError> {
+    let [name] = names else { return Ok(None) };
+    // A damaged file proves nothing.
+    let Ok(opened) = Shelf::open(disk, name) else { return Ok(None) };
+    let (tip, noted) = (opened.shelf.tip(), synced::noted(disk, opened.shelf.generation())?);
+    let proved = tip.epoch == promised && noted > 0 && noted <= tip.offset;
+    Ok(proved.then(|| name.clone()))
+}
+
+/// A name that no other file has, for the file in the place of the link.
+fn name_for_current(disk: &dyn Disk, names: &[String]) -> String {
+    let generation = Shelf::open(disk, CURRENT).map_or(1, |opened| opened.shelf.generation().0);
+    let plain = format!("g{generation:08}.durus");
+    match names.contains(&plain) {
+        true => format!("g{generation:08}-copied.durus"),
+        false => plain,
+    }
+}

@@ -1,0 +1,58 @@
+//! Takes a damaged file back after the previous process, or `packmaster shelf repair`, has restored it.
+//!
+//! The pieces in `orphans/` and the saved result stay as they are until the loss has ended. So after a crash the next
+//! start does the same again.
+
+use super::{StartError, at};
+use crate::shelf::Shelf;
+use crate::shelf::restore::{RESTORED, Restored};
+use crate::storage::task::CURRENT;
+use crate::storage::{Disk, DiskError, kept, synced};
+use crate::types::Tip;
+
+/// The current file, and the end of the restored one. If the file has that position, nothing is lost any more.
+/// `open` opens and verifies the current file again.
+pub(super) fn put_back(
+    disk: &dyn Disk,
+    shelf: Shelf,
+    log: &slog::Logger,
+    open: impl FnOnce() -> Result<Shelf, StartError>,
+) -> Result<(Shelf, Option<Tip>), StartError> {
+    let Some(kept) = kept::read(disk)?.filter(|kept| kept.is_all) else { return Ok((shelf, None)) };
+    let Some(restored) = Restored::read(disk, &kept)? else { return Ok((shelf, None)) };
+    let tip = restored.tip;
+    if at(shelf.name(), shelf.find(&tip))? {
+        return Ok((shelf, Some(tip)));
+    }
+    let continues = match restored.has(disk, &kept, &shelf.tip()) {
+        // An administrator has removed or changed the orphan.
+        Err(DiskError::Missing { .. } | DiskError::Short { .. }) => return Ok((shelf, None)),
+        continues => continues?,
+    };
+    if continues {
+        restored.copy(disk, &kept, shelf.tip().offset, &*shelf.file())?;
+    } else if shelf.is_placeholder() {
+        let unfinished = format!("{}.new", kept.file);
+        restored.copy(disk, &kept, 0, &*disk.create(&unfinished)?)?;
+        synced::forget(disk)?;
+        disk.rename(&unfinished, &kept.file)?;
+        disk.sync_dir()?;
+        disk.set_link(CURRENT, &kept.file)?;
+        disk.sync_dir()?;
+    } else {
+        // A master has sent another history in the meantime, and will send the rest.
+        return Ok((shelf, None));
+    }
+    drop(shelf);
+    slog::warn!(log, "the damaged file is restored, with everything that it had; the damaged bytes stay in orphans/";
+        "tip" => %tip, "blocks" => restored.blocks.len());
+    Ok((open()?, Some(tip)))
+}
+
+/// The saved result was used, or is of no use. This is durable with the next sync of the directory.
+pub(super) fn forget(disk: &dyn Disk) -> Result<(), DiskError> {
+    if disk.exists(RESTORED)? {
+        disk.remove(RESTORED)?;
+    }
+    Ok(())
+}

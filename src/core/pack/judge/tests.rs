@@ -1,0 +1,129 @@
+use super::*;
+use crate::pack::Job;
+use crate::pack::blocks::Lister;
+use crate::shelf::Shelf;
+use crate::shelf::testing::commit;
+use crate::storage::mirror::MirrorDisk;
+
+const NAME: &str = "a";
+
+/// Forty transactions of about 1.1 KiB each, on the disk.
+fn written() -> (MirrorDisk, Shelf) {
+    let disk = MirrorDisk::default();
+    let mut shelf = Shelf::create(&disk, NAME).unwrap();
+    for nth in 0..40u64 {
+        commit(&mut shelf, &[(nth, &[nth as u8; 1000], &[])]);
+    }
+    (disk, shelf)
+}
+
+fn proof(shelf: &Shelf, from: u64, to: u64) -> Proof {
+    let bad = blocks_of(from, to).collect();
+    let mut proof = Proof::default();
+    proof.span(&shelf.span(from, to, &bad).unwrap());
+    proof
+}
+
+fn judged(disk: &MirrorDisk, judge: Judge) -> Judged {
+    match Job::Judge(Box::new(judge)).run(disk) {
+        Ok(JobOutcome::Judged(judged)) => judged,
+        Ok(_) => panic!("not the result of a check"),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+fn of_ours(disk: &MirrorDisk, proof: Proof, blocks: &[u64]) -> Judged {
+    let doubtful = blocks.iter().map(|block| (*block, CHECK_BLOCK)).collect();
+    judged(disk, Judge::of_ours(NAME.into(), proof, doubtful))
+}
+
+#[test]
+fn a_wrong_checksum_is_corrected_and_a_damaged_block_is_not() {
+    let (disk, shelf) = written();
+    disk.flip_table(NAME, 8192 + 77);
+    let ours = of_ours(&disk, proof(&shelf, 8192, 12288), &[8192]);
+    assert!(ours.right && ours.vouched == 1 && ours.unvouched.is_empty(), "{ours:?}");
+    assert!(shelf.file().read_at(8192, &mut [0; 4096]).is_ok());
+
+    disk.flip(NAME, 8192 + 77);
+    let ours = of_ours(&disk, proof(&shelf, 8192, 12288), &[8192]);
+    assert!(!ours.right && ours.vouched == 0);
+    assert!(shelf.file().read_at(8192, &mut [0; 4096]).is_err(), "the checksum is not corrected");
+}
+
+#[test]
+fn other_damaged_blocks_are_reported() {
+    let (disk, shelf) = written();
+    let all = disk.bytes(NAME);
+    for at in [8192 + 5, 16384 + 9, 20480] {
+        disk.flip(NAME, at);
+    }
+    let proof = proof(&shelf, 8192, 24576);
+    let ours = of_ours(&disk, proof.clone(), &[8192]);
+    assert!(!ours.right);
+    assert_eq!(ours.rot, BTreeSet::from([16384, 20480]));
+    // The bytes are right only if all three blocks are replaced.
+    let part = |at: u64| (at, Bytes::copy_from_slice(&all[at as usize..at as usize + 4096]));
+    let theirs = |blocks: &[u64]| {
+        let patches = blocks.iter().map(|at| part(*at)).collect();
+        judged(&disk, Judge::of_theirs(NAME.into(), proof.clone(), patches))
+    };
+    let one = theirs(&[8192]);
+    assert!(!one.right && one.rot == BTreeSet::from([16384, 20480]));
+    assert!(theirs(&[8192, 16384, 20480]).right);
+    assert_ne!(disk.bytes(NAME), all, "a check writes nothing");
+}
+
+/// The chains of another history are correct in themselves, but not those of this file.
+#[test]
+fn bytes_of_another_history_are_refused() {
+    let (disk, shelf) = written();
+    let (other_disk, other) = {
+        let disk = MirrorDisk::default();
+        let mut other = Shelf::create(&disk, NAME).unwrap();
+        for nth in 0..40u64 {
+            commit(&mut other, &[(nth, &[nth as u8 + u8::from(nth >= 8); 1000], &[])]);
+        }
+        (disk, other)
+    };
+    assert_eq!(other.tip().offset, shelf.tip().offset);
+    let theirs = other_disk.bytes(NAME);
+    let patches = blocks_of(8192, 16384)
+        .map(|at| (at, Bytes::copy_from_slice(&theirs[at as usize..at as usize + 4096])))
+        .collect();
+    assert!(
+        !judged(&disk, Judge::of_theirs(NAME.into(), proof(&shelf, 8192, 16384), patches)).right
+    );
+}
+
+#[test]
+fn a_base_is_checked_by_its_blocks_or_as_a_whole() {
+    let (disk, shelf) = written();
+    let bytes = disk.bytes(NAME);
+    let (begin, end) = (shelf.seal_begin(), shelf.base_end());
+    let mut lister = Lister::new(64);
+    lister.push(&bytes[..end as usize]);
+    let blocks = Arc::new(lister.finish());
+    let mut by_blocks = Proof::default();
+    by_blocks.blocks(&blocks, [0].into_iter());
+    let mut whole = Proof::default();
+    whole.base(begin, end, shelf.base_hash());
+    for (at, right) in [(None, true), (Some(2), false), (Some(begin + 30), false)] {
+        if let Some(at) = at {
+            disk.flip(NAME, at);
+        }
+        for proof in [&by_blocks, &whole] {
+            let ours = of_ours(&disk, proof.clone(), &[0]);
+            assert_eq!(ours.right, right, "flipped at {at:?}");
+        }
+        let patch = BTreeMap::from([(0, Bytes::copy_from_slice(&bytes[..4096]))]);
+        for proof in [&by_blocks, &whole] {
+            assert!(
+                judged(&disk, Judge::of_theirs(NAME.into(), proof.clone(), patch.clone())).right
+            );
+        }
+        if let Some(at) = at {
+            disk.flip(NAME, at);
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! Packing: builds a new base without the objects that the root does not reach.
+//!
+//! A pack is a pure function of a verified file and two of its seqs, P and F, so that all nodes write the same bytes. A
+//! pack at (P, F) *keeps* the objects that the root reaches as of P, those that transactions in (P, F] stored or
+//! referred to, and everything that these reach as of F. All other objects that exist as of F are *dead*. References to
+//! objects that do not exist are ignored.
+//!
+//! The new base contains the kept objects as of F, the offset map and the seal. First come the objects that the root
+//! reaches as of F, in the order of stock Durus 4.3: from oid 0 on, always the smallest known oid that is not visited
+//! yet. The others follow in ascending order. With P = F and without the seal, the file is byte for byte what stock
+//! Durus writes.
+//!
+//! A job reads the file from its beginning and verifies it on the way. It uses the index of an open file only to get
+//! past damage (`detour`). The file may grow in the meantime. A job works in bounded steps, so that it can be slowed
+//! down and cancelled.
+//!
+//! This module does not decide when a pack starts, or what happens to its result.
+
+pub mod blocks;
+mod build;
+mod detour;
+mod judge;
+pub mod layout;
+mod mark;
+mod pace;
+mod walk;
+
+use std::sync::Arc;
+
+pub use blocks::{BLOCK_BYTES, Blocks};
+pub use build::Build;
+use bytes::Bytes;
+pub use judge::{Judge, Judged, Proof};
+pub use mark::{Mark, Marked};
+pub use pace::Pace;
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use crate::shelf::{Doubtful, Opened, Opening, ShelfError, Verified, Verify, blocks_of, restore};
+use crate::storage::{Disk, DiskError};
+use crate::types::{Chain, Generation, Oid, Seq, Tip};
+
+/// Bytes that a step reads or writes, approximately. A node offers the processor to other threads after each step.
+const STEP_BYTES: u64 = 128 << 10;
+/// Greatest number of objects that a step visits.
+const STEP_OBJECTS: u32 = 1000;
+
+/// Long work on files, to be called in steps until it is done. A caller that stops before that, or after an error, must
+/// call `abandon`, because an unfinished file should not use space on a disk that may be full.
+pub enum Job {
+    /// Finds the kept and the dead objects.
+    Mark(Mark),
+    /// Writes a new base.
+    Build(Build),
+    /// Opens and verifies the shelf file with this name.
+    Open(String),
+    /// `Open` after its first step.
+    Opening(Box<Opening>),
+    /// Hashes the blocks of a base.
+    List(blocks::List),
+    /// Finds the valid blocks of an unfinished copy of a base.
+    Check(blocks::Check),
+    /// Reads bytes for another node.
+    Read(blocks::Read),
+    /// Verifies a file that is in use.
+    Verify {
+        /// The file, and how far it is verified.
+        verify: Box<Verify>,
+        /// Keep to the rate of scrubs.
+        paced: bool,
+    },
+    /// Checks bytes against agreed hashes.
+    Judge(Box<Judge>),
+    /// A part of the restoration of a damaged file from other damaged ones.
+    Restore(Box<restore::Work>),
+}
+
+/// Greatest rates of jobs in bytes per second, read and written; 0: unlimited.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Rates {
+    /// For each job except scrubs.
+    pub jobs: u64,
+    /// For a regular scrub. One that other work waits for counts as a job.
+    pub scrub: u64,
+}
+
+/// The result of one step.
+pub enum Step {
+    /// The job is not done. `permille` is an estimate for people.
+    More {
+        /// From 0 to 1000.
+        permille: u32,
+    },
+    /// The job has ended, and needs no further step.
+    Done(JobOutcome),
+}
+
+/// The result of a job.
+#[derive(Serialize, Deserialize)]
+pub enum JobOutcome {
+    /// Of [`Job::Mark`].
+    Marked(Marked),
+    /// Of [`Job::Build`].
+    Built(Built),
+    /// Of [`Job::Open`].
+    Opened(Box<Opened>),
+    /// Of [`Job::List`].
+    Listed(Blocks),
+    /// Of [`Job::Check`].
+    Checked(blocks::Checked),
+    /// Of [`Job::Read`].
+    Read(Bytes),
+    /// Of [`Job::Verify`].
+    Verified(Verified),
+    /// Of [`Job::Judge`].
+    Judged(Judged),
+    /// Of [`Job::Restore`].
+    Restore(restore::Done),
+}
+
+/// A new base, complete and durable under its temporary name.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Built {
+    /// The generation that begins with this base.
+    pub generation: Generation,
+    /// Chain of the seal.
+    pub base_hash: Chain,
+    /// Length of the file: base, offset map and seal.
+    pub base_len: u64,
+    /// The hashes of its blocks, if requested.
+    pub blocks: Option<Arc<Blocks>>,
+    /// The tip after the seal.
+    pub tip: Tip,
+    /// Objects that existed as of F and are not in the base.
+    pub removed: RoaringTreemap,
+}
+
+impl Doubtful for JobError {
+    fn blocks(&self) -> Vec<u64> {
+        match self {
+            JobError::Changed { offset, .. } => blocks_of(*offset, offset + 1).collect(),
+            JobError::Shelf(error) => error.blocks(),
+            JobError::Disk(error) => error.blocks(),
+            _ => Vec::new(),
+        }
+    }
+
+    fn doubted(&self) -> Option<&str> {
+        match self {
+            JobError::Changed { name, .. } => Some(name),
+            JobError::Shelf(error) => error.doubted(),
+            JobError::Disk(error) => error.doubted(),
+            _ => None,
+        }
+    }
+}
+
+/// Why a job has failed.
+#[derive(Debug, thiserror::Error, Serialize, Deserialize)]
+pub enum JobError {
+    /// The database has no root object, so there is nothing to mark from.
+    #[error(
+        "there is no root object as of seq {p}: nothing can be packed before a client has committed one"
+    )]
+    NoRoot {
+        /// The transaction at which the root was looked up.
+        p: Seq,
+    },
+    /// The file lacks a transaction that the job needs.
+    #[error("{name} has no seq {wanted}")]
+    NoSuchSeq {
+        /// The file that the job reads.
+        name: String,
+        /// That transaction.
+        wanted: Seq,
+    },
+    /// A record has other bytes than when the file was verified.
+    #[error(
+        "the record of oid {oid} at offset {offset} of {name} has changed since the file was verified"
+    )]
+    Changed {
+        /// The file that the job reads.
+        name: String,
+        /// The record's object.
+        oid: Oid,
+        /// Its place in the file, in bytes.
+        offset: u64,
+    },
+    /// A pack needs a record that is damaged, or that nothing tells from the damage beside it.
+    #[error("the newest version of oid {oid} is in a damaged block of {name}, and is still in use")]
+    Lost {
+        /// The file that the job reads.
+        name: String,
+        /// The record's object.
+        oid: Oid,
+    },
+    /// A pack cannot go around so much damage.
+    #[error("{blocks} blocks of {name} are damaged, more than a pack can examine")]
+    TooDamaged {
+        /// The file that the job reads.
+        name: String,
+        /// Their number.
+        blocks: u64,
+    },
+    /// The oids are too sparse for an offset map.
+    #[error(
+        "the offset map of {name} would need a slot for every oid up to {oid}; \
+         renumber the objects with stock Durus (db_renumber.py) first"
+    )]
+    MapTooLarge {
+        /// The file that the job reads.
+        name: String,
+        /// The oid up to which slots would be needed.
+        oid: Oid,
+    },
+    /// The file is not a valid shelf.
+    #[error(transparent)]
+    Shelf(#[from] ShelfError),
+    /// Reading or writing has failed.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+}
+
+impl Job {
+    /// Works for about 128 KiB or 1,000 objects. Must not be called again after `Done` or an error.
+    pub fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
+        match self {
+            Job::Mark(mark) => mark.step(disk),
+            Job::Build(build) => build.step(disk),
+            Job::Open(name) => {
+                *self = Job::Opening(Box::new(Opening::new(disk, name)?));
+                Ok(Step::More { permille: 0 })
+            }
+            Job::Opening(opening) => Ok(match opening.step(STEP_BYTES)? {
+                Some(opened) => Step::Done(JobOutcome::Opened(Box::new(opened))),
+                None => Step::More { permille: opening.permille() },
+            }),
+            Job::List(list) => list.step(disk),
+            Job::Check(check) => check.step(disk),
+            Job::Read(read) => read.step(disk),
+            Job::Verify { verify, .. } => Ok(match verify.step(disk, STEP_BYTES)? {
+                Some(verified) => Step::Done(JobOutcome::Verified(verified)),
+                None => Step::More { permille: verify.permille() },
+            }),
+            Job::Judge(judge) => judge.step(disk),
+            Job::Restore(work) => Ok(match work.step(disk)? {
+                Some(done) => Step::Done(JobOutcome::Restore(done)),
+                None => Step::More { permille: 0 },
+            }),
+        }
+    }
+
+    /// The rate that applies to this job.
+    pub fn rate(&self, rates: &Rates) -> u64 {
+        match self {
+            Job::Verify { paced: true, .. } => rates.scrub,
+            _ => rates.jobs,
+        }
+    }
+
+    /// Bytes read and written so far.
+    pub fn moved(&self) -> u64 {
+        match self {
+            Job::Mark(mark) => mark.moved(),
+            Job::Build(build) => build.moved(),
+            Job::Opening(opening) => opening.read_bytes(),
+            Job::Verify { verify, .. } => verify.moved(),
+            Job::Judge(judge) => judge.moved(),
+            _ => 0,
+        }
+    }
+
+    /// Removes the unfinished file, if possible. Otherwise the next start finds it.
+    pub fn abandon(self, disk: &dyn Disk) {
+        if let Job::Build(build) = self {
+            build.abandon(disk);
+        }
+    }
+
+    /// Runs to the end, for tools and tests.
+    pub fn run(mut self, disk: &dyn Disk) -> Result<JobOutcome, JobError> {
+        loop {
+            if let Step::Done(outcome) = self.step(disk)? {
+                return Ok(outcome);
+            }
+        }
+    }
+}
+
+/// The fraction `part / whole`, scaled to the range from `from` to `to`.
+fn between(from: u32, to: u32, part: u64, whole: u64) -> u32 {
+    let share = (part.min(whole) as f64) / (whole.max(1) as f64);
+    from + (f64::from(to - from) * share) as u32
+}
+
+#[cfg(test)]
+mod tests;

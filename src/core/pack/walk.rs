@@ -1,0 +1,352 @@
+//! Reads the history of a file into an index, and follows the references between its objects.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::sync::Arc;
+
+use roaring::RoaringTreemap;
+
+use super::detour::{Lost, Passage};
+use super::{JobError, STEP_BYTES};
+use crate::shelf::{self, Detour, Found, OidMap, Progress, Scan, ShelfError, Torn, u64_at};
+use crate::storage::{Disk, DiskFile};
+use crate::types::{Generation, Oid, Seq, Tip};
+
+/// Bytes read at a time. The next object of a walk is usually near the last one in the file.
+const BLOCK: u64 = 16 << 10;
+/// Number of blocks that are kept, each at the place that the low bits of its number name: 8 MiB.
+const BLOCKS: usize = 512;
+/// A buffer that grew beyond this for a large record is freed after it.
+const LONG_KEEP_MAX: usize = 1 << 20;
+
+/// A file that is read and verified from its beginning up to some seq.
+pub(super) struct History {
+    pub file: Arc<dyn DiskFile>,
+    scan: Scan,
+    /// The places of all objects, as of the end of what was read.
+    pub index: OidMap,
+    /// After the first call of `aim`: all oids that were stored or referred to since.
+    pub touched: Option<RoaringTreemap>,
+    /// The last seq to read. None: all of the file, to which nothing is written. It may be a plain one of stock Durus.
+    wanted: Option<Seq>,
+    /// Reads a damaged file up to where `scan` begins.
+    passage: Option<Passage>,
+    lost: Lost,
+}
+
+impl History {
+    pub fn new(disk: &dyn Disk, name: &str, until: Option<Seq>) -> Result<History, JobError> {
+        let file = disk.open(name)?;
+        let scan = match until {
+            Some(_) => Scan::new(file.clone(), until)?,
+            None => Scan::still(file.clone())?,
+        };
+        Ok(History::of(scan, until, None))
+    }
+
+    /// For a file with damage before `until`.
+    pub fn around(
+        disk: &dyn Disk,
+        name: &str,
+        until: Seq,
+        detour: Arc<Detour>,
+    ) -> Result<History, JobError> {
+        let passage = Passage::new(disk.open(name)?, detour)?;
+        let mut scan = passage.onward()?;
+        scan.go_on(Some(until))?;
+        Ok(History::of(scan, Some(until), Some(passage)))
+    }
+
+    fn of(scan: Scan, wanted: Option<Seq>, passage: Option<Passage>) -> History {
+        let (file, index, lost) = (scan.file(), OidMap::new(), Lost::default());
+        History { file, scan, index, touched: None, wanted, passage, lost }
+    }
+
+    /// Continues to `until`, in the file as long as it is now, and records all oids that are stored or referred to.
+    pub fn aim(&mut self, until: Seq) -> Result<(), JobError> {
+        if self.touched.is_none() || self.wanted != Some(until) {
+            self.touched.get_or_insert_default();
+            self.wanted = Some(until);
+            self.scan.go_on(self.wanted)?;
+        }
+        Ok(())
+    }
+
+    /// The tip after the last transaction that was read, and its time.
+    pub fn tip(&self) -> (Tip, u64) {
+        (self.scan.sealed().map_or_else(Tip::default, |(_, tip)| tip), self.scan.time_us())
+    }
+
+    /// The generation of the file; 0 for a plain file.
+    pub fn generation(&self) -> Generation {
+        self.scan.sealed().map_or(Generation(0), |(info, _)| info.generation)
+    }
+
+    /// Bytes read and bytes in the file.
+    pub fn position(&self) -> (u64, u64) {
+        let (at, end) = self.scan.position();
+        (self.passage.as_ref().map_or(at, Passage::position), end)
+    }
+
+    /// Reads one part. True when the wanted seq is reached.
+    pub fn step(&mut self) -> Result<bool, JobError> {
+        if let Some(passage) = &mut self.passage {
+            if let Some(lost) = passage.step(&mut self.index)? {
+                (self.passage, self.lost) = (None, lost);
+            }
+            return Ok(false);
+        }
+        let History { scan, index, touched, .. } = self;
+        let progress = scan.step(STEP_BYTES, &mut |found| {
+            place(index, &found);
+            if let (Found::Chained { bytes, records, .. }, Some(touched)) = (&found, &mut *touched)
+            {
+                for at in *records {
+                    touched.insert(at.oid.0);
+                    // The scan has checked the record.
+                    let refs = shelf::refs(at.record(bytes)).into_iter().flatten();
+                    touched.extend(refs.map(|oid| oid.0));
+                }
+            }
+        })?;
+        let name = || self.file.name().to_owned();
+        match progress {
+            Progress::More => return Ok(false),
+            Progress::Stopped => {}
+            Progress::End(end) => {
+                if let Some(offset) = end.foreign {
+                    return Err(ShelfError::ForeignTail { name: name(), offset }.into());
+                }
+                if let (None, Some(Torn { offset, len })) = (self.wanted, end.torn) {
+                    return Err(ShelfError::Torn { name: name(), offset, len }.into());
+                }
+                if self.wanted.is_some() && self.scan.sealed().is_none() {
+                    return Err(ShelfError::Plain { name: name() }.into());
+                }
+            }
+        }
+        match self.wanted {
+            Some(wanted) if self.tip().0.seq != wanted => {
+                Err(JobError::NoSuchSeq { name: name(), wanted })
+            }
+            _ => Ok(true),
+        }
+    }
+
+    /// Access to the records that were read.
+    pub fn records(&self) -> Records {
+        Records { lost: self.lost.clone(), ..Records::new(self.file.clone(), self.position().0) }
+    }
+}
+
+/// Records the places of the objects that a scan has found.
+pub(super) fn place(index: &mut OidMap, found: &Found<'_>) {
+    match found {
+        Found::Base { oid, offset } => drop(index.insert(*oid, *offset)),
+        Found::Seal { .. } => {}
+        Found::Plain { offset, records, .. } | Found::Chained { offset, records, .. } => {
+            for at in *records {
+                index.insert(at.oid, offset + at.offset);
+            }
+        }
+    }
+}
+
+/// Reads records at the offsets that an index gives.
+pub(super) struct Records {
+    file: Arc<dyn DiskFile>,
+    end: u64,
+    blocks: Vec<Block>,
+    /// A record that is not in a single block.
+    long: Vec<u8>,
+    lost: Lost,
+    /// Bytes read so far.
+    pub read: u64,
+}
+
+#[derive(Clone, Default)]
+struct Block {
+    number: u64,
+    /// Empty if no block is here yet.
+    bytes: Vec<u8>,
+}
+
+impl Records {
+    /// For the first `end` bytes of a file.
+    pub fn new(file: Arc<dyn DiskFile>, end: u64) -> Records {
+        let blocks = vec![Block::default(); BLOCKS];
+        Records { file, end, blocks, long: Vec::new(), lost: Lost::default(), read: 0 }
+    }
+
+    pub fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// The record of `oid` as it is in the file, from its length field on.
+    pub fn raw(&mut self, oid: Oid, offset: u64) -> Result<&[u8], JobError> {
+        self.check_not_lost(oid, offset, 8)?;
+        let nth = if offset < self.end { Some(self.block(offset / BLOCK)?) } else { None };
+        let changed = || JobError::Changed { name: self.file.name().to_owned(), oid, offset };
+        let nth = nth.ok_or_else(changed)?;
+        let (room, at) = (self.end - offset, (offset % BLOCK) as usize);
+        let len = match u64_at(&self.blocks[nth].bytes, at) {
+            Some(len) => len,
+            None if room >= 8 => {
+                let mut head = [0; 8];
+                self.file.read_at(offset, &mut head)?;
+                u64::from_be_bytes(head)
+            }
+            None => return Err(changed()),
+        };
+        let whole = len.checked_add(8).filter(|whole| *whole <= room).ok_or_else(changed)?;
+        self.check_not_lost(oid, offset, whole)?;
+        let raw = match self.blocks[nth].bytes.get(at..).filter(|rest| rest.len() as u64 >= whole) {
+            Some(rest) => &rest[..whole as usize],
+            None => {
+                if self.long.capacity() > LONG_KEEP_MAX {
+                    self.long = Vec::new();
+                }
+                self.long.resize(whole as usize, 0);
+                self.file.read_at(offset, &mut self.long)?;
+                self.read += whole;
+                &self.long[..]
+            }
+        };
+        let sound = raw.len() >= 16
+            && u64_at(raw, 8) == Some(oid.0)
+            && shelf::check_record(oid, &raw[16..]).is_ok();
+        if sound { Ok(raw) } else { Err(changed()) }
+    }
+
+    fn check_not_lost(&self, oid: Oid, offset: u64, len: u64) -> Result<(), JobError> {
+        if self.lost.touches(offset, len) {
+            return Err(JobError::Lost { name: self.file.name().to_owned(), oid });
+        }
+        Ok(())
+    }
+
+    /// The place of the block in `blocks`, after reading it if necessary.
+    fn block(&mut self, number: u64) -> Result<usize, JobError> {
+        let nth = number as usize % BLOCKS;
+        let block = &mut self.blocks[nth];
+        if block.number != number || block.bytes.is_empty() {
+            let start = number * BLOCK;
+            block.number = number;
+            block.bytes.resize(BLOCK.min(self.end - start) as usize, 0);
+            if let Err(error) = self.file.read_at(start, &mut block.bytes) {
+                block.bytes.clear();
+                return Err(error.into());
+            }
+            self.read += block.bytes.len() as u64;
+        }
+        Ok(nth)
+    }
+}
+
+/// Follows references, and always visits the smallest known oid first.
+#[derive(Default)]
+pub(super) struct Walk {
+    waiting: Waiting,
+    /// All existing objects that were visited or will be.
+    pub seen: RoaringTreemap,
+}
+
+impl Walk {
+    /// A walk that stops at the objects in `seen`.
+    pub fn beyond(seen: RoaringTreemap) -> Walk {
+        Walk { waiting: Waiting::default(), seen }
+    }
+
+    /// Adds `oid` to the objects to visit, unless it was seen or does not exist.
+    pub fn add(&mut self, oid: Oid, index: &OidMap) {
+        if index.contains(oid) && self.seen.insert(oid.0) {
+            self.waiting.push(oid.0);
+        }
+    }
+
+    /// Visits the next object. Returns its oid and its record as it is in the file.
+    pub fn next<'a>(
+        &mut self,
+        index: &OidMap,
+        records: &'a mut Records,
+    ) -> Result<Option<(Oid, &'a [u8])>, JobError> {
+        let Some(oid) = self.waiting.pop() else { return Ok(None) };
+        let oid = Oid(oid);
+        let offset = index.get(oid).expect("only existing objects are added");
+        let raw = records.raw(oid, offset)?;
+        for reference in shelf::refs(&raw[16..]).into_iter().flatten() {
+            self.add(reference, index);
+        }
+        Ok(Some((oid, raw)))
+    }
+
+    /// The number of visited objects and of all objects, as an estimate of the progress.
+    pub fn progress(&self, index: &OidMap) -> (u64, u64) {
+        (self.seen.len() - self.waiting.len(), index.len())
+    }
+}
+
+/// A set of numbers that returns the smallest one first.
+///
+/// An object is usually older than those that it refers to. So most numbers arrive in ascending order and need no heap.
+#[derive(Default)]
+struct Waiting {
+    /// Numbers in ascending order.
+    rising: VecDeque<u64>,
+    /// Numbers that arrived when `rising` contained a greater one.
+    others: BinaryHeap<Reverse<u64>>,
+}
+
+impl Waiting {
+    fn push(&mut self, number: u64) {
+        match self.rising.back() {
+            Some(last) if *last > number => self.others.push(Reverse(number)),
+            _ => self.rising.push_back(number),
+        }
+    }
+
+    fn pop(&mut self) -> Option<u64> {
+        match (self.rising.front(), self.others.peek()) {
+            (Some(rising), Some(Reverse(other))) if other < rising => {}
+            (None, _) => {}
+            _ => return self.rising.pop_front(),
+        }
+        self.others.pop().map(|Reverse(number)| number)
+    }
+
+    fn len(&self) -> u64 {
+        (self.rising.len() + self.others.len()) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_smallest_number_is_returned_first() {
+        let (mut waiting, mut model) = (Waiting::default(), BTreeSet::new());
+        for n in 0..10_000_u64 {
+            let scrambled = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
+            // Ascending sequences, some numbers far ahead of them, and some between and below.
+            let number = match n % 8 {
+                0..5 => n * 1000,
+                5 => n * 3000,
+                _ => scrambled,
+            };
+            if model.insert(number) {
+                waiting.push(number);
+            }
+            if scrambled % 5 < 3 {
+                assert_eq!(waiting.pop(), model.pop_first());
+            }
+            assert_eq!(waiting.len(), model.len() as u64);
+        }
+        while let Some(number) = model.pop_first() {
+            assert_eq!(waiting.pop(), Some(number));
+        }
+        assert_eq!((waiting.pop(), waiting.len()), (None, 0));
+    }
+}

@@ -1,0 +1,77 @@
+//! How much disk space a node needs for a pack, and how much a pack would free.
+//!
+//! The check before a pack, the node that is about to build, and the status all use these functions, so they agree
+//! about what is enough.
+
+use packmaster_proto::control::Beat;
+
+use crate::admin::render;
+
+/// Bytes that must stay free on a disk, whatever a node fetches, builds or keeps. With less, a node hands over its
+/// mastership, while there is still space for commits in progress.
+pub const FREE_BYTES_MIN: u64 = 16 << 20;
+
+/// Free bytes that a node needs to build a new base beside its present file: the part that is not garbage, plus a
+/// quarter for new transactions (and because the garbage is an estimate), plus the minimum that must always stay free.
+pub fn for_pack(file_bytes: u64, garbage_bytes: u64) -> u64 {
+    let live = file_bytes.saturating_sub(garbage_bytes);
+    live.saturating_add(live / 4).saturating_add(FREE_BYTES_MIN)
+}
+
+/// The same if the length of the base is known.
+pub fn for_base(base_bytes: u64) -> u64 {
+    for_pack(base_bytes, 0)
+}
+
+/// The share of a file that is garbage.
+pub fn garbage_percent(file_bytes: u64, garbage_bytes: u64) -> u64 {
+    garbage_bytes.min(file_bytes).saturating_mul(100) / file_bytes.max(1)
+}
+
+/// There is not enough space for a pack. The text is the end of a sentence that begins with the node's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "has {} free and needs {} for a pack: free space on its disk",
+    render::bytes(*free_bytes),
+    render::bytes(*needed_bytes)
+)]
+pub struct TooLittle {
+    free_bytes: u64,
+    needed_bytes: u64,
+}
+
+/// Checks that the node has enough space for a pack.
+pub fn check(beat: &Beat) -> Result<(), TooLittle> {
+    let needed = for_pack(beat.file_bytes, beat.garbage_bytes);
+    enough(beat.free_bytes, needed)
+}
+
+pub fn enough(free_bytes: u64, needed_bytes: u64) -> Result<(), TooLittle> {
+    match free_bytes >= needed_bytes {
+        true => Ok(()),
+        false => Err(TooLittle { free_bytes, needed_bytes }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn garbage_needs_no_space() {
+        assert_eq!(for_pack(400 << 20, 200 << 20), (250 << 20) + FREE_BYTES_MIN);
+        assert_eq!(for_pack(100, 200), FREE_BYTES_MIN, "an estimate may be too high");
+        let beat = |free_bytes, garbage_bytes| Beat {
+            file_bytes: 400 << 20,
+            free_bytes,
+            garbage_bytes,
+            ..Beat::default()
+        };
+        assert_eq!(check(&beat(300 << 20, 200 << 20)), Ok(()));
+        let why = check(&beat(300 << 20, 0)).unwrap_err().to_string();
+        assert_eq!(
+            why,
+            "has 300.0 MiB free and needs 516.0 MiB for a pack: free space on its disk"
+        );
+    }
+}

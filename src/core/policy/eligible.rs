@@ -1,0 +1,375 @@
+//! Decides which nodes may become master, and which of several does.
+//!
+//! **Who may.** [`is_meant_to_lead`] is what administrators have set, and [`is_ready`] is the node's condition by its heartbeat. An election
+//! asks the first, and takes the condition from the node's report, which is newer (`failover::election::Report`). [`electable`] asks the
+//! same for `ctl promote` and the status, and says why not.
+//!
+//! **The order.** Elections, the choice of an heir for a master that still works, and the status compare nodes as
+//! [`Candidate`]s. The first difference decides:
+//!
+//! 1. the greater position (epoch, then seq), unless [`position_counts`] says that it does not matter;
+//! 2. a node that reports no failure;
+//! 3. a node that is not passed over;
+//! 4. the node that was asked for;
+//! 5. the greater priority;
+//! 6. the present master;
+//! 7. the lower node number.
+//!
+//! **Passed over.** Drained and paused nodes are the last resort: [`best`] leaves them out while another candidate works. Their reports
+//! count as ever, so the elected node fetches what only they have.
+
+use std::cmp::{Ordering, Reverse};
+
+use packmaster_proto::control::{
+    BadBlocks, Beat, ControlState, DamageContent, Maintenance, Member, Reason,
+};
+
+use crate::control::State;
+use crate::types::{Epoch, NodeId, Seq};
+
+/// Why a node cannot become master. The texts are ends of sentences such as "n2 cannot be master: ...".
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Ineligible {
+    #[error("it does not answer")]
+    Silent,
+    #[error("it is a {0}, not a voter")]
+    Role(String),
+    #[error("it is a witness, and has no data")]
+    Witness,
+    #[error("it does not count as a voter at present, so it may lack acknowledged commits")]
+    NotCounted,
+    #[error("may_be_master = no: it is not meant to be master")]
+    Barred,
+    #[error("it is drained; `packmaster ctl drain {0} --undo` ends that")]
+    Drained(String),
+    /// The reason begins with "recovering".
+    #[error("it is {0}")]
+    Recovering(String),
+    #[error("it is quarantined: {0}")]
+    Quarantined(String),
+    #[error("its file is damaged: {blocks} blocks from offset {offset} on are not repaired")]
+    Damaged { blocks: u64, offset: u64 },
+    #[error("it is shutting down")]
+    Leaving,
+    #[error("it is failing: {0}")]
+    Failing(String),
+    #[error("it has not reported its position yet")]
+    NoPosition,
+    #[error("it has generation {has}, but {current} is current: it must rebase first")]
+    OldGeneration { has: u64, current: u64 },
+    #[error("it has generation {has}, which was never agreed; {current} is current")]
+    UnknownGeneration { has: u64, current: u64 },
+    #[error("its generation {0} has another base")]
+    OtherBase(u64),
+}
+
+/// Whether this member may be elected at all. The state decides, and not what the node knows of it, since the node may be behind.
+pub fn is_meant_to_lead(state: &State, id: NodeId) -> bool {
+    state.member(id).is_some_and(|member| permitted(&member.message()).is_ok())
+}
+
+/// The rules about a member itself. Elections, the choice of an heir, `ctl promote` and the status all ask here.
+fn permitted(member: &Member) -> Result<(), Ineligible> {
+    if member.may_be_master { Ok(()) } else { Err(Ineligible::Barred) }
+}
+
+/// Whether the node reports nothing that would keep it from taking over.
+pub fn is_ready(beat: &Beat) -> bool {
+    beat.quarantined.is_none() && beat.failing.is_empty() && !beat.leaving
+}
+
+/// Whether `member` can take over on request.
+///
+/// `beat` is its newest heartbeat; the caller checks first that it is recent enough. A node that only lags is eligible,
+/// since it fetches what it lacks before it opens.
+pub fn eligible(member: &Member, beat: &Beat, state: &ControlState) -> Result<(), Ineligible> {
+    electable(member, beat, state)?;
+    match beat.failing.is_empty() {
+        true => Ok(()),
+        false => Err(Ineligible::Failing(beat.failing.clone())),
+    }
+}
+
+/// A drained node is never promoted, since it would hand over again.
+pub fn undrained(member: &Member, state: &ControlState) -> Result<(), Ineligible> {
+    match state.maintenance().is_drained(NodeId(member.id)) {
+        true => Err(Ineligible::Drained(member.name.clone())),
+        false => Ok(()),
+    }
+}
+
+/// Whether an election can choose `member`. In contrast to [`eligible`], a node that reports a failure can be elected,
+/// if no better one has its position.
+pub fn electable(member: &Member, beat: &Beat, state: &ControlState) -> Result<(), Ineligible> {
+    if member.role == "witness" {
+        return Err(Ineligible::Witness);
+    }
+    if member.role != "voter" {
+        return Err(Ineligible::Role(member.role.clone()));
+    }
+    if !state.settled_voters.is_empty() && !state.settled_voters.contains(&member.id) {
+        return Err(Ineligible::NotCounted);
+    }
+    permitted(member)?;
+    if let Some(it) = &beat.quarantined {
+        let why = it.why.clone();
+        return Err(match it.is_recovery() {
+            true => Ineligible::Recovering(why),
+            false => Ineligible::Quarantined(why),
+        });
+    }
+    if let Some(bad) = harmful_damage(beat)
+        && state.members.len() > 1
+    {
+        let BadBlocks { blocks, offset, .. } = *bad;
+        return Err(Ineligible::Damaged { blocks, offset });
+    }
+    if beat.leaving {
+        return Err(Ineligible::Leaving);
+    }
+    right_file(beat, state)
+}
+
+/// Whether the node's report counts for the majority that an election needs.
+pub fn counts(beat: &Beat, state: &ControlState) -> bool {
+    beat.quarantined.is_none() && right_file(beat, state).is_ok()
+}
+
+/// Unrepaired damage in the node's current file.
+pub fn damage(beat: &Beat) -> Option<&BadBlocks> {
+    let current = beat.position.as_ref().map_or(0, |position| position.generation);
+    beat.rot.iter().flat_map(|rot| &rot.bad).find(|bad| bad.generation == current)
+}
+
+/// The same, unless it is proved to hold only garbage. Elections ignore such damage.
+pub fn harmful_damage(beat: &Beat) -> Option<&BadBlocks> {
+    damage(beat).filter(|bad| bad.content() != DamageContent::Garbage)
+}
+
+/// A node with another generation must rebase first, since its position cannot be compared with the others.
+fn right_file(beat: &Beat, state: &ControlState) -> Result<(), Ineligible> {
+    let Some(position) = &beat.position else {
+        return Err(Ineligible::NoPosition);
+    };
+    // Before the first election there is no agreed file. The node that has data brings it in.
+    let Some(current) = state.generations.last() else {
+        return Ok(());
+    };
+    let (has, current_number) = (position.generation, current.number);
+    match has.cmp(&current_number) {
+        Ordering::Less => Err(Ineligible::OldGeneration { has, current: current_number }),
+        Ordering::Greater => Err(Ineligible::UnknownGeneration { has, current: current_number }),
+        // An empty hash means that the base of the first generation is not agreed yet.
+        Ordering::Equal
+            if !current.base_hash.is_empty() && position.base_hash != current.base_hash =>
+        {
+            Err(Ineligible::OtherBase(current_number))
+        }
+        Ordering::Equal => Ok(()),
+    }
+}
+
+/// Whether an election for `reason` compares this node's position. In a planned change, the requested node, or any node
+/// if the master reports a failure, can be elected although it still has to fetch the last transactions. It is then
+/// compared as if it had the greatest position.
+pub fn position_counts(reason: Reason, requested: bool, failing: bool) -> bool {
+    match reason {
+        Reason::Promote | Reason::Members => !requested,
+        Reason::MasterFailing => failing,
+        _ => true,
+    }
+}
+
+/// What is compared of a node that can become master. The greatest candidate wins (see the head of this file).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Candidate {
+    pub node: NodeId,
+    /// Epoch and seq of its position. Only this matters for safety.
+    pub order: (Epoch, Seq),
+    /// It reports a failure, such as a full disk.
+    pub failing: bool,
+    /// It is drained or paused (see [`Candidate::during`]).
+    pub passed_over: bool,
+    /// The fence names this node.
+    pub requested: bool,
+    pub priority: i64,
+    /// It is the present master.
+    pub master: bool,
+}
+
+impl Ord for Candidate {
+    fn cmp(&self, other: &Candidate) -> Ordering {
+        let key = |it: &Candidate| {
+            (
+                it.order,
+                !it.failing,
+                !it.passed_over,
+                it.requested,
+                it.priority,
+                it.master,
+                Reverse(it.node),
+            )
+        };
+        key(self).cmp(&key(other))
+    }
+}
+
+impl PartialOrd for Candidate {
+    fn partial_cmp(&self, other: &Candidate) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// The winner of an election for `reason`.
+pub fn best(candidates: &[Candidate], reason: Reason) -> Option<&Candidate> {
+    // A new generation must begin on a node that has everything. And after a master that did not open, clients have waited long enough.
+    let may_fetch = !matches!(reason, Reason::GenerationSwitch | Reason::NotOpened);
+    let has_choice = may_fetch && candidates.iter().any(|it| !it.passed_over && !it.failing);
+    candidates.iter().filter(|it| !(has_choice && it.passed_over)).max()
+}
+
+impl Candidate {
+    /// Fills in `passed_over`. A paused node may stay master, and may be promoted.
+    pub fn during(self, maintenance: &Maintenance) -> Candidate {
+        let stays_slave = maintenance.is_paused(self.node) && !self.master && !self.requested;
+        Candidate { passed_over: stays_slave || maintenance.is_drained(self.node), ..self }
+    }
+
+    /// Why `winner` is preferred to this node. `winner_name` is its name.
+    pub fn loses_because(&self, winner: &Candidate, winner_name: &str) -> String {
+        if self.passed_over && !winner.passed_over {
+            "it is drained or paused, and elected only if no other node can be".to_owned()
+        } else if self.order != winner.order {
+            let behind = winner.order.1.0.saturating_sub(self.order.1.0);
+            if self.order.0 != winner.order.0 {
+                format!("{winner_name} has data of a later epoch ({})", winner.order.0)
+            } else if behind == 1 {
+                format!("it is 1 transaction behind {winner_name}")
+            } else {
+                format!("it is {behind} transactions behind {winner_name}")
+            }
+        } else if self.failing && !winner.failing {
+            format!("it reports a failure, and {winner_name} does not")
+        } else if winner.requested {
+            format!("{winner_name} was asked for")
+        } else if self.priority != winner.priority {
+            format!(
+                "same position, but {winner_name} has priority {} and it has {}",
+                winner.priority, self.priority
+            )
+        } else if winner.master {
+            format!("same position and priority, and {winner_name} is the present master")
+        } else {
+            format!("same position and priority; {winner_name} comes first by number")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_proto::control::GenerationRecord;
+    use packmaster_proto::replication::{Position, Tip};
+
+    use super::*;
+
+    fn member() -> Member {
+        Member { id: 2, role: "voter".into(), may_be_master: true, ..Default::default() }
+    }
+
+    fn beat() -> Beat {
+        let tip = Tip { epoch: 3, seq: 10, offset: 99, chain: vec![1; 20].into() };
+        let position = Position { generation: 2, base_hash: vec![7; 20].into(), tip: Some(tip) };
+        Beat { position: Some(position), ..Default::default() }
+    }
+
+    fn state() -> ControlState {
+        let current =
+            GenerationRecord { number: 2, base_hash: vec![7; 20].into(), ..Default::default() };
+        ControlState { generations: vec![current], ..Default::default() }
+    }
+
+    fn why_not(member: &Member, beat: &Beat) -> String {
+        eligible(member, beat, &state()).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn a_clean_voter_in_the_current_generation_is_eligible() {
+        assert_eq!(eligible(&member(), &beat(), &state()), Ok(()));
+    }
+
+    #[test]
+    fn membership_rules_come_first() {
+        let learner = Member { role: "learner".into(), ..member() };
+        assert_eq!(why_not(&learner, &beat()), "it is a learner, not a voter");
+        let barred = Member { may_be_master: false, ..member() };
+        assert!(why_not(&barred, &beat()).contains("may_be_master"));
+    }
+
+    #[test]
+    fn quarantined_failing_and_leaving_nodes_are_not() {
+        let quarantined = Beat { quarantined: Some("bad chain at 9".into()), ..beat() };
+        assert_eq!(why_not(&member(), &quarantined), "it is quarantined: bad chain at 9");
+        let failing = Beat { failing: "disk full".into(), ..beat() };
+        assert_eq!(why_not(&member(), &failing), "it is failing: disk full");
+        assert_eq!(electable(&member(), &failing, &state()), Ok(()), "if no better one is left");
+        let leaving = Beat { leaving: true, ..beat() };
+        assert_eq!(why_not(&member(), &leaving), "it is shutting down");
+    }
+
+    #[test]
+    fn the_file_must_be_the_agreed_one() {
+        let mut old = beat();
+        old.position.as_mut().unwrap().generation = 1;
+        assert!(why_not(&member(), &old).contains("must rebase first"));
+        let mut ahead = beat();
+        ahead.position.as_mut().unwrap().generation = 3;
+        assert!(why_not(&member(), &ahead).contains("never agreed"));
+        let mut other = beat();
+        other.position.as_mut().unwrap().base_hash = vec![8; 20].into();
+        assert!(why_not(&member(), &other).contains("another base"));
+        assert!(why_not(&member(), &Beat::default()).contains("has not reported"));
+    }
+
+    #[test]
+    fn before_the_first_election_any_file_is_accepted() {
+        assert_eq!(eligible(&member(), &beat(), &ControlState::default()), Ok(()));
+    }
+
+    fn candidate(node: u64, order: (u64, u64)) -> Candidate {
+        let (node, order) = (NodeId(node), (Epoch(order.0), Seq(order.1)));
+        Candidate { node, order, ..Default::default() }
+    }
+
+    fn winner(candidates: &[Candidate]) -> u64 {
+        candidates.iter().max().expect("a candidate").node.0
+    }
+
+    #[test]
+    fn the_first_difference_decides() {
+        let behind =
+            Candidate { requested: true, priority: 9, master: true, ..candidate(1, (3, 10)) };
+        let ahead = candidate(2, (3, 11));
+        let later_epoch = candidate(3, (4, 1));
+        assert_eq!(winner(&[behind, ahead]), 2);
+        assert_eq!(winner(&[behind, ahead, later_epoch]), 3);
+        assert!(behind.loses_because(&ahead, "n2").starts_with("it is 1 transaction behind n2"));
+        assert!(ahead.loses_because(&later_epoch, "n3").contains("later epoch (4)"));
+
+        let plain = candidate(1, (3, 10));
+        let wished = Candidate { requested: true, ..candidate(2, (3, 10)) };
+        let preferred = Candidate { priority: 5, ..candidate(3, (3, 10)) };
+        let master = Candidate { master: true, ..candidate(4, (3, 10)) };
+        assert_eq!(winner(&[plain, master]), 4);
+        assert_eq!(winner(&[plain, master, preferred]), 3);
+        assert_eq!(winner(&[plain, master, preferred, wished]), 2);
+        assert_eq!(winner(&[candidate(5, (3, 10)), plain]), 1);
+        let failing = Candidate { failing: true, requested: true, ..candidate(6, (3, 10)) };
+        assert_eq!(winner(&[failing, candidate(7, (3, 10))]), 7);
+        assert_eq!(winner(&[failing, candidate(7, (3, 9))]), 6);
+        assert!(failing.loses_because(&plain, "n1").starts_with("it reports a failure"));
+        assert!(plain.loses_because(&wished, "n2").contains("asked for"));
+        assert!(plain.loses_because(&preferred, "n3").contains("priority 5"));
+        assert!(plain.loses_because(&master, "n4").contains("present master"));
+        assert!(candidate(5, (3, 10)).loses_because(&plain, "n1").contains("by number"));
+    }
+}

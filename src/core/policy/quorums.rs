@@ -1,0 +1,67 @@
+//! How many nodes an election needs, and how many failures a cluster survives.
+//!
+//! A commit needs a majority of the data voters. An election needs only so many reports that every majority contains one of them, since
+//! Raft alone ensures that there is one master (Gifford 1979, "Weighted voting for replicated data"). For an even number of voters
+//! that is half of them. They cannot commit, so such an election also makes them the only voters. It takes place only in a cluster
+//! with a witness, whose vote keeps Raft working without the other half. If the other half runs and only recovers its data, the election
+//! needs no witness, and the voters stay the same (`failover::election`).
+
+use packmaster_proto::control::Beat;
+
+use crate::replication::quorum::majority;
+
+/// Whether the senders of these heartbeats would still know after a crash that Raft has committed `index`. One of them must; the others
+/// are waited for if they take part and can write.
+pub fn have_stored<'a>(beats: impl Iterator<Item = &'a Beat>, index: u64) -> bool {
+    let has_it = |beat: &&Beat| beat.raft_applied >= index && !beat.raft_commit_unstored;
+    let (have, lack): (Vec<&Beat>, Vec<&Beat>) = beats.partition(has_it);
+    !have.is_empty() && lack.iter().all(|beat| !beat.takes_part || !beat.failing.is_empty())
+}
+
+/// How many of the data voters must report to an election. `may_shrink`: it may drop the others.
+pub fn reports_needed(voters: usize, may_shrink: bool) -> usize {
+    if may_shrink { voters.div_ceil(2) } else { majority(voters) }
+}
+
+/// A set of voters, and how many of them work.
+#[derive(Clone, Copy, Debug)]
+pub struct Voters {
+    pub all: usize,
+    pub working: usize,
+}
+
+impl Voters {
+    pub fn count<T>(all: &[T], works: impl Fn(&T) -> bool) -> Voters {
+        Voters { all: all.len(), working: all.iter().filter(|voter| works(voter)).count() }
+    }
+}
+
+/// How many more nodes may fail at once without stopping commits; None if too many have failed already.
+pub fn survives(raft: Voters, data: Voters, may_shrink: bool) -> Option<usize> {
+    let in_raft = raft.working.checked_sub(majority(raft.all))?;
+    let with_data = data.working.checked_sub(reports_needed(data.all, may_shrink).max(1))?;
+    Some(in_raft.min(with_data))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_election_meets_every_majority_and_needs_no_more_for_that() {
+        for voters in 1..=7 {
+            assert_eq!(reports_needed(voters, true) + majority(voters), voters + 1);
+        }
+    }
+
+    #[test]
+    fn both_sets_of_voters_limit_the_failures() {
+        let of = |working, all| Voters { all, working };
+        assert_eq!(survives(of(3, 3), of(2, 2), true), Some(1), "two and a witness");
+        assert_eq!(survives(of(2, 3), of(2, 2), true), Some(0), "the witness is down");
+        assert_eq!(survives(of(3, 3), of(1, 1), true), Some(0), "no second copy");
+        assert_eq!(survives(of(2, 2), of(2, 2), false), Some(0));
+        assert_eq!(survives(of(5, 5), of(4, 4), true), Some(2));
+        assert_eq!(survives(of(1, 2), of(1, 1), false), None);
+    }
+}

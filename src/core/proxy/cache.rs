@@ -1,0 +1,189 @@
+//! The state that a proxy's sessions read: records as of its position.
+//!
+//! The cache has only records that are current at that position, and loses each one in the step in which the sessions learn of its
+//! change. So it answers exactly like a node's file at the same position. Earlier versions are used by one load and not kept.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lru::LruCache;
+use packmaster_proto::proxy::Version;
+use roaring::RoaringTreemap;
+
+use super::CacheStatus;
+use crate::durus::{Ahead, Unread, View};
+use crate::mutants::{self, Mutant};
+use crate::types::{Chain, CommitId, Generation, Oid, Seq};
+
+/// Memory of an entry beside its record.
+const ENTRY_BYTES: u64 = 128;
+/// One record may take this part of the cache, so that it does not displace all others.
+const SHARE_MAX: u64 = 8;
+
+/// How far the feed has come.
+#[derive(Clone, Copy, Default)]
+pub struct Position {
+    pub seq: Seq,
+    pub generation: Generation,
+    pub acknowledged: Seq,
+    pub has_root: bool,
+    /// Of transaction `seq`, as far as a node has told them. With these the next node proves the position.
+    pub chain: Option<Chain>,
+    pub commit_id: Option<CommitId>,
+    /// Earlier positions were not proved, so no commit may be based on them.
+    pub proved_from: Seq,
+}
+
+/// The answer to one load.
+pub struct Arrived {
+    pub as_of: Seq,
+    pub objects: BTreeMap<Oid, Version>,
+    /// The object that cannot be read, and why.
+    pub failed: Option<(Oid, String)>,
+}
+
+pub struct Cache {
+    /// A read changes the order.
+    records: RefCell<LruCache<Oid, Bytes>>,
+    bytes: u64,
+    bytes_max: u64,
+    hits: Cell<u64>,
+    misses: Cell<u64>,
+}
+
+fn memory(record: &Bytes) -> u64 {
+    record.len() as u64 + ENTRY_BYTES
+}
+
+impl Cache {
+    pub fn new(bytes_max: u64) -> Cache {
+        Cache {
+            records: RefCell::new(LruCache::unbounded()),
+            bytes: 0,
+            bytes_max,
+            hits: Cell::new(0),
+            misses: Cell::new(0),
+        }
+    }
+
+    pub fn contains(&self, oid: Oid) -> bool {
+        self.records.borrow().contains(&oid)
+    }
+
+    pub fn keep(&mut self, arrived: &Arrived) {
+        for (oid, Version { record, current }) in &arrived.objects {
+            let current = *current || mutants::broken(Mutant::CacheTakesReplaced);
+            if current && !record.is_empty() && memory(record) <= self.bytes_max / SHARE_MAX {
+                self.bytes += memory(record);
+                // A copy, since the record is a part of the link's buffer and would keep all of it.
+                let before = self.records.get_mut().put(*oid, Bytes::copy_from_slice(record));
+                self.bytes -= before.as_ref().map_or(0, memory);
+            }
+        }
+        while self.bytes > self.bytes_max {
+            self.bytes -= memory(
+                &self.records.get_mut().pop_lru().expect("the bytes are those of records").1,
+            );
+        }
+    }
+
+    pub fn remove(&mut self, oid: Oid) {
+        self.bytes -= self.records.get_mut().pop(&oid).as_ref().map_or(0, memory);
+    }
+
+    pub fn remove_all(&mut self, oids: &RoaringTreemap) {
+        let cached = self.records.get_mut().iter().map(|(oid, _)| *oid);
+        let gone: Vec<Oid> = cached.filter(|oid| oids.contains(oid.0)).collect();
+        gone.into_iter().for_each(|oid| self.remove(oid));
+    }
+
+    pub fn clear(&mut self) {
+        self.records.get_mut().clear();
+        self.bytes = 0;
+    }
+
+    pub fn status(&self) -> CacheStatus {
+        let (objects, hits, misses) =
+            (self.records.borrow().len() as u64, self.hits.get(), self.misses.get());
+        CacheStatus { objects, bytes: self.bytes, bytes_max: self.bytes_max, hits, misses }
+    }
+}
+
+pub struct ProxyView<'a> {
+    pub position: Position,
+    pub cache: &'a Cache,
+    pub arrived: Option<&'a Arrived>,
+}
+
+impl ProxyView<'_> {
+    fn arrived(&self, oid: Oid, fits: impl Fn(&Version) -> bool) -> Result<Option<Bytes>, Unread> {
+        let arrived = self.arrived.ok_or(Unread::NotCached)?;
+        if let Some((_, why)) = arrived.failed.as_ref().filter(|(of, _)| *of == oid) {
+            return Err(Unread::Failed(why.clone()));
+        }
+        let version = arrived.objects.get(&oid).filter(|it| fits(it)).ok_or(Unread::NotCached)?;
+        self.cache.misses.update(|it| it + 1);
+        Ok(Some(version.record.clone()).filter(|record| !record.is_empty()))
+    }
+}
+
+impl View for ProxyView<'_> {
+    fn load(&self, oid: Oid) -> Result<Option<Bytes>, Unread> {
+        self.arrived(oid, |it| it.current).or_else(|unread| {
+            let record = self.cache.records.borrow_mut().get(&oid).cloned().ok_or(unread)?;
+            self.cache.hits.update(|it| it + 1);
+            Ok(Some(record))
+        })
+    }
+
+    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, Unread> {
+        match self.arrived.is_some_and(|it| it.as_of != seq) {
+            true => Ok(None),
+            false => self.arrived(oid, |_| true).map(Some),
+        }
+    }
+
+    fn applied(&self) -> Seq {
+        self.position.seq
+    }
+
+    fn acknowledged(&self) -> Seq {
+        self.position.acknowledged
+    }
+
+    fn tip(&self) -> Seq {
+        self.position.seq
+    }
+
+    fn has_root(&self) -> bool {
+        self.position.has_root
+    }
+
+    fn ahead(&self) -> Option<Ahead> {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_least_recently_read_record_makes_space_and_a_large_one_is_not_kept() {
+        let mut cache = Cache::new(8 * (ENTRY_BYTES + 100));
+        let keep = |cache: &mut Cache, oid, len| {
+            let objects =
+                [(Oid(oid), Version { record: vec![1; len].into(), current: true })].into();
+            cache.keep(&Arrived { as_of: Seq(1), objects, failed: None });
+        };
+        [0, 1, 2, 3, 4, 5, 6, 7, 7].into_iter().for_each(|oid| keep(&mut cache, oid, 100));
+        ProxyView { position: Position::default(), cache: &cache, arrived: None }
+            .load(Oid(0))
+            .unwrap();
+        keep(&mut cache, 8, 100);
+        keep(&mut cache, 9, 101);
+        assert_eq!(Vec::from_iter((0..10).filter(|oid| !cache.contains(Oid(*oid)))), [1, 9]);
+        assert_eq!(cache.status().bytes, cache.bytes_max);
+    }
+}

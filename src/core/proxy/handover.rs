@@ -1,0 +1,326 @@
+//! Passes the sessions on to the next process of this proxy, which may be of another version.
+//!
+//! Further input of clients is held until every command is answered, or until it is clear that the cluster does not answer. Then the
+//! waiting commands are passed on as well. The next process is the next incarnation of the same proxy, so for the cluster it only
+//! changes its node. Saving changes nothing: if the handover fails, this process continues. The cache is not passed on.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::cache::Position;
+use super::{Proxy, Setup, Stage};
+use crate::delays::HANDOVER_PATIENCE_MS;
+use crate::durus::{Access, Ask, SavedSessions, SavedWaits};
+use crate::node::{Action, Input};
+use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
+
+/// The version of what [`Proxy::save`] returns: `Saved` and `Appendix` in the encoding of postcard 1. Only processes with the same one hand over.
+pub const SAVED_FORMAT: u32 = 1;
+/// The wait ends early if clients send this much meanwhile.
+const HELD_BYTES_MAX: usize = 256 << 20;
+
+/// Why the sessions stay with this process.
+#[derive(Debug, thiserror::Error)]
+pub enum HandoverError {
+    /// It was asked to stop, or has no position for a program that needs one.
+    #[error("the proxy has not begun to serve, or is stopping")]
+    NotServing,
+    /// The sessions have not come to rest in time.
+    #[error(
+        "a command is still not answered, for lack of a master or because its client reads slowly"
+    )]
+    Busy,
+    /// The bytes are not from [`Proxy::save`].
+    #[error("the saved sessions cannot be read")]
+    Invalid,
+}
+
+pub(super) struct Hold {
+    since: Now,
+    inputs: Vec<Input>,
+    bytes: usize,
+    is_answered: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    id: BootId,
+    enrolled: u64,
+    incarnation: u64,
+    origin: Bytes,
+    epoch: Epoch,
+    seq: Seq,
+    /// 0: there is no position, and `sent` has the clients that wait for one.
+    generation: Generation,
+    has_root: bool,
+    free: Vec<Oid>,
+    lent: Vec<(u64, RoaringTreemap)>,
+    sessions: SavedSessions,
+    /// What the client of each session has sent during the hold. The end of its input will be read again.
+    sent: BTreeMap<ConnId, Vec<u8>>,
+}
+
+/// Follows `Saved`. Version 0.2.0 neither writes nor reads it.
+#[derive(Default, Serialize, Deserialize)]
+struct Appendix {
+    chain: Option<Chain>,
+    commit_id: Option<CommitId>,
+    proved_from: Seq,
+    learned: Vec<String>,
+    waits: SavedWaits,
+    /// Unanswered requests that no session waits for: the id, and the session that has ended, or none for a pack.
+    notices: Vec<(u64, Option<u64>)>,
+}
+
+impl Proxy {
+    /// The state for [`Proxy::restore`], and the connections that belong to it. For the moment after `Action::StartAgain`.
+    pub fn save(&mut self) -> Result<(Vec<u8>, Vec<ConnId>), HandoverError> {
+        if self.stage != Stage::Serving {
+            return Err(HandoverError::NotServing);
+        }
+        if !self.can_be_saved() {
+            return Err(HandoverError::Busy);
+        }
+        let sent = self.unread_input();
+        let own = &mut self.enrollment;
+        let Position { seq, generation, has_root, chain, commit_id, proved_from, .. } =
+            own.position.unwrap_or_default();
+        let notices = own.requests.iter().filter_map(|(id, ask)| match ask {
+            Ask::FreeSession { session } => Some((id, Some(*session))),
+            Ask::Pack => Some((id, None)),
+            _ => None,
+        });
+        let (learned, waits, notices) =
+            (self.nodes.learned(), own.sessions.save_waits(), notices.collect());
+        let appendix = Appendix { chain, commit_id, proved_from, learned, waits, notices };
+        let ((free, lent), (origin, epoch)) = (own.block.save(), self.nodes.cluster());
+        let (id, enrolled, incarnation, sessions) =
+            (own.id, own.index, self.incarnation, own.sessions.save());
+        let saved = Saved {
+            id,
+            enrolled,
+            incarnation,
+            origin,
+            epoch,
+            seq,
+            generation,
+            has_root,
+            free,
+            lent,
+            sessions,
+            sent,
+        };
+        Ok((
+            postcard::to_extend(&(&saved, appendix), Vec::new()).expect("writing to memory"),
+            saved.sent.into_keys().collect(),
+        ))
+    }
+
+    /// Fails unless version 0.2.0 can continue what [`Proxy::save`] returns: it knows no waiting clients.
+    pub fn check_at_rest(&self) -> Result<(), HandoverError> {
+        self.enrollment.position.ok_or(HandoverError::NotServing)?;
+        self.is_at_rest().then_some(()).ok_or(HandoverError::Busy)
+    }
+
+    /// Every client, with what it has sent and no session has got.
+    fn unread_input(&self) -> BTreeMap<ConnId, Vec<u8>> {
+        let mut sent: BTreeMap<_, Vec<u8>> =
+            self.enrollment.sessions.conns().map(|conn| (conn, Vec::new())).collect();
+        let held = self.hold.iter().flat_map(|hold| &hold.inputs);
+        for input in self.startup_queue.iter().chain(held) {
+            match input {
+                Input::ClientOpened { conn, .. } => _ = sent.insert(*conn, Vec::new()),
+                Input::ClientData { conn, bytes } => {
+                    sent.entry(*conn).and_modify(|sent| sent.extend_from_slice(bytes));
+                }
+                _ => {}
+            }
+        }
+        sent
+    }
+
+    /// Each saved connection must be announced by `ClientOpened` or `ClientClosed`, and new ones need greater numbers than any before.
+    /// The proxy that has saved the state must not do another step.
+    pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
+        let (saved, rest): (Saved, _) =
+            postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
+        let appendix =
+            if rest.is_empty() { Ok(Appendix::default()) } else { postcard::from_bytes(rest) };
+        let Appendix { chain, commit_id, proved_from, learned, waits, notices } =
+            appendix.map_err(|_| HandoverError::Invalid)?;
+        let Saved { id, seq, generation, has_root, .. } = saved;
+        let mut proxy = Proxy::new(Setup { id, ..setup });
+        (proxy.incarnation, proxy.inherited) = (saved.incarnation, saved.sent);
+        if !saved.origin.is_empty() {
+            proxy.nodes.add_learned(learned);
+        }
+        proxy.nodes.stay_in(saved.origin, saved.epoch);
+        let own = &mut proxy.enrollment;
+        let acknowledged = Seq(0);
+        let position =
+            Position { seq, generation, acknowledged, has_root, chain, commit_id, proved_from };
+        (own.index, own.position) =
+            (saved.enrolled, (generation > Generation(0)).then_some(position));
+        own.block.restore(saved.free, saved.lent);
+        own.sessions.restore(saved.sessions);
+        for (id, ended) in notices {
+            own.requests.add(id, ended.map_or(Ask::Pack, |session| Ask::FreeSession { session }));
+        }
+        proxy.with_view(None, |sessions, _, _, actions| sessions.restore_waits(waits, actions));
+        Ok(proxy)
+    }
+
+    pub(super) fn on_hold(&mut self, on: bool) {
+        if on {
+            self.hold.get_or_insert(Hold {
+                since: self.now,
+                inputs: Vec::new(),
+                bytes: 0,
+                is_answered: false,
+            });
+        } else {
+            self.hold
+                .take()
+                .into_iter()
+                .flat_map(|it| it.inputs)
+                .for_each(|input| self.on_client(input));
+        }
+    }
+
+    /// Returns a client's input unless it is held, or announces a restored session.
+    pub(super) fn unless_handed_over(&mut self, input: Input) -> Option<Input> {
+        match (&input, &mut self.hold) {
+            (Input::ClientData { bytes, .. }, Some(hold)) => {
+                hold.bytes += bytes.len();
+                hold.inputs.push(input);
+            }
+            (Input::ClientFinished { .. }, Some(hold)) => hold.inputs.push(input),
+            (Input::ClientOpened { conn, access }, _) if self.inherited.contains_key(conn) => {
+                self.reopen(*conn, *access)
+            }
+            (Input::ClientClosed { conn }, _) => {
+                self.inherited.remove(conn);
+                return Some(input);
+            }
+            _ => return Some(input),
+        }
+        None
+    }
+
+    fn reopen(&mut self, conn: ConnId, access: Access) {
+        let sent = self.inherited.remove(&conn).unwrap_or_default();
+        if self.enrollment.position.is_none() {
+            self.on_client(Input::ClientOpened { conn, access });
+            if !sent.is_empty() {
+                self.on_client(Input::ClientData { conn, bytes: sent.into() });
+            }
+            return;
+        }
+        match self.enrollment.sessions.is_open(conn) {
+            true => self.with_view(None, |sessions, now, view, actions| {
+                sessions.reopened(conn, access, &sent, now, view, actions)
+            }),
+            // A new session would not know what the client has in its cache.
+            false => self.out.push(Action::ClientClose {
+                conn,
+                reason: "its session has ended".into(),
+                limit: None,
+            }),
+        }
+    }
+
+    fn can_be_saved(&self) -> bool {
+        self.inherited.is_empty() && self.enrollment.sessions.can_be_saved()
+    }
+
+    fn is_at_rest(&self) -> bool {
+        self.inherited.is_empty()
+            && self.enrollment.requests.is_empty()
+            && self.enrollment.sessions.are_at_rest()
+    }
+
+    pub(super) fn is_hold_over(&self) -> bool {
+        let is_over = |it: &Hold| {
+            it.bytes > HELD_BYTES_MAX
+                || self.now.since_ms(it.since) >= HANDOVER_PATIENCE_MS
+                || self.is_at_rest()
+                || !self.nodes.is_fit(self.now) && self.can_be_saved()
+        };
+        self.hold.as_ref().is_some_and(|it| !it.is_answered && is_over(it))
+    }
+
+    /// For the end of a tick, which is the last input of a round: the shell carries out no action after this one.
+    pub(super) fn poll_hold(&mut self) {
+        if self.is_hold_over()
+            && let Some(hold) = &mut self.hold
+        {
+            hold.is_answered = true;
+            self.out.push(Action::StartAgain { reason: "handover".into() });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If this fails, older versions cannot hand over to this one: raise `SAVED_FORMAT`.
+    #[test]
+    fn a_session_in_format_1_continues_its_half_sent_command() {
+        let set = |oids: &[u64]| RoaringTreemap::from_iter(oids);
+        let session = (
+            3u64,
+            &b"L\0\0"[..],
+            None::<u64>,
+            (set(&[4]), 2u64, false, false),
+            set(&[4]),
+            [set(&[8]), set(&[]), set(&[])],
+            [true, true, false, true],
+        );
+        let sessions = (70u64, (50u64, 2u64, set(&[]), vec![(2u64, set(&[9]))]), vec![session]);
+        let sent = vec![(3u64, &b"\0\0\0\0\0\x04C"[..])];
+        let saved = (
+            [77u64, 5, 6],
+            &b"origin"[..],
+            [7u64, 50, 2],
+            true,
+            vec![10u64],
+            vec![(3u64, set(&[8]))],
+            sessions,
+            sent,
+        );
+        let (name, nodes, limits, log) =
+            (String::new(), Vec::new(), Default::default(), crate::tape::no_log());
+        let setup = Setup {
+            id: BootId(1),
+            name,
+            nodes,
+            limits,
+            cache_bytes_max: 0,
+            block_oids: 1,
+            sent_again_bytes_max: 0,
+            drain_ms: 0,
+            log,
+        };
+        let (mut proxy, mut out) = (
+            Proxy::restore(setup, &postcard::to_extend(&saved, Vec::new()).unwrap()).unwrap(),
+            Vec::new(),
+        );
+        proxy.step(
+            Now::default(),
+            Input::ClientOpened { conn: ConnId(3), access: Access::default() },
+            &mut out,
+        );
+        let answers = out.into_iter().flat_map(|it| {
+            if let Action::ClientSend { bytes, .. } = it { bytes } else { Bytes::new() }
+        });
+        assert_eq!(Vec::from_iter(answers), b"I\0\0\0\x01\0\0\0\0\0\0\0\x04");
+        assert_eq!(
+            (proxy.enrollment.sessions.pools(), proxy.enrollment.sessions.new_id()),
+            (vec![(3, vec![Oid(8)])], 71)
+        );
+    }
+}

@@ -1,0 +1,102 @@
+//! The loads for which sessions wait, at most one for each. They are kept until a node has answered them.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::proxy as pb;
+
+use super::cache::Arrived;
+use crate::durus::Sessions;
+use crate::types::{ConnId, Oid, Seq};
+
+/// Greatest number of unanswered loads at a node.
+pub const LOADS_MAX: usize = 256;
+/// A node answers no further load while this many bytes of records are on their way.
+pub const LOADED_WINDOW_BYTES: u64 = 8 << 20;
+/// After so many failed reads, the load fails. That is long enough to try several nodes.
+const FAILURES_MAX: u32 = 32;
+
+struct Wanted {
+    conn: ConnId,
+    oids: Vec<Oid>,
+    as_of: Seq,
+    failures: u32,
+}
+
+#[derive(Default)]
+pub struct Loads {
+    last_id: u64,
+    unsent: BTreeMap<u64, Wanted>,
+    sent: BTreeMap<u64, Wanted>,
+    /// The node is repairing their first objects, or could not read them.
+    put_off: BTreeMap<u64, Wanted>,
+    arrived_bytes: u64,
+    reported_bytes: u64,
+}
+
+impl Loads {
+    pub fn add(&mut self, conn: ConnId, oids: Vec<Oid>, as_of: Seq) {
+        self.last_id += 1;
+        self.unsent.insert(self.last_id, Wanted { conn, oids, as_of, failures: 0 });
+    }
+
+    pub fn take_due(&mut self, sessions: &Sessions) -> Option<pb::Load> {
+        while self.sent.len() < LOADS_MAX {
+            let (id, wanted) = self.unsent.pop_first()?;
+            if sessions.is_open(wanted.conn) {
+                let load = pb::Load {
+                    id,
+                    seq: wanted.as_of.0,
+                    oids: wanted.oids.iter().map(|oid| oid.0).collect(),
+                };
+                self.sent.insert(id, wanted);
+                return Some(load);
+            }
+        }
+        None
+    }
+
+    pub fn on_loaded(&mut self, loaded: pb::Loaded) -> Option<(ConnId, Arrived)> {
+        self.arrived_bytes += loaded.objects.iter().map(|it| it.record.len() as u64).sum::<u64>();
+        let mut wanted = self.sent.remove(&loaded.id)?;
+        wanted.failures += u32::from(!loaded.failed.is_empty());
+        if loaded.objects.is_empty() && wanted.failures < FAILURES_MAX {
+            self.put_off.insert(loaded.id, wanted);
+            return None;
+        }
+        let failed = wanted
+            .oids
+            .first()
+            .filter(|_| loaded.objects.is_empty())
+            .map(|oid| (*oid, loaded.failed));
+        let objects = wanted.oids.into_iter().zip(loaded.objects).collect();
+        Some((wanted.conn, Arrived { as_of: Seq(loaded.seq), objects, failed }))
+    }
+
+    pub fn ask_again(&mut self) {
+        self.unsent.append(&mut self.put_off);
+    }
+
+    /// For another node.
+    pub fn start_over(&mut self) {
+        self.unsent.append(&mut self.sent);
+        (self.arrived_bytes, self.reported_bytes) = (0, 0);
+    }
+
+    /// The id of the oldest load.
+    pub fn oldest(&self) -> Option<u64> {
+        [&self.unsent, &self.sent, &self.put_off]
+            .into_iter()
+            .filter_map(|it| it.keys().next().copied())
+            .min()
+    }
+
+    /// Whether the node must be told soon what has arrived, so that it need not pause.
+    pub fn must_report(&self) -> bool {
+        self.arrived_bytes - self.reported_bytes >= LOADED_WINDOW_BYTES / 4
+    }
+
+    pub fn report(&mut self) -> u64 {
+        self.reported_bytes = self.arrived_bytes;
+        self.arrived_bytes
+    }
+}

@@ -1,0 +1,375 @@
+//! A proxy as a pure state machine: the sessions of a node, without its file.
+//!
+//! The sessions are those of `durus`, unchanged. What a node reads from its file comes from the node that the proxy *follows*: a feed
+//! with the oids of every committed transaction, and records as of a given transaction (`loads`, `cache`). That node also passes
+//! requests on to the master. So a node keeps nothing that a session needs, and `nodes` may choose another one at any time:
+//!
+//! 1. The proxy becomes a new incarnation, and tells the new node its position. The feed continues exactly there.
+//! 2. It registers its oids with the master, which refuses requests of older incarnations from then on.
+//! 3. It repeats all unanswered loads and requests. The master recognises a repeated commit by its id.
+//!
+//! The feed has only committed transactions, so the position never goes back. After a gap in it, any object may have changed:
+//! the cache is emptied, and each client is told of all that it may have. If the cluster has forgotten the proxy (`control::proxies`),
+//! all sessions end, and it begins again with another id.
+//!
+//! Only a reset of all disks takes committed transactions back. So each node that the proxy comes to proves its position by the chain
+//! (`node::core::proxies::proof`). Without proof there is a gap, and commits from before it are refused. If the position is not in
+//! the history, the cluster forgets the proxy. `reset` notices that epochs were taken back.
+//!
+//! Nothing here decides whether a commit is stored, and safety depends on no timeout.
+
+mod block;
+mod cache;
+mod following;
+mod handover;
+mod loads;
+mod nodes;
+mod reset;
+mod status;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use packmaster_proto::control::Member;
+use slog::Logger;
+
+use self::block::Block;
+use self::cache::{Arrived, Cache, Position, ProxyView};
+pub use self::handover::{HandoverError, SAVED_FORMAT};
+use self::loads::Loads;
+pub use self::loads::{LOADED_WINDOW_BYTES, LOADS_MAX};
+use self::nodes::Nodes;
+pub use self::status::{CacheStatus, NodeStatus, Status};
+use crate::admin::data_reply;
+use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, Retry, STOP_PATIENCE_MS};
+use crate::durus::{CloseReason, Limits, SessionAction, Sessions};
+use crate::node::{Action, Input, StartupQueue};
+use crate::replication::requests::Reply;
+use crate::replication::unanswered::Unanswered;
+use crate::types::{BootId, ConnId, Generation, Now, Seq};
+
+/// What a proxy needs to start.
+pub struct Setup {
+    /// A random number.
+    pub id: BootId,
+    /// For `ctl status`.
+    pub name: String,
+    /// The addresses that `Input::LinkOpened` names, beside those of `Action::Connect`.
+    pub nodes: Vec<String>,
+    /// For its clients. `allow_quit` stops the proxy.
+    pub limits: Limits,
+    /// Memory for cached records; 0: there is no cache.
+    pub cache_bytes_max: u64,
+    /// Oids that it asks for at a time, up to `durus::BLOCK_OIDS_MAX`.
+    pub block_oids: u32,
+    /// A longer commit is repeated to the same master by its id only.
+    pub sent_again_bytes_max: u64,
+    /// How long clients may stay after `Input::Stop`.
+    pub drain_ms: u64,
+    /// Gets a line for each change of the node.
+    pub log: Logger,
+}
+
+/// One proxy.
+pub struct Proxy {
+    setup: Setup,
+    now: Now,
+    out: Vec<Action>,
+    nodes: Nodes,
+    incarnation: u64,
+    enrollment: Enrollment,
+    trial: Option<reset::Trial>,
+    /// A node refuses this proxy because their clusters have different names.
+    is_refused: bool,
+    cache: Cache,
+    /// Clients wait here until the proxy has a position.
+    startup_queue: StartupQueue,
+    pinged: Retry,
+    check_due_us: u64,
+    stage: Stage,
+    hold: Option<handover::Hold>,
+    /// Clients of the previous process whose connections are not announced yet, with what they have sent. No node is followed before.
+    inherited: BTreeMap<ConnId, Vec<u8>>,
+}
+
+/// Everything that ends when the cluster forgets the proxy.
+struct Enrollment {
+    id: BootId,
+    /// Its Raft index; 0 until a master has said it.
+    index: u64,
+    position: Option<Position>,
+    sessions: Sessions,
+    requests: Unanswered,
+    /// Answers that name a transaction after the position, by request. They count when the feed has it, since only that can be proved.
+    early: BTreeMap<u64, (Seq, Reply)>,
+    loads: Loads,
+    block: Block,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    Serving,
+    /// It was asked to stop at this time, and still has clients.
+    Draining(Now),
+    /// It has asked the cluster to forget it.
+    Leaving(Now),
+    Ended,
+}
+
+impl Enrollment {
+    fn new(id: BootId, setup: &Setup) -> Enrollment {
+        Enrollment {
+            id,
+            index: 0,
+            position: None,
+            sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0)),
+            requests: Unanswered::default(),
+            early: BTreeMap::new(),
+            loads: Loads::default(),
+            block: Block::new(setup.block_oids),
+        }
+    }
+
+    fn next_id(&self) -> BootId {
+        BootId(self.id.0.wrapping_add(2))
+    }
+}
+
+impl Proxy {
+    /// It waits for links.
+    pub fn new(setup: Setup) -> Proxy {
+        Proxy {
+            now: Now::default(),
+            out: Vec::new(),
+            nodes: Nodes::new(&setup.nodes, setup.id.0),
+            incarnation: 0,
+            enrollment: Enrollment::new(setup.id.for_proxy(), &setup),
+            trial: None,
+            is_refused: false,
+            cache: Cache::new(setup.cache_bytes_max),
+            startup_queue: StartupQueue::default(),
+            pinged: Retry::default(),
+            check_due_us: 0,
+            stage: Stage::Serving,
+            hold: None,
+            inherited: BTreeMap::new(),
+            setup,
+        }
+    }
+
+    /// Before the first step: an earlier process has learned these nodes of the cluster with this origin (`Action::Connect`).
+    pub fn remember(&mut self, origin: Bytes, addresses: Vec<String>) {
+        self.nodes.remember(origin, addresses);
+    }
+
+    /// Whether a node refuses this proxy because their clusters have different names. No link is opened then.
+    pub fn set_refused_by_other_cluster(&mut self, is_refused: bool) {
+        self.is_refused = is_refused;
+    }
+
+    /// Handles one input, and ignores those that are only for nodes. Every `Input::Admin` is answered with the [`Status`].
+    pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
+        if self.stage == Stage::Ended {
+            return;
+        }
+        self.now = now;
+        std::mem::swap(&mut self.out, out);
+        let is_tick = matches!(input, Input::Tick);
+        match input {
+            Input::Tick => self.on_tick(),
+            Input::LinkOpened { link, peer, is_local } => {
+                if self.nodes.on_opened(link, &peer, is_local, now) {
+                    self.ping(link);
+                } else {
+                    self.close_unwanted(link);
+                }
+            }
+            Input::Link { link, message } => self.on_message(link, *message),
+            Input::LinkClosed { link } => {
+                self.nodes.on_closed(link);
+                self.choose_node();
+            }
+            Input::ClientOpened { .. }
+            | Input::ClientData { .. }
+            | Input::ClientDrained { .. }
+            | Input::ClientFinished { .. }
+            | Input::ClientClosed { .. } => self.on_client(input),
+            Input::Admin { request, message } => {
+                let reply = data_reply(message.id, &self.status());
+                self.out.push(Action::AdminReply { request, reply });
+            }
+            Input::Hold(on) => self.on_hold(on),
+            Input::Stop => self.on_stop(),
+            _ => {}
+        }
+        self.poll_stop();
+        self.give_oids();
+        self.send_due();
+        if let Some((origin, learned)) = self.nodes.take_news() {
+            let members = learned.into_iter().map(|peer| Member { peer, ..Member::default() });
+            self.out.push(Action::Connect { members: members.collect(), origin, last_node: 0 });
+        }
+        if is_tick {
+            self.poll_hold();
+        }
+        std::mem::swap(&mut self.out, out);
+    }
+
+    /// When the proxy needs a `Tick`, in microseconds of the monotonic clock.
+    pub fn deadline(&self) -> u64 {
+        let sessions = &self.enrollment.sessions;
+        let at_once =
+            (sessions.reads_on() || sessions.goes_on() || self.is_hold_over()).then_some(0);
+        let due = [at_once, sessions.deadline(), self.nodes.due_us()].into_iter().flatten();
+        due.fold(self.check_due_us, u64::min).max(self.now.mono_us)
+    }
+
+    fn on_tick(&mut self) {
+        self.with_view(None, |sessions, now, view, actions| {
+            sessions.tick(now, actions);
+            sessions.wake(now, view, actions);
+            sessions.read_on(now, view, actions);
+        });
+        if self.now.mono_us
+            >= self.nodes.due_us().map_or(self.check_due_us, |it| it.min(self.check_due_us))
+        {
+            self.check_due_us = self.now.mono_us + LOAD_AGAIN_MS * 1000;
+            self.startup_queue.tick(&self.setup.limits, self.now, &mut self.out);
+            self.enrollment.loads.ask_again();
+            self.check_nodes();
+            self.check_stray();
+        }
+        if self.pinged.take(PING_EVERY_MS, self.now) {
+            self.nodes.links().into_iter().for_each(|link| self.ping(link));
+        }
+    }
+
+    /// The Durus protocol has no other way to tell clients of an error than to disconnect them.
+    fn check_stray(&mut self) {
+        self.nodes.check_stray(self.is_refused, self.now);
+        if !self.nodes.is_stray(self.now) || !self.inherited.is_empty() {
+            return;
+        }
+        self.with_view(None, |sessions, _, _, actions| {
+            sessions.end_all(&CloseReason::ProxyInOtherCluster, actions)
+        });
+        self.startup_queue.take().for_each(|input| self.on_client(input));
+    }
+
+    fn on_client(&mut self, input: Input) {
+        let Some(input) = self.unless_handed_over(input) else { return };
+        if let Input::ClientOpened { conn, .. } = input
+            && self.nodes.is_stray(self.now)
+        {
+            let reason = CloseReason::ProxyInOtherCluster.to_string();
+            return self.out.push(Action::ClientClose { conn, reason, limit: None });
+        }
+        if self.nodes.is_stray(self.now) && self.enrollment.position.is_none() {
+            return;
+        }
+        if self.enrollment.position.is_none() || matches!(self.stage, Stage::Leaving(_)) {
+            return self.startup_queue.put(input, 0, &self.setup.limits, self.now, &mut self.out);
+        }
+        self.with_view(None, |sessions, now, view, actions| match input {
+            Input::ClientOpened { conn, access } => sessions.opened(conn, access, now, actions),
+            Input::ClientData { conn, bytes } => sessions.data(conn, &bytes, now, view, actions),
+            Input::ClientDrained { conn } => sessions.drained(conn, now, actions),
+            Input::ClientFinished { conn } => sessions.finished(conn, actions),
+            Input::ClientClosed { conn } => sessions.closed(conn, actions),
+            _ => unreachable!("only inputs from clients come here"),
+        });
+    }
+
+    /// Calls the sessions, and passes on what they want. Without a position there are none.
+    fn with_view(
+        &mut self,
+        arrived: Option<&Arrived>,
+        call: impl FnOnce(&mut Sessions, Now, &ProxyView<'_>, &mut Vec<SessionAction>),
+    ) {
+        let Some(position) = self.enrollment.position else { return };
+        let (view, mut actions) = (ProxyView { position, cache: &self.cache, arrived }, Vec::new());
+        call(&mut self.enrollment.sessions, self.now, &view, &mut actions);
+        self.on_session_actions(actions);
+    }
+
+    fn on_session_actions(&mut self, actions: Vec<SessionAction>) {
+        for action in actions {
+            let Enrollment { requests, loads, block, position, .. } = &mut self.enrollment;
+            match Action::for_client(action) {
+                Ok(action) => self.out.push(action),
+                Err(SessionAction::Prefetch { conn, mut oids, as_of }) => {
+                    // The session needs the first one even if it is cached: in an earlier state.
+                    let first = oids.first().copied();
+                    oids.retain(|oid| Some(*oid) == first || !self.cache.contains(*oid));
+                    loads.add(conn, oids, as_of);
+                }
+                Err(SessionAction::Ask { id, ask }) => {
+                    if let Some(ask) = block.on_ask(id, ask, position.is_some_and(|it| it.has_root))
+                    {
+                        requests.add(id, ask);
+                    }
+                }
+                Err(SessionAction::Release { id, session, asked }) => {
+                    requests.release(id, session, asked)
+                }
+                Err(SessionAction::Quit { .. }) => self.on_stop(),
+                Err(other) => unreachable!("{other:?} is for the client"),
+            }
+        }
+    }
+
+    /// Answers a bounded number of requests for oids, since a client may have sent any number ahead.
+    fn give_oids(&mut self) {
+        for _ in 0..self.enrollment.block.waiting() {
+            let Some((id, oids)) = self.enrollment.block.give() else { break };
+            self.with_view(None, |sessions, now, view, actions| {
+                sessions.oids(id, &oids, now, view, actions)
+            });
+        }
+        let Enrollment { block, sessions, requests, .. } = &mut self.enrollment;
+        if let Some((id, ask)) = block.refill(|| sessions.new_id()) {
+            requests.add(id, ask);
+        }
+        if block.can_give() {
+            self.check_due_us = 0;
+        }
+    }
+
+    fn on_stop(&mut self) {
+        if self.stage == Stage::Serving {
+            self.stage = Stage::Draining(self.now);
+        }
+    }
+
+    fn poll_stop(&mut self) {
+        match self.stage {
+            Stage::Draining(since) => {
+                let over_ms = self.now.since_ms(since).checked_sub(self.setup.drain_ms);
+                if over_ms.is_some() {
+                    self.with_view(None, |sessions, _, _, actions| {
+                        sessions.send_away(&CloseReason::ProxyStops, actions)
+                    });
+                }
+                if self.enrollment.index == 0
+                    || self.enrollment.sessions.is_empty() && !self.nodes.is_fit(self.now)
+                {
+                    self.end("asked to stop");
+                } else if self.enrollment.sessions.is_empty() {
+                    self.stage = Stage::Leaving(self.now);
+                    self.enrollment.requests = Unanswered::default();
+                } else if over_ms >= Some(STOP_PATIENCE_MS) {
+                    self.end("asked to stop; some clients were still inside a command");
+                }
+            }
+            Stage::Leaving(since) if self.now.since_ms(since) >= STOP_PATIENCE_MS => {
+                self.end("asked to stop; the cluster will notice that later");
+            }
+            _ => {}
+        }
+    }
+
+    fn end(&mut self, reason: &str) {
+        self.stage = Stage::Ended;
+        self.out.push(Action::Exit { reason: reason.to_owned(), failed: false });
+    }
+}

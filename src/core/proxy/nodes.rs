@@ -1,0 +1,396 @@
+//! Which node a proxy follows.
+//!
+//! It keeps a link to every node, so a change costs no connection and no handshake. Among the nodes that work it prefers one on its own
+//! host, then the nearest ones, and among those a slave. Any choice is safe; a bad one is only slow.
+
+mod members;
+
+use bytes::Bytes;
+use packmaster_proto::proxy::{Member, NodeState, Pong};
+
+use super::NodeStatus;
+use crate::delays::{
+    LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
+    OLDER_EPOCH_MS,
+};
+use crate::types::{Epoch, LinkId, Now, Seq};
+
+/// A node is near if its round trip takes at most twice the shortest one plus this, in microseconds.
+const NEAR_US: u64 = 500;
+/// A node gets more time while it has to move commits: a millisecond for this many bytes.
+const BYTES_PER_MS: u64 = 20 << 10;
+/// How often the time limits double, while changing the node does not help.
+const STUCK_DOUBLINGS_MAX: u32 = 6;
+const SILENT_DOUBLINGS_MAX: u32 = 2;
+
+#[derive(Default)]
+pub struct Nodes {
+    all: Vec<Node>,
+    /// Spreads proxies over equally good nodes.
+    spread: u64,
+    followed: Option<usize>,
+    /// That of the first node that was followed. Clients must never end up in another database.
+    origin: Bytes,
+    /// The origin is that of an earlier process, and no node has shown it yet.
+    is_remembered: bool,
+    /// Since when a node of the list has answered, while the cluster was not chosen.
+    other_since: Option<Now>,
+    /// Since when only nodes of another cluster are reached.
+    stray_since: Option<Now>,
+    /// The learned nodes have changed.
+    has_news: bool,
+    /// The newest epoch that a node has reported.
+    epoch: Epoch,
+    /// Since when the followed node has the master of an older one.
+    older_since: Option<Now>,
+    /// Since when another node is better, and for how many milliseconds that must last.
+    worse: Option<(Now, u64)>,
+    pub progress: Progress,
+    pub changes: u64,
+}
+
+#[derive(Default)]
+struct Node {
+    address: String,
+    /// It is not in the list.
+    is_learned: bool,
+    /// As it has last told them.
+    members: Vec<Member>,
+    link: Option<Link>,
+    /// The newest one, also of an earlier link.
+    pong: Pong,
+    avoided_until_us: u64,
+}
+
+struct Link {
+    id: LinkId,
+    is_local: bool,
+    heard: Now,
+    /// None before the first answer.
+    round_trip_us: Option<u64>,
+}
+
+/// The best comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Fit,
+    Drained,
+    /// Until this time.
+    Avoided(u64),
+    NoMaster,
+    NotServing,
+    Silent,
+    OtherCluster,
+    NotConnected,
+}
+
+impl Health {
+    fn text(self) -> &'static str {
+        match self {
+            Health::Fit => "ready",
+            Health::Drained => "drained",
+            Health::Avoided(_) => "was slow or failed",
+            Health::NoMaster => "has no master",
+            Health::NotServing => "does not serve",
+            Health::Silent => "silent",
+            Health::OtherCluster => "in another cluster",
+            Health::NotConnected => "not connected",
+        }
+    }
+}
+
+/// What the proxy waits for.
+pub struct Pending {
+    pub is_registered: bool,
+    /// The ids of the oldest request and the oldest load.
+    pub oldest: [Option<u64>; 2],
+    pub commit_bytes: u64,
+    pub seq: Seq,
+}
+
+/// Since when the followed node owes an answer of the master, a record, or a transaction that another node has.
+#[derive(Default)]
+pub struct Progress {
+    answer: Option<Now>,
+    record: Option<Now>,
+    feed: Option<(Seq, Now)>,
+    oldest: [Option<u64>; 2],
+    /// Changes of the node since the oldest request or load was answered.
+    in_vain: u32,
+    extra_ms: u64,
+}
+
+impl Progress {
+    pub fn on_answer(&mut self) {
+        self.answer = None;
+    }
+
+    pub fn on_loaded(&mut self) {
+        self.record = None;
+    }
+
+    pub fn restart(&mut self) {
+        (self.answer, self.record, self.feed) = (None, None, None);
+    }
+
+    fn is_stuck(&mut self, pending: &Pending, newest: Seq, now: Now) -> bool {
+        let before = std::mem::replace(&mut self.oldest, pending.oldest);
+        if before.iter().zip(pending.oldest).all(|(before, now)| now.is_none() || *before != now) {
+            self.in_vain = 0;
+        }
+        self.extra_ms = pending.commit_bytes / BYTES_PER_MS;
+        let [request, load] = pending.oldest;
+        self.answer =
+            self.answer.or(Some(now)).filter(|_| request.is_some() || !pending.is_registered);
+        self.record = self.record.or(Some(now)).filter(|_| load.is_some());
+        self.feed = [self.feed, Some((newest, now))]
+            .into_iter()
+            .flatten()
+            .find(|(seq, _)| *seq > pending.seq);
+        let limit_ms = (NODE_STUCK_MS + self.extra_ms) << self.in_vain.min(STUCK_DOUBLINGS_MAX);
+        [self.answer, self.record, self.feed.map(|(_, since)| since)]
+            .into_iter()
+            .flatten()
+            .any(|since| now.since_ms(since) >= limit_ms)
+    }
+}
+
+pub struct Choice {
+    pub name: String,
+    pub why: String,
+}
+
+impl Node {
+    fn state(&self) -> NodeState {
+        self.pong.state.unwrap_or_default()
+    }
+
+    fn round_trip_us(&self) -> Option<u64> {
+        self.link.as_ref()?.round_trip_us
+    }
+}
+
+impl Nodes {
+    pub fn new(addresses: &[String], spread: u64) -> Nodes {
+        let all =
+            addresses.iter().map(|address| Node { address: address.clone(), ..Node::default() });
+        Nodes { all: all.collect(), spread, ..Nodes::default() }
+    }
+
+    /// The origin, which is empty before the first contact, and the newest epoch.
+    pub fn cluster(&self) -> (Bytes, Epoch) {
+        (if self.is_remembered { Bytes::new() } else { self.origin.clone() }, self.epoch)
+    }
+
+    pub fn stay_in(&mut self, origin: Bytes, epoch: Epoch) {
+        (self.origin, self.epoch) = (origin, epoch);
+    }
+
+    /// The later epochs are lost. So is what nodes have said of them on links whose end is not noticed yet.
+    pub fn go_back_to(&mut self, epoch: Epoch) {
+        self.epoch = epoch;
+        for node in &mut self.all {
+            node.pong.state.take_if(|state| state.epoch > epoch.0);
+        }
+    }
+
+    /// The epoch of the followed node's master, if that has been older than the newest one for a while.
+    pub fn older_epoch(&mut self, now: Now) -> Option<Epoch> {
+        let followed = self.followed.map(|at| &self.all[at]);
+        let state =
+            followed.filter(|node| self.health(node, now) == Health::NoMaster).map(Node::state);
+        let older = state.filter(|state| state.hears_master).map(|state| Epoch(state.epoch));
+        self.older_since = older.and(self.older_since.or(Some(now)));
+        older
+            .filter(|_| self.older_since.is_some_and(|since| now.since_ms(since) >= OLDER_EPOCH_MS))
+    }
+
+    /// False if the link is not wanted: its node has ceased to be a member while it was made.
+    pub fn on_opened(&mut self, id: LinkId, address: &str, is_local: bool, now: Now) -> bool {
+        let node = self.all.iter_mut().find(|node| node.address == address && node.link.is_none());
+        let Some(node) = node else { return false };
+        node.link = Some(Link { id, is_local, heard: now, round_trip_us: None });
+        node.members.clear();
+        true
+    }
+
+    /// `choose` must be called next.
+    pub fn on_closed(&mut self, link: LinkId) {
+        if let Some(node) = self.at(link) {
+            node.link = None;
+        }
+    }
+
+    pub fn on_heard(&mut self, link: LinkId, now: Now) {
+        if let Some(Node { link: Some(link), .. }) = self.at(link) {
+            link.heard = now;
+        }
+    }
+
+    pub fn on_pong(&mut self, link: LinkId, mut new: Pong, now: Now) {
+        let Some(Node { link: Some(link), pong, members, .. }) = self.at(link) else { return };
+        if !new.members.is_empty() {
+            *members = std::mem::take(&mut new.members);
+        }
+        if new.sent_us > 0 {
+            // It rises slowly: a node is not far away because it is busy.
+            let most = link.round_trip_us.map_or(u64::MAX, |it| it + it / 16 + 1);
+            link.round_trip_us = Some(now.mono_us.saturating_sub(new.sent_us).min(most));
+        }
+        *pong = new;
+    }
+
+    fn at(&mut self, link: LinkId) -> Option<&mut Node> {
+        self.all.iter_mut().find(|node| node.link.as_ref().is_some_and(|it| it.id == link))
+    }
+
+    pub fn links(&self) -> Vec<LinkId> {
+        self.all.iter().flat_map(|node| &node.link).map(|link| link.id).collect()
+    }
+
+    pub fn dead_link(&self, now: Now) -> Option<LinkId> {
+        self.all
+            .iter()
+            .flat_map(|node| &node.link)
+            .find(|it| now.since_ms(it.heard) >= LINK_SILENT_MS)
+            .map(|it| it.id)
+    }
+
+    pub fn followed(&self) -> Option<LinkId> {
+        Some(self.all[self.followed?].link.as_ref()?.id)
+    }
+
+    /// The epoch whose master can be asked through the followed node. Only `go_back_to` lowers it.
+    pub fn epoch(&self) -> Option<Epoch> {
+        Some(Epoch(self.all[self.followed?].state().epoch))
+            .filter(|it| *it == self.epoch && it.0 > 0)
+    }
+
+    /// Whether the followed node wants to know what the clients do.
+    pub fn is_counting(&self) -> bool {
+        self.followed.is_some_and(|at| self.all[at].state().counts)
+    }
+
+    /// Whether the followed node says that it serves and hears the master.
+    pub fn is_fit(&self, now: Now) -> bool {
+        self.followed.is_some_and(|at| self.health(&self.all[at], now) < Health::NoMaster)
+    }
+
+    fn health(&self, node: &Node, now: Now) -> Health {
+        let Some(link) = node.link.as_ref().filter(|it| it.round_trip_us.is_some()) else {
+            return Health::NotConnected;
+        };
+        let silent_ms = (NODE_SILENT_MS << self.progress.in_vain.min(SILENT_DOUBLINGS_MAX))
+            + self.progress.extra_ms;
+        match node.state() {
+            _ if !self.origin.is_empty()
+                && !node.pong.origin.is_empty()
+                && node.pong.origin != self.origin =>
+            {
+                Health::OtherCluster
+            }
+            _ if now.since_ms(link.heard).max(node.pong.unheard_ms) >= silent_ms => Health::Silent,
+            state if !state.serves => Health::NotServing,
+            state if !state.hears_master || state.epoch < self.epoch.0 => Health::NoMaster,
+            _ if now.mono_us < node.avoided_until_us => Health::Avoided(node.avoided_until_us),
+            state if state.drained => Health::Drained,
+            _ => Health::Fit,
+        }
+    }
+
+    /// Avoids the followed node if it gets nothing done although it seems to work.
+    pub fn check_progress(&mut self, pending: &Pending, now: Now) {
+        let working = self.all.iter().filter(|it| self.health(it, now) < Health::NoMaster);
+        let newest = Seq(working.map(|it| it.pong.seq).max().unwrap_or(0));
+        if !self.is_fit(now) {
+            self.progress.restart();
+        }
+        if self.progress.is_stuck(pending, newest, now) {
+            self.avoid_followed(now);
+        }
+    }
+
+    pub fn avoid_followed(&mut self, now: Now) {
+        if let Some(at) = self.followed {
+            self.all[at].avoided_until_us = now.mono_us + NODE_AVOIDED_MS * 1000;
+            self.progress.restart();
+        }
+    }
+
+    /// When `choose` will change the node unless something happens, in microseconds of the monotonic clock.
+    pub fn due_us(&self) -> Option<u64> {
+        self.worse.map(|(since, ms)| since.mono_us + ms * 1000)
+    }
+
+    /// Some: the proxy follows another link from now on.
+    pub fn choose(&mut self, now: Now) -> Option<Choice> {
+        self.choose_cluster(now);
+        let ours = self.all.iter().filter(|it| self.health(it, now) < Health::OtherCluster);
+        self.epoch = ours.map(|it| Epoch(it.state().epoch)).fold(self.epoch, Epoch::max);
+        let fit = self.all.iter().filter(|it| self.health(it, now) == Health::Fit);
+        let near_us = fit.filter_map(Node::round_trip_us).min().map(|it| 2 * it + NEAR_US);
+        let rank = |at: usize| {
+            let node = &self.all[at];
+            let is_remote = node.link.as_ref().is_none_or(|it| !it.is_local);
+            (
+                self.health(node, now),
+                !node.state().hears_master,
+                is_remote,
+                is_remote && node.round_trip_us() > near_us,
+                node.state().is_master,
+            )
+        };
+        let count = self.all.len();
+        let best = (0..count)
+            .min_by_key(|at| (rank(*at), (*at + self.spread as usize % count) % count))?;
+        let (wanted, present) = (rank(best), self.followed.map(rank));
+        let wait_ms = match present {
+            _ if wanted.0 >= Health::OtherCluster => {
+                self.followed = None;
+                None
+            }
+            Some(present) if present == wanted => None,
+            Some(present) if present.0 == wanted.0 => Some(NODE_BETTER_MS),
+            Some(present) if present.0 < Health::Silent => Some(NODE_UNFIT_MS),
+            _ => Some(0),
+        };
+        self.worse =
+            wait_ms.map(|ms| self.worse.filter(|(_, before)| *before == ms).unwrap_or((now, ms)));
+        self.worse.take_if(|(since, ms)| now.since_ms(*since) >= *ms)?;
+        Some(self.follow(best, now))
+    }
+
+    fn follow(&mut self, at: usize, now: Now) -> Choice {
+        let before = self
+            .followed
+            .replace(at)
+            .map(|it| (&self.all[it].pong.name, self.health(&self.all[it], now)));
+        let why = match before {
+            None => "it has answered first".to_owned(),
+            Some((name, Health::Fit)) => format!("{name} is the master, or farther away"),
+            Some((name, health)) => format!("{name}: {}", health.text()),
+        };
+        self.progress.in_vain +=
+            u32::from(matches!(before, Some((_, Health::Silent | Health::Avoided(_)))));
+        self.progress.restart();
+        self.changes += 1;
+        Choice { name: self.all[at].pong.name.clone(), why }
+    }
+
+    pub fn status(&self, now: Now) -> Vec<NodeStatus> {
+        let status = |(at, node): (usize, &Node)| NodeStatus {
+            address: node.address.clone(),
+            learned: node.is_learned,
+            name: Some(node.pong.name.clone()).filter(|it| !it.is_empty()),
+            state: self.health(node, now).text().to_owned(),
+            followed: self.followed == Some(at),
+            master: self.health(node, now) < Health::NoMaster && node.state().is_master,
+            round_trip_us: node.round_trip_us(),
+            error: None,
+        };
+        self.all.iter().enumerate().map(status).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,68 @@
+//! Finds out whether the cluster was put back to an earlier epoch.
+//!
+//! A proxy uses no master of an older epoch than the newest that it has heard of. Such a master is usually one that was replaced and
+//! does not know it. But after a reset of all disks it is the only one. To tell these apart, the proxy asks it for a new enrollment,
+//! under its next id. Raft commits that only in the present epoch. So if it succeeds, the newer epoch is lost.
+
+use packmaster_proto::proxy::Follow;
+use packmaster_proto::proxy::link_message::Kind;
+use packmaster_proto::replication::{Enrollment, Register, RegisterReply};
+
+use super::{Proxy, Stage};
+use crate::delays::{ASK_AGAIN_MS, Retry};
+use crate::types::{Epoch, LinkId};
+
+/// The question to the master of an older epoch. Meanwhile the proxy sends nothing for its sessions.
+pub(super) struct Trial {
+    epoch: Epoch,
+    sent: Retry,
+}
+
+impl Proxy {
+    /// Begins, repeats or ends the trial.
+    pub(super) fn poll_trial(&mut self) {
+        let older =
+            self.nodes.older_epoch(self.now).filter(|_| !matches!(self.stage, Stage::Leaving(_)));
+        if self.trial.as_ref().is_some_and(|trial| Some(trial.epoch) != older) {
+            return self.resume();
+        }
+        let (Some(epoch), Some(link)) = (older, self.nodes.followed()) else { return };
+        let id = self.enrollment.next_id().0;
+        if self.trial.is_none() {
+            self.incarnation += 1;
+            let follow = Follow { proxy: id, name: self.setup.name.clone(), ..Follow::default() };
+            self.send(link, Kind::Follow(follow));
+        }
+        let trial = self.trial.get_or_insert(Trial { epoch, sent: Retry::default() });
+        if trial.sent.take(ASK_AGAIN_MS, self.now) {
+            self.register_without_sessions(link, epoch, id, 0);
+        }
+    }
+
+    pub(super) fn on_trial_reply(&mut self, reply: &RegisterReply) {
+        let is_answer = |trial: &mut Trial| {
+            (reply.epoch, reply.boot) == (trial.epoch.0, self.enrollment.next_id().0)
+                && reply.enrolled != 0
+        };
+        let Some(Trial { epoch, .. }) = self.trial.take_if(is_answer) else { return };
+        slog::warn!(self.setup.log, "the cluster was put back to an earlier epoch"; "epoch" => epoch.0,
+            "before" => self.nodes.cluster().1.0);
+        // Otherwise the cluster would wait for the old enrollment until it expires.
+        let (id, enrolled) = (self.enrollment.id.0, self.enrollment.index);
+        if let Some(link) = self.nodes.followed().filter(|_| enrolled != 0) {
+            self.incarnation += 1;
+            self.send(link, Kind::Follow(Follow { proxy: id, ..Follow::default() }));
+            self.register_without_sessions(link, epoch, id, enrolled);
+        }
+        self.nodes.go_back_to(epoch);
+        self.on_forgotten();
+    }
+
+    /// Begins an enrollment, or ends the one with the index `enrolled`.
+    fn register_without_sessions(&mut self, link: LinkId, epoch: Epoch, id: u64, enrolled: u64) {
+        let (incarnation, leaves) = (self.incarnation, enrolled != 0);
+        let proxy = Some(Enrollment { incarnation, enrolled, leaves, ..Enrollment::default() });
+        let register = Register { epoch: epoch.0, boot: id, proxy, ..Register::default() };
+        self.send(link, Kind::Register(register));
+    }
+}

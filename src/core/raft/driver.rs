@@ -1,0 +1,604 @@
+//! Drives raft-rs's `RawNode`, and decides when its output may be used.
+//!
+//! raft-rs returns *readies*: entries and votes to store, messages to send, entries to apply. The driver uses its
+//! asynchronous mode: it takes each ready at once, puts it into `MemLog`, and confirms it later, when it is durable. So
+//! ticks, heartbeats and answers continue while a disk is slow. Only one record is written at a time; readies that come
+//! in the meantime are merged into the next record, which is also the group commit.
+//!
+//! * A leader's messages are sent at once. Its own copy counts only after `persisted`.
+//! * All other messages wait until the record of their ready and all earlier ones are durable. A ready that changes
+//!   only the commit index needs no record for its messages: they are sent at once if no earlier ready is waiting.
+//! * Committed entries are returned when raft-rs considers them committed and they are durable here, and a leader's
+//!   snapshot when it is durable here. The caller applies them before it does anything else.
+//! * The commit index is written as well, but nothing waits for it. It is in the same record as the entries that it
+//!   came with, so a restarted node knows which earlier entries were committed when an entry arrived. A record with nothing
+//!   else in it would delay the next one by its syncs, so the caller can let it wait for that one (`let_commit_wait`).
+//!
+//! **Members.** Changes of the members are ordinary commands. When the caller has applied one, it tells the driver who counts from
+//! then on (`set_members`). So nodes count by the members of what they have applied. This is safe because sets of voters that
+//! follow each other differ by one, because a change is proposed only when the leader has applied its whole log, and because a
+//! node does not campaign before it has applied all that it knows to be committed. (Model: `raft_voters` in cluster-tests, which
+//! also shows why the commit index must be in the record of the entries that it came with.)
+
+use std::mem;
+
+use bytes::Bytes;
+use packmaster_proto::control::{RaftHardState, RaftMessage, RaftRecord};
+use raft::eraftpb::{
+    ConfChange, ConfChangeType, ConfState, Message, MessageType, Snapshot, SnapshotMetadata,
+};
+use raft::{Config, RawNode, ReadOnlyOption, Ready, SnapshotStatus, StateRole, Storage};
+use slog::{Logger, o};
+
+use super::convert;
+use super::log::Recovered;
+use super::mem::MemLog;
+use crate::mutants::{self, Mutant};
+use crate::plausible::{Claim, Disbelieved};
+use crate::types::NodeId;
+
+mod checks;
+mod recorded;
+
+/// Limit for the entries in one message, in bytes.
+const MESSAGE_SIZE_MAX: u64 = 1 << 20;
+/// Limit for append messages that one follower has not answered.
+const MESSAGES_IN_FLIGHT_MAX: usize = 64;
+/// Limit for uncommitted entries, in bytes. Further commands are refused.
+const UNCOMMITTED_SIZE_MAX: u64 = 16 << 20;
+/// Limit for one command, in bytes.
+const COMMAND_SIZE_MAX: usize = 1 << 20;
+/// The type of a leader's heartbeat in a `RaftMessage`.
+pub const HEARTBEAT: u32 = MessageType::MsgHeartbeat as u32;
+/// Ticks between a leader's heartbeats.
+const HEARTBEAT_TICKS: usize = 1;
+
+/// Begins the refusal of a change of the members that may pass a moment later. `ctl` recognises it, also from 0.2.0.
+pub const BUSY: &str = "another decision is under way";
+
+/// Why Raft did not take a command or a message, or could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum DriverError {
+    #[error("propose: this node is not the Raft leader; that is {}", name(.leader))]
+    NotLeader { leader: Option<NodeId> },
+    #[error("{BUSY}")]
+    Busy,
+    #[error("propose: a command of {0} bytes is too large")]
+    TooLarge(usize),
+    #[error("propose: dropped, leadership is being transferred or too much is uncommitted")]
+    Dropped,
+    /// The message was not applied and changed nothing. The sender is faulty or not a member.
+    #[error("refused a Raft message from node {from}: {why}")]
+    Refused { from: u64, why: String },
+    /// The message was ignored, since a number in it is implausible (see `plausible`).
+    #[error("ignored an implausible Raft message from node {from}: {number}")]
+    Disbelieved { from: u64, number: Disbelieved },
+    /// The message was ignored, since a single message does not prove its claim. If the claim is confirmed, the caller
+    /// passes the message to `step_claimed`.
+    #[error("ignored a Raft message from node {from} until its claim is confirmed: {number}")]
+    Claimed { from: u64, number: Disbelieved, claim: Claim },
+    /// The message was ignored. Committed entries never change, so the other nodes have lost theirs; this node has not.
+    #[error(
+        "Raft message from node {from}: {why}. Committed entries cannot change, so that node, or those that elected \
+         it, have lost their Raft log"
+    )]
+    Contradicts { from: u64, why: String },
+    #[error("start Raft: {0}")]
+    Start(String),
+}
+
+fn name(leader: &Option<NodeId>) -> String {
+    leader.map_or("unknown".into(), |leader| format!("node {leader}"))
+}
+
+/// What the caller must do, in this order: apply `restore`, apply `committed`, persist, send.
+#[derive(Debug, Default, PartialEq)]
+pub struct Polled {
+    /// May be sent at once, in this order.
+    pub messages: Vec<RaftMessage>,
+    /// The caller makes this record durable and then calls `Driver::persisted` with the number. Never an empty record,
+    /// and never two at a time.
+    pub persist: Option<(u64, RaftRecord)>,
+    /// A snapshot that replaces everything applied so far. It is durable here.
+    pub restore: Option<Bytes>,
+    /// Index and data of committed commands, in order. They are durable here. Indexes may have gaps, for raft-rs's own
+    /// entries.
+    pub committed: Vec<(u64, Bytes)>,
+}
+
+impl Polled {
+    pub fn is_empty(&self) -> bool {
+        *self == Polled::default()
+    }
+}
+
+/// A record into which readies were merged, and what waits for it.
+#[derive(Default)]
+struct Batch {
+    record: RaftRecord,
+    /// It contains more than a new commit index, so messages must wait for it.
+    must: bool,
+    /// Number of the last ready in it; 0: none.
+    ready: u64,
+    /// Index of the leader's snapshot in it; 0: none.
+    installs: u64,
+    /// Messages that are sent when the record is durable.
+    held: Vec<Message>,
+}
+
+impl Batch {
+    fn is_empty(&self) -> bool {
+        let RaftRecord { hard_state, entries, snapshot } = &self.record;
+        hard_state.is_none() && entries.is_empty() && snapshot.is_none()
+    }
+
+    /// Whether it has nothing to store but a new commit index.
+    fn is_commit_only(&self) -> bool {
+        !self.must && self.record.snapshot.is_none()
+    }
+}
+
+/// This node's part in Raft: raft-rs with its log in memory, and the records that are not durable yet.
+pub struct Driver {
+    id: u64,
+    /// Who counts and who only learns, as of the last applied entry.
+    members: ConfState,
+    /// The greatest id that was ever given to a member, as far as this node knows.
+    last_member: NodeId,
+    node: RawNode<MemLog>,
+    /// The next record, which is not being written yet.
+    pending: Batch,
+    /// The record that is being written, with its number.
+    outstanding: Option<(u64, Batch)>,
+    /// Number of the last record that `poll` returned.
+    records: u64,
+    applied: u64,
+    /// Output that was produced outside `poll`.
+    out: Polled,
+    /// A new commit index gets no record of its own.
+    commit_waits: bool,
+}
+
+impl Driver {
+    /// Starts from a recovered log. `founders` are the first members, which are the same on every node; they count until
+    /// the log says otherwise. A node starts an election after `election_ticks` ticks without a leader: at least 2, and
+    /// different on each node, so that elections do not collide without randomness. The first `poll` returns the
+    /// recovered snapshot as `restore`, and the entries after it that are known to be committed.
+    pub fn new(
+        id: NodeId,
+        founders: &[NodeId],
+        recovered: Recovered,
+        election_ticks: usize,
+        logger: &Logger,
+    ) -> Result<Driver, DriverError> {
+        let Recovered { hard_state, entries, snapshot, .. } = recovered;
+        let members = match &snapshot {
+            None => convert::conf_state(founders, &[]),
+            Some(snapshot) => {
+                let members = snapshot.conf_state.as_ref().and_then(convert::plain_members);
+                members
+                    .ok_or_else(|| DriverError::Start("the log's snapshot has no members".into()))?
+            }
+        };
+        let applied = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+        let restore = snapshot.as_ref().map(|snapshot| snapshot.data.clone());
+        let log = MemLog::new(
+            convert::hard_state_to_raft(&hard_state),
+            members.clone(),
+            snapshot.as_ref().map(convert::snapshot_to_raft).unwrap_or_default(),
+            entries.iter().map(convert::entry_to_raft).collect(),
+        );
+        let config = config(id.0, applied, election_ticks);
+        let node = RawNode::new(&config, log, &logger.new(o!("module" => "raft")));
+        let node = node.map_err(|error| DriverError::Start(error.to_string()))?;
+        Ok(Driver {
+            id: id.0,
+            last_member: greatest(&members),
+            members,
+            node,
+            pending: Batch::default(),
+            outstanding: None,
+            records: 0,
+            applied,
+            out: Polled { restore, ..Default::default() },
+            commit_waits: false,
+        })
+    }
+
+    /// From now on, Raft counts by these members. To be called when the command that has changed them is applied, and not before.
+    /// A leader that no longer counts becomes a follower.
+    pub fn set_members(&mut self, voters: &[NodeId], learners: &[NodeId], last_member: NodeId) {
+        self.last_member = last_member;
+        let members = convert::conf_state(voters, learners);
+        let before = std::mem::replace(&mut self.members, members);
+        let now = &self.members;
+        let stays = |id: &u64| now.voters.contains(id) || now.learners.contains(id);
+        let add = now.voters.iter().filter(|id| !before.voters.contains(id));
+        let learn = now.learners.iter().filter(|id| !before.learners.contains(id));
+        let remove = before.voters.iter().chain(&before.learners).filter(|id| !stays(id));
+        let changes = add
+            .map(|id| (*id, ConfChangeType::AddNode))
+            .chain(learn.map(|id| (*id, ConfChangeType::AddLearnerNode)))
+            .chain(remove.map(|id| (*id, ConfChangeType::RemoveNode)));
+        for (node_id, change_type) in changes.collect::<Vec<_>>() {
+            let change = ConfChange { node_id, change_type, ..Default::default() };
+            self.node.apply_conf_change(&change).expect("one member, and at least one voter stays");
+        }
+        if self.is_leader() && !self.members.voters.contains(&self.id) {
+            let term = self.term();
+            self.node.raft.become_follower(term, 0);
+        }
+    }
+
+    /// Whether this node counts in Raft.
+    pub fn is_voter(&self) -> bool {
+        self.members.voters.contains(&self.id)
+    }
+
+    /// Tells Raft that one tick has passed.
+    pub fn tick(&mut self) {
+        if self.is_leader() || self.may_campaign() {
+            self.node.tick();
+        }
+    }
+
+    /// A node must apply everything that it knows to be committed before it campaigns: it may be a change of the voters. See also
+    /// `installing`.
+    fn may_campaign(&self) -> bool {
+        !self.installing() && self.node.raft.raft_log.committed <= self.applied
+    }
+
+    /// Whether a leader's snapshot is in memory but not durable yet. raft-rs would panic if an election started now,
+    /// because it would look for entries that the snapshot has replaced.
+    pub fn installing(&self) -> bool {
+        let outstanding = self.outstanding.as_ref().is_some_and(|(_, batch)| batch.installs != 0);
+        outstanding || self.pending.installs != 0
+    }
+
+    /// Takes a message from a peer. The caller has verified the sender.
+    pub fn step(&mut self, message: &RaftMessage) -> Result<(), DriverError> {
+        self.step_believing(message, false)
+    }
+
+    /// Takes a message that was refused as `Claimed`, after its claim was confirmed.
+    pub fn step_claimed(&mut self, message: &RaftMessage) -> Result<(), DriverError> {
+        self.step_believing(message, true)
+    }
+
+    fn step_believing(&mut self, message: &RaftMessage, claimed: bool) -> Result<(), DriverError> {
+        let from = message.from;
+        let refused = |why| DriverError::Refused { from, why };
+        if message.to != self.id {
+            let why =
+                format!("it is addressed to node {}, but this is node {}", message.to, self.id);
+            return Err(refused(why));
+        }
+        // This node may be behind, and a newer member may be the leader. A node that waits for its first state knows
+        // only the members in its configuration, which may lack the leader whatever its id is.
+        let is_member = self.members.voters.contains(&from)
+            || self.members.learners.contains(&from)
+            || from > self.last_member.0
+            || (claimed && self.node.raft.raft_log.last_index() == 0);
+        if from == self.id || !is_member {
+            return Err(refused("it is not one of the other members".to_owned()));
+        }
+        self.check_numbers(message, claimed)?;
+        let message = convert::message_to_raft(message);
+        let message = message.map_err(|why| refused(why.to_string()))?;
+        self.check(&message)?;
+        if message.msg_type == MessageType::MsgTimeoutNow && !self.may_campaign() {
+            return Ok(());
+        }
+        self.node.step(message).map_err(|error| refused(error.to_string()))
+    }
+
+    /// Whether the message asks for a vote, or tells this node to start an election.
+    pub fn is_about_votes(message: &RaftMessage) -> bool {
+        [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote, MessageType::MsgTimeoutNow]
+            .iter()
+            .any(|kind| *kind as u32 == message.msg_type)
+    }
+
+    /// Appends a command to the log. It is committed only when `poll` returns it.
+    pub fn propose(&mut self, command: Vec<u8>) -> Result<(), DriverError> {
+        if !self.is_leader() {
+            return Err(DriverError::NotLeader { leader: self.leader() });
+        }
+        if command.len() > COMMAND_SIZE_MAX {
+            return Err(DriverError::TooLarge(command.len()));
+        }
+        if self.has_just_won() {
+            // raft-rs sends a follower nothing more before it has answered the first append. That one has not left yet, so
+            // it is made again, with this command in it.
+            let raft = &mut self.node.raft;
+            raft.msgs.retain(|message| message.msg_type != MessageType::MsgAppend);
+            raft.mut_prs().iter_mut().for_each(|(_, follower)| follower.resume());
+        }
+        self.node.propose(Vec::new(), command).map_err(|_| DriverError::Dropped)
+    }
+
+    /// Whether this node has become leader since the last `poll`, and has proposed nothing. A command that is proposed now
+    /// shares the message and the record of the empty entry that begins the term.
+    pub fn has_just_won(&self) -> bool {
+        let unwritten = self.node.raft.raft_log.unstable_entries();
+        self.is_leader() && unwritten.last().is_some_and(|entry| entry.data.is_empty())
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.node.raft.state == StateRole::Leader
+    }
+
+    /// The leader that this node follows, which can be itself.
+    pub fn leader(&self) -> Option<NodeId> {
+        Some(NodeId(self.node.raft.leader_id)).filter(|leader| leader.0 != 0)
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.node.raft.term
+    }
+
+    /// Whether this node has never voted nor stored an entry, as far as its log knows.
+    pub fn is_blank(&self) -> bool {
+        self.term() == 0 && self.node.raft.raft_log.last_index() == 0
+    }
+
+    /// Index of the last entry that `poll` has returned.
+    pub fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// Index of the last entry in the log.
+    pub(crate) fn last_index(&self) -> u64 {
+        self.node.raft.raft_log.last_index()
+    }
+
+    /// Whether this node is leader and has applied its whole log. If it is the only voter, no decision is missing then.
+    pub fn is_up_to_date(&self) -> bool {
+        self.is_leader() && self.applied == self.node.raft.raft_log.last_index()
+    }
+
+    /// The term of that entry. A command that was proposed in an earlier term and has not been applied by now never
+    /// will be.
+    pub fn applied_term(&self) -> u64 {
+        self.node.raft.raft_log.term(self.applied).unwrap_or(0)
+    }
+
+    /// Called when the leader is known to be dead, so that this node does not refuse its vote to others for the
+    /// leader's sake. Does nothing on the leader.
+    pub fn forget_leader(&mut self) {
+        if !self.is_leader() && self.leader().is_some() {
+            let term = self.term();
+            self.node.raft.become_follower(term, 0);
+        }
+    }
+
+    /// Starts an election now, with pre-votes first. Does nothing on the leader, on a node that does not count, or while committed
+    /// entries are not applied.
+    pub fn campaign(&mut self) {
+        if self.may_campaign() && self.node.raft.promotable() {
+            // The only error concerns messages, and this is not one.
+            let _ = self.node.campaign();
+        }
+    }
+
+    /// Hands the leadership over. Does nothing if this node is not the leader. Proposals are dropped until the transfer
+    /// has succeeded or failed.
+    pub fn transfer_leader(&mut self, to: NodeId) {
+        if self.is_leader() {
+            self.node.transfer_leader(to.0);
+        }
+    }
+
+    /// The messages that were sent last have probably not arrived.
+    pub fn report_unreachable(&mut self, node: NodeId) {
+        self.node.report_unreachable(node.0);
+    }
+
+    /// While `waits` is true, a new commit index is written only together with a vote, an entry or a snapshot.
+    pub fn let_commit_wait(&mut self, waits: bool) {
+        self.commit_waits = waits;
+    }
+
+    /// Whether there is something to store that `poll` has not returned yet.
+    pub fn has_unwritten(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Whether the commit index on the disk may be lower than what was applied.
+    pub fn is_commit_unstored(&self) -> bool {
+        let mut batches = self.outstanding.iter().map(|(_, batch)| batch).chain([&self.pending]);
+        batches.any(|batch| batch.record.hard_state.is_some())
+    }
+
+    /// Returns everything that may be done now. Empty if there is nothing new.
+    pub fn poll(&mut self) -> Polled {
+        while self.node.has_ready() {
+            self.take_ready();
+        }
+        // Whether the commit index waits may depend on the commands that the caller is about to apply.
+        let waits = self.commit_waits || !self.out.committed.is_empty();
+        let is_due = self.has_unwritten() && !(waits && self.pending.is_commit_only());
+        if self.outstanding.is_none() && is_due {
+            let batch = mem::take(&mut self.pending);
+            self.records += 1;
+            self.out.persist = Some((self.records, batch.record.clone()));
+            self.outstanding = Some((self.records, batch));
+        }
+        mem::take(&mut self.out)
+    }
+
+    /// The record with this number is durable.
+    pub fn persisted(&mut self, number: u64) {
+        let Some((expected, batch)) = self.outstanding.take() else {
+            panic!("record {number} is durable, but none is at the disk");
+        };
+        assert_eq!(number, expected, "one record at a time");
+        self.settle(batch.ready, batch.installs, batch.held);
+        if !self.pending.must && self.pending.ready != 0 {
+            // Readies that came in the meantime and need no record of their own.
+            let (ready, held) =
+                (mem::take(&mut self.pending.ready), mem::take(&mut self.pending.held));
+            self.settle(ready, 0, held);
+        }
+    }
+
+    /// Stores a snapshot of everything applied up to an index, and drops the entries up to there. Does nothing if there
+    /// is a newer one. The snapshot becomes durable with the next record.
+    pub fn compact(&mut self, index: u64, snapshot: Vec<u8>) {
+        assert!(index <= self.applied, "compact to {index}, applied {}", self.applied);
+        let log = self.node.mut_store();
+        if index <= log.snapshot_index() {
+            return;
+        }
+        let metadata = SnapshotMetadata {
+            conf_state: Some(self.members.clone()).into(),
+            index,
+            term: log.term(index).expect("applied, and after the last snapshot"),
+            ..Default::default()
+        };
+        let data = snapshot.into();
+        let metadata = Some(metadata).into();
+        let snapshot = Snapshot { data, metadata, ..Default::default() };
+        self.pending.record.snapshot = Some(convert::snapshot_from_raft(&snapshot));
+        self.pending.record.entries.retain(|entry| entry.index > index);
+        log.compact(snapshot);
+    }
+
+    /// A message with everything applied so far, for a member that has lost its log. `data`: the state at `applied`.
+    pub fn snapshot_for(&self, to: NodeId, data: Vec<u8>) -> RaftMessage {
+        let metadata = SnapshotMetadata {
+            conf_state: Some(self.members.clone()).into(),
+            index: self.applied,
+            term: self.applied_term(),
+            ..Default::default()
+        };
+        let snapshot =
+            Snapshot { data: data.into(), metadata: Some(metadata).into(), ..Default::default() };
+        let message = Message {
+            msg_type: MessageType::MsgSnapshot,
+            from: self.id,
+            to: to.0,
+            term: self.term(),
+            snapshot: Some(snapshot).into(),
+            ..Default::default()
+        };
+        convert::message_from_raft(&message)
+    }
+
+    fn take_ready(&mut self) {
+        let mut ready = self.node.ready();
+        let number = ready.number();
+        let messages = ready.take_messages();
+        let held = ready.take_persisted_messages();
+        let committed = ready.take_committed_entries();
+        self.keep(&ready);
+        self.node.advance_append_async(ready);
+
+        self.release(messages);
+        self.pending.held.extend(held);
+        self.pending.ready = number;
+        for entry in committed {
+            self.applied = entry.index;
+            if !entry.data.is_empty() {
+                self.out.committed.push((entry.index, entry.data));
+            }
+        }
+        self.node.advance_apply_to(self.applied);
+
+        let waits = self.outstanding.as_ref().is_some_and(|(_, batch)| batch.must);
+        let free = !waits && !self.pending.must;
+        if free || mutants::broken(Mutant::RaftSendsEarly) {
+            let held = mem::take(&mut self.pending.held);
+            self.pending.ready = 0;
+            self.settle(number, 0, held);
+        }
+    }
+
+    /// Puts what a ready wants to store into memory and into the next record.
+    fn keep(&mut self, ready: &Ready) {
+        let Batch { record, must, installs, .. } = &mut self.pending;
+        *must |= ready.must_sync();
+        if !ready.snapshot().is_empty() {
+            let snapshot = ready.snapshot();
+            record.entries.clear();
+            record.snapshot = Some(convert::snapshot_from_raft(snapshot));
+            *installs = snapshot.get_metadata().index;
+            self.node.mut_store().install(snapshot.clone());
+        }
+        if let Some(first) = ready.entries().first() {
+            record.entries.retain(|entry| entry.index < first.index);
+            record.entries.extend(ready.entries().iter().map(convert::entry_from_raft));
+            self.node.mut_store().append(ready.entries());
+        }
+        if let Some(hard_state) = ready.hs() {
+            let hard_state: RaftHardState = convert::hard_state_from_raft(hard_state);
+            record.hard_state = Some(hard_state);
+        }
+    }
+
+    /// All readies up to this number are durable.
+    fn settle(&mut self, ready: u64, installed: u64, held: Vec<Message>) {
+        if ready != 0 {
+            self.node.on_persist_ready(ready);
+        }
+        if installed != 0 {
+            let log = self.node.store();
+            // If a newer snapshot arrived in the meantime, that one will be returned instead.
+            if log.snapshot_index() == installed {
+                let snapshot = log.snapshot(0, 0).expect("just looked at");
+                let (data, members) = (snapshot.data, snapshot.metadata.unwrap().conf_state);
+                // The snapshot includes these commands.
+                self.out.committed.clear();
+                self.out.restore = Some(data);
+                self.members = members.unwrap();
+                self.applied = installed;
+                self.node.advance_apply_to(installed);
+            }
+        }
+        self.release(held);
+    }
+
+    fn release(&mut self, messages: Vec<Message>) {
+        for message in messages {
+            if message.msg_type == MessageType::MsgSnapshot {
+                // Without this call raft-rs sends nothing further to that node. If the snapshot is lost, the answer to
+                // the next message shows it.
+                self.node.report_snapshot(message.to, SnapshotStatus::Finish);
+            }
+            self.out.messages.push(convert::message_from_raft(&message));
+        }
+    }
+}
+
+/// Whether the sender wants to become leader.
+pub fn asks_for_vote(message: &RaftMessage) -> bool {
+    [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote]
+        .iter()
+        .any(|kind| *kind as u32 == message.msg_type)
+}
+
+fn greatest(members: &ConfState) -> NodeId {
+    NodeId(members.voters.iter().chain(&members.learners).copied().max().unwrap_or(0))
+}
+
+fn config(id: u64, applied: u64, election_ticks: usize) -> Config {
+    Config {
+        id,
+        applied,
+        election_tick: election_ticks,
+        heartbeat_tick: HEARTBEAT_TICKS,
+        // Leaves only one possible value. raft-rs would otherwise draw one from the thread's random generator.
+        min_election_tick: election_ticks,
+        max_election_tick: election_ticks + 1,
+        max_size_per_msg: MESSAGE_SIZE_MAX,
+        max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
+        max_uncommitted_size: UNCOMMITTED_SIZE_MAX,
+        check_quorum: true,
+        pre_vote: true,
+        read_only_option: ReadOnlyOption::Safe,
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,90 @@
+//! Checks a peer's message before raft-rs sees it: its numbers must be plausible, and it must not make raft-rs panic.
+
+use packmaster_proto::control::RaftMessage;
+use raft::eraftpb::{Message, MessageType};
+
+use super::{Driver, DriverError};
+use crate::mutants::{self, Mutant};
+use crate::plausible::{Claim, Disbelieved, INDEX_AHEAD_MAX, TERM_AHEAD_MAX, within};
+
+impl Driver {
+    /// Refuses numbers that are further ahead than this node can explain (see the table in `plausible`). An accepted
+    /// term or index cannot be taken back, and raft-rs counts up from it.
+    pub(super) fn check_numbers(
+        &self,
+        message: &RaftMessage,
+        claimed: bool,
+    ) -> Result<(), DriverError> {
+        let from = message.from;
+        let (term, last) = (self.term(), self.node.raft.raft_log.last_index());
+        let is = |kind: MessageType| message.msg_type == kind as u32;
+        let disbelieved = |number| DriverError::Disbelieved { from, number };
+        if !mutants::broken(Mutant::FarTermBelieved) {
+            within("term", message.term, term, TERM_AHEAD_MAX).map_err(disbelieved)?;
+        }
+        let votes = is(MessageType::MsgRequestVote) || is(MessageType::MsgRequestPreVote);
+        if votes && message.log_term >= message.term.max(1) {
+            let (theirs, ours) = (message.log_term, message.term);
+            return Err(disbelieved(Disbelieved { what: "term of its last entry", theirs, ours }));
+        }
+        if mutants::broken(Mutant::FarIndexBelieved) {
+            return Ok(());
+        }
+        if is(MessageType::MsgAppend) {
+            let brings = message.index.saturating_add(message.entries.len() as u64);
+            within("commit index", message.commit, brings, INDEX_AHEAD_MAX).map_err(disbelieved)?;
+        }
+        let unproved = |what, theirs, ahead, claim| match within(what, theirs, last, ahead) {
+            Err(number) if !claimed => Err(DriverError::Claimed { from, number, claim }),
+            _ => Ok(()),
+        };
+        if is(MessageType::MsgHeartbeat) && message.term >= term {
+            // A leader sends only a commit index that this node has acknowledged.
+            unproved("commit index", message.commit, 0, Claim::RaftLogForgotten)?;
+        }
+        if votes {
+            unproved("last index", message.index, INDEX_AHEAD_MAX, Claim::FarAhead)?;
+        }
+        Ok(())
+    }
+
+    /// Refuses messages on which raft-rs would panic.
+    pub(super) fn check(&self, message: &Message) -> Result<(), DriverError> {
+        let log = &self.node.raft.raft_log;
+        let (from, last, committed) = (message.from, log.last_index(), log.committed);
+        let current = message.term == self.term();
+        match message.msg_type {
+            MessageType::MsgHeartbeat if message.term >= self.term() && message.commit > last => {
+                let why = format!(
+                    "it says that entry {} is committed here, but {last} is the last one",
+                    message.commit
+                );
+                Err(DriverError::Refused { from, why })
+            }
+            MessageType::MsgAppend if message.term >= self.term() => {
+                let conflicts =
+                    |index: u64, term| index <= committed && !log.match_term(index, term);
+                let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
+                let known = entries.filter(|(index, _)| *index >= log.first_index());
+                let joins = log.match_term(message.index, message.log_term);
+                match known.into_iter().find(|&(index, term)| joins && conflicts(index, term)) {
+                    None => Ok(()),
+                    Some((index, term)) => {
+                        let why = format!(
+                            "its entry {index} of term {term} differs from the committed one"
+                        );
+                        Err(DriverError::Contradicts { from, why })
+                    }
+                }
+            }
+            MessageType::MsgAppendResponse
+                if current && self.is_leader() && !message.reject && message.index > last =>
+            {
+                let (what, theirs, ours) = ("acknowledged index", message.index, last);
+                let number = Disbelieved { what, theirs, ours };
+                Err(DriverError::Disbelieved { from, number })
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The driver's state in a flight recording.
+//!
+//! raft-rs has private state while it waits for the disk. When it is at rest, its public fields say everything. So a replay starts a new
+//! `RawNode` from the log, and sets those.
+
+use packmaster_proto::control::RaftRecord;
+use raft::{Progress, ProgressState, RawNode, StateRole};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use super::{Batch, Driver, MemLog, Polled, config, convert};
+use crate::tape;
+use crate::types::NodeId;
+
+const ROLES: [StateRole; 4] =
+    [StateRole::Follower, StateRole::PreCandidate, StateRole::Candidate, StateRole::Leader];
+const STATES: [ProgressState; 3] =
+    [ProgressState::Probe, ProgressState::Replicate, ProgressState::Snapshot];
+
+#[derive(Serialize, Deserialize)]
+struct AtRest {
+    id: u64,
+    voters: Vec<u64>,
+    learners: Vec<u64>,
+    last_member: NodeId,
+    records: u64,
+    applied: u64,
+    log: RaftRecord,
+    /// A place in `ROLES`.
+    role: usize,
+    leader: u64,
+    transferee: Option<u64>,
+    election_ticks: usize,
+    election_elapsed: usize,
+    votes: Vec<(u64, bool)>,
+    followers: Vec<(u64, Follower)>,
+}
+
+/// A `Progress`.
+#[derive(Serialize, Deserialize)]
+struct Follower {
+    /// A place in `STATES`.
+    state: usize,
+    indexes: [u64; 4],
+    paused: bool,
+    recent_active: bool,
+    in_flight: Vec<u64>,
+}
+
+impl Driver {
+    /// Whether nothing waits for the disk or for `poll`. Only then the driver can be serialized.
+    pub fn is_at_rest(&self) -> bool {
+        let is_written =
+            self.outstanding.is_none() && self.pending.is_empty() && self.pending.ready == 0;
+        is_written && self.out.is_empty() && !self.node.has_ready()
+    }
+}
+
+impl Follower {
+    fn of(it: &Progress) -> Follower {
+        // The indexes are private, but it shows which ones can be freed.
+        let (mut left, mut in_flight) = (it.ins.clone(), Vec::new());
+        for index in it.matched..it.next_idx {
+            let before = left.count();
+            if before == 0 {
+                break;
+            }
+            left.free_to(index);
+            in_flight.extend((left.count()..before).map(|_| index));
+        }
+        Follower {
+            state: STATES.iter().position(|state| *state == it.state).expect("all are listed"),
+            indexes: [it.matched, it.next_idx, it.pending_snapshot, it.committed_index],
+            paused: it.paused,
+            recent_active: it.recent_active,
+            in_flight,
+        }
+    }
+
+    fn restore(self, it: &mut Progress) -> Option<()> {
+        [it.matched, it.next_idx, it.pending_snapshot, it.committed_index] = self.indexes;
+        (it.state, it.paused, it.recent_active) =
+            (*STATES.get(self.state)?, self.paused, self.recent_active);
+        self.in_flight.into_iter().for_each(|index| it.ins.add(index));
+        Some(())
+    }
+}
+
+impl Serialize for Driver {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let (raft, (snapshot, entries)) = (&self.node.raft, self.node.store().content());
+        let log = RaftRecord {
+            hard_state: Some(convert::hard_state_from_raft(&raft.hard_state())),
+            entries: entries.iter().map(convert::entry_from_raft).collect(),
+            snapshot: Some(convert::snapshot_from_raft(snapshot)),
+        };
+        let at_rest = AtRest {
+            id: self.id,
+            voters: self.members.voters.clone(),
+            learners: self.members.learners.clone(),
+            last_member: self.last_member,
+            records: self.records,
+            applied: self.applied,
+            log,
+            role: ROLES.iter().position(|role| *role == raft.state).expect("all are listed"),
+            leader: raft.leader_id,
+            transferee: raft.lead_transferee,
+            election_ticks: raft.election_timeout(),
+            election_elapsed: raft.election_elapsed,
+            votes: raft.prs().votes().iter().map(|(id, vote)| (*id, *vote)).collect(),
+            followers: raft.prs().iter().map(|(id, it)| (*id, Follower::of(it))).collect(),
+        };
+        at_rest.serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Driver {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Driver, D::Error> {
+        restore(AtRest::deserialize(from)?)
+            .ok_or_else(|| de::Error::custom("an impossible state of Raft"))
+    }
+}
+
+fn restore(it: AtRest) -> Option<Driver> {
+    let AtRest { id, voters, learners, last_member, records, applied, log, .. } = it;
+    let members = raft::eraftpb::ConfState { voters, learners, ..Default::default() };
+    let log = MemLog::new(
+        convert::hard_state_to_raft(&log.hard_state?),
+        members.clone(),
+        convert::snapshot_to_raft(&log.snapshot?),
+        log.entries.iter().map(convert::entry_to_raft).collect(),
+    );
+    let mut node =
+        RawNode::new(&config(id, applied, it.election_ticks), log, &tape::no_log()).ok()?;
+    let raft = &mut node.raft;
+    (raft.state, raft.leader_id) = (*ROLES.get(it.role)?, it.leader);
+    (raft.lead_transferee, raft.election_elapsed) = (it.transferee, it.election_elapsed);
+    it.votes.into_iter().for_each(|(id, vote)| raft.mut_prs().record_vote(id, vote));
+    for (id, follower) in it.followers {
+        follower.restore(raft.mut_prs().get_mut(id)?)?;
+    }
+    let (pending, out) = (Batch::default(), Polled::default());
+    let mut driver = Driver {
+        id,
+        members,
+        last_member,
+        node,
+        pending,
+        outstanding: None,
+        records,
+        applied,
+        out,
+        commit_waits: false,
+    };
+    // raft-rs reports the new role.
+    driver.poll().is_empty().then_some(driver)
+}

@@ -1,0 +1,370 @@
+//! The durable Raft log: two mirrored files that survive a crash at any point and detect damage.
+//!
+//! `append` returns when the record is durable in both copies. The log is rewritten when a snapshot makes earlier
+//! entries useless, when enough of it is garbage, and to repair it. A rewrite creates two new files under temporary
+//! names, syncs them, renames a, syncs the directory, renames b, and syncs the directory again. So if copy a has a
+//! newer generation than copy b, nothing was appended since, and either of them is the whole log.
+//!
+//! Disk errors are final. It is unknown how much of a failed write is on the disk, so nothing is retried: every later
+//! append fails, and the node must restart and read its log again. What it reads then may be in the page cache only
+//! (`storage::again`), so both copies are written again before they are used.
+
+use std::sync::Arc;
+
+use packmaster_proto::control::{RaftEntry, RaftHardState, RaftRecord, RaftSnapshot};
+use prost::Message;
+
+use super::format::{self, Contents, Damage};
+use super::image::LogImage;
+use crate::mutants::{self, Mutant};
+use crate::storage::{Disk, DiskError, DiskFile, again, disk_space, whole};
+
+/// Greater generations and seqs are refused, whatever their checksums say.
+const NUMBER_MAX: u64 = 1 << 62;
+/// The two copies, in the order in which they are written.
+const NAMES: [&str; 2] = ["raft-a.log", "raft-b.log"];
+const TEMPORARY: [&str; 2] = ["raft-a.tmp", "raft-b.tmp"];
+/// The names under which damaged copies are kept when the log is created anew.
+const ASIDE: [&str; 2] = ["raft-a.lost", "raft-b.lost"];
+/// Files up to this length in bytes are not rewritten.
+const REWRITE_ABOVE: u64 = 1 << 20;
+/// A file is rewritten when it has grown by this factor since the last rewrite.
+const REWRITE_FACTOR: u64 = 4;
+/// Number of calls of `keep_names` after which both copies are read back. With two calls per second this takes ten
+/// minutes.
+const LOOKS_PER_READ: u32 = 1200;
+
+/// Why the Raft log cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+pub enum RaftLogError {
+    /// Reading, writing or syncing has failed.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The log cannot be recovered from its two copies.
+    #[error(
+        "the Raft log (raft-a.log, raft-b.log) is damaged at byte {offset}: {why}. Keep both files. If you have an \
+         exact copy of either from when this node last ran, restore it and start the node again; with an older copy \
+         the node could vote twice"
+    )]
+    Corrupt {
+        /// Where the damage begins, in bytes.
+        offset: u64,
+        /// What is wrong there.
+        why: String,
+    },
+    /// An earlier write has failed, so the log takes no more records.
+    #[error("append to the Raft log: refused after an earlier disk error")]
+    Failed,
+}
+
+impl From<Damage> for RaftLogError {
+    fn from(damage: Damage) -> Self {
+        RaftLogError::Corrupt { offset: damage.offset, why: damage.why.into() }
+    }
+}
+
+/// The content of the log when it was opened.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Recovered {
+    /// The newest term, vote and commit index.
+    pub hard_state: RaftHardState,
+    /// Without gaps. The first entry follows the snapshot, or has index 1.
+    pub entries: Vec<RaftEntry>,
+    /// The state that replaces all earlier entries, if there is one.
+    pub snapshot: Option<RaftSnapshot>,
+    /// There were no files. Other files of the data directory show whether it is new or has lost them.
+    pub fresh: bool,
+    /// What was wrong with the files and has been repaired, for the node's log.
+    pub repaired: Option<String>,
+}
+
+impl Recovered {
+    /// It has neither a snapshot nor entries.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.snapshot.is_none()
+    }
+
+    /// Nothing was ever stored in it.
+    pub fn is_blank(&self) -> bool {
+        self.hard_state == RaftHardState::default()
+            && self.entries.is_empty()
+            && self.snapshot.is_none()
+    }
+}
+
+/// An open Raft log, to which the shell appends the records that the core gives it.
+pub struct RaftLog {
+    disk: Arc<dyn Disk>,
+    /// The two copies; empty if the log is lost.
+    files: Vec<Arc<dyn DiskFile>>,
+    generation: u64,
+    last_seq: u64,
+    /// Length of both files in bytes.
+    end: u64,
+    /// Length of both files after the last rewrite, in bytes.
+    end_rewritten: u64,
+    image: LogImage,
+    failed: bool,
+    /// Number of calls of `keep_names`.
+    looks: u32,
+}
+
+impl RaftLog {
+    /// Whether any file of a log exists. Both exist before the first record is acknowledged.
+    pub fn exists(disk: &dyn Disk) -> Result<bool, DiskError> {
+        NAMES.iter().try_fold(false, |any, name| Ok(any | disk.exists(name)?))
+    }
+
+    /// Reads a log that no node uses, without changing anything. Before the usual names of its files stands `prefix`. None if there
+    /// is no log.
+    pub fn look(disk: &dyn Disk, prefix: &str) -> Result<Option<Recovered>, RaftLogError> {
+        let [a, b] = NAMES.map(|name| read(disk, &format!("{prefix}{name}")));
+        let (a, b) = (a?, b?);
+        if a.is_none() && b.is_none() {
+            return Ok(None);
+        }
+        let LogImage { hard_state, snapshot, entries } = find(&a, &b)?.image;
+        let entries = entries.into();
+        Ok(Some(Recovered { hard_state, entries, snapshot, fresh: false, repaired: None }))
+    }
+
+    /// Stands for a log that is lost. It creates no files, so that the next start finds the old ones if somebody
+    /// restores them.
+    pub fn lost(disk: Arc<dyn Disk>) -> (RaftLog, Recovered) {
+        let log = RaftLog {
+            disk,
+            files: Vec::new(),
+            generation: 0,
+            last_seq: 0,
+            end: 0,
+            end_rewritten: 0,
+            image: LogImage::default(),
+            failed: true,
+            looks: 0,
+        };
+        (log, Recovered { fresh: true, ..Default::default() })
+    }
+
+    /// Creates a new log in place of a lost one. With `keep`, what is left of the lost one is kept for administrators.
+    pub fn anew(disk: Arc<dyn Disk>, keep: bool) -> Result<(RaftLog, Recovered), RaftLogError> {
+        for (name, aside) in NAMES.iter().zip(ASIDE) {
+            match (disk.exists(name)?, keep) {
+                (true, true) => disk.rename(name, aside)?,
+                (true, false) => disk.remove(name)?,
+                (false, _) => {}
+            }
+        }
+        disk.sync_dir()?;
+        RaftLog::open(disk)
+    }
+
+    /// Reads the log, repairs what one valid copy allows, and creates a new log if there is none.
+    pub fn open(disk: Arc<dyn Disk>) -> Result<(RaftLog, Recovered), RaftLogError> {
+        let [a, b] = [read(&*disk, NAMES[0])?, read(&*disk, NAMES[1])?];
+        let left_over = TEMPORARY.iter().try_fold(false, |any, name| Ok(any | disk.exists(name)?));
+        let left_over: bool = left_over.map_err(RaftLogError::Disk)?;
+        if a.is_none() && b.is_none() {
+            let log = RaftLog::rewritten(disk, LogImage::default(), 1, 1)?;
+            return Ok((log, Recovered { fresh: true, ..Default::default() }));
+        }
+        let Found { generation, contents, image, newest } = find(&a, &b)?;
+        let mut repaired = None;
+        let log = if contents.whole && !left_over {
+            let end = contents.end as u64;
+            let files = vec![disk.open(NAMES[0])?, disk.open(NAMES[1])?];
+            // An earlier process may have left records that were never synced, or whose sync failed. This process will
+            // act on them, so they are written again. Both copies are equal.
+            for (file, bytes) in files.iter().zip([&a, &b]) {
+                match bytes.as_ref().filter(|_| !mutants::broken(Mutant::RaftBelievedFromCache)) {
+                    Some(bytes) => again::write_whole(&**file, &bytes[..contents.end])?,
+                    None => file.sync()?,
+                }
+            }
+            disk.sync_dir()?;
+            let last_seq = contents.last_seq;
+            let image = image.clone();
+            let end_rewritten = end;
+            let (failed, looks) = (false, 0);
+            RaftLog { disk, files, generation, last_seq, end, end_rewritten, image, failed, looks }
+        } else {
+            repaired = Some(describe(&a, &b, &contents, left_over));
+            RaftLog::rewritten(disk, image.clone(), newest + 1, contents.last_seq + 1)?
+        };
+        let LogImage { hard_state, snapshot, entries } = image;
+        let entries = entries.into();
+        Ok((log, Recovered { hard_state, entries, snapshot, fresh: false, repaired }))
+    }
+
+    /// Appends a record durably. After an error, every later append fails.
+    pub fn append(&mut self, record: &RaftRecord) -> Result<(), RaftLogError> {
+        if self.failed {
+            return Err(RaftLogError::Failed);
+        }
+        if let Err(error) = self.image.apply(record) {
+            panic!("a record that does not fit the Raft log: {error}; record {record:?}");
+        }
+        let large = self.end > REWRITE_ABOVE.max(REWRITE_FACTOR * self.end_rewritten);
+        let done =
+            if record.snapshot.is_some() || large { self.rewrite() } else { self.extend(record) };
+        self.failed = done.is_err();
+        Ok(done.map_err(|error| disk_space::missed(&*self.disk, error, 2 * self.end))?)
+    }
+
+    /// Rewrites both copies if one of them has lost its name while this process runs, or if another file has that name;
+    /// returns true then. Every `LOOKS_PER_READ` calls it also reads them and rewrites them if either is damaged.
+    /// Otherwise the second copy could be damaged as well before the next start reads them. After an error, every later
+    /// append fails.
+    pub fn keep_names(&mut self) -> Result<bool, RaftLogError> {
+        if self.failed {
+            return Ok(false);
+        }
+        let named =
+            self.files.iter().zip(NAMES).try_fold(true, |all, (file, name)| {
+                Ok::<_, DiskError>(all && file.is_named(name)?)
+            })?;
+        self.looks += 1;
+        let is_read = self.looks.is_multiple_of(LOOKS_PER_READ);
+        if named && !(is_read && self.is_damaged()) {
+            return Ok(false);
+        }
+        let done = self.rewrite();
+        self.failed = done.is_err();
+        done.map_err(|error| disk_space::missed(&*self.disk, error, 2 * self.end))?;
+        Ok(true)
+    }
+
+    /// Whether the files lack anything that was appended, in either copy.
+    fn is_damaged(&self) -> bool {
+        let [Ok(a), Ok(b)] = NAMES.map(|name| read(&*self.disk, name)) else { return true };
+        !find(&a, &b).is_ok_and(|it| it.contents.whole && it.contents.last_seq == self.last_seq)
+    }
+
+    fn extend(&mut self, record: &RaftRecord) -> Result<(), DiskError> {
+        let bytes =
+            format::encode_record(self.generation, self.last_seq + 1, &record.encode_to_vec());
+        // This order distinguishes a torn write from corruption (see `format`).
+        for file in &self.files {
+            file.write_at(self.end, &bytes)?;
+            if !mutants::broken(Mutant::RaftUnsynced) {
+                file.sync()?;
+            }
+        }
+        self.last_seq += 1;
+        self.end += bytes.len() as u64;
+        Ok(())
+    }
+
+    fn rewrite(&mut self) -> Result<(), DiskError> {
+        let disk = Arc::clone(&self.disk);
+        let image = std::mem::take(&mut self.image);
+        *self = RaftLog::rewritten(disk, image, self.generation + 1, self.last_seq + 1)?;
+        Ok(())
+    }
+
+    /// Replaces both files by new ones that contain only the image.
+    fn rewritten(
+        disk: Arc<dyn Disk>,
+        image: LogImage,
+        generation: u64,
+        seq: u64,
+    ) -> Result<RaftLog, DiskError> {
+        let mut bytes = format::file_header(generation);
+        let payload = image.to_record().encode_to_vec();
+        bytes.extend(format::encode_record(generation, seq, &payload));
+        // Each attempt writes the same bytes and replaces what is left of earlier ones.
+        let files = whole::while_removed(|| {
+            for name in TEMPORARY {
+                let file = disk.create(name)?;
+                file.write_at(0, &bytes)?;
+                file.sync()?;
+            }
+            for (temporary, name) in TEMPORARY.iter().zip(NAMES) {
+                disk.rename(temporary, name)?;
+                disk.sync_dir()?;
+            }
+            NAMES.iter().map(|name| disk.open(name)).collect()
+        })?;
+        let end = bytes.len() as u64;
+        let (last_seq, end_rewritten) = (seq, end);
+        let (failed, looks) = (false, 0);
+        Ok(RaftLog { disk, files, generation, last_seq, end, end_rewritten, image, failed, looks })
+    }
+}
+
+fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, DiskError> {
+    let file = match disk.open(name) {
+        Ok(file) => file,
+        Err(DiskError::Missing { .. }) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let len = usize::try_from(file.len()?).expect("files of this log fit into memory");
+    let mut bytes = vec![0; len];
+    file.read_at(0, &mut bytes)?;
+    Ok(Some(bytes))
+}
+
+struct Found<'a> {
+    generation: u64,
+    contents: Contents<'a>,
+    image: LogImage,
+    /// The greatest generation in either file's header.
+    newest: u64,
+}
+
+/// Decides which file of which generation is the log.
+fn find<'a>(a: &'a Option<Vec<u8>>, b: &'a Option<Vec<u8>>) -> Result<Found<'a>, RaftLogError> {
+    let [a, b] = [a, b].map(|file| file.as_deref().unwrap_or_default());
+    let stated = [a, b].map(format::generation_of);
+    let Some(newest) = stated.into_iter().flatten().max() else {
+        let why = "neither file has a readable header".into();
+        return Err(RaftLogError::Corrupt { offset: 0, why });
+    };
+    let from = |a, b, generation| {
+        let contents = format::read_copies(a, b, generation)?;
+        // Later generations and seqs are counted up from these.
+        if newest.max(contents.last_seq) >= NUMBER_MAX {
+            let why = "its generation or seq is impossibly large".into();
+            return Err(RaftLogError::Corrupt { offset: 0, why });
+        }
+        let image = replay(&contents)?;
+        Ok(Found { generation, contents, image, newest })
+    };
+    match stated {
+        // A crash between the two renames: a is the rewritten log, b the old one.
+        [Some(new), Some(old)] if new > old => from(a, &[], new).or_else(|_| from(&[], b, old)),
+        [Some(old), Some(new)] if new > old => from(&[], b, new),
+        _ => from(a, b, newest),
+    }
+}
+
+fn replay(contents: &Contents<'_>) -> Result<LogImage, RaftLogError> {
+    let mut image = LogImage::default();
+    for (number, payload) in contents.payloads.iter().enumerate() {
+        let corrupt = |why: String| RaftLogError::Corrupt {
+            offset: contents.end as u64,
+            why: format!("record {number} has a valid checksum, but {why}"),
+        };
+        let record = RaftRecord::decode(*payload).map_err(|error| corrupt(error.to_string()))?;
+        image.apply(&record).map_err(|error| corrupt(error.to_string()))?;
+    }
+    Ok(image)
+}
+
+fn describe(
+    a: &Option<Vec<u8>>,
+    b: &Option<Vec<u8>>,
+    contents: &Contents<'_>,
+    left_over: bool,
+) -> String {
+    let state = |file: &Option<Vec<u8>>| match file {
+        None => "missing".to_string(),
+        Some(bytes) => format!("{} bytes", bytes.len()),
+    };
+    let unfinished = if left_over { ", an unfinished rewrite" } else { "" };
+    let (a, b) = (state(a), state(b));
+    let (records, end) = (contents.payloads.len(), contents.end);
+    format!("{}: {a}, {}: {b}{unfinished}; {records} records to byte {end}", NAMES[0], NAMES[1])
+}
+
+#[cfg(test)]
+mod tests;

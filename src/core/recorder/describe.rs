@@ -1,0 +1,249 @@
+//! Inputs and actions as a line for people, and as a checksum. No line contains the data of an object.
+
+use std::fmt::{Debug, Display};
+
+use crc32c::crc32c;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Command, PeerMessage, RaftEntry};
+use packmaster_proto::replication::Tip;
+use prost::Message;
+
+use crate::node::{Action, Input};
+use crate::storage::task::DiskTask;
+
+/// Of longer data, a checksum covers the length and this many bytes at the end. A transaction has its chain there.
+const SUMMED_BYTES_MAX: usize = 64;
+/// Of a longer message, it covers the length.
+const ENCODED_BYTES_MAX: usize = 4096;
+
+/// Never 0. The order of Raft's messages does not count, since raft-rs takes it from a hash map.
+pub fn checksum(actions: &[Action], scratch: &mut Vec<u8>) -> u32 {
+    let mut of_raft = 0u32;
+    scratch.clear();
+    for action in actions {
+        let at = scratch.len();
+        summed(action, scratch);
+        if let Action::Send { message: PeerMessage { kind: Some(Kind::Raft(_)) }, .. } = action {
+            of_raft = of_raft.wrapping_add(crc32c(&scratch[at..]));
+            scratch.truncate(at);
+        }
+    }
+    (crc32c(scratch) ^ of_raft).max(1)
+}
+
+fn summed(it: &Action, to: &mut Vec<u8>) {
+    fn data(numbers: &[u64], bytes: &[u8], to: &mut Vec<u8>) {
+        numbers.iter().chain(&[bytes.len() as u64]).for_each(|it| to.extend(it.to_be_bytes()));
+        to.extend(&bytes[bytes.len().saturating_sub(SUMMED_BYTES_MAX)..]);
+    }
+    fn encoded(number: u64, message: &impl Message, to: &mut Vec<u8>) {
+        let len = message.encoded_len();
+        data(&[number, len as u64], &[], to);
+        if len <= ENCODED_BYTES_MAX {
+            message.encode_raw(to);
+        }
+    }
+    match it {
+        // Encoding the messages of commits a second time would cost too much.
+        Action::Send { to: node, message } => match &message.kind {
+            Some(Kind::Append(it)) => {
+                data(&[node.0, it.epoch, seq(&it.prev), seq(&it.commit)], &it.transactions, to)
+            }
+            Some(Kind::AppendReply(it)) => {
+                data(&[node.0, it.epoch, seq(&it.durable), it.matched.into()], &[], to)
+            }
+            Some(Kind::ClientRequest(it)) => data(&[node.0, it.epoch, it.id], &[], to),
+            _ => encoded(node.0, message, to),
+        },
+        Action::RaftPersist { number, record } => encoded(*number, record, to),
+        Action::AdminReply { request, reply } => encoded(*request, reply, to),
+        Action::ClientSend { conn, bytes } => data(&[conn.0], bytes, to),
+        Action::Disk { work: DiskTask::Append { offset, bytes, .. }, .. } => {
+            data(&[*offset], bytes, to)
+        }
+        Action::LinkSend { link, message } => {
+            data(&[link.0, message.encoded_len() as u64], &[], to)
+        }
+        rare => to.extend(action(rare).as_bytes()),
+    }
+}
+
+pub fn is_routine(input: &Input) -> bool {
+    !matches!(
+        input,
+        Input::PeerUp { .. }
+            | Input::PeerDown { .. }
+            | Input::PeerUnusable { .. }
+            | Input::JobDone { .. }
+            | Input::Stop
+            | Input::DiskDone { result: Err(_), .. }
+    ) && !matches!(
+        input,
+        Input::Peer { message: PeerMessage { kind: Some(Kind::FenceReport(_)) }, .. }
+    )
+}
+
+pub fn is_routine_action(action: &Action) -> bool {
+    match action {
+        Action::RaftPersist { record, .. } => record.entries.is_empty(),
+        Action::Disk { work, .. } => {
+            matches!(
+                work,
+                DiskTask::Append { .. } | DiskTask::NoteSynced { .. } | DiskTask::LookAtNames(_)
+            )
+        }
+        Action::Exit { .. } | Action::StartAgain { .. } => false,
+        _ => true,
+    }
+}
+
+pub fn input(input: &Input) -> String {
+    match input {
+        Input::Tick => "a timer is due".into(),
+        Input::Peer { from, message: it, .. } => format!("from node {from}: {}", message(it)),
+        Input::PeerUp { peer } => format!("connected to node {peer}"),
+        Input::PeerDown { peer, refused: true } => {
+            format!("the port of node {peer} refuses connections")
+        }
+        Input::PeerDown { peer, .. } => format!("the connection to node {peer} is lost"),
+        Input::PeerUnusable { peer } => format!("node {peer} accepts a connection, but no hello"),
+        Input::PeerOdd { peer, kind, what } => format!("about node {peer} ({kind:?}): {what}"),
+        Input::Certificate(_) => "the certificate was read".into(),
+        Input::Newcomer { member, .. } => format!("{} asks to join", member.name),
+        Input::Moved { node, peer, .. } => format!("node {node} reports from {peer}"),
+        Input::MembersTold { members, .. } => format!("a peer knows {} members", members.len()),
+        Input::ClientOpened { conn, .. } => format!("client {conn} connects"),
+        Input::ClientData { conn, bytes } => format!("from client {conn}: {}", data(bytes)),
+        Input::ClientDrained { conn } => format!("client {conn} has read its answers"),
+        Input::ClientFinished { conn } => format!("client {conn} sends no more"),
+        Input::ClientClosed { conn } => format!("client {conn} is gone"),
+        Input::Prefetched { conn, .. } => format!("objects for client {conn} were read"),
+        Input::Admin { request, message } => {
+            format!("request {request} of {}: {}", message.asked_by, variant(&message.verb))
+        }
+        Input::DiskDone { task, result } => format!("disk task {task} {}", ended(result)),
+        Input::RaftDone { number, result } => format!("Raft record {number} {}", ended(result)),
+        Input::RaftLooked { result } => format!("the check of the Raft log {}", ended(result)),
+        Input::JobProgress { job, permille, .. } => format!("job {job} is at {} %", permille / 10),
+        Input::JobDone { job, result } => format!("job {job} {}", ended(result)),
+        Input::LinkOpened { link, peer, .. } => format!("proxy {link} connects: {peer}"),
+        Input::Link { link, message } => format!("from proxy {link}: {}", variant(&message.kind)),
+        Input::LinkClosed { link } => format!("proxy {link} is gone"),
+        Input::Hold(on) => format!("hold: {on}"),
+        Input::Stop => "asked to stop".into(),
+    }
+}
+
+pub fn action(action: &Action) -> String {
+    match action {
+        Action::Send { to, message: it } => format!("to node {to}: {}", message(it)),
+        Action::Connect { members, .. } => format!("connect to {} members", members.len()),
+        Action::ClientSend { conn, bytes } => format!("to client {conn}: {}", data(bytes)),
+        Action::ClientRead { conn, on } => format!("read from client {conn}: {on}"),
+        Action::ClientDrain { conn } => format!("wait until client {conn} has read"),
+        Action::ClientClose { conn, reason, .. } => format!("close client {conn}: {reason}"),
+        Action::Prefetch { conn, .. } => format!("read objects for client {conn}"),
+        Action::AdminReply { request, reply } => {
+            format!("answer request {request}: {}", reply.message)
+        }
+        Action::Disk { task: number, work } => format!("disk task {number}: {}", task(work)),
+        Action::RaftPersist { number, record } => {
+            format!("Raft record {number}{}", commands(&record.entries))
+        }
+        Action::LinkSend { link, message } => {
+            format!("to proxy {link}: {}", variant(&message.kind))
+        }
+        Action::LinkClose { link, reason } => format!("close proxy {link}: {reason}"),
+        Action::RaftLook => "check the files of the Raft log".into(),
+        Action::Job { job, .. } => format!("start job {job}"),
+        Action::CancelJob { job } => format!("cancel job {job}"),
+        Action::JobRates(rates) => format!("limit jobs to {rates:?}"),
+        Action::Free(_) => "free memory".into(),
+        Action::Exit { reason, failed } => {
+            format!("{}: {reason}", if *failed { "fail" } else { "exit" })
+        }
+        Action::StartAgain { reason } => format!("start again: {reason}"),
+    }
+}
+
+/// A disk task in one line.
+pub fn task(work: &DiskTask) -> String {
+    match work {
+        DiskTask::Append { file, offset, bytes } => {
+            format!("append {} bytes at {offset} to {}", bytes.len(), file.name())
+        }
+        DiskTask::Promise { epoch } => format!("promise {epoch}"),
+        DiskTask::CutBack { file, offset, .. } => format!("cut {} back to {offset}", file.name()),
+        DiskTask::Mend(mend) => {
+            let places: Vec<u64> = mend.blocks.iter().map(|(at, _)| *at).collect();
+            format!("repair blocks at {places:?}")
+        }
+        DiskTask::NoteLoss(loss) => format!("note a loss in a file that ended at {}", loss.end),
+        DiskTask::NoteSynced { generation, offset } => {
+            format!("note that generation {generation} is synced up to {offset}")
+        }
+        DiskTask::LookAtNames(look) => format!("check whether {} exists", look.name),
+        DiskTask::Flip { target } => format!("flip to {target}"),
+        DiskTask::Create { name } => format!("create {name}"),
+        DiskTask::Rename { from, to } => format!("rename {from} to {to}"),
+        DiskTask::Remove { names } => format!("remove {names:?}"),
+    }
+}
+
+fn message(message: &PeerMessage) -> String {
+    match &message.kind {
+        Some(Kind::Beat(it)) => format!("heartbeat, epoch {}, seq {}", it.promised, it.written_seq),
+        Some(Kind::Raft(it)) => {
+            let kind = <raft::eraftpb::MessageType as protobuf::ProtobufEnum>::from_i32(
+                it.msg_type as i32,
+            );
+            format!("Raft {}, term {}{}", variant(&kind), it.term, commands(&it.entries))
+        }
+        Some(Kind::Append(it)) => format!(
+            "append in epoch {} after seq {}, committed {}: {}",
+            it.epoch,
+            seq(&it.prev),
+            seq(&it.commit),
+            data(&it.transactions)
+        ),
+        Some(Kind::AppendReply(it)) => format!(
+            "durable up to seq {} in epoch {}, matches: {}",
+            seq(&it.durable),
+            it.epoch,
+            it.matched
+        ),
+        Some(Kind::FenceReport(it)) => {
+            format!(
+                "promise of epoch {}, at seq {}",
+                it.epoch,
+                it.position.as_ref().map_or(0, |at| seq(&at.tip))
+            )
+        }
+        Some(Kind::ClientRequest(it)) => format!("request {}: {}", it.id, variant(&it.ask)),
+        Some(Kind::ClientReply(it)) => format!("answer {}: {}", it.id, variant(&it.answer)),
+        other => format!("{}, {}", variant(other), data(&message.encode_to_vec())),
+    }
+}
+
+fn seq(tip: &Option<Tip>) -> u64 {
+    tip.as_ref().map_or(0, |tip| tip.seq)
+}
+
+fn commands(entries: &[RaftEntry]) -> String {
+    let command = |it: &RaftEntry| Command::decode(&it.data[..]).ok().and_then(|it| it.kind);
+    entries.iter().map(|it| format!(", {} at index {}", variant(&command(it)), it.index)).collect()
+}
+
+/// The name of a variant, without its content.
+fn variant(value: &Option<impl Debug>) -> String {
+    let text = value.as_ref().map_or("nothing".into(), |it| format!("{it:?}"));
+    text.chars().take_while(char::is_ascii_alphanumeric).collect()
+}
+
+fn data(bytes: &[u8]) -> String {
+    format!("{} bytes, CRC {:08x}", bytes.len(), crc32c(bytes))
+}
+
+fn ended<T>(result: &Result<T, impl Display>) -> String {
+    result.as_ref().map_or_else(|error| format!("has failed: {error}"), |_| "is done".into())
+}

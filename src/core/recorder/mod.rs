@@ -1,0 +1,204 @@
+//! The flight recorder keeps the last steps of a core in memory, so that they can be run again elsewhere.
+//!
+//! A step depends only on the core's state, the time, its input, and what it reads (`tape`). The recorder keeps a ring of *segments*.
+//! Each begins with the state, and then has the steps, each with a checksum of its actions. `replay` compares those.
+//!
+//! Memory and time are bounded. A segment has at most a quarter of the ring, and at most ten begin in a second. Steps that exceed this are
+//! not recorded, and a replay shows the gap. The state is recorded without the tables that grow with the database.
+//!
+//! A recording is `MAGIC`, and then frames: first a [`Head`], then the segments. A frame is its length (4 bytes, big-endian) and its
+//! content. A segment contains frames: the number of its first step with the state, and then one for each step. That has the time, the
+//! input, when to poll, the reads, and the checksum (4 bytes, big-endian; 0 if the step has panicked). Values are encoded by postcard, in the layout of
+//! this build's types. The file ends with the CRC32C of all this (4 bytes, big-endian).
+
+mod describe;
+mod disk;
+mod replay;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+pub use describe::task as describe_task;
+pub use disk::recorded;
+pub use replay::{Outcome, Recording, ReplayError, Replayed, Shown};
+use serde::{Deserialize, Serialize};
+
+use crate::node::{Action, Core, Input, Poll};
+use crate::tape::{self, Tape};
+use crate::types::Now;
+
+const MAGIC: &[u8; 8] = b"PMFLIGHT";
+/// Least time between the beginnings of two segments.
+const SEGMENT_EVERY_US: u64 = 100_000;
+/// If a segment overflows within this time, most steps are lost anyway, and the next one begins only after a longer pause.
+const FLOOD_WITHIN_US: u64 = SEGMENT_EVERY_US / 4;
+const FLOOD_PAUSE_US: u64 = 400_000;
+/// At least so many bytes after the last step are written in advance.
+const PREPARED_BYTES: usize = 4096;
+/// A large state is encoded less often, also if it does not fit. Otherwise that could take all the time of the core.
+const STATE_BYTES_PER_US: u64 = 2;
+/// In place of the checksum of a step that has not ended.
+const PANICKED: u32 = 0;
+
+/// Where a recording is from.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Head {
+    /// The version of the program.
+    pub version: String,
+    /// The name of the node.
+    pub node: String,
+    /// Why it was saved.
+    pub reason: String,
+}
+
+/// Runs the steps of one core, and records them. The core's disk must be [`recorded`].
+#[derive(Default)]
+pub struct Recorder {
+    bytes_max: usize,
+    /// Complete segments, the oldest first.
+    segments: VecDeque<Bytes>,
+    /// The segment that takes the next step; None in a gap.
+    open: Option<Tape>,
+    /// Where the running step begins in its segment, which the thread's tape has meanwhile.
+    step_at: Option<usize>,
+    next_segment_us: u64,
+    /// When the newest segment began.
+    began_us: u64,
+    /// Its memory is prepared up to this length.
+    prepared: usize,
+    steps: u64,
+    /// The memory of a segment that has left the ring.
+    spare: Vec<u8>,
+    scratch: Vec<u8>,
+}
+
+impl Recorder {
+    /// Keeps about `bytes_max` bytes; with 0, nothing.
+    pub fn new(bytes_max: usize) -> Recorder {
+        Recorder { bytes_max, ..Recorder::default() }
+    }
+
+    /// Calls [`Core::step_in_round`].
+    pub fn step(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        input: Input,
+        poll: Poll,
+        out: &mut Vec<Action>,
+    ) {
+        self.steps += 1;
+        let is_due = self.open.as_ref().is_none_or(|it| it.bytes.len() >= self.bytes_max / 8);
+        if is_due
+            && self.bytes_max > 0
+            && now.mono_us >= self.next_segment_us
+            && core.can_be_recorded()
+        {
+            self.begin_segment(core, now);
+        }
+        let Some(mut open) = self.open.take() else {
+            return core.step_in_round(now, input, poll, out);
+        };
+        self.step_at = Some(begin_frame(&mut open));
+        open.put(&(now, &input, poll));
+        tape::record(open);
+        let earlier = out.len();
+        core.step_in_round(now, input, poll, out);
+        let sum = describe::checksum(&out[earlier..], &mut self.scratch);
+        self.end_step(sum);
+        // A single large step, such as a large commit, is no flood: it leaves a short segment.
+        if self.open.is_none()
+            && now.mono_us < self.began_us + FLOOD_WITHIN_US
+            && self.segments.back().is_some_and(|it| it.len() >= self.bytes_max / 8)
+        {
+            self.next_segment_us = self.next_segment_us.max(now.mono_us + FLOOD_PAUSE_US);
+        }
+    }
+
+    /// For a moment in which nobody waits for the core. The ring is larger than the processor's caches, so this takes the cache misses
+    /// and page faults of the next steps in advance.
+    pub fn prepare(&mut self) {
+        let Some(Tape { bytes, .. }) = &mut self.open else { return };
+        let len = bytes.len();
+        if self.prepared < len + PREPARED_BYTES {
+            self.prepared = len + 2 * PREPARED_BYTES;
+            bytes.resize(self.prepared.min(bytes.capacity()), 0);
+            bytes.truncate(len);
+        }
+    }
+
+    /// The parts of everything that is kept, for [`file()`]. Nothing is copied. After a panic in a step, this must be called on the same
+    /// thread, and the recording ends with that step.
+    pub fn recording(&mut self, head: &Head) -> Vec<Bytes> {
+        self.end_step(PANICKED);
+        self.end_segment();
+        self.next_segment_us = 0;
+        let mut first = Tape::new(MAGIC.to_vec(), usize::MAX);
+        let at = begin_frame(&mut first);
+        first.put(head);
+        end_frame(&mut first, at);
+        [first.bytes.into()].into_iter().chain(self.segments.iter().cloned()).collect()
+    }
+
+    /// Enough for a segment that ends as soon as it is due, so that its memory can be used again as it is.
+    fn usual_bytes(&self) -> usize {
+        self.bytes_max / 7
+    }
+
+    fn end_step(&mut self, sum: u32) {
+        let Some(at) = self.step_at.take() else { return };
+        let open = self.open.insert(tape::end_recording());
+        open.bytes.extend(sum.to_be_bytes());
+        end_frame(open, at);
+        if open.is_spoilt {
+            open.bytes.truncate(at);
+            self.end_segment();
+        }
+    }
+
+    fn begin_segment(&mut self, core: &Core, now: Now) {
+        self.end_segment();
+        (self.began_us, self.prepared) = (now.mono_us, 0);
+        self.spare.clear();
+        self.spare.reserve_exact(self.usual_bytes());
+        let mut open = Tape::new(std::mem::take(&mut self.spare), self.bytes_max / 4);
+        begin_frame(&mut open);
+        let at = begin_frame(&mut open);
+        open.put(&(self.steps, core));
+        end_frame(&mut open, at);
+        self.next_segment_us =
+            now.mono_us + SEGMENT_EVERY_US.max(open.bytes.len() as u64 / STATE_BYTES_PER_US);
+        match open.is_spoilt {
+            true => self.spare = open.bytes,
+            false => self.open = Some(open),
+        }
+    }
+
+    fn end_segment(&mut self) {
+        let Some(mut open) = self.open.take() else { return };
+        end_frame(&mut open, 0);
+        open.bytes.shrink_to(self.usual_bytes().min(2 * open.bytes.len()));
+        self.segments.push_back(open.bytes.into());
+        while self.segments.iter().map(Bytes::len).sum::<usize>() > self.bytes_max / 4 * 3 {
+            self.spare =
+                self.segments.pop_front().filter(Bytes::is_unique).unwrap_or_default().into();
+        }
+    }
+}
+
+/// The file that consists of these parts of a recording. This copies them, so it is not for the core's thread.
+pub fn file(parts: &[Bytes]) -> Vec<u8> {
+    let mut file = parts.concat();
+    file.extend(crc32c::crc32c(&file).to_be_bytes());
+    file
+}
+
+fn begin_frame(tape: &mut Tape) -> usize {
+    tape.bytes.extend([0; 4]);
+    tape.bytes.len() - 4
+}
+
+fn end_frame(tape: &mut Tape, at: usize) {
+    let len = u32::try_from(tape.bytes.len() - at - 4).expect("a ring is smaller than 4 GiB");
+    tape.bytes[at..at + 4].copy_from_slice(&len.to_be_bytes());
+}

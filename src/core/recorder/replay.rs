@@ -1,0 +1,159 @@
+//! Runs the steps of a recording through the core again.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::{Buf, Bytes};
+use slog::Logger;
+
+use super::{Head, MAGIC, PANICKED, describe};
+use crate::node::{Core, Input, Poll};
+use crate::tape::{self, Diverged};
+use crate::types::Now;
+
+/// Why a file cannot be replayed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplayError {
+    /// It is another kind of file.
+    #[error("this is not a flight recording; `packmaster ctl record` makes one")]
+    Foreign,
+    /// Its checksum is wrong.
+    #[error("the recording is damaged or cut short: copy it again")]
+    Damaged,
+    /// A value cannot be decoded.
+    #[error("the recording is from another build: replay it with the binary that made it")]
+    Undecodable,
+}
+
+impl From<postcard::Error> for ReplayError {
+    fn from(_: postcard::Error) -> ReplayError {
+        ReplayError::Undecodable
+    }
+}
+
+/// The content of a recording's file.
+pub struct Recording {
+    /// Where it is from.
+    pub head: Head,
+    segments: Vec<Bytes>,
+}
+
+/// One replayed step, for people. It has lengths and checksums in place of the data of objects.
+pub struct Shown {
+    /// Counted from the start of the core.
+    pub number: u64,
+    /// The time that the core was told.
+    pub now: Now,
+    /// How many steps before this one were not recorded.
+    pub gap: u64,
+    /// What has happened.
+    pub input: String,
+    /// What the core has done.
+    pub actions: Vec<String>,
+    /// It is ordinary traffic: heartbeats, loads and commits.
+    pub is_routine: bool,
+}
+
+/// How a replay has ended.
+#[derive(Debug, Default, PartialEq)]
+pub enum Outcome {
+    /// Every step did what it did when it was recorded.
+    #[default]
+    Same,
+    /// The last step has panicked, with this message.
+    Panicked(String),
+    /// The last step panicked when it was recorded, and now it does not.
+    Survived,
+    /// The last step has read or done something else.
+    Diverged,
+}
+
+/// The result of a replay.
+#[derive(Debug, Default)]
+pub struct Replayed {
+    /// The number of the first step. Earlier ones had left the ring.
+    pub first: u64,
+    /// The number of the last step.
+    pub last: u64,
+    /// How many steps were run.
+    pub steps: u64,
+    /// How it has ended.
+    pub outcome: Outcome,
+}
+
+impl Recording {
+    /// Splits a file into its segments.
+    pub fn parse(mut file: Bytes) -> Result<Recording, ReplayError> {
+        if !file.starts_with(MAGIC) {
+            return Err(ReplayError::Foreign);
+        }
+        if file.split_off(file.len() - 4).get_u32() != crc32c::crc32c(&file)
+            || file.len() < MAGIC.len()
+        {
+            return Err(ReplayError::Damaged);
+        }
+        file.advance(MAGIC.len());
+        let (head, mut segments) = (tape::take(&mut frame(&mut file)?)?, Vec::new());
+        while !file.is_empty() {
+            segments.push(frame(&mut file)?);
+        }
+        Ok(Recording { head, segments })
+    }
+
+    /// Runs all steps, until one differs or panics. The core writes to `log`, and `show` gets each step after it has run.
+    pub fn replay(
+        &self,
+        log: &Logger,
+        show: &mut dyn FnMut(Shown),
+    ) -> Result<Replayed, ReplayError> {
+        let mut done = Replayed::default();
+        for mut segment in self.segments.iter().cloned() {
+            let (mut number, mut core): (u64, Core) = tape::take(&mut frame(&mut segment)?)?;
+            core.log_to(log.clone());
+            while !segment.is_empty() {
+                let (outcome, shown) = step(&mut core, frame(&mut segment)?)?;
+                if done.steps == 0 {
+                    (done.first, done.last) = (number, number);
+                }
+                show(Shown {
+                    number,
+                    gap: number.saturating_sub(done.last).saturating_sub(1),
+                    ..shown
+                });
+                done = Replayed { last: number, steps: done.steps + 1, outcome, ..done };
+                if done.outcome != Outcome::Same {
+                    return Ok(done);
+                }
+                number = number.saturating_add(1);
+            }
+        }
+        Ok(done)
+    }
+}
+
+fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, Shown), ReplayError> {
+    let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Damaged)?).get_u32();
+    let (now, input, poll): (Now, Input, Poll) = tape::take(&mut bytes)?;
+    let (told, is_routine, mut out) =
+        (describe::input(&input), describe::is_routine(&input), Vec::new());
+    tape::replay(bytes);
+    let ran = catch_unwind(AssertUnwindSafe(|| core.step_in_round(now, input, poll, &mut out)));
+    let has_read_all = tape::end_replay();
+    let outcome = match ran {
+        Err(panic) if !panic.is::<Diverged>() => {
+            let text = panic.downcast_ref::<&str>().map(|it| it.to_string());
+            Outcome::Panicked(text.or_else(|| panic.downcast_ref().cloned()).unwrap_or_default())
+        }
+        _ if sum == PANICKED => Outcome::Survived,
+        Ok(()) if has_read_all && sum == describe::checksum(&out, &mut Vec::new()) => Outcome::Same,
+        _ => Outcome::Diverged,
+    };
+    let is_routine =
+        is_routine && outcome == Outcome::Same && out.iter().all(describe::is_routine_action);
+    let actions = out.iter().map(describe::action).collect();
+    Ok((outcome, Shown { number: 0, now, gap: 0, input: told, actions, is_routine }))
+}
+
+fn frame(bytes: &mut Bytes) -> Result<Bytes, ReplayError> {
+    let len = bytes.try_get_u32().ok().map(|len| len as usize).filter(|len| *len <= bytes.len());
+    Ok(bytes.split_to(len.ok_or(ReplayError::Damaged)?))
+}

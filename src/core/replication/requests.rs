@@ -1,0 +1,274 @@
+//! Converts requests to the master and its replies between the types of `durus` and protobuf messages.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use packmaster_proto::replication as pb;
+use packmaster_proto::replication::client_reply::Answer as PbAnswer;
+use packmaster_proto::replication::client_request::Ask as PbAsk;
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::wire::{self, WireError};
+use crate::durus::{Answer, Ask, CommitAsk, StillCached};
+use crate::types::{BootId, Epoch, Generation, Oid, Seq};
+
+/// A request from the sessions of one node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Request {
+    /// The epoch of the master that is asked.
+    pub epoch: Epoch,
+    /// The process that asks.
+    pub boot: BootId,
+    /// 0 for a node. For a proxy, it counts the nodes that it has used.
+    pub incarnation: u64,
+    pub id: u64,
+    pub ask: Ask,
+}
+
+/// The master's answer to a `Request`, with the same `id`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Reply {
+    /// The epoch of the master that answers.
+    pub epoch: Epoch,
+    /// The process that asked.
+    pub boot: BootId,
+    pub id: u64,
+    pub answer: Answer,
+}
+
+pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
+    let Request { epoch, boot, incarnation, id, ask } = request;
+    let ask = match ask {
+        Ask::Sync => PbAsk::Sync(pb::Sync {}),
+        Ask::Commit(commit) => PbAsk::Commit(put_commit(&commit)),
+        Ask::CommitAgain { commit_id, copy } => {
+            let commit_id = Bytes::copy_from_slice(&commit_id.0);
+            PbAsk::Commit(pb::Commit { commit_id, again: true, copy, ..pb::Commit::default() })
+        }
+        Ask::NewOids { session, count } => PbAsk::NewOids(pb::NewOids { session, count }),
+        Ask::Reserve { session, touched, hold_ms } => {
+            let has_touched = touched.is_some();
+            PbAsk::Reserve(pb::Reserve {
+                session,
+                touched: put_touched(touched.as_ref()),
+                has_touched,
+                hold_ms,
+            })
+        }
+        Ask::Release { session } => PbAsk::Release(pb::Release { session }),
+        Ask::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
+        Ask::FreeSession { session } => PbAsk::FreeSession(pb::FreeSession { session }),
+        Ask::Pack => PbAsk::Pack(pb::Pack {}),
+        Ask::Told(generation) => {
+            PbAsk::Told(pb::Told { generation: generation.0, still_cached: None })
+        }
+        // A master of version 0.2.0 takes this for a report without news.
+        Ask::StillCached(cached) => {
+            PbAsk::Told(pb::Told { generation: 0, still_cached: Some(put_still_cached(&cached)) })
+        }
+    };
+    pb::ClientRequest { epoch: epoch.0, boot: boot.0, incarnation, id, ask: Some(ask) }
+}
+
+fn put_commit(commit: &CommitAsk) -> pb::Commit {
+    let record =
+        |(oid, record): &(Oid, Bytes)| pb::ObjectRecord { oid: oid.0, record: record.clone() };
+    pb::Commit {
+        commit_id: Bytes::copy_from_slice(&commit.commit_id.0),
+        session: commit.session,
+        base_seq: commit.base.0,
+        ahead_epoch: commit.ahead.map_or(0, |(epoch, _)| epoch.0),
+        ahead_seq: commit.ahead.map_or(0, |(_, seq)| seq.0),
+        records: commit.records.iter().map(record).collect(),
+        has_touched: commit.touched.is_some(),
+        touched: put_touched(commit.touched.as_ref()),
+        again: false,
+        copy: 0,
+        claimed: commit.claimed.iter().map(|oid| oid.0).collect(),
+    }
+}
+
+fn put_touched(touched: Option<&RoaringTreemap>) -> Bytes {
+    touched.map(put_oid_set).unwrap_or_default()
+}
+
+fn touched(has: bool, bytes: &[u8]) -> Result<Option<RoaringTreemap>, WireError> {
+    has.then(|| oid_set(bytes)).transpose()
+}
+
+pub(crate) fn put_oid_set(oids: &RoaringTreemap) -> Bytes {
+    let mut bytes = Vec::with_capacity(oids.serialized_size());
+    oids.serialize_into(&mut bytes).expect("writing to memory");
+    bytes.into()
+}
+
+pub(crate) fn oid_set(bytes: &[u8]) -> Result<RoaringTreemap, WireError> {
+    RoaringTreemap::deserialize_from(bytes).map_err(|error| WireError::Oids(error.to_string()))
+}
+
+pub(crate) fn put_still_cached(cached: &StillCached) -> pb::StillCached {
+    pb::StillCached { generation: cached.generation.0, oids: put_oid_set(&cached.oids) }
+}
+
+pub(crate) fn still_cached(cached: &pb::StillCached) -> Result<StillCached, WireError> {
+    Ok(StillCached { generation: Generation(cached.generation), oids: oid_set(&cached.oids)? })
+}
+
+pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
+    let ask = match request.ask.ok_or(WireError::Missing("the content of a request"))? {
+        PbAsk::Sync(_) => Ask::Sync,
+        PbAsk::Commit(commit) if commit.again => {
+            Ask::CommitAgain { commit_id: wire::commit_id(&commit.commit_id)?, copy: commit.copy }
+        }
+        PbAsk::Commit(commit) => Ask::Commit(Arc::new(get_commit(commit)?)),
+        PbAsk::NewOids(wanted) => Ask::NewOids { session: wanted.session, count: wanted.count },
+        PbAsk::Reserve(turn) => Ask::Reserve {
+            session: turn.session,
+            touched: touched(turn.has_touched, &turn.touched)?,
+            hold_ms: turn.hold_ms,
+        },
+        PbAsk::Release(turn) => Ask::Release { session: turn.session },
+        PbAsk::FirstRoot(wanted) => Ask::FirstRoot { session: wanted.session },
+        PbAsk::FreeSession(gone) => Ask::FreeSession { session: gone.session },
+        PbAsk::Pack(_) => Ask::Pack,
+        PbAsk::Told(pb::Told { still_cached: Some(cached), .. }) => {
+            Ask::StillCached(still_cached(&cached)?)
+        }
+        PbAsk::Told(told) => Ask::Told(Generation(told.generation)),
+    };
+    Ok(Request {
+        epoch: Epoch(request.epoch),
+        boot: BootId(request.boot),
+        incarnation: request.incarnation,
+        id: request.id,
+        ask,
+    })
+}
+
+fn get_commit(commit: pb::Commit) -> Result<CommitAsk, WireError> {
+    let records = commit.records.into_iter().map(|it| (Oid(it.oid), it.record)).collect();
+    let ahead =
+        (commit.ahead_seq != 0).then_some((Epoch(commit.ahead_epoch), Seq(commit.ahead_seq)));
+    Ok(CommitAsk {
+        commit_id: wire::commit_id(&commit.commit_id)?,
+        session: commit.session,
+        base: Seq(commit.base_seq),
+        ahead,
+        records: Arc::new(records),
+        touched: touched(commit.has_touched, &commit.touched)?,
+        claimed: commit.claimed.into_iter().map(Oid).collect(),
+    })
+}
+
+pub(crate) fn put_reply(reply: Reply) -> pb::ClientReply {
+    let Reply { epoch, boot, id, answer } = reply;
+    let copy = if let Answer::SendRecords { copy } = answer { copy } else { 0 };
+    let numbers = |oids: Vec<Oid>| oids.into_iter().map(|oid| oid.0).collect();
+    let answer = match answer {
+        Answer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
+        Answer::Committed(seq) => PbAnswer::CommittedSeq(seq.0),
+        Answer::Conflict { why, dead, changed_by } => {
+            PbAnswer::Conflict(pb::Conflict { why, dead: numbers(dead), changed_by: changed_by.0 })
+        }
+        Answer::SendTouched => PbAnswer::SendTouched(true),
+        Answer::SendRecords { .. } => PbAnswer::SendRecords(true),
+        Answer::Oids(oids) => PbAnswer::Oids(pb::OidGrant { oids: numbers(oids) }),
+        Answer::Reserved(seq) => PbAnswer::ReservedSeq(seq.0),
+        Answer::Root(seq) => PbAnswer::RootSeq(seq.0),
+        Answer::Refused(why) => PbAnswer::Refused(why),
+        Answer::RegisterFirst => PbAnswer::RegisterFirst(true),
+        Answer::Done => PbAnswer::Done(true),
+    };
+    pb::ClientReply { epoch: epoch.0, boot: boot.0, id, answer: Some(answer), copy }
+}
+
+pub fn reply(reply: pb::ClientReply) -> Result<Reply, WireError> {
+    let oids = |numbers: Vec<u64>| numbers.into_iter().map(Oid).collect();
+    let answer = match reply.answer.ok_or(WireError::Missing("the content of a reply"))? {
+        PbAnswer::SyncedSeq(seq) => Answer::Synced(Seq(seq)),
+        PbAnswer::CommittedSeq(seq) => Answer::Committed(Seq(seq)),
+        PbAnswer::Conflict(pb::Conflict { why, dead, changed_by }) => {
+            Answer::Conflict { why, dead: oids(dead), changed_by: Seq(changed_by) }
+        }
+        PbAnswer::SendTouched(_) => Answer::SendTouched,
+        PbAnswer::SendRecords(_) => Answer::SendRecords { copy: reply.copy },
+        PbAnswer::Oids(grant) => Answer::Oids(oids(grant.oids)),
+        PbAnswer::ReservedSeq(seq) => Answer::Reserved(Seq(seq)),
+        PbAnswer::RootSeq(seq) => Answer::Root(Seq(seq)),
+        PbAnswer::Refused(why) => Answer::Refused(why),
+        PbAnswer::RegisterFirst(_) => Answer::RegisterFirst,
+        PbAnswer::Done(_) => Answer::Done,
+    };
+    Ok(Reply { epoch: Epoch(reply.epoch), boot: BootId(reply.boot), id: reply.id, answer })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::CommitId;
+
+    #[test]
+    fn all_requests_and_replies_survive_both_conversions() {
+        let touched = Some(RoaringTreemap::from_iter([1, 1 << 40]));
+        let commit = CommitAsk {
+            commit_id: CommitId([3; 16]),
+            session: 4,
+            base: Seq(5),
+            ahead: Some((Epoch(6), Seq(7))),
+            records: Arc::new(vec![(Oid(8), Bytes::from_static(b"record"))]),
+            touched: touched.clone(),
+            claimed: vec![Oid(8)],
+        };
+        let asks = [
+            Ask::Sync,
+            Ask::Commit(Arc::new(CommitAsk { ahead: None, touched: None, ..commit.clone() })),
+            Ask::Commit(Arc::new(commit)),
+            Ask::CommitAgain { commit_id: CommitId([9; 16]), copy: 2 },
+            Ask::NewOids { session: 1, count: 2 },
+            Ask::Reserve { session: 1, touched, hold_ms: 0 },
+            Ask::Reserve { session: 1, touched: None, hold_ms: 240 },
+            Ask::Release { session: 1 },
+            Ask::FirstRoot { session: 1 },
+            Ask::FreeSession { session: 1 },
+            Ask::Pack,
+            Ask::Told(Generation(3)),
+            Ask::StillCached(StillCached { generation: Generation(3), oids: [4, 5].into() }),
+        ];
+        let (epoch, boot) = (Epoch(1), BootId(2));
+        for (id, ask) in (0..).zip(asks) {
+            let sent = Request { epoch, boot, incarnation: id % 2, id, ask };
+            assert_eq!(request(put_request(sent.clone())), Ok(sent));
+        }
+        let answers = [
+            Answer::Synced(Seq(1)),
+            Answer::Committed(Seq(2)),
+            Answer::Conflict { why: "both".into(), dead: vec![Oid(3)], changed_by: Seq(4) },
+            Answer::SendTouched,
+            Answer::SendRecords { copy: 2 },
+            Answer::Oids(vec![Oid(5), Oid(6)]),
+            Answer::Reserved(Seq(7)),
+            Answer::Root(Seq(0)),
+            Answer::Refused("no".into()),
+            Answer::RegisterFirst,
+            Answer::Done,
+        ];
+        for (id, answer) in (0..).zip(answers) {
+            let sent = Reply { epoch, boot, id, answer };
+            assert_eq!(reply(put_reply(sent.clone())), Ok(sent));
+        }
+    }
+
+    #[test]
+    fn invalid_requests_and_replies_are_refused() {
+        let empty = pb::ClientRequest::default();
+        assert_eq!(request(empty), Err(WireError::Missing("the content of a request")));
+        let short = pb::Commit { commit_id: vec![1; 15].into(), ..pb::Commit::default() };
+        let short = pb::ClientRequest { ask: Some(PbAsk::Commit(short)), ..Default::default() };
+        assert!(matches!(request(short), Err(WireError::Length { len: 15, .. })));
+        let turn =
+            pb::Reserve { touched: vec![7; 5].into(), has_touched: true, ..Default::default() };
+        let garbage = pb::ClientRequest { ask: Some(PbAsk::Reserve(turn)), ..Default::default() };
+        assert!(matches!(request(garbage), Err(WireError::Oids(_))));
+    }
+}

@@ -1,0 +1,175 @@
+//! The Durus file: its contents, and how they are verified.
+//!
+//! A data file is a valid SHELF-1 file of stock Durus at every moment. Each transaction ends in a chain, which is a
+//! hash of everything before it. So two files that have the same 20 bytes at the same place are equal up to there. Only
+//! `FORMAT.md`, beside this module, describes the bytes.
+//!
+//! * `transaction`: builds, parses and verifies the bytes of one transaction, and re-chains them
+//! * `reader`, `scan`: read a whole file once, and tell a torn end from corruption
+//! * `open`, `store`: an open file with its index (`Shelf`)
+//! * `step_reads`: reads that the loads of one step share; `prefetch`: reads by another thread
+//! * `verify`: verifies a file that is in use; `moment`: names one of its earlier states
+//! * `doubts`: blocks that a read found damaged; `bad_base`: opens a file in spite of damaged blocks in its base;
+//!   `end_tip`: where a damaged file ended
+//! * `detour`: what a pack must know to do without damaged blocks
+//! * `adopt`: makes a data file out of a plain file of stock Durus; `repair`: repairs a damaged file that no server
+//!   uses
+//! * `restore`: puts a damaged file together again from copies that may be damaged too
+//! * `offset_map`, `oid_map`, `index`: where the objects are, on disk and in memory, and how much of the file is
+//!   garbage
+//! * `undo`, `before`: take back the newest changes of the index; find earlier versions of objects
+//!
+//! Nothing here knows of clients, nodes or time. Only `create`, `cut_torn`, `adopt` and `repair` write. Appending to a
+//! file is left to the caller, which decides when to sync.
+
+mod adopt;
+mod bad_base;
+mod before;
+mod detour;
+mod doubts;
+mod end_tip;
+mod index;
+mod moment;
+mod offset_map;
+mod oid_map;
+mod open;
+mod prefetch;
+mod reader;
+mod record_cache;
+mod repair;
+pub mod restore;
+mod scan;
+mod step_reads;
+mod store;
+mod transaction;
+mod undo;
+mod verify;
+
+use std::path::Path;
+
+pub use adopt::{Adopted, adopt};
+pub(crate) use detour::{Detour, Gap};
+pub(crate) use doubts::blocks_of;
+pub use doubts::{Doubtful, Span};
+pub use end_tip::end_tip;
+pub use moment::Moment;
+pub use offset_map::{MAP_HEAD, MapShape, OffsetMap, Stitch};
+pub use oid_map::OidMap;
+pub(crate) use open::Opening;
+pub use prefetch::{Prefetch, Prefetched};
+pub use reader::Reader;
+pub(crate) use reader::hash_before;
+pub use record_cache::RECORD_CACHE_BYTES;
+pub use repair::{Repaired, repair, repair_uncut, turned_bit};
+pub use scan::{End, Found, Hashing, PREFIX, Progress, Reached, Scan, Torn, trailing_zeros};
+use serde::{Deserialize, Serialize};
+pub use store::{Opened, Shelf};
+pub use transaction::{
+    Building, BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, Kind, PREAMBLE, ParsedTx, RecordAt,
+    SEAL_RECORD_LEN, SealInfo, TxMeta, announced_len, build, check_chain, check_record, parse,
+    parse_chain_record, rechain, refs, split_transactions, verify,
+};
+pub(crate) use transaction::{RecordError, u64_at, verify_made};
+pub(crate) use verify::Verified;
+pub use verify::Verify;
+
+use crate::storage::DiskError;
+use crate::types::Seq;
+
+/// Why a file cannot be used.
+#[derive(Debug, thiserror::Error, Serialize, Deserialize)]
+pub enum ShelfError {
+    /// The file does not have the format SHELF-1.
+    #[error("{name} {what}")]
+    NotShelf {
+        /// The file's name.
+        name: String,
+        /// What it is instead, as the rest of a sentence.
+        #[serde(deserialize_with = "crate::tape::literal")]
+        what: crate::tape::Literal,
+    },
+    /// The file has no seal, and must be adopted first.
+    #[error("{name} is a plain Durus file without chains; next: packmaster shelf adopt {name}")]
+    Plain {
+        /// The file's name.
+        name: String,
+    },
+    /// Transactions without a chain follow the chained ones.
+    #[error(
+        "stock Durus has appended to {name} from offset {offset} on; next: packmaster shelf adopt {name}"
+    )]
+    ForeignTail {
+        /// The file's name.
+        name: String,
+        /// The place in the file, in bytes.
+        offset: u64,
+    },
+    /// The last transaction is incomplete.
+    #[error(
+        "{name} ends inside its last transaction: {len} bytes from offset {offset} on; \
+         next: packmaster shelf adopt --cut-torn {name}"
+    )]
+    Torn {
+        /// The file's name.
+        name: String,
+        /// Where it begins, in bytes.
+        offset: u64,
+        /// How many of its bytes are there.
+        len: u64,
+    },
+    /// The file's structure or chain is wrong.
+    #[error("{name} is corrupt at offset {offset}, where seq {seq} should be: {why}")]
+    Corrupt {
+        /// The file's name.
+        name: String,
+        /// The place in the file, in bytes.
+        offset: u64,
+        /// The transaction that was expected there.
+        seq: Seq,
+        /// What was found.
+        why: String,
+    },
+    /// The file needs no adoption.
+    #[error("{name} has its chain already")]
+    AlreadyChained {
+        /// The file's name.
+        name: String,
+    },
+    /// A new file would overwrite this one.
+    #[error("{name} exists already")]
+    Exists {
+        /// The file's name.
+        name: String,
+    },
+    /// An offset was given that is not the end of a transaction.
+    #[error("no transaction of {name} ends at offset {offset}")]
+    NotBoundary {
+        /// The file's name.
+        name: String,
+        /// The place in the file, in bytes.
+        offset: u64,
+    },
+    /// Reading or writing has failed.
+    #[error(transparent)]
+    Io(#[from] DiskError),
+}
+
+impl ShelfError {
+    /// Replaces the file's name by its path, in errors that contain a command to type. Only the caller knows the
+    /// directory.
+    pub fn in_directory(mut self, dir: &Path) -> ShelfError {
+        if let ShelfError::Plain { name }
+        | ShelfError::ForeignTail { name, .. }
+        | ShelfError::Torn { name, .. } = &mut self
+        {
+            *name = dir.join(&*name).display().to_string();
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod format_tests;
+#[cfg(test)]
+mod rot_tests;
+pub mod testing;

@@ -1,0 +1,174 @@
+//! Restores a damaged file from copies that may be damaged too, shorter, or end with another history.
+//!
+//! Files of one generation have the same bytes at the same offsets, as far as they have the same history. So copies
+//! are compared block by block, without parsing them, and only blocks that differ are of interest (`compare`). Then the
+//! file is verified from its beginning. Where that fails, mixtures of its own bytes and those of the copies are tried
+//! until the next hash matches (`merge`, `mixtures`).
+//!
+//! Nothing here needs to know what is committed, and no copy is trusted: the result is the very file that was there
+//! before the damage, which its own last chain proves. Nothing here changes the damaged file either. The result is a
+//! set of blocks, which a running node writes over the damaged ones, or saves for its next start (`saved`).
+
+mod compare;
+mod image;
+mod merge;
+mod mixtures;
+mod saved;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+pub use compare::{COMPARED_BYTES_MAX, Differences};
+pub use merge::Merge;
+pub(crate) use mixtures::flipped_bit;
+pub use saved::{RESTORED, Restored};
+use serde::{Deserialize, Serialize};
+
+use super::ShelfError;
+use crate::storage::kept::{Kept, Piece};
+use crate::storage::{Disk, DiskFile};
+use crate::types::{Generation, Tip};
+
+/// Of one copy, at most this many bytes that differ are held in memory.
+pub const DIFFERING_BYTES_MAX: usize = 64 << 20;
+
+/// Bytes that replace those of a file, by offset. No entry reaches into the next block of 4 KiB.
+pub type Patches = BTreeMap<u64, Bytes>;
+
+/// The file to restore.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Damaged {
+    /// A start has put it aside, or its end.
+    Kept(Kept),
+    /// A node has it open.
+    InUse {
+        /// Its name in the data directory.
+        name: String,
+        /// Its generation.
+        generation: Generation,
+        /// How far it is to be restored.
+        tip: Tip,
+    },
+}
+
+impl Damaged {
+    /// The generation whose files can help.
+    pub fn generation(&self) -> Generation {
+        match self {
+            Damaged::Kept(kept) => kept.generation,
+            Damaged::InUse { generation, .. } => *generation,
+        }
+    }
+
+    /// Its length in bytes.
+    pub fn end(&self) -> u64 {
+        match self {
+            Damaged::Kept(kept) => kept.end,
+            Damaged::InUse { tip, .. } => tip.offset,
+        }
+    }
+}
+
+/// The result of a merge.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Merged {
+    /// The file is as before the damage.
+    Whole(Restored),
+    /// No copy helps with the base or the transaction that begins at this offset.
+    Lacks(u64),
+}
+
+/// The parts of a restoration that read or write files.
+pub enum Work {
+    /// Computes the checksums of the blocks in this range of the damaged file.
+    Sums(Damaged, std::ops::Range<u64>),
+    /// Finds the blocks of a copy that have other checksums.
+    Compare {
+        /// The files that make up the copy.
+        layers: Vec<Piece>,
+        /// The compared bytes. They begin with a block.
+        range: std::ops::Range<u64>,
+        /// From [`Work::Sums`].
+        sums: Bytes,
+    },
+    /// Looks for the right bytes among the differing blocks of each copy.
+    Merge(Damaged, Vec<Patches>),
+    /// `Merge` after its first step.
+    Merging(Box<Merge>),
+    /// Saves the result for the next start.
+    Save {
+        /// The file that was restored.
+        kept: Kept,
+        /// The result of its merge.
+        restored: Restored,
+        /// Nothing is saved unless the restored file has this position.
+        continues: Option<Tip>,
+    },
+}
+
+/// The result of [`Work`].
+#[derive(Serialize, Deserialize)]
+pub enum Done {
+    /// The CRC32C of each block, in 4 big-endian bytes.
+    Sums(Bytes),
+    /// Of [`Work::Compare`].
+    Compared(Differences),
+    /// Of [`Work::Merge`].
+    Merged(Merged),
+    /// Whether it was saved.
+    Saved(bool),
+}
+
+impl Work {
+    /// Does a part of the work. Must not be called again after `Some` or an error.
+    pub fn step(&mut self, disk: &dyn Disk) -> Result<Option<Done>, ShelfError> {
+        Ok(match self {
+            Work::Sums(damaged, range) => {
+                Some(Done::Sums(compare::sums(&*image::of(disk, damaged)?, range)?))
+            }
+            Work::Compare { layers, range, sums } => {
+                let copy = image::join(disk, layers, None)?;
+                Some(Done::Compared(compare::differences(&*copy, range, sums)?))
+            }
+            Work::Merge(damaged, copies) => {
+                let merge = Merge::new(disk, damaged, std::mem::take(copies))?;
+                *self = Work::Merging(Box::new(merge));
+                None
+            }
+            Work::Merging(merge) => merge.step()?.map(Done::Merged),
+            Work::Save { kept, restored, continues } => {
+                let fits = match continues {
+                    Some(tip) => restored.has(disk, kept, tip)?,
+                    None => true,
+                };
+                if fits {
+                    restored.save(disk, kept)?;
+                }
+                Some(Done::Saved(fits))
+            }
+        })
+    }
+}
+
+/// Restores what a stopped node has put aside, with the help of these copies. Its next start takes the result.
+pub fn from_copies(
+    disk: &dyn Disk,
+    kept: &Kept,
+    copies: &[Arc<dyn DiskFile>],
+) -> Result<Merged, ShelfError> {
+    let damaged = Damaged::Kept(kept.clone());
+    let ours = image::of(disk, &damaged)?;
+    let copies = copies.iter().map(|copy| compare::all_differences(&*ours, &**copy));
+    let mut merge = Merge::new(disk, &damaged, copies.collect::<Result<_, _>>()?)?;
+    loop {
+        let Some(merged) = merge.step()? else { continue };
+        if let Merged::Whole(restored) = &merged {
+            restored.save(disk, kept)?;
+        }
+        return Ok(merged);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,474 @@
+//! All changes of the data file and the files beside it, as values.
+//!
+//! The core emits these tasks, and the shell or the simulator executes them on one thread in order, with a `Performer`.
+//! Because of the order, a promise is durable only after everything that was appended before it. A failed task is never
+//! repeated: the contents of the disk are unknown until the file is read again.
+
+use std::iter::Peekable;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::loss::{self, LossBound};
+use super::mend::{self, Mend, Mended};
+use super::{Disk, DiskError, DiskFile, disk_space, names, promise, synced, whole};
+use crate::mutants::{self, Mutant};
+use crate::types::{Epoch, Generation};
+
+/// Consecutive appends are joined up to this many bytes.
+const WRITE_BYTES_MAX: usize = 1 << 20;
+
+/// The link to the data file of the current generation.
+pub const CURRENT: &str = "current.durus";
+
+/// The generation in a data file's name: "g00000012.durus" or "g00000012-89abcdef.durus".
+pub fn generation_of(name: &str) -> Option<Generation> {
+    let digits = name.strip_prefix('g')?.strip_suffix(".durus")?;
+    let digits = digits.split('-').next().filter(|digits| digits.len() >= 8)?;
+    digits.parse().ok().map(Generation)
+}
+
+/// The name of the file that says what this node has lost of what it may have acknowledged (see `loss`). While it
+/// exists, the node neither votes nor acknowledges. It is written before the damaged bytes are cut off.
+pub const RECOVERING: &str = "recovering";
+
+/// The name of the file that marks a disk as an older copy of itself. Its later promises and acknowledgements are lost. With
+/// `REJOINING` beside it, the next process begins with an empty Raft log.
+pub const AMNESIAC: &str = "amnesiac";
+
+/// The name of the file that confirms `AMNESIAC`. Version 0.2.0 did not write it, and could be wrong about a disk that had replaced
+/// another one.
+pub const CONFIRMED: &str = "amnesiac-confirmed";
+
+/// The name of the file that marks a disk whose Raft log was lost and created anew. While it exists, the node takes no part in
+/// Raft.
+pub const REJOINING: &str = "rejoining";
+
+/// One change. It is done when it is durable.
+pub enum DiskTask {
+    /// Writes `bytes` at `offset` and syncs. Adjacent tasks share one sync. The bytes are verified: the core has
+    /// checked or built their chain, or compared them with an agreed hash.
+    Append {
+        /// A data file, or a base that is being fetched.
+        file: Arc<dyn DiskFile>,
+        /// In bytes from the start of the file.
+        offset: u64,
+        /// Written as they are.
+        bytes: Bytes,
+    },
+    /// Stores the promise not to take appends of epochs below `epoch`.
+    Promise {
+        /// The oldest epoch whose appends are still taken.
+        epoch: Epoch,
+    },
+    /// Saves everything from `offset` on in the file `keep_as`, after `header`, and then cuts the file there.
+    CutBack {
+        /// The data file to shorten.
+        file: Arc<dyn DiskFile>,
+        /// Its new length in bytes.
+        offset: u64,
+        /// The name of a new file for the removed bytes.
+        keep_as: String,
+        /// Text that tells a person what these bytes are.
+        header: String,
+    },
+    /// Writes verified bytes over damaged blocks, and saves the old ones.
+    Mend(Mend),
+    /// Records what this disk has lost, before it is cut off; see `loss`.
+    NoteLoss(LossBound),
+    /// Records how far the file of `generation` is durable; see `synced`.
+    NoteSynced {
+        /// Says which data file is meant.
+        generation: Generation,
+        /// All bytes before this one are synced.
+        offset: u64,
+    },
+    /// Restores files that have lost their names under this process; see `names`. Never fails: the result says what
+    /// could not be restored.
+    LookAtNames(names::Expected),
+    /// Makes `target` the current file.
+    Flip {
+        /// The name of a data file.
+        target: String,
+    },
+    /// Creates an empty file, or empties an existing one. The name is durable, too.
+    Create {
+        /// Relative to the data directory.
+        name: String,
+    },
+    /// Gives a file another name, atomically and durably.
+    Rename {
+        /// The present name.
+        from: String,
+        /// The new name. A file that has it is replaced.
+        to: String,
+    },
+    /// Removes files, if they exist.
+    Remove {
+        /// Relative to the data directory.
+        names: Vec<String>,
+    },
+}
+
+/// The result of a task.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum TaskDone {
+    /// The task has no result other than being durable.
+    Nothing,
+    /// Of [`DiskTask::Create`]: the empty file, open.
+    Created(Arc<dyn DiskFile>),
+    /// Of [`DiskTask::Mend`].
+    Mended(Mended),
+    /// Of [`DiskTask::LookAtNames`].
+    Looked(names::Looked),
+}
+
+/// Executes one batch of tasks; see [`Performer`].
+pub fn perform(
+    disk: &dyn Disk,
+    tasks: Vec<(u64, DiskTask)>,
+) -> Vec<(u64, Result<TaskDone, DiskError>)> {
+    Performer::default().perform(disk, tasks)
+}
+
+/// Executes batches of tasks in order. After the first failure, no further task is tried, in later batches either: a
+/// write after a failed one would leave a gap.
+#[derive(Default)]
+pub struct Performer {
+    broken: Option<String>,
+}
+
+impl Performer {
+    /// Whether a task has failed.
+    pub fn is_broken(&self) -> bool {
+        self.broken.is_some()
+    }
+
+    /// Executes the tasks in order. Returns one result for each, with its number.
+    pub fn perform(
+        &mut self,
+        disk: &dyn Disk,
+        tasks: Vec<(u64, DiskTask)>,
+    ) -> Vec<(u64, Result<TaskDone, DiskError>)> {
+        let mut results = Vec::with_capacity(tasks.len());
+        let mut written: Vec<(u64, Arc<dyn DiskFile>)> = Vec::new();
+        let broken = &mut self.broken;
+        let mut tasks = tasks.into_iter().peekable();
+        while let Some((number, task)) = tasks.next() {
+            if let Some(why) = &broken {
+                results.push((number, Err(not_tried(why))));
+                continue;
+            }
+            if let DiskTask::Append { file, offset, bytes } = task {
+                let (numbers, bytes) = join((number, bytes), &file, offset, &mut tasks);
+                let done = file.write_at(offset, &bytes);
+                let done =
+                    done.map_err(|error| disk_space::missed(disk, error, bytes.len() as u64));
+                if let Err(error) = &done {
+                    *broken = Some(error.to_string());
+                    sync_written(&mut written, &mut results, broken);
+                }
+                match done {
+                    Ok(()) => written.extend(numbers.iter().map(|number| (*number, file.clone()))),
+                    Err(error) => {
+                        let others = numbers[1..].iter();
+                        let why = error.to_string();
+                        results.push((number, Err(error)));
+                        results.extend(others.map(|number| (*number, Err(not_tried(&why)))));
+                    }
+                }
+                continue;
+            }
+            sync_written(&mut written, &mut results, broken);
+            let result = match &broken {
+                Some(why) => Err(not_tried(why)),
+                None => perform_one(disk, task),
+            };
+            let result = result.map_err(|error| disk_space::missed(disk, error, 0));
+            if let Err(error) = &result {
+                broken.get_or_insert_with(|| error.to_string());
+            }
+            results.push((number, result));
+        }
+        sync_written(&mut written, &mut results, broken);
+        results
+    }
+}
+
+/// Joins consecutive appends to one file, so that they are written at once. Returns their numbers and all bytes.
+fn join(
+    first: (u64, Bytes),
+    file: &Arc<dyn DiskFile>,
+    offset: u64,
+    tasks: &mut Peekable<std::vec::IntoIter<(u64, DiskTask)>>,
+) -> (Vec<u64>, Bytes) {
+    let (number, bytes) = first;
+    let (mut numbers, mut len, mut parts) = (vec![number], bytes.len(), vec![bytes]);
+    let fits = |(_, task): &(u64, DiskTask), len: usize| match task {
+        DiskTask::Append { file: other, offset: at, bytes } => {
+            Arc::ptr_eq(file, other)
+                && *at == offset + len as u64
+                && len + bytes.len() <= WRITE_BYTES_MAX
+        }
+        _ => false,
+    };
+    while let Some((number, DiskTask::Append { bytes, .. })) = tasks.next_if(|task| fits(task, len))
+    {
+        numbers.push(number);
+        len += bytes.len();
+        parts.push(bytes);
+    }
+    match parts.len() {
+        1 => (numbers, parts.remove(0)),
+        _ => (numbers, parts.concat().into()),
+    }
+}
+
+/// Syncs each written file once, and then reports the appends as done.
+fn sync_written(
+    written: &mut Vec<(u64, Arc<dyn DiskFile>)>,
+    results: &mut Vec<(u64, Result<TaskDone, DiskError>)>,
+    broken: &mut Option<String>,
+) {
+    let mut synced: Vec<(Arc<dyn DiskFile>, Option<String>)> = Vec::new();
+    for (number, file) in written.drain(..) {
+        let known = synced.iter().position(|(other, _)| Arc::ptr_eq(other, &file));
+        let at = known.unwrap_or_else(|| {
+            let skipped = mutants::broken(Mutant::AckBeforeSync);
+            let result = if skipped { Ok(()) } else { file.sync() };
+            let failed = result.err().map(|error| error.to_string());
+            synced.push((file, failed));
+            synced.len() - 1
+        });
+        let result = match &synced[at].1 {
+            None => Ok(TaskDone::Nothing),
+            Some(why) => {
+                broken.get_or_insert_with(|| why.clone());
+                Err(not_tried(why))
+            }
+        };
+        results.push((number, result));
+    }
+}
+
+fn not_tried(why: &str) -> DiskError {
+    DiskError::Io {
+        verb: "sync or write after a failure",
+        name: "data file".into(),
+        source: std::io::Error::other(why.to_string()),
+    }
+}
+
+fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<TaskDone, DiskError> {
+    match task {
+        DiskTask::Append { .. } => unreachable!("appends are handled by the caller"),
+        DiskTask::Promise { epoch } => whole::while_removed(|| promise::write(disk, epoch))?,
+        DiskTask::NoteSynced { generation, offset } => {
+            whole::while_removed(|| synced::write(disk, generation, offset))?;
+        }
+        DiskTask::NoteLoss(loss) => whole::while_removed(|| loss::write(disk, loss))?,
+        DiskTask::CutBack { file, offset, keep_as, header } => {
+            let cut_bytes = file.len()?.saturating_sub(offset);
+            whole::while_removed(|| cut_back(disk, &*file, offset, &keep_as, &header))
+                .map_err(|error| disk_space::missed(disk, error, cut_bytes))?;
+        }
+        DiskTask::Mend(work) => return mend::perform(disk, &work).map(TaskDone::Mended),
+        DiskTask::LookAtNames(expected) => {
+            return Ok(TaskDone::Looked(names::look(disk, &expected)));
+        }
+        DiskTask::Flip { target } => {
+            if mutants::broken(Mutant::FlipInTwoSteps) {
+                disk.remove(CURRENT)?;
+                disk.sync_dir()?;
+            }
+            whole::while_removed(|| {
+                disk.set_link(CURRENT, &target)?;
+                match mutants::broken(Mutant::FlipNotDurable) {
+                    true => Ok(()),
+                    false => disk.sync_dir(),
+                }
+            })?;
+        }
+        DiskTask::Create { name } => {
+            let create = || disk.create(&name).and_then(|file| disk.sync_dir().map(|()| file));
+            return whole::while_removed(create).map(TaskDone::Created);
+        }
+        DiskTask::Rename { from, to } => {
+            disk.rename(&from, &to)?;
+            disk.sync_dir()?;
+        }
+        DiskTask::Remove { names } => {
+            for name in names {
+                // A cancelled job may be removing the same file.
+                match disk.remove(&name) {
+                    Ok(()) | Err(DiskError::Missing { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            disk.sync_dir()?;
+        }
+    }
+    Ok(TaskDone::Nothing)
+}
+
+/// Cuts the file after the cut bytes are saved durably. After a crash in between the file is unchanged, and the cut is
+/// decided again.
+fn cut_back(
+    disk: &dyn Disk,
+    file: &dyn DiskFile,
+    offset: u64,
+    keep_as: &str,
+    header: &str,
+) -> Result<(), DiskError> {
+    const CHUNK: u64 = 1 << 20;
+    let end = file.len()?;
+    if end <= offset {
+        return Ok(());
+    }
+    // Other bytes will be written after the cut. The record must not say that they are synced.
+    synced::lower(disk, offset)?;
+    if mutants::broken(Mutant::OrphanNotKept) {
+        file.truncate(offset)?;
+        return file.sync();
+    }
+    let kept = disk.create(keep_as)?;
+    kept.write_at(0, header.as_bytes())?;
+    let mut at = offset;
+    while at < end {
+        // The bytes are saved as they are, damaged or not.
+        let mut chunk = vec![0; CHUNK.min(end - at) as usize];
+        file.read_unchecked(at, &mut chunk)?;
+        kept.write_at(header.len() as u64 + at - offset, &chunk)?;
+        at += chunk.len() as u64;
+    }
+    kept.sync()?;
+    disk.sync_dir()?;
+    // A disk may return the data of another place. So the copy is compared before the original is cut off.
+    let mut at = offset;
+    while at < end {
+        let len = CHUNK.min(end - at) as usize;
+        let (mut cut, mut copy) = (vec![0; len], vec![0; len]);
+        file.read_unchecked(at, &mut cut)?;
+        kept.read_at(header.len() as u64 + at - offset, &mut copy)?;
+        if cut != copy {
+            return Err(DiskError::Changed { name: file.name().to_owned(), offset: at });
+        }
+        at += len as u64;
+    }
+    if !mutants::broken(Mutant::CutLeftOut) {
+        file.truncate(offset)?;
+    }
+    file.sync()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+    use crate::storage::mem::MemDisk;
+
+    /// Records its writes. With `astray`, the first read returns the data at the beginning of the file.
+    struct Watched {
+        file: Arc<dyn DiskFile>,
+        astray: AtomicBool,
+        writes: Mutex<Vec<(u64, usize)>>,
+    }
+
+    impl Watched {
+        fn new(file: Arc<dyn DiskFile>, astray: bool) -> Arc<Watched> {
+            Arc::new(Watched { file, astray: astray.into(), writes: Mutex::default() })
+        }
+    }
+
+    impl DiskFile for Watched {
+        fn name(&self) -> &str {
+            self.file.name()
+        }
+        fn is_named(&self, name: &str) -> Result<bool, DiskError> {
+            self.file.is_named(name)
+        }
+        fn lead_to(&self, name: &str) -> Result<(), DiskError> {
+            self.file.lead_to(name)
+        }
+        fn len(&self) -> Result<u64, DiskError> {
+            self.file.len()
+        }
+        fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+            let astray = self.astray.swap(false, Ordering::Relaxed);
+            self.file.read_at(if astray { 0 } else { offset }, buf)
+        }
+        fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+            self.writes.lock().unwrap().push((offset, data.len()));
+            self.file.write_at(offset, data)
+        }
+        fn truncate(&self, len: u64) -> Result<(), DiskError> {
+            self.file.truncate(len)
+        }
+        fn sync(&self) -> Result<(), DiskError> {
+            self.file.sync()
+        }
+    }
+
+    #[test]
+    fn consecutive_appends_are_written_at_once() {
+        let disk = MemDisk::new();
+        let noting = |name| Watched::new(disk.create(name).unwrap(), false);
+        let (one, other) = (noting("one"), noting("other"));
+        let append = |file: &Arc<Watched>, offset, bytes: &'static [u8]| DiskTask::Append {
+            file: file.clone(),
+            offset,
+            bytes: Bytes::from_static(bytes),
+        };
+        static LARGE: [u8; WRITE_BYTES_MAX] = [b'l'; WRITE_BYTES_MAX];
+        let tasks = [
+            append(&one, 0, b"12"),
+            append(&one, 2, b"345"),
+            append(&one, 5, b"6"),
+            append(&other, 0, b"abc"),
+            append(&one, 6, b"7"),
+            // Not at the end of the last append: the file was cut in between.
+            append(&one, 3, b"x"),
+            append(&other, 3, b"d"),
+            append(&other, 4, &LARGE),
+            append(&other, 4 + LARGE.len() as u64, b"e"),
+        ];
+        let numbered: Vec<_> = (10..).zip(tasks).collect();
+        let done = perform(&disk, numbered);
+        let numbers: Vec<u64> = done.iter().map(|(number, _)| *number).collect();
+        assert_eq!(numbers, (10..19).collect::<Vec<_>>());
+        assert!(done.iter().all(|(_, result)| result.is_ok()));
+        assert_eq!(*one.writes.lock().unwrap(), [(0, 6), (6, 1), (3, 1)]);
+        let large = LARGE.len();
+        assert_eq!(
+            *other.writes.lock().unwrap(),
+            [(0, 3), (3, 1), (4, large), (4 + large as u64, 1)]
+        );
+        let mut bytes = [0; 7];
+        one.read_at(0, &mut bytes).unwrap();
+        assert_eq!(&bytes, b"123x567");
+    }
+
+    /// Regression: the orphan held other bytes than were cut off.
+    #[test]
+    fn a_file_is_cut_only_after_the_copy_is_verified() {
+        let disk = MemDisk::new();
+        let file = disk.create("data").unwrap();
+        file.write_at(0, b"committed and not so").unwrap();
+        let file: Arc<dyn DiskFile> = Watched::new(file, true);
+        let cut = || {
+            let (file, keep_as, header) = (file.clone(), "orphan".to_owned(), "why\n".to_owned());
+            let task = DiskTask::CutBack { file, offset: 10, keep_as, header };
+            perform(&disk, vec![(1, task)]).pop().unwrap().1
+        };
+        assert!(matches!(cut(), Err(DiskError::Changed { .. })));
+        assert_eq!(file.len().unwrap(), 20, "nothing is lost");
+        assert!(cut().is_ok());
+        assert_eq!(file.len().unwrap(), 10);
+        let mut kept = [0; 14];
+        disk.open("orphan").unwrap().read_at(0, &mut kept).unwrap();
+        assert_eq!(&kept, b"why\nand not so");
+    }
+}

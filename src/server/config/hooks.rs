@@ -1,0 +1,97 @@
+//! The tables `[hook.NAME]`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use packmaster_core::admin::events::EventKind;
+use reqwest::Url;
+use serde::{Deserialize, Serialize};
+
+use super::check::invalid;
+use super::{ConfigError, Span};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRIES: u8 = 3;
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct RawHook {
+    pub on: Vec<EventKind>,
+    pub command: Option<Vec<String>>,
+    pub url: Option<String>,
+    pub timeout: Option<Span>,
+    pub retries: Option<u8>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Hook {
+    /// Log and history show only this, since URLs and arguments may contain secrets.
+    pub name: String,
+    pub on: Vec<EventKind>,
+    pub action: HookAction,
+    /// For one attempt.
+    pub timeout: Duration,
+    pub retries: u8,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum HookAction {
+    Run { program: String, arguments: Vec<String> },
+    Post(Url),
+}
+
+pub(super) fn check(raw: BTreeMap<String, RawHook>) -> Result<Vec<Hook>, ConfigError> {
+    raw.into_iter().map(|(name, raw)| check_one(name, raw)).collect()
+}
+
+fn check_one(name: String, raw: RawHook) -> Result<Hook, ConfigError> {
+    let wrong = |why: &str| invalid(format!("hook.{name}"), why);
+    let action = match (raw.command.as_deref(), raw.url) {
+        (Some([program, arguments @ ..]), None) => {
+            HookAction::Run { program: program.clone(), arguments: arguments.to_vec() }
+        }
+        (None, Some(url)) => {
+            let url = Url::parse(&url).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
+            HookAction::Post(
+                url.ok_or_else(|| wrong("give a url such as https://example.com/path"))?,
+            )
+        }
+        _ => {
+            return Err(wrong(
+                "give either a command, as a list of the program and its arguments, or a url",
+            ));
+        }
+    };
+    if raw.on.is_empty() {
+        return Err(wrong(
+            "`on` is empty: name some of role, promote, pack, quarantine, member and verdict",
+        ));
+    }
+    let timeout = raw.timeout.map_or(TIMEOUT, |span| span.0);
+    if timeout.is_zero() {
+        return Err(wrong("the timeout is 0: give a time such as \"10s\""));
+    }
+    Ok(Hook { name, on: raw.on, action, timeout, retries: raw.retries.unwrap_or(RETRIES) })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{Config, EXAMPLE};
+
+    #[test]
+    fn hooks_that_cannot_work_are_refused() {
+        for (table, why) in [
+            ("on=['role']", "either a command"),
+            ("on=['role'], command=[]", "either a command"),
+            ("on=['role'], command=['x'], url='http://x'", "either a command"),
+            ("on=['role'], url='host:80/x'", "give a url"),
+            ("on=[], command=['x']", "`on` is empty"),
+            ("on=['failover'], command=['x']", "promote"),
+            ("on=['role'], command=['x'], timeout='0s'", "timeout is 0"),
+        ] {
+            let error =
+                Config::parse(EXAMPLE, "example", &[format!("hook.a={{{table}}}")]).unwrap_err();
+            assert!(error.to_string().contains(why), "{error}");
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The configuration of one node: TOML text, plus overrides, becomes a checked `Config`.
+//!
+//! It is read once at the start; there is no global configuration. Unknown keys, values of the wrong type and values
+//! that cannot work are errors that name the key, say what is wrong and what to do. All nodes of a cluster can use the
+//! same file, except for `node`, `data` and `[listen]`.
+
+mod address;
+mod check;
+mod command;
+mod hooks;
+mod host;
+mod join;
+mod networks;
+mod otlp;
+mod ports;
+mod protection;
+mod proxy;
+mod raw;
+pub mod redact;
+mod single;
+mod units;
+
+use std::path::{Path, PathBuf};
+
+pub use address::{DurusAddress, host_and_port};
+pub use command::{Args, run};
+pub use hooks::{Hook, HookAction, RawHook};
+pub use host::{Finding, Host};
+pub use networks::{Allow, Networks};
+pub use otlp::Otlp;
+use packmaster_core::types::NodeId;
+use packmaster_core::{control, durus};
+pub use ports::{Http, Listener};
+pub use proxy::{ProxyConfig, RawProxy};
+pub use raw::{
+    RawAllow, RawConfig, RawCtl, RawHttp, RawLimits, RawListen, RawListener, RawListenerLimits,
+    RawLog, RawMember, RawTiming, RawTls, RawUnix,
+};
+pub use units::{ByteSize, OneOrMore, Span};
+
+use crate::security::{Files, Role};
+
+/// A complete configuration with comments, as `packmaster config example` prints it.
+pub const EXAMPLE: &str = include_str!("example.toml");
+
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    #[error("cannot read the configuration {}: {source}", path.display())]
+    Read { path: PathBuf, source: std::io::Error },
+    #[error("{origin}: {message}")]
+    Syntax { origin: String, message: String },
+    #[error("--set {given}: {why}")]
+    Override { given: String, why: String },
+    #[error("{key}: {why}")]
+    Invalid { key: String, why: String },
+}
+
+/// A checked configuration: members are unique, and this node is one of them.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Config {
+    pub cluster: String,
+    /// This node; one of `members`.
+    pub node: NodeId,
+    pub data: PathBuf,
+    /// A Durus file to start with if the data directory is new.
+    pub import: Option<PathBuf>,
+    /// Number of older generations to keep.
+    pub keep_generations: u32,
+    pub listen: Listen,
+    /// Further addresses for Durus clients, each with its own rules.
+    pub listeners: Vec<Listener>,
+    pub http: Http,
+    pub ctl: HostSocket,
+    pub tls: Tls,
+    /// All members in the order of their ids, including this node.
+    pub members: Vec<Member>,
+    /// Peer addresses at which this node finds its cluster, in place of a list of members. Then `members` has only this node, with the
+    /// id 1, until `node::join` has filled in what the cluster says.
+    pub join: Option<Vec<String>>,
+    pub hooks: Vec<Hook>,
+    pub timing: RawTiming,
+    pub limits: Limits,
+    pub log: Log,
+}
+
+/// Addresses to listen on.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Listen {
+    /// Empty only if there are `Config::listeners`. Sockets passed by systemd replace them.
+    pub durus: Vec<DurusAddress>,
+    /// The two addresses are HOST:PORT.
+    pub peer: String,
+    pub http: String,
+    pub unix: UnixSockets,
+    pub allow: Allow,
+}
+
+/// How the peer port is protected.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Tls {
+    /// Not at all. Only allowed if no other host can connect.
+    #[default]
+    Absent,
+    /// Not at all, although other hosts can connect.
+    Unprotected,
+    /// Connections without TLS work as well, while a running cluster changes to TLS.
+    Both(Files),
+    Required(Files),
+}
+
+/// Who may connect to Unix sockets that have a path.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct UnixSockets {
+    /// Name or number of a user; None: the user of the process.
+    pub owner: Option<String>,
+    pub group: Option<String>,
+    /// The permissions to remove; None: the umask of the process.
+    pub umask: Option<u32>,
+}
+
+/// The Unix socket for `packmaster ctl` on this host.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct HostSocket {
+    /// None: in the directory that systemd has made for the service, or in the data directory.
+    pub path: Option<PathBuf>,
+    /// Names or numbers of groups, and the role of their users.
+    pub roles: Vec<(String, Role)>,
+}
+
+/// One node of the cluster, as in every node's configuration.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Member {
+    pub id: NodeId,
+    pub name: String,
+    /// The address for clients, in the format of `Listen::durus`.
+    pub durus: String,
+    /// HOST:PORT for the other nodes and for ctl.
+    pub peer: String,
+    pub http: String,
+    /// Between candidates with equal data, the greater priority becomes master.
+    pub priority: i64,
+    pub may_be_master: bool,
+    /// Counts only when the cluster is formed, or the node is added.
+    pub role: control::Role,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Limits {
+    /// Limits for Durus clients.
+    pub clients: durus::Limits,
+    /// Limit for the data that waits to be sent to one peer on one connection, in bytes. Beyond it the connection is
+    /// closed and opened again.
+    pub peer_queue_bytes_max: usize,
+    /// Limit for fetching a base; 0: no limit.
+    pub fetch_bytes_per_s_max: u64,
+    /// Memory of the flight recorder; 0: it is off.
+    pub recording_bytes_max: usize,
+    /// Memory for the records of recently loaded objects; 0: every load reads the file.
+    pub record_cache_bytes_max: usize,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Log {
+    pub level: slog::Level,
+    pub format: LogFormat,
+    /// The log is appended to this file; None: standard error.
+    pub file: Option<PathBuf>,
+    /// None: no traces are exported.
+    pub otlp: Option<Otlp>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// For people.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+impl Config {
+    /// Reads and checks a file, with overrides of the form KEY=VALUE.
+    pub fn load(path: &Path, overrides: &[String]) -> Result<Config, ConfigError> {
+        let text = std::fs::read_to_string(path)
+            .map_err(|source| ConfigError::Read { path: path.to_path_buf(), source })?;
+        Config::parse(&text, &path.display().to_string(), overrides)
+    }
+
+    /// `origin` names the source of the text in error messages.
+    pub fn parse(text: &str, origin: &str, overrides: &[String]) -> Result<Config, ConfigError> {
+        RawConfig::parse(text, origin, overrides)?.check()
+    }
+
+    /// This node's own entry.
+    pub fn me(&self) -> &Member {
+        let found = self.members.iter().find(|member| member.id == self.node);
+        found.expect("a checked configuration has this node among its members")
+    }
+}
+
+/// The form in which a command prints its answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Output {
+    /// For people
+    Table,
+    /// For scripts
+    Json,
+}

@@ -1,0 +1,107 @@
+//! The checks of `host` for the ports of clients and browsers, and for the permissions of files.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use packmaster_core::admin::certificate::EXPIRES_SOON_DAYS;
+use packmaster_core::admin::shell::quoted;
+
+use super::{Allow, Config, DurusAddress, Finding, Host, Listener, Tls, host_and_port};
+use crate::security::{Callers, PortFiles, PortTls};
+
+impl Config {
+    pub(super) fn inspect_ports(&self, host: &Host, found: &mut Vec<Finding>) {
+        found.extend(all_exposed(&self.listen.durus, &self.listen.allow, &self.listeners, host));
+        for it in &self.listeners {
+            if let Some(files) = &it.tls {
+                found.extend(self.inspect_tls(
+                    &format!("listener \"{}\", tls", it.address),
+                    files,
+                    Callers::Clients,
+                ));
+            }
+        }
+        if let Some(files) = &self.http.tls {
+            found.extend(self.inspect_tls("http.tls", files, Callers::Administrators));
+        }
+    }
+
+    fn inspect_tls(&self, key: &str, files: &PortFiles, callers: Callers) -> Option<Finding> {
+        match PortTls::open(files, callers, &self.cluster).map(|tls| tls.days_left()) {
+            Err(error) => Some(Finding::Wrong(format!("{key}: {error}"))),
+            Ok(EXPIRES_SOON_DAYS..) => None,
+            Ok(days) => Some(Finding::Odd(format!(
+                "{key}: {} {}: renew it",
+                files.cert.display(),
+                if days < 0 { "has expired".into() } else { format!("expires in {days} days") }
+            ))),
+        }
+    }
+
+    pub(super) fn inspect_permissions(&self, found: &mut Vec<Finding>) {
+        let allows = |path: &Path, bits| path.metadata().is_ok_and(|it| it.mode() & bits != 0);
+        if allows(&self.data, 0o077) {
+            let data = quoted(&self.data.to_string_lossy());
+            found.push(Finding::Odd(format!(
+                "data: other users have access to this directory: chmod 700 {data}"
+            )));
+        }
+        let ports = self.listeners.iter().flat_map(|it| &it.tls).chain(&self.http.tls);
+        let mut authorities: BTreeSet<_> = ports.flat_map(|files| &files.ca).collect();
+        if let Tls::Both(files) | Tls::Required(files) = &self.tls {
+            authorities.insert(&files.ca);
+        }
+        for ca in authorities {
+            if allows(ca, 0o002) {
+                let ca = quoted(&ca.to_string_lossy());
+                found.push(Finding::Wrong(format!(
+                    "tls: every user can add a trusted authority: chmod o-w {ca}"
+                )));
+            }
+            let key = ca.with_file_name("ca.key");
+            if key.exists() {
+                found.push(Finding::Odd(format!(
+                    "tls: whoever reads {} can make certificates, and no node needs it: move it to a safe machine",
+                    key.display()
+                )));
+            }
+        }
+    }
+}
+
+/// Warns of Durus addresses that everybody can use.
+pub(super) fn all_exposed(
+    plain: &[DurusAddress],
+    allow: &Allow,
+    listeners: &[Listener],
+    host: &Host,
+) -> Vec<Finding> {
+    let plain = plain.iter().filter(|_| allow.durus.is_everybody());
+    let mut found: Vec<_> =
+        plain.filter_map(|it| exposed("listen.allow.durus", it, false, host)).collect();
+    for it in listeners {
+        if it.allow.is_everybody() && it.tls.as_ref().is_none_or(|tls| tls.ca.is_none()) {
+            let key = format!("listener \"{}\", allow", it.address);
+            found.extend(exposed(&key, &it.address, it.access.read_only, host));
+        }
+    }
+    found
+}
+
+/// For an address without a list of networks and without certificates of clients.
+fn exposed(key: &str, address: &DurusAddress, read_only: bool, host: &Host) -> Option<Finding> {
+    let DurusAddress::Tcp(address) = address else { return None };
+    let (name, _) = host_and_port(address)?;
+    let can = if read_only {
+        "read all objects"
+    } else {
+        "change all objects, and so run code in every client"
+    };
+    (!host.is_loopback(name)).then(|| {
+        Finding::Odd(format!(
+            "{key}: is missing, so whoever reaches {address} can {can}. List the networks of your applications, such as \
+             [\"10.0.0.0/24\"]"
+        ))
+    })
+}

@@ -1,0 +1,104 @@
+//! Computes SHA-1 in a separate thread, so that the caller can continue to read or write.
+
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::thread;
+
+use packmaster_core::shelf::Hashing;
+use packmaster_core::types::Chain;
+use sha1::{Digest, Sha1};
+
+/// Bytes are passed on in pieces of this length, and at most this many pieces wait.
+const PIECE: usize = 256 << 10;
+const WAITING_MAX: usize = 16;
+
+enum Task {
+    Update(Vec<u8>),
+    Hash(Sender<Chain>),
+}
+
+/// See the module. The thread ends when this is dropped.
+pub struct HashBehind {
+    gathered: Vec<u8>,
+    tasks: SyncSender<Task>,
+    /// Buffers that have been hashed and can be reused.
+    free: Receiver<Vec<u8>>,
+}
+
+impl HashBehind {
+    /// If no thread can be started, the hash is computed directly.
+    pub fn start() -> Box<dyn Hashing> {
+        let (tasks, to_do) = sync_channel(WAITING_MAX);
+        let (done, free) = channel();
+        let thread = thread::Builder::new().name("hash".to_owned());
+        match thread.spawn(move || work(&to_do, &done)) {
+            Ok(_) => Box::new(HashBehind { gathered: Vec::new(), tasks, free }),
+            Err(_) => Box::new(Sha1::new()),
+        }
+    }
+
+    fn hand_over(&mut self) {
+        let mut next = self.free.try_recv().unwrap_or_else(|_| Vec::with_capacity(PIECE));
+        next.clear();
+        let full = std::mem::replace(&mut self.gathered, next);
+        self.tasks.send(Task::Update(full)).expect("its thread ends after this");
+    }
+}
+
+fn work(to_do: &Receiver<Task>, done: &Sender<Vec<u8>>) {
+    let mut sha = Sha1::new();
+    for task in to_do {
+        match task {
+            Task::Update(bytes) => {
+                Digest::update(&mut sha, &bytes);
+                // It is no error if the buffer is no longer needed.
+                let _ = done.send(bytes);
+            }
+            Task::Hash(answer) => _ = answer.send(Chain(sha.clone().finalize().into())),
+        }
+    }
+}
+
+impl Hashing for HashBehind {
+    fn update(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let len = bytes.len().min(PIECE - self.gathered.len());
+            let (now, later) = bytes.split_at(len);
+            self.gathered.extend_from_slice(now);
+            bytes = later;
+            if self.gathered.len() == PIECE {
+                self.hand_over();
+            }
+        }
+    }
+
+    fn hash(&mut self) -> Chain {
+        self.hand_over();
+        let (answer, answered) = channel();
+        self.tasks.send(Task::Hash(answer)).expect("its thread ends after this");
+        answered.recv().expect("it answers")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_covers_all_bytes() {
+        let bytes: Vec<u8> = (0..3 * PIECE + 12345).map(|at| (at * 7 % 251) as u8).collect();
+        let mut behind = HashBehind::start();
+        let mut at = 0;
+        for len in [0, 1, 5000, PIECE, PIECE + 1, 100_000].into_iter().cycle() {
+            let end = bytes.len().min(at + len);
+            behind.update(&bytes[at..end]);
+            at = end;
+            if at == bytes.len() {
+                break;
+            }
+            if len == 5000 {
+                assert_eq!(behind.hash().0, Sha1::digest(&bytes[..at])[..]);
+            }
+        }
+        assert_eq!(behind.hash().0, Sha1::digest(&bytes)[..]);
+    }
+}

@@ -1,0 +1,12 @@
+//! The trait `storage::Disk` on a real directory.
+
+mod hash_behind;
+pub mod posix;
+pub mod private;
+pub(crate) mod release;
+mod write_behind;
+
+pub use hash_behind::HashBehind;
+
+#[cfg(test)]
+mod names_tests;

@@ -1,0 +1,325 @@
+//! Writes a file on a separate thread, so that the caller can continue.
+//!
+//! It is meant for long work on an otherwise idle machine. Written bytes are sent to the disk at once
+//! (`start_writing`), so that the final `sync` has little to do. Reads wait for earlier writes, and so return the
+//! written bytes. After the first failed write or sync, nothing more is written: the next call returns this error, and
+//! all later calls fail, too.
+//!
+//! As with other files, nothing is durable before `sync` returns.
+
+use std::io;
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::JoinHandle;
+
+use packmaster_core::storage::{DiskError, DiskFile};
+
+/// Number of writes that may wait in addition to the one in progress.
+const WAITING_MAX: usize = 1;
+/// A file whose writes are executed by another thread.
+pub(super) struct WriteBehind {
+    file: Arc<dyn DiskFile>,
+    /// Locked so that tasks from several threads keep their order.
+    writer: Mutex<Writer>,
+}
+
+struct Writer {
+    /// None after an error or the end.
+    tasks: Option<SyncSender<Task>>,
+    /// None after its error was returned.
+    thread: Option<JoinHandle<Result<(), DiskError>>>,
+    /// Buffers that can be used again.
+    free: Receiver<Vec<u8>>,
+    /// Some bytes may not be written yet.
+    pending: bool,
+}
+
+enum Task {
+    Write(u64, Vec<u8>),
+    /// Answer when all earlier tasks are done.
+    Flush(Sender<()>),
+    /// Answer when all earlier writes are durable.
+    Sync(Sender<()>),
+}
+
+impl WriteBehind {
+    pub fn new(file: Arc<dyn DiskFile>) -> Result<WriteBehind, DiskError> {
+        let (tasks, received) = sync_channel(WAITING_MAX);
+        let (freed, free) = channel();
+        let written = file.clone();
+        let thread = std::thread::Builder::new()
+            .name("behind".to_owned())
+            .spawn(move || work(&*written, received, freed))
+            .map_err(|source| io_error("write", &*file, source))?;
+        let writer = Writer { tasks: Some(tasks), thread: Some(thread), free, pending: false };
+        Ok(WriteBehind { file, writer: Mutex::new(writer) })
+    }
+
+    fn writer(&self) -> MutexGuard<'_, Writer> {
+        self.writer.lock().expect("a thread panicked while it sent a task")
+    }
+
+    /// Waits until everything is written.
+    fn flush(&self, verb: &'static str) -> Result<(), DiskError> {
+        let mut writer = self.writer();
+        if writer.pending {
+            writer.ask(verb, &*self.file, Task::Flush)?;
+            writer.pending = false;
+        }
+        Ok(())
+    }
+}
+
+impl Writer {
+    fn give(
+        &mut self,
+        verb: &'static str,
+        file: &dyn DiskFile,
+        task: Task,
+    ) -> Result<(), DiskError> {
+        match self.tasks.as_ref().map(|tasks| tasks.send(task)) {
+            Some(Ok(())) => Ok(()),
+            _ => Err(self.error(verb, file)),
+        }
+    }
+
+    /// Sends a task and waits for its answer.
+    fn ask(
+        &mut self,
+        verb: &'static str,
+        file: &dyn DiskFile,
+        task: impl FnOnce(Sender<()>) -> Task,
+    ) -> Result<(), DiskError> {
+        let (answer, answered) = channel();
+        self.give(verb, file, task(answer))?;
+        answered.recv().map_err(|_| self.error(verb, file))
+    }
+
+    /// The error that has ended the thread.
+    fn error(&mut self, verb: &'static str, file: &dyn DiskFile) -> DiskError {
+        self.tasks = None;
+        // Later reads must come here again, to get an error.
+        self.pending = true;
+        let first = self.thread.take().map(|thread| thread.join().expect("a write panicked"));
+        match first {
+            Some(Err(error)) => error,
+            _ => io_error(verb, file, io::Error::other("an earlier write of this file failed")),
+        }
+    }
+}
+
+/// Executes tasks until there are no more, or until an error.
+fn work(
+    file: &dyn DiskFile,
+    tasks: Receiver<Task>,
+    freed: Sender<Vec<u8>>,
+) -> Result<(), DiskError> {
+    for task in tasks {
+        // The receiver of an answer or a buffer may be gone; that does not matter.
+        match task {
+            Task::Write(offset, bytes) => {
+                file.write_at(offset, &bytes)?;
+                file.start_writing(offset, bytes.len() as u64);
+                let _ = freed.send(bytes);
+            }
+            Task::Flush(answer) => _ = answer.send(()),
+            Task::Sync(answer) => {
+                file.sync()?;
+                let _ = answer.send(());
+            }
+        }
+    }
+    Ok(())
+}
+
+impl DiskFile for WriteBehind {
+    fn name(&self) -> &str {
+        self.file.name()
+    }
+
+    fn is_named(&self, name: &str) -> Result<bool, DiskError> {
+        self.file.is_named(name)
+    }
+
+    fn lead_to(&self, name: &str) -> Result<(), DiskError> {
+        self.file.lead_to(name)
+    }
+
+    fn len(&self) -> Result<u64, DiskError> {
+        self.flush("measure")?;
+        self.file.len()
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        self.flush("read")?;
+        self.file.read_at(offset, buf)
+    }
+
+    fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+        let mut writer = self.writer();
+        let mut bytes = writer.free.try_recv().unwrap_or_default();
+        bytes.clear();
+        bytes.extend_from_slice(data);
+        writer.pending = true;
+        writer.give("write", &*self.file, Task::Write(offset, bytes))
+    }
+
+    fn truncate(&self, len: u64) -> Result<(), DiskError> {
+        self.flush("truncate")?;
+        self.file.truncate(len)
+    }
+
+    fn sync(&self) -> Result<(), DiskError> {
+        let mut writer = self.writer();
+        writer.ask("sync", &*self.file, Task::Sync)?;
+        writer.pending = false;
+        Ok(())
+    }
+}
+
+impl Drop for WriteBehind {
+    /// Waits for the thread to end. Errors are ignored: a caller that needs the data has called `sync`.
+    fn drop(&mut self) {
+        let writer = self.writer.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner());
+        writer.tasks = None;
+        let _ = writer.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn io_error(verb: &'static str, file: &dyn DiskFile, source: io::Error) -> DiskError {
+    DiskError::Io { verb, name: file.name().to_owned(), source }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use packmaster_core::storage::Disk;
+    use packmaster_core::storage::mem::MemDisk;
+
+    use super::*;
+
+    /// A slow file that records its calls. One of them fails.
+    struct Slow {
+        file: Arc<dyn DiskFile>,
+        done: Mutex<Vec<&'static str>>,
+        fails_at: usize,
+    }
+
+    impl Slow {
+        fn note(&self, what: &'static str) -> Result<(), DiskError> {
+            std::thread::sleep(Duration::from_millis(1));
+            let mut done = self.done.lock().unwrap();
+            done.push(what);
+            match done.len() == self.fails_at {
+                true => Err(io_error(what, self, io::Error::other("no room"))),
+                false => Ok(()),
+            }
+        }
+    }
+
+    impl DiskFile for Slow {
+        fn name(&self) -> &str {
+            "slow"
+        }
+
+        fn is_named(&self, name: &str) -> Result<bool, DiskError> {
+            self.file.is_named(name)
+        }
+
+        fn lead_to(&self, name: &str) -> Result<(), DiskError> {
+            self.file.lead_to(name)
+        }
+
+        fn len(&self) -> Result<u64, DiskError> {
+            self.file.len()
+        }
+
+        fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+            self.file.read_at(offset, buf)
+        }
+
+        fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+            self.note("write")?;
+            self.file.write_at(offset, data)
+        }
+
+        fn truncate(&self, len: u64) -> Result<(), DiskError> {
+            self.file.truncate(len)
+        }
+
+        fn start_writing(&self, _: u64, _: u64) {
+            self.done.lock().unwrap().push("start");
+        }
+
+        fn sync(&self) -> Result<(), DiskError> {
+            self.note("sync")
+        }
+    }
+
+    fn slow(fails_at: usize) -> (Arc<Slow>, WriteBehind) {
+        let file = MemDisk::new().create("slow").unwrap();
+        let slow = Arc::new(Slow { file, done: Mutex::default(), fails_at });
+        (slow.clone(), WriteBehind::new(slow).unwrap())
+    }
+
+    #[test]
+    fn reads_return_the_written_bytes() {
+        let (_, file) = slow(0);
+        let mut model = Vec::new();
+        for n in 0..100_usize {
+            // Mostly appends, and sometimes a write near the beginning.
+            let (at, len) = if n % 7 == 6 { (n, 2) } else { (model.len(), 5 + n % 3) };
+            let bytes = vec![n as u8; len];
+            file.write_at(at as u64, &bytes).unwrap();
+            model.resize(model.len().max(at + len), 0);
+            model[at..at + len].copy_from_slice(&bytes);
+            if n % 10 == 3 {
+                let mut read = vec![0; model.len()];
+                file.read_at(0, &mut read).unwrap();
+                assert_eq!(read, model);
+            }
+            if n % 10 == 7 {
+                assert_eq!(file.len().unwrap(), model.len() as u64);
+            }
+            if n % 10 == 9 {
+                model.truncate(model.len() - 1);
+                file.truncate(model.len() as u64).unwrap();
+            }
+        }
+        assert!(matches!(file.read_at(1 << 20, &mut [0]), Err(DiskError::Short { .. })));
+    }
+
+    #[test]
+    fn writes_are_sent_to_the_disk_at_once_and_synced_on_request() {
+        let (slow, file) = slow(0);
+        file.write_at(0, b"one").unwrap();
+        file.write_at(3, b"two").unwrap();
+        file.read_at(0, &mut [0]).unwrap();
+        file.sync().unwrap();
+        assert_eq!(*slow.done.lock().unwrap(), ["write", "start", "write", "start", "sync"]);
+        file.write_at(0, b"x").unwrap();
+        drop(file);
+        assert_eq!(slow.done.lock().unwrap().last(), Some(&"start"), "pending writes are done");
+        assert_eq!(Arc::strong_count(&slow), 1, "its thread has ended");
+    }
+
+    #[test]
+    fn after_an_error_all_later_calls_fail() {
+        // The second write fails, or the sync after three writes.
+        for (fails_at, verb) in [(3, "write"), (7, "sync")] {
+            let (slow, file) = slow(fails_at);
+            let mut results: Vec<_> = (0..3).map(|nth| file.write_at(nth, b"piece")).collect();
+            results.push(file.sync());
+            assert!(results.last().unwrap().is_err(), "failed at {fails_at}");
+            let first = results.into_iter().find_map(Result::err).unwrap();
+            assert_eq!(first.to_string(), format!("{verb} slow: no room"));
+            for later in
+                [file.sync(), file.write_at(0, b"x"), file.read_at(0, &mut [0]), file.truncate(0)]
+            {
+                assert!(later.unwrap_err().to_string().contains("earlier"));
+            }
+            assert_eq!(slow.done.lock().unwrap().len(), fails_at);
+        }
+    }
+}

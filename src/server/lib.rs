@@ -1,0 +1,14 @@
+//! The shell of packmaster: the threads, sockets, files and signals around the core, for nodes and proxies.
+//!
+//! `ARCHITECTURE.md` in the directory above describes the modules.
+
+pub mod config;
+pub mod disk;
+pub mod net;
+pub mod node;
+pub mod pickle;
+pub mod proxy;
+pub mod runtime;
+pub mod salvage;
+pub mod security;
+pub mod telemetry;

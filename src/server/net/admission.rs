@@ -1,0 +1,127 @@
+//! Which hosts may connect to each port (`[listen.allow]`). Others are closed at once. They are counted and logged, like
+//! connections that TLS refuses.
+
+use std::fmt::Display;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use slog::{Logger, warn};
+
+use crate::config::{Allow, Networks};
+use crate::node::clients::limits::Seldom;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    Durus,
+    Peer,
+    Http,
+}
+
+impl Port {
+    const ALL: [Port; 3] = [Port::Durus, Port::Peer, Port::Http];
+
+    /// Its key in `[listen.allow]`.
+    fn name(self) -> &'static str {
+        match self {
+            Port::Durus => "durus",
+            Port::Peer => "peer",
+            Port::Http => "http",
+        }
+    }
+}
+
+pub struct Admission {
+    log: Logger,
+    /// In the order of `Port::ALL`.
+    rules: [Rule; 3],
+}
+
+struct Rule {
+    networks: Networks,
+    denied: AtomicU64,
+    lines: Seldom,
+    /// Separate, so that a scanner does not hide why an application is refused.
+    tls_lines: Seldom,
+}
+
+impl Admission {
+    pub fn new(allow: &Allow, log: Logger) -> Admission {
+        let rule = |networks: &Networks| Rule {
+            networks: networks.clone(),
+            denied: AtomicU64::new(0),
+            lines: Seldom::default(),
+            tls_lines: Seldom::default(),
+        };
+        Admission { log, rules: [rule(&allow.durus), rule(&allow.peer), rule(&allow.http)] }
+    }
+
+    /// Whether a host may connect. If not, the caller closes the connection.
+    pub fn admits(&self, port: Port, from: IpAddr) -> bool {
+        let networks = &self.rules[port as usize].networks;
+        self.admits_by(port, from, networks, &format_args!("listen.allow.{}", port.name()))
+    }
+
+    /// The same by a listener's own list, which the log calls `list`.
+    pub fn admits_by(
+        &self,
+        port: Port,
+        from: IpAddr,
+        networks: &Networks,
+        list: &dyn Display,
+    ) -> bool {
+        if networks.contains(from) {
+            return true;
+        }
+        self.count(port);
+        if let Some(left_out) = self.rules[port as usize].lines.line() {
+            warn!(self.log, "a connection was denied: its address is not in the list";
+                "from" => from.to_string(), "list" => %list, "lines_left_out" => left_out);
+        }
+        false
+    }
+
+    /// A connection has no TLS that this port accepts.
+    pub fn deny(&self, port: Port, from: &str, why: &str) {
+        self.count(port);
+        if let Some(left_out) = self.rules[port as usize].tls_lines.line() {
+            warn!(self.log, "a connection was denied"; "port" => port.name(), "from" => from, "why" => why,
+                "lines_left_out" => left_out);
+        }
+    }
+
+    /// Counts a denied connection that the caller logs.
+    pub fn count(&self, port: Port) {
+        self.rules[port as usize].denied.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How many connections each port has denied since this process started.
+    pub fn denied(&self) -> [(&'static str, u64); 3] {
+        Port::ALL
+            .map(|port| (port.name(), self.rules[port as usize].denied.load(Ordering::Relaxed)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Config, EXAMPLE};
+    use crate::telemetry::testing::Lines;
+
+    #[test]
+    fn only_listed_networks_are_admitted_and_others_are_counted() {
+        let lines = Lines::default();
+        let set = r#"listen.allow.durus=["10.1.0.0/16", "192.168.7.7", "fd00::/8"]"#;
+        let config = Config::parse(EXAMPLE, "example", &[set.to_owned()]).unwrap();
+        let admission = Admission::new(&config.listen.allow, lines.logger());
+        let admits = |port, from: &str| admission.admits(port, from.parse().unwrap());
+        for from in ["10.1.2.3", "192.168.7.7", "fd00::1", "::ffff:10.1.2.3"] {
+            assert!(admits(Port::Durus, from), "{from}");
+        }
+        for from in ["10.2.0.1", "192.168.7.8", "127.0.0.1", "::1", "::ffff:10.2.0.1"] {
+            assert!(!admits(Port::Durus, from), "{from}");
+        }
+        assert!(admits(Port::Peer, "10.2.0.1") && admits(Port::Http, "::1"));
+        assert_eq!(admission.denied(), [("durus", 5), ("peer", 0), ("http", 0)]);
+        assert_eq!(lines.text().lines().count(), 1, "{}", lines.text());
+    }
+}

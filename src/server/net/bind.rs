@@ -1,0 +1,247 @@
+//! The sockets on which this node listens.
+//!
+//! All of them are bound before anything is served. So a node either listens on all its addresses, or reports which one
+//! it cannot use and why, and does not start.
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::{IpAddr, ToSocketAddrs};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::SocketAddr as UnixAddr;
+
+use bytes::Bytes;
+use rustix::net::Shutdown;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+
+use super::activation::Passed;
+use super::sockets::tune_client;
+use super::unix_socket::{self, SocketFile, UnixError};
+use crate::config::{DurusAddress, UnixSockets, host_and_port};
+
+#[derive(Debug, thiserror::Error)]
+pub enum BindError {
+    #[error("cannot listen on {name} ({key}): {source}{}", remedy(.name, source))]
+    Socket { key: &'static str, name: String, source: io::Error },
+    #[error("cannot listen on {name} ({key}): {source}")]
+    Unix { key: &'static str, name: String, source: UnixError },
+}
+
+/// The end of an error message: what to do.
+fn remedy(name: &str, error: &io::Error) -> String {
+    let port = host_and_port(name).map_or(0, |(_, port)| port);
+    match error.kind() {
+        ErrorKind::AddrInUse if port > 0 => {
+            format!(": stop the process that uses it (`ss -ltnp sport = :{port}` shows it), or choose another port")
+        }
+        ErrorKind::AddrInUse => {
+            ": stop the process that uses it (`ss -lxp` shows it), or choose another name".into()
+        }
+        ErrorKind::PermissionDenied if port > 0 && port < 1024 => {
+            ": ports below 1024 are reserved for root: choose another one, or give this process CAP_NET_BIND_SERVICE".into()
+        }
+        ErrorKind::AddrNotAvailable => {
+            ": no network interface of this machine has this address: correct it, or listen on 0.0.0.0 or [::]".into()
+        }
+        _ if port > 0 => ": check that this machine can resolve the host's name".into(),
+        _ => String::new(),
+    }
+}
+
+/// One of the addresses to which Durus clients can connect.
+pub struct Bound {
+    /// The address as configured, for the log.
+    pub name: String,
+    // Fields are dropped in this order.
+    socket: Socket,
+    _file: Option<SocketFile>,
+}
+
+enum Socket {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+/// Binds HOST:PORT, for the peers or the pages.
+pub async fn tcp(key: &'static str, address: &str) -> Result<TcpListener, BindError> {
+    let failed = |source| BindError::Socket { key, name: address.to_string(), source };
+    TcpListener::bind(address).await.map_err(failed)
+}
+
+/// Fails if HOST in HOST:PORT is no address of this machine now, as after a boot without a network. Leaves the port alone.
+pub fn check_local(key: &'static str, address: &str) -> Result<(), BindError> {
+    let bind_any_port = || {
+        let mut found = Vec::from_iter(address.to_socket_addrs()?);
+        found.iter_mut().for_each(|it| it.set_port(0));
+        std::net::UdpSocket::bind(found.as_slice()).map(drop)
+    };
+    bind_any_port().map_err(|source| BindError::Socket { key, name: address.to_string(), source })
+}
+
+/// Binds an address for Durus clients.
+pub async fn durus(
+    key: &'static str,
+    address: &DurusAddress,
+    as_: &UnixSockets,
+) -> Result<Bound, BindError> {
+    let name = address.to_string();
+    let failed = |source| BindError::Socket { key, name: address.to_string(), source };
+    let (socket, file) = match address {
+        DurusAddress::Tcp(address) => (Socket::Tcp(tcp(key, address).await?), None),
+        DurusAddress::Path(path) => {
+            let (listener, file) = unix_socket::listen(path, as_)
+                .map_err(|source| BindError::Unix { key, name: name.clone(), source })?;
+            (Socket::Unix(unix(listener).map_err(failed)?), Some(file))
+        }
+        DurusAddress::Abstract(abstract_name) => {
+            let bind = || {
+                let at = UnixAddr::from_abstract_name(abstract_name)?;
+                unix(std::os::unix::net::UnixListener::bind_addr(&at)?)
+            };
+            (Socket::Unix(bind().map_err(failed)?), None)
+        }
+    };
+    Ok(Bound { name, socket, _file: file })
+}
+
+/// Takes a socket from systemd, which also owns the files of its Unix sockets.
+pub fn passed(number: usize, passed: Passed) -> Result<Bound, BindError> {
+    let mut name = format!("systemd's socket {number}");
+    let adopted = match passed {
+        Passed::Tcp(listener) => {
+            if let Ok(address) = listener.local_addr() {
+                name += &format!(" ({address})");
+            }
+            listener
+                .set_nonblocking(true)
+                .and_then(|()| TcpListener::from_std(listener))
+                .map(Socket::Tcp)
+        }
+        Passed::Unix(listener) => {
+            if let Ok(address) = listener.local_addr() {
+                name += &format!(" ({})", of_unix(&address));
+            }
+            unix(listener).map(Socket::Unix)
+        }
+    };
+    match adopted {
+        Ok(socket) => Ok(Bound { name, socket, _file: None }),
+        Err(source) => Err(BindError::Socket { key: "LISTEN_FDS", name, source }),
+    }
+}
+
+/// Takes a socket from the previous process, where it had this name.
+pub fn inherited(name: String, socket: OwnedFd) -> io::Result<Bound> {
+    let socket = match rustix::net::sockopt::socket_domain(&socket)? {
+        rustix::net::AddressFamily::UNIX => Socket::Unix(unix(socket.into())?),
+        _ => Socket::Tcp(TcpListener::from_std(socket.into())?),
+    };
+    Ok(Bound {
+        _file: name.starts_with('/').then(|| SocketFile(name.clone().into())),
+        name,
+        socket,
+    })
+}
+
+impl AsFd for Bound {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match &self.socket {
+            Socket::Tcp(it) => it.as_fd(),
+            Socket::Unix(it) => it.as_fd(),
+        }
+    }
+}
+
+fn of_unix(address: &UnixAddr) -> String {
+    match (address.as_pathname(), address.as_abstract_name()) {
+        (Some(path), _) => path.display().to_string(),
+        (None, Some(name)) => format!("@{}", name.escape_ascii()),
+        (None, None) => "without a name".into(),
+    }
+}
+
+pub(crate) fn unix(listener: std::os::unix::net::UnixListener) -> io::Result<UnixListener> {
+    listener.set_nonblocking(true)?;
+    UnixListener::from_std(listener)
+}
+
+impl Bound {
+    /// Returns the next client, its address unless it is on this host, and a description of it for the log.
+    pub async fn accept(&self) -> io::Result<(Accepted, Option<IpAddr>, String)> {
+        match &self.socket {
+            Socket::Tcp(listener) => {
+                let (stream, from) = listener.accept().await?;
+                tune_client(&stream)?;
+                Ok((Accepted::Tcp(stream), Some(from.ip()), from.to_string()))
+            }
+            Socket::Unix(listener) => {
+                let (stream, _) = listener.accept().await?;
+                let from = match stream.peer_cred() {
+                    Ok(cred) => match cred.pid() {
+                        Some(pid) => format!("process {pid} of user {}", cred.uid()),
+                        None => format!("a process of user {}", cred.uid()),
+                    },
+                    Err(_) => "a process of this machine".into(),
+                };
+                Ok((Accepted::Unix(stream), None, from))
+            }
+        }
+    }
+}
+
+/// A connection of which nothing was read yet.
+pub enum Accepted {
+    Tcp(TcpStream),
+    Unix(UnixStream),
+}
+
+/// A client's connection. The core's thread reads it and writes short answers. A task writes what the connection does
+/// not accept at once.
+pub struct Stream(AsyncFd<OwnedFd>);
+
+impl Stream {
+    pub fn of(accepted: Accepted) -> io::Result<Stream> {
+        Stream::new(match accepted {
+            Accepted::Tcp(stream) => stream.into_std()?.into(),
+            Accepted::Unix(stream) => stream.into_std()?.into(),
+        })
+    }
+
+    #[expect(
+        deprecated,
+        reason = "its successor is unsafe for types that may lie about their fd: an OwnedFd does not"
+    )]
+    pub(crate) fn new(fd: OwnedFd) -> io::Result<Stream> {
+        Ok(Stream(AsyncFd::with_interest(fd, Interest::WRITABLE)?))
+    }
+
+    /// Returns how many bytes the connection accepted at once. Errors are left to the task that waits for this
+    /// connection.
+    pub fn try_write(&self, parts: &[Bytes]) -> usize {
+        let slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
+        rustix::io::writev(self, &slices).unwrap_or(0)
+    }
+
+    /// Returns how many of the bytes the connection accepted.
+    pub async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
+        loop {
+            let mut room = self.0.writable().await?;
+            if let Ok(done) = room.try_io(|fd| Ok(rustix::io::write(fd, bytes)?)) {
+                return done;
+            }
+        }
+    }
+
+    /// Ends the sending side.
+    pub fn shutdown(&self) {
+        // The connection may already be closed.
+        let _ = rustix::net::shutdown(self, Shutdown::Write);
+    }
+}
+
+impl AsFd for Stream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.get_ref().as_fd()
+    }
+}

@@ -1,0 +1,212 @@
+//! Watches the files of this node's certificate: they are read again after a change and after SIGHUP, without closing a
+//! connection. Reports to the core, for the status, and warns once a day before the certificate expires.
+//!
+//! Files that cannot be used change nothing: the former ones stay in use.
+
+use std::path::absolute;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::certificate::EXPIRES_SOON_DAYS;
+use packmaster_core::node::io::Input;
+use packmaster_proto::control::CertificateReport;
+use slog::{Logger, error, info, warn};
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::runtime::reactor::InputSender;
+use crate::security::{DAY, Files, KeysInUse, SecurityError, Stamp};
+
+/// Changed files are read when they have stayed the same from one look to the next, since several of them are copied one
+/// after the other.
+pub(crate) const POLL_EVERY: Duration = Duration::from_secs(2);
+
+pub struct CertificateWatch {
+    keys: Arc<KeysInUse>,
+    /// The files when they were last read, and at the last look.
+    read: Stamp,
+    seen: Stamp,
+    /// Why the present files are not in use; empty if they are.
+    unused: String,
+    /// The last warning that the certificate expires.
+    warned: Option<Instant>,
+}
+
+/// What a look has found.
+#[derive(Debug, PartialEq)]
+enum Found {
+    Nothing,
+    /// The files are in use now.
+    Used,
+    /// They cannot be used, for a reason that is not known yet.
+    Unusable,
+}
+
+impl CertificateWatch {
+    pub fn open(files: &Files) -> Result<(Arc<KeysInUse>, CertificateWatch), SecurityError> {
+        // A change while they are read is noticed later.
+        let read = Stamp::of(files);
+        let keys = Arc::new(KeysInUse::open(files.clone())?);
+        // At the start, the check of the configuration has warned.
+        let warned = expires_soon(&keys).then(Instant::now);
+        let (seen, unused) = (read.clone(), String::new());
+        Ok((keys.clone(), CertificateWatch { keys, read, seen, unused, warned }))
+    }
+
+    /// Runs as long as the process.
+    pub async fn run(mut self, hung_up: Arc<Notify>, to_core: InputSender, log: Logger) {
+        to_core.put(Input::Certificate(self.report()));
+        loop {
+            let is_asked = tokio::select! {
+                () = sleep(POLL_EVERY) => false,
+                () = hung_up.notified() => true,
+            };
+            // A network file system may hang.
+            let looked = spawn_blocking(move || {
+                let found = self.look(is_asked);
+                (self, found)
+            });
+            let Ok((watch, found)) = looked.await else { return };
+            self = watch;
+            let file = self.keys.files().cert.display().to_string();
+            match found {
+                Found::Nothing => {}
+                Found::Used if self.keys.get().is_revoked => {
+                    error!(log, "the certificate of this node was revoked: the other nodes refuse it. To replace it: \
+                                 packmaster cert renew {}, and copy the files here", self.keys.get().identity.name;
+                        "file" => &file);
+                }
+                Found::Used => {
+                    info!(log, "new connections use the changed files of the certificate"; "file" => &file,
+                        "valid_days" => self.keys.get().days_left());
+                }
+                Found::Unusable => {
+                    error!(log, "cannot use the changed files of the certificate; the former ones stay in use";
+                        "why" => &self.unused);
+                }
+            }
+            if found != Found::Nothing {
+                to_core.put(Input::Certificate(self.report()));
+            }
+            if self.must_warn(Instant::now()) {
+                let (days, name) = (self.keys.get().days_left(), &self.keys.get().identity.name);
+                warn!(log, "the certificate of this process expires soon or has expired, and then nodes refuse new \
+                            connections. To renew it: packmaster cert renew {}, and copy the files here", name;
+                    "file" => &file, "days_left" => days);
+            }
+        }
+    }
+
+    fn look(&mut self, is_asked: bool) -> Found {
+        let now = Stamp::of(self.keys.files());
+        let is_settled = now == self.seen;
+        self.seen = now.clone();
+        // Unusable files may become usable without a change: a certificate that is not valid yet.
+        let is_due = is_settled && (now != self.read || !self.unused.is_empty());
+        if !is_asked && !is_due {
+            return Found::Nothing;
+        }
+        self.read = now;
+        let unused = self.keys.reload().err().map(|error| error.to_string()).unwrap_or_default();
+        let is_known = !unused.is_empty() && unused == self.unused && !is_asked;
+        self.unused = unused;
+        match self.unused.is_empty() {
+            true => Found::Used,
+            false if is_known => Found::Nothing,
+            false => Found::Unusable,
+        }
+    }
+
+    fn report(&self) -> CertificateReport {
+        let (keys, file) = (self.keys.get(), &self.keys.files().cert);
+        CertificateReport {
+            expires_s: u64::try_from(keys.expires).unwrap_or(0),
+            file: absolute(file).unwrap_or_else(|_| file.clone()).to_string_lossy().into_owned(),
+            revoked: keys.is_revoked,
+            unused: self.unused.clone(),
+        }
+    }
+
+    /// Once a day while the certificate expires soon.
+    fn must_warn(&mut self, now: Instant) -> bool {
+        let is_due = self.warned.is_none_or(|last| now.duration_since(last) >= DAY);
+        let warns = is_due && expires_soon(&self.keys);
+        if warns {
+            self.warned = Some(now);
+        }
+        warns
+    }
+}
+
+fn expires_soon(keys: &KeysInUse) -> bool {
+    keys.get().days_left() < EXPIRES_SOON_DAYS
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use super::*;
+    use crate::security::{Authority, Role};
+
+    fn looks(watch: &mut CertificateWatch) -> [Found; 3] {
+        std::array::from_fn(|_| watch.look(false))
+    }
+
+    fn node(dir: &Path, days: u32) -> Files {
+        // Full days are left for a minute.
+        let validity = DAY * days + Duration::from_secs(60);
+        let made = Authority::open(dir).unwrap().certify(Role::Node, "n1", validity).unwrap();
+        Files::of_directory(&made.directory)
+    }
+
+    #[test]
+    fn changed_files_are_used_when_they_are_complete_and_valid() {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().join("certs");
+        Authority::create(&dir, "shop").unwrap();
+        let files = node(&dir, 100);
+        let (keys, mut watch) = CertificateWatch::open(&files).unwrap();
+        assert_eq!(looks(&mut watch), [Found::Nothing, Found::Nothing, Found::Nothing]);
+
+        node(&dir, 200);
+        // The first look may see half of a copy.
+        assert_eq!(looks(&mut watch), [Found::Nothing, Found::Used, Found::Nothing]);
+        assert_eq!(keys.get().days_left(), 200);
+
+        let key = fs::read(&files.key).unwrap();
+        let other = Authority::open(&dir).unwrap().certify(Role::Node, "n2", DAY).unwrap();
+        fs::copy(other.directory.join("key.pem"), &files.key).unwrap();
+        assert_eq!(looks(&mut watch), [Found::Nothing, Found::Unusable, Found::Nothing]);
+        assert!(watch.report().unused.contains("this key does not belong to the certificate"));
+        assert_eq!(watch.look(true), Found::Unusable, "who asks is told again");
+        fs::copy(other.directory.join("cert.pem"), &files.cert).unwrap();
+        assert_eq!(watch.look(true), Found::Unusable, "the certificate of another node");
+        assert!(watch.report().unused.contains("but this is node n1"), "{}", watch.unused);
+        assert_eq!(keys.get().days_left(), 200, "the former certificate is still in use");
+
+        fs::write(&files.key, key).unwrap();
+        node(&dir, 300);
+        assert_eq!(watch.look(true), Found::Used);
+        assert_eq!((keys.get().days_left(), watch.report().unused.as_str()), (300, ""));
+    }
+
+    #[test]
+    fn warnings_come_once_a_day() {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().join("certs");
+        Authority::create(&dir, "shop").unwrap();
+        let (_, mut watch) = CertificateWatch::open(&node(&dir, 31)).unwrap();
+        let start = Instant::now();
+        assert!(!watch.must_warn(start));
+        node(&dir, 20);
+        assert_eq!(watch.look(true), Found::Used);
+        let warned = [0, 1, 23, 24, 25, 47, 48]
+            .map(|hour| watch.must_warn(start + Duration::from_secs(hour * 3600)));
+        assert_eq!(warned, [true, false, false, true, false, false, true]);
+        let (_, mut watch) = CertificateWatch::open(&node(&dir, 20)).unwrap();
+        assert!(!watch.must_warn(start), "the start of the node has warned");
+    }
+}

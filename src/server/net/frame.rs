@@ -1,0 +1,191 @@
+//! The framing of messages between nodes, and between a node and `ctl`: a length as a big-endian u32, then that many
+//! bytes of one message.
+//!
+//! The length may be wrong. It is checked against the connection's limit, and memory is allocated as the bytes arrive,
+//! not as they are announced.
+
+use std::io;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use packmaster_core::durus::TRANSACTION_BYTES_MOST;
+use packmaster_proto::control::Lane;
+use prost::Message;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// Greatest length of a hello.
+pub const HELLO_BYTES_MAX: u32 = 4 << 10;
+/// Greatest length of a request from ctl.
+pub const ADMIN_BYTES_MAX: u32 = 1 << 20;
+/// A commit of a client is one message. Half of this length is for its records, the rest for what surrounds them and
+/// the list of objects that the client may have read.
+const LIVE_BYTES_MAX: u32 = 2 * TRANSACTION_BYTES_MOST as u32;
+const BYTES_MAX: u32 = 16 << 20;
+
+/// How much buffer space is allocated in advance, at least and at most.
+const READ_BYTES_MIN: usize = 64 << 10;
+const READ_BYTES_MAX: usize = 1 << 20;
+
+/// What is wrong with the bytes of a connection. The connection is unusable afterwards.
+#[derive(Debug, thiserror::Error)]
+pub enum FrameError {
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("the connection ended inside a frame, after {got} of its bytes")]
+    Truncated { got: usize },
+    #[error("a frame has {len} bytes, but at most {max} are allowed here")]
+    TooLong { len: u32, max: u32 },
+    #[error("cannot decode the {what}: {source}")]
+    Malformed { what: &'static str, source: prost::DecodeError },
+}
+
+/// Greatest length of a frame on a lane.
+pub fn bytes_max(lane: Lane) -> u32 {
+    match lane {
+        // A registration contains the oids that all sessions of a node hold.
+        Lane::Live | Lane::Requests => LIVE_BYTES_MAX,
+        Lane::Control | Lane::Bulk => BYTES_MAX,
+    }
+}
+
+/// Appends the message as a frame.
+pub fn encode(message: &impl Message, out: &mut BytesMut) {
+    let len = message.encoded_len();
+    out.reserve(4 + len);
+    out.put_u32(u32::try_from(len).expect("we make no message of 4 GiB"));
+    message.encode(out).expect("a BytesMut grows");
+}
+
+/// Decodes the message in a frame.
+pub fn decode<M: Message + Default>(what: &'static str, frame: Bytes) -> Result<M, FrameError> {
+    M::decode(frame).map_err(|source| FrameError::Malformed { what, source })
+}
+
+/// Extracts frames from a stream of bytes.
+pub struct FrameReader<R> {
+    from: R,
+    buf: BytesMut,
+}
+
+impl<R: AsyncRead + Unpin> FrameReader<R> {
+    pub fn new(from: R) -> Self {
+        FrameReader { from, buf: BytesMut::new() }
+    }
+
+    /// The next frame without its length; `None` if the stream ends between two frames. The future can be dropped and
+    /// the method called again without losing data.
+    pub async fn next(&mut self, max: u32) -> Result<Option<Bytes>, FrameError> {
+        loop {
+            let missing = match take(&mut self.buf, max)? {
+                Taken::Frame(frame) => return Ok(Some(frame)),
+                Taken::Missing(missing) => missing,
+            };
+            self.buf.reserve(missing.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
+            if self.from.read_buf(&mut self.buf).await? == 0 {
+                return ended(&self.buf).map(|()| None);
+            }
+        }
+    }
+
+    pub fn stream(&mut self) -> &mut R {
+        &mut self.from
+    }
+
+    /// The stream, and the bytes that were read after the last frame.
+    pub fn into_parts(self) -> (R, BytesMut) {
+        (self.from, self.buf)
+    }
+}
+
+/// What the beginning of a buffer contains.
+pub enum Taken {
+    /// A frame without its length. It has been removed from the buffer.
+    Frame(Bytes),
+    /// A part of a frame, which lacks at least this many bytes.
+    Missing(usize),
+}
+
+/// Removes a frame from the beginning of the buffer.
+pub fn take(buf: &mut BytesMut, max: u32) -> Result<Taken, FrameError> {
+    let Some(mut head) = buf.get(..4) else { return Ok(Taken::Missing(4 - buf.len())) };
+    let len = head.get_u32();
+    if len > max {
+        return Err(FrameError::TooLong { len, max });
+    }
+    let whole = 4 + len as usize;
+    if buf.len() < whole {
+        return Ok(Taken::Missing(whole - buf.len()));
+    }
+    buf.advance(4);
+    Ok(Taken::Frame(buf.split_to(len as usize).freeze()))
+}
+
+/// Checks what is left at the end of the stream. A partial frame is an error.
+pub fn ended(rest: &[u8]) -> Result<(), FrameError> {
+    match rest.len() {
+        0 => Ok(()),
+        got => Err(FrameError::Truncated { got }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_proto::control::Hello;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    /// Reads these bytes, followed by the end of the stream.
+    fn read_all(bytes: &[u8], max: u32) -> Result<Vec<Bytes>, FrameError> {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.block_on(async {
+            let (mut write, read) = tokio::io::duplex(7);
+            let bytes = bytes.to_vec();
+            let writer = tokio::spawn(async move { write.write_all(&bytes).await });
+            let mut reader = FrameReader::new(read);
+            let mut frames = Vec::new();
+            let end = loop {
+                match reader.next(max).await {
+                    Ok(Some(frame)) => frames.push(frame),
+                    Ok(None) => break Ok(frames),
+                    Err(error) => break Err(error),
+                }
+            };
+            drop(reader);
+            let _ = writer.await.unwrap();
+            end
+        })
+    }
+
+    #[test]
+    fn known_bytes() {
+        let hello = Hello { protocol_version: 1, cluster: "c".into(), node: 2, ..Hello::default() };
+        let mut out = BytesMut::new();
+        encode(&hello, &mut out);
+        assert_eq!(&out[..], b"\0\0\0\x07\x08\x01\x12\x01c\x18\x02");
+        let frames = read_all(&out, 100).unwrap();
+        assert_eq!(decode::<Hello>("hello", frames[0].clone()).unwrap(), hello);
+    }
+
+    #[test]
+    fn several_frames_in_small_pieces() {
+        let bytes = b"\0\0\0\x02ab\0\0\0\0\0\0\0\x0a0123456789";
+        assert_eq!(read_all(bytes, 10).unwrap(), [&b"ab"[..], b"", b"0123456789"]);
+        assert!(read_all(b"", 10).unwrap().is_empty());
+    }
+
+    #[test]
+    fn invalid_frames_are_explained() {
+        let cases: [(&[u8], &str); 4] = [
+            (b"GET / HTTP/1.1\r\n\r\n", "a frame has 1195725856 bytes, but at most 10"),
+            (b"\0\0\0\x0b0123456789a", "a frame has 11 bytes"),
+            (b"\0\0\0\x050123", "ended inside a frame, after 8 of its bytes"),
+            (b"\0\0", "ended inside a frame, after 2 of its bytes"),
+        ];
+        for (bytes, wanted) in cases {
+            let error = read_all(bytes, 10).unwrap_err().to_string();
+            assert!(error.contains(wanted), "{error}");
+        }
+        let error = decode::<Hello>("hello", Bytes::from_static(b"\xff\xff")).unwrap_err();
+        assert!(error.to_string().starts_with("cannot decode the hello:"), "{error}");
+    }
+}

@@ -1,0 +1,262 @@
+//! Connects to a peer at HOST:PORT, where HOST can be a name with several addresses.
+//!
+//! All addresses are tried, each a moment after the previous one, and the first that answers is used (RFC 8305, "Happy
+//! Eyeballs"). So an address that does not answer does not block the others. Resolving a name has its own time limit,
+//! since a resolver waits seconds for each of its servers; in the meantime the last working address is tried. If
+//! something other than the peer accepts connections at an address, the other addresses are tried first.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::net::{TcpStream, lookup_host};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+
+use super::sockets::tune;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+/// Time before the next address is tried as well.
+const NEXT_AFTER: Duration = Duration::from_millis(250);
+/// Time before the second attempt of `Route::unless_refused`.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(2);
+/// Longer than a resolver needs if its first servers do not answer (resolv.conf: 5 s for each, twice).
+const LOOK_UP_WITHIN: Duration = Duration::from_secs(30);
+/// The same limit if a working address is known.
+const LOOK_UP_BESIDE: Duration = Duration::from_millis(200);
+/// Number of remembered addresses at which no packmaster node answers.
+const MUTE_MAX: usize = 8;
+
+/// Why there is no connection.
+#[derive(Debug, PartialEq)]
+pub enum Failure {
+    /// All addresses of the peer refuse, so it is not running.
+    Refused,
+    /// The connection was accepted and then closed without an answer.
+    Reset(String),
+    /// The peer answers but refuses this connection.
+    TurnedAway(String),
+    /// The connection was accepted, but no usable answer came.
+    Unusable(String),
+    Other(String),
+}
+
+impl Failure {
+    fn and(self, other: Failure) -> Failure {
+        match (self, other) {
+            (Failure::Refused, other) => other,
+            (failure, Failure::Refused) => failure,
+            (Failure::Other(one), Failure::Other(two)) => Failure::Other(format!("{one}; {two}")),
+            (failure, _) => failure,
+        }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        match error.kind() {
+            io::ErrorKind::ConnectionRefused => Failure::Refused,
+            io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
+                Failure::Reset(error.to_string())
+            }
+            _ => Failure::Other(error.to_string()),
+        }
+    }
+}
+
+type LookUp = JoinHandle<io::Result<Vec<SocketAddr>>>;
+
+pub struct Route {
+    address: String,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// It may take longer than one attempt waits for it.
+    look_up: Option<LookUp>,
+    /// The address of the last connection.
+    good: Option<SocketAddr>,
+    /// Addresses that accepted a connection but sent no hello. They are tried last, the newest at the very end.
+    mute: Vec<SocketAddr>,
+}
+
+impl Route {
+    pub fn new(address: &str) -> Route {
+        Route { address: address.to_string(), state: Mutex::default() }
+    }
+
+    pub async fn connect(&self) -> Result<TcpStream, Failure> {
+        let mut addresses = self.addresses().await?;
+        addresses.sort_by_key(|address| self.state().mute.iter().position(|mute| mute == address));
+        let (stream, address) = first_of(addresses).await?;
+        self.state().good = Some(address);
+        Ok(stream)
+    }
+
+    /// Runs an attempt to connect to a peer whose connection was just lost. If it takes long, a second one asks whether
+    /// the port refuses. The first may have been dropped, which TCP repeats after a second. Or it uses the same ports as an earlier
+    /// connection in TIME_WAIT, which delays the refusal by 10 ms.
+    pub async fn unless_refused<T>(
+        &self,
+        attempt: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let again = async {
+            sleep(ASK_AGAIN_AFTER).await;
+            self.connect().await
+        };
+        tokio::select! {
+            ended = attempt => ended,
+            Err(Failure::Refused) = again => Err(Failure::Refused),
+        }
+    }
+
+    /// There was no hello on the last connection.
+    pub fn is_mute(&self) {
+        let mut state = self.state();
+        let Some(address) = state.good.take() else { return };
+        state.mute.retain(|mute| *mute != address);
+        state.mute.push(address);
+        if state.mute.len() > MUTE_MAX {
+            state.mute.remove(0);
+        }
+    }
+
+    /// The peer answered on the last connection.
+    pub fn is_right(&self) {
+        self.state().mute.clear();
+    }
+
+    async fn addresses(&self) -> Result<Vec<SocketAddr>, Failure> {
+        if let Ok(address) = self.address.parse() {
+            return Ok(vec![address]);
+        }
+        let (look_up, good) = {
+            let mut state = self.state();
+            (state.look_up.take(), state.good)
+        };
+        let mut look_up = look_up.unwrap_or_else(|| {
+            let name = self.address.clone();
+            tokio::spawn(async move { Ok(lookup_host(name).await?.collect()) })
+        });
+        let patience = if good.is_some() { LOOK_UP_BESIDE } else { LOOK_UP_WITHIN };
+        let found = match timeout(patience, &mut look_up).await {
+            Ok(found) => found.expect("a look-up does not panic"),
+            Err(_) => {
+                self.state().look_up = Some(look_up);
+                Err(io::Error::other(format!("no name server has answered within {patience:?}")))
+            }
+        };
+        match (found, good) {
+            (Ok(found), _) if !found.is_empty() => Ok(found),
+            (_, Some(good)) => Ok(vec![good]),
+            (Ok(_), None) => Err(Failure::Other("its name has no address".into())),
+            (Err(error), None) => Err(Failure::Other(format!("cannot resolve its name: {error}"))),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("a thread panicked while it held a peer's addresses")
+    }
+}
+
+async fn first_of(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr), Failure> {
+    let mut attempts = JoinSet::new();
+    let mut failure = Failure::Refused;
+    let mut next = addresses.into_iter();
+    loop {
+        if let Some(address) = next.next() {
+            attempts.spawn(attempt(address));
+        }
+        tokio::select! {
+            ended = attempts.join_next() => match ended {
+                Some(Ok(Ok(connected))) => return Ok(connected),
+                Some(Ok(Err(other))) => failure = failure.and(other),
+                Some(Err(error)) => panic!("an attempt to connect: {error}"),
+                None => return Err(failure),
+            },
+            () = sleep(NEXT_AFTER), if next.len() > 0 => {}
+        }
+    }
+}
+
+async fn attempt(address: SocketAddr) -> Result<(TcpStream, SocketAddr), Failure> {
+    let connected = timeout(CONNECT_WITHIN, TcpStream::connect(address)).await;
+    let stream = connected
+        .map_err(|_| Failure::Other(format!("{address} does not answer")))?
+        .map_err(Failure::from)?;
+    // A connection to an unused port of the ephemeral range can connect to itself.
+    if stream.local_addr().ok() == stream.peer_addr().ok() {
+        return Err(Failure::Refused);
+    }
+    tune(&stream)?;
+    Ok((stream, address))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::time::Instant;
+
+    use super::*;
+
+    /// An address that neither accepts nor refuses connections, since its queue is full.
+    fn silent() -> (TcpListener, Vec<std::net::TcpStream>, SocketAddr) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        rustix::net::listen(&listener, 0).unwrap();
+        let address = listener.local_addr().unwrap();
+        let connect = || std::net::TcpStream::connect_timeout(&address, Duration::from_millis(50));
+        let held = std::iter::from_fn(|| connect().ok()).collect();
+        (listener, held, address)
+    }
+
+    fn closed() -> SocketAddr {
+        TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    }
+
+    #[tokio::test]
+    async fn an_address_without_an_answer_does_not_block_others() {
+        let (_listener, _held, silent) = silent();
+        let there = TcpListener::bind("127.0.0.1:0").unwrap();
+        let good = there.local_addr().unwrap();
+        let began = Instant::now();
+        let (_, address) = first_of(vec![closed(), silent, good]).await.unwrap();
+        assert_eq!(address, good);
+        assert!(began.elapsed() >= NEXT_AFTER && began.elapsed() < CONNECT_WITHIN);
+        let failure = first_of(vec![silent, closed()]).await.unwrap_err();
+        assert_eq!(failure, Failure::Other(format!("{silent} does not answer")));
+        assert_eq!(first_of(vec![closed(), closed()]).await.unwrap_err(), Failure::Refused);
+    }
+
+    #[tokio::test]
+    async fn a_closed_port_is_noticed_although_the_first_attempt_gets_no_answer() {
+        let unanswered = std::future::pending::<Result<(), Failure>>();
+        let route = Route::new(&closed().to_string());
+        assert_eq!(route.unless_refused(unanswered).await, Err(Failure::Refused));
+        let there = TcpListener::bind("127.0.0.1:0").unwrap();
+        let slow = async {
+            sleep(10 * ASK_AGAIN_AFTER).await;
+            Ok(())
+        };
+        let route = Route::new(&there.local_addr().unwrap().to_string());
+        assert_eq!(route.unless_refused(slow).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn the_last_working_address_is_tried_while_a_name_is_resolved() {
+        let there = TcpListener::bind("127.0.0.1:0").unwrap();
+        let good = there.local_addr().unwrap();
+        let route = Route::new(&format!("localhost:{}", good.port()));
+        route.connect().await.unwrap();
+        assert_eq!(route.state().good, Some(good));
+        // Simulates a name server that no longer answers.
+        route.state().look_up = Some(tokio::spawn(std::future::pending()));
+        let began = Instant::now();
+        route.connect().await.unwrap();
+        assert!(began.elapsed() >= LOOK_UP_BESIDE && route.state().look_up.is_some());
+        let unknown = Route::new("no.such.name.invalid:1");
+        let Err(Failure::Other(why)) = unknown.connect().await else { panic!("it has no address") };
+        assert!(why.starts_with("cannot resolve its name"), "{why}");
+    }
+}

@@ -1,0 +1,88 @@
+//! What Durus listeners and the HTTP port share if they use TLS: bounded handshakes, and files that are read again after a
+//! change and after SIGHUP. Files that cannot be used change nothing.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use packmaster_core::admin::certificate::EXPIRES_SOON_DAYS;
+use slog::{Logger, error, info, o, warn};
+use tokio::net::TcpStream;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::admission::{Admission, Port};
+use super::certificate::POLL_EVERY;
+use super::strangers::Place;
+use crate::node::peers::listener::HELLO_WITHIN;
+use crate::node::server::ServeError;
+use crate::security::{Callers, DAY, HandshakeError, Identity, PortFiles, PortTls, Socket};
+
+/// Reads the files, and watches them as long as the present runtime exists.
+pub fn open(
+    files: Option<&PortFiles>,
+    callers: Callers,
+    cluster: &str,
+    log: &Logger,
+) -> Result<Option<Arc<PortTls>>, ServeError> {
+    let Some(files) = files else { return Ok(None) };
+    let tls = Arc::new(PortTls::open(files, callers, cluster)?);
+    let hangup = signal(SignalKind::hangup())
+        .map_err(|source| ServeError::Start { what: "to listen for signals", source })?;
+    tokio::spawn(watch(
+        tls.clone(),
+        hangup,
+        log.new(o!("file" => files.cert.display().to_string())),
+    ));
+    Ok(Some(tls))
+}
+
+/// None if the connection is lost or denied. `from` describes it for the log.
+pub async fn handshake(
+    tls: &PortTls,
+    stream: TcpStream,
+    place: &mut Place,
+    (admission, port): (&Admission, Port),
+    from: &str,
+) -> Option<(Socket, Option<Identity>)> {
+    let why = tokio::select! {
+        done = timeout(HELLO_WITHIN, tls.accept(stream)) => match done {
+            Ok(Ok(accepted)) => return Some(accepted),
+            // Load balancers check whether a port is open.
+            Ok(Err(HandshakeError::Io(_))) => return None,
+            Ok(Err(why)) => why.to_string(),
+            Err(_) => format!("no TLS handshake within {} s", HELLO_WITHIN.as_secs()),
+        },
+        _ = place => "newer connections have taken all places for handshakes".to_owned(),
+    };
+    admission.deny(port, from, &why);
+    None
+}
+
+async fn watch(tls: Arc<PortTls>, mut hangup: Signal, log: Logger) {
+    let (mut read, mut seen) = (tls.stamp(), tls.stamp());
+    // At the start, the check of the configuration has warned.
+    let mut warned = Instant::now();
+    loop {
+        let is_asked = timeout(POLL_EVERY, hangup.recv()).await.is_ok();
+        // A network file system may hang.
+        let (looking, reading) = (tls.clone(), tls.clone());
+        let Ok(now) = spawn_blocking(move || looking.files().stamp()).await else { return };
+        if is_asked || now == seen && now != read {
+            read = now.clone();
+            match spawn_blocking(move || reading.reload()).await {
+                Ok(Ok(())) => info!(log, "a port has read its files for TLS again"),
+                Ok(Err(why)) => {
+                    error!(log, "a port cannot use its changed files for TLS; the former ones stay in use";
+                    "why" => %why)
+                }
+                Err(_) => return,
+            }
+        }
+        seen = now;
+        if warned.elapsed() >= DAY && tls.days_left() < EXPIRES_SOON_DAYS {
+            warned = Instant::now();
+            warn!(log, "the certificate of a port expires soon or has expired: renew it"; "days_left" => tls.days_left());
+        }
+    }
+}

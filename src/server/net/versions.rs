@@ -1,0 +1,115 @@
+//! Which versions of packmaster can talk to each other, and use each other's data directories.
+//!
+//! A program speaks a range of protocol versions, and names both ends in its hello. Both sides use the newest version that they share.
+//! A release still speaks the newest protocol of the release before it, so nodes can be upgraded one at a time.
+//!
+//! The data directory has one format number, in `identity.toml`. A version that changes any file in a way that earlier ones cannot read
+//! raises that number first. So a node refuses such a directory, and does not take its other files for damaged ones and repair them.
+//!
+//! The commands of the Raft log have levels of their own (`control::COMMAND_LEVEL`).
+
+use std::fmt;
+
+use packmaster_core::admin::shell::printable;
+use packmaster_proto::control::{Formats, Hello};
+
+/// The version of this program.
+pub const PROGRAM_VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The protocol versions that this program speaks.
+pub const PROTOCOLS: Protocols = Protocols { oldest: 1, newest: 1 };
+/// The newest format of a data directory that this program can use, and the one that it writes.
+pub const DIRECTORY_FORMAT: u32 = 1;
+
+/// A range of protocol versions, with both ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Protocols {
+    pub oldest: u32,
+    pub newest: u32,
+}
+
+impl Protocols {
+    /// The newest version in both ranges.
+    pub fn shared_with(self, other: Protocols) -> Option<u32> {
+        Some(self.newest.min(other.newest)).filter(|it| *it >= self.oldest.max(other.oldest))
+    }
+}
+
+impl fmt::Display for Protocols {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.oldest == self.newest {
+            true => write!(f, "protocol version {}", self.oldest),
+            false => write!(f, "protocol versions {} to {}", self.oldest, self.newest),
+        }
+    }
+}
+
+/// The other side of a connection shares no protocol version with this program. The text follows "it", or that side's address.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error(
+    "runs packmaster {program} with {theirs}, and packmaster {PROGRAM_VERSION} uses {PROTOCOLS}. Versions may differ by one release: \
+     install the version of the cluster's nodes, which `packmaster ctl upgrade check` shows on their hosts"
+)]
+pub struct NoSharedProtocol {
+    program: String,
+    theirs: Protocols,
+}
+
+/// A hello with the versions of this program, and nothing else.
+pub fn hello() -> Hello {
+    Hello {
+        protocol_version: PROTOCOLS.oldest,
+        protocol_newest: PROTOCOLS.newest,
+        program_version: PROGRAM_VERSION.to_owned(),
+        ..Hello::default()
+    }
+}
+
+/// The protocol version of a connection on which the other side has sent this hello.
+pub fn negotiate(hello: &Hello) -> Result<u32, NoSharedProtocol> {
+    let oldest = hello.protocol_version;
+    let theirs = Protocols { oldest, newest: hello.protocol_newest.max(oldest) };
+    PROTOCOLS.shared_with(theirs).ok_or_else(|| {
+        let program = match hello.program_version.as_str() {
+            "" => "of an unknown version".to_owned(),
+            told => printable(&told.chars().take(32).collect::<String>()),
+        };
+        NoSharedProtocol { program, theirs }
+    })
+}
+
+/// For the reports to other nodes.
+pub(crate) fn formats() -> Formats {
+    Formats {
+        protocol_oldest: PROTOCOLS.oldest,
+        protocol_newest: PROTOCOLS.newest,
+        directory: DIRECTORY_FORMAT,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_sides_choose_the_newest_shared_version() {
+        let range = |(oldest, newest)| Protocols { oldest, newest };
+        let cases = [
+            ((1, 1), (1, 1), Some(1)),
+            ((1, 1), (1, 2), Some(1)),
+            ((1, 3), (2, 4), Some(3)),
+            ((2, 3), (1, 9), Some(3)),
+            ((1, 1), (2, 3), None),
+            ((0, 0), (1, 2), None),
+        ];
+        for (one, other, shared) in cases {
+            assert_eq!(range(one).shared_with(range(other)), shared, "{one:?} {other:?}");
+            assert_eq!(range(other).shared_with(range(one)), shared, "{other:?} {one:?}");
+        }
+    }
+
+    #[test]
+    fn a_hello_of_the_first_release_names_one_version() {
+        assert_eq!(negotiate(&Hello { protocol_version: 1, ..Hello::default() }), Ok(1));
+        assert!(negotiate(&Hello::default()).is_err());
+    }
+}

@@ -1,0 +1,155 @@
+//! Passes requests of administrators, from `ctl` or the HTTP pages, to the core, and its answers back.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
+
+use packmaster_core::node::io::Input;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::node::clients::client_names::ClientNames;
+use crate::node::datadir::salvage::Desk;
+use crate::runtime::reactor::InputSender;
+use crate::telemetry::monitor::Monitor;
+
+/// The core normally answers much earlier, if only with an error. This limit is for a core that hangs.
+const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+
+#[derive(Clone)]
+pub struct AdminGateway(Arc<Inner>);
+
+struct Inner {
+    to_core: InputSender,
+    monitor: OnceLock<Arc<Monitor>>,
+    salvage: OnceLock<Arc<Desk>>,
+    next: AtomicU64,
+    names: ClientNames,
+    waiting: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
+}
+
+/// Removes a request when its sender no longer waits for the answer.
+struct Waiting {
+    inner: Arc<Inner>,
+    request: u64,
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.inner.waiting().remove(&self.request);
+    }
+}
+
+impl Inner {
+    fn waiting(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<AdminReply>>> {
+        self.waiting.lock().expect("a thread panicked while it held the gateway")
+    }
+}
+
+impl AdminGateway {
+    pub fn new(to_core: InputSender) -> AdminGateway {
+        let (monitor, salvage, names, waiting) = Default::default();
+        AdminGateway(Arc::new(Inner {
+            to_core,
+            monitor,
+            salvage,
+            names,
+            next: AtomicU64::new(1),
+            waiting,
+        }))
+    }
+
+    /// From now on, `monitor` answers requests for the log and the metrics.
+    pub fn set_monitor(&self, monitor: Arc<Monitor>) {
+        self.0.monitor.get_or_init(|| monitor);
+    }
+
+    /// From now on, `desk` answers the requests of `ctl salvage`.
+    pub(in crate::node) fn set_salvage(&self, desk: Arc<Desk>) {
+        self.0.salvage.get_or_init(|| desk);
+    }
+
+    /// Sends a request to the core and waits for the answer.
+    pub async fn ask(&self, message: AdminRequest) -> AdminReply {
+        if let (Some(Verb::Salvage(salvage)), Some(desk)) = (&message.verb, self.0.salvage.get()) {
+            return desk.answer(&message, salvage).await;
+        }
+        let ask_core = |message| self.ask_within(message, ANSWER_WITHIN);
+        if let Some(monitor) = self.0.monitor.get()
+            && let Some(reply) = monitor.answer(&message, ask_core).await
+        {
+            return reply;
+        }
+        ask_core(message).await
+    }
+
+    async fn ask_within(&self, message: AdminRequest, within: Duration) -> AdminReply {
+        let request = self.0.next.fetch_add(1, Ordering::Relaxed);
+        let id = message.id;
+        let is_top = matches!(message.verb, Some(Verb::Top(_)));
+        let (answer, answered) = oneshot::channel();
+        self.0.waiting().insert(request, answer);
+        let _waiting = Waiting { inner: self.0.clone(), request };
+        self.0.to_core.put(Input::Admin { request, message });
+        match timeout(within, answered).await {
+            Ok(Ok(reply)) if is_top => self.0.names.complete(reply),
+            Ok(Ok(reply)) => reply,
+            // There was no answer, or the node is shutting down.
+            _ => AdminReply {
+                id,
+                outcome: Outcome::Unknown.into(),
+                message:
+                    "the node did not answer in time, or is shutting down; the request may still be carried out: see \
+                     `packmaster ctl status`"
+                        .into(),
+                ..AdminReply::default()
+            },
+        }
+    }
+
+    /// Takes the core's answer. The sender of the request may no longer wait.
+    pub fn answer(&self, request: u64, reply: AdminReply) {
+        let waiting = self.0.waiting().remove(&request);
+        if let Some(answer) = waiting {
+            // Fails if the sender has just stopped waiting.
+            let _ = answer.send(reply);
+        }
+    }
+
+    /// The table that completes answers about clients.
+    pub fn client_names(&self) -> ClientNames {
+        self.0.names.clone()
+    }
+
+    /// Ends all waits at shutdown.
+    pub fn close(&self) {
+        self.0.waiting().clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn answers_reach_the_sender_and_a_missing_one_is_unknown() {
+        let (to_core, _inputs) = InputSender::channel().unwrap();
+        let gateway = AdminGateway::new(to_core);
+        let asked = gateway.ask(AdminRequest { id: 9, ..AdminRequest::default() });
+        let answering = async {
+            tokio::task::yield_now().await;
+            gateway.answer(7, AdminReply::default());
+            gateway.answer(1, AdminReply { id: 9, message: "yes".into(), ..AdminReply::default() });
+        };
+        let (reply, ()) = tokio::join!(asked, answering);
+        assert_eq!((reply.id, reply.message.as_str()), (9, "yes"));
+
+        let request = AdminRequest { id: 5, ..AdminRequest::default() };
+        let reply = gateway.ask_within(request, Duration::from_millis(1)).await;
+        assert_eq!((reply.id, reply.outcome()), (5, Outcome::Unknown));
+        assert!(gateway.0.waiting().is_empty());
+    }
+}

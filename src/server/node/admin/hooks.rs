@@ -1,0 +1,156 @@
+//! Runs the configured hooks (`deploy/guides/monitor.md`).
+//!
+//! A thread of its own asks the core for the status, as `ctl` does, and `admin::events` says what has happened. So the core never
+//! waits for a hook, and without hooks nothing runs. Each hook takes its events in order, and delays no other hook. When the node
+//! stops, commands are killed and waiting events are dropped.
+
+mod attempt;
+
+use std::time::Duration;
+
+use packmaster_core::admin::events::{Event, Events};
+use packmaster_core::admin::history::History;
+use packmaster_core::admin::model::Status;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest, NoteHook, Outcome};
+use serde::de::DeserializeOwned;
+use slog::{Logger, error, info, o, warn};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{broadcast, mpsc};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::admin_gateway::AdminGateway;
+use crate::config::Hook;
+use crate::net::sockets::StopSeen;
+use crate::runtime::run_loop::Clock;
+
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Greatest number of events that wait for one hook. The oldest are dropped, so that the hook learns the present state.
+const EVENTS_MAX: usize = 64;
+/// Greatest number of outcomes that wait for a Raft leader. Further ones are only in the log.
+const NOTES_MAX: usize = 64;
+/// The pause before the first retry, which doubles up to the second value.
+const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+pub(in crate::node) fn start(
+    hooks: &[Hook],
+    gateway: &AdminGateway,
+    stop: &StopSeen,
+    log: &Logger,
+    tasks: &mut JoinSet<()>,
+) {
+    if hooks.is_empty() {
+        return;
+    }
+    let (stop, log) = (stop.clone(), log.clone());
+    let watching = watch(hooks.to_vec(), gateway.clone(), log.clone());
+    // Starting a program blocks, so this must not share the sockets' threads.
+    tasks.spawn_blocking(move || {
+        match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                runtime.spawn(watching);
+                runtime.block_on(stop.seen());
+                runtime.shutdown_background();
+            }
+            Err(why) => error!(log, "hooks cannot run: restart this node"; "why" => %why),
+        }
+    });
+}
+
+async fn watch(hooks: Vec<Hook>, gateway: AdminGateway, log: Logger) {
+    let (note, notes) = mpsc::channel(NOTES_MAX);
+    tokio::spawn(record(notes, gateway.clone()));
+    let mut queues = Vec::new();
+    for hook in hooks {
+        let (queue, queued) = broadcast::channel(EVENTS_MAX);
+        queues.push((hook.on.clone(), queue));
+        let log = log.new(o!("hook" => hook.name.clone()));
+        tokio::spawn(serve(hook, queued, note.clone(), log));
+    }
+    let clock = Clock::start();
+    let mut events = Events::new(clock.now());
+    loop {
+        sleep(LOOK_EVERY).await;
+        let Some(status) = read::<Status>(&gateway, Verb::Status(Default::default())).await else {
+            continue;
+        };
+        let history = match events.needs_history(&status) {
+            true => read::<History>(&gateway, Verb::History(Default::default())).await,
+            false => None,
+        };
+        for event in
+            events.step(&status, &history.map(|it| it.decisions).unwrap_or_default(), clock.now())
+        {
+            for (_, queue) in queues.iter().filter(|(on, _)| on.contains(&event.event)) {
+                // Fails only while the node stops.
+                let _ = queue.send(event.clone());
+            }
+        }
+    }
+}
+
+async fn serve(
+    hook: Hook,
+    mut queued: broadcast::Receiver<Event>,
+    notes: mpsc::Sender<NoteHook>,
+    log: Logger,
+) {
+    loop {
+        let note = match queued.recv().await {
+            Ok(event) => deliver(&hook, &event, &log).await,
+            Err(RecvError::Lagged(count)) => NoteHook {
+                failed: true,
+                text: format!("{} is too slow: {count} events were dropped", hook.name),
+            },
+            Err(RecvError::Closed) => return,
+        };
+        match note.failed {
+            true => error!(log, "hook failed: check its command or url"; "what" => &note.text),
+            false => info!(log, "hook done"; "what" => &note.text),
+        }
+        // If too many wait, the log has it.
+        let _ = notes.try_send(note);
+    }
+}
+
+async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
+    let about = format!("{} for {} {}", hook.name, event.event.name(), event.state);
+    let (mut attempt, mut pause) = (1, RETRY_AFTER.0);
+    loop {
+        let mut output = Vec::new();
+        let Err(why) = attempt::run(hook, event, &mut output).await else {
+            return NoteHook { failed: false, text: format!("{about}: done in attempt {attempt}") };
+        };
+        let output = String::from_utf8_lossy(&output).trim().escape_debug().to_string();
+        warn!(log, "an attempt of a hook has failed"; "why" => %why, "output" => output);
+        if attempt > u32::from(hook.retries) {
+            return NoteHook {
+                failed: true,
+                text: format!("{about}: {why}; given up after attempt {attempt}"),
+            };
+        }
+        sleep(pause).await;
+        (attempt, pause) = (attempt + 1, RETRY_AFTER.1.min(2 * pause));
+    }
+}
+
+/// A request with an unknown outcome is not repeated, so that nothing is recorded twice.
+async fn record(mut notes: mpsc::Receiver<NoteHook>, gateway: AdminGateway) {
+    while let Some(note) = notes.recv().await {
+        while matches!(
+            ask(&gateway, Verb::NoteHook(note.clone())).await.outcome(),
+            Outcome::Refused | Outcome::Elsewhere
+        ) {
+            sleep(RETRY_AFTER.0).await;
+        }
+    }
+}
+
+async fn read<T: DeserializeOwned>(gateway: &AdminGateway, verb: Verb) -> Option<T> {
+    serde_json::from_slice(&ask(gateway, verb).await.json).ok()
+}
+
+async fn ask(gateway: &AdminGateway, verb: Verb) -> AdminReply {
+    gateway.ask(AdminRequest { id: 0, asked_by: "automatic".into(), verb: Some(verb) }).await
+}

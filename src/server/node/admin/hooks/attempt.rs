@@ -1,0 +1,124 @@
+//! One attempt of a hook: runs its command, or posts to its URL.
+
+use std::error::Error;
+use std::io;
+use std::process::{ExitStatus, Stdio};
+
+use packmaster_core::admin::events::Event;
+use packmaster_core::admin::shell::printable;
+use reqwest::redirect::Policy;
+use reqwest::{StatusCode, Url};
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, Command};
+
+use crate::config::{Hook, HookAction};
+
+/// So much of the end of a command's standard error is kept for the log.
+const OUTPUT_BYTES_MAX: usize = 1024;
+
+/// The texts go into the history, so they contain neither the URL nor the command.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AttemptError {
+    #[error("not finished after {0}")]
+    TimedOut(humantime::Duration),
+    #[error("cannot run its command: {0}")]
+    Start(#[from] io::Error),
+    #[error("{0}")]
+    Exit(ExitStatus),
+    #[error("HTTP status {0}")]
+    Status(StatusCode),
+    #[error("cannot post: {0}")]
+    Post(String),
+}
+
+impl From<reqwest::Error> for AttemptError {
+    fn from(error: reqwest::Error) -> AttemptError {
+        let mut cause: &dyn Error = &error.without_url();
+        while let Some(deeper) = cause.source() {
+            cause = deeper;
+        }
+        AttemptError::Post(cause.to_string())
+    }
+}
+
+pub(super) async fn run(
+    hook: &Hook,
+    event: &Event,
+    output: &mut Vec<u8>,
+) -> Result<(), AttemptError> {
+    let json = serde_json::to_value(event).expect("an event is always representable");
+    let attempt = async {
+        match &hook.action {
+            HookAction::Run { program, arguments } => {
+                command(Command::new(program).args(arguments), &json, output).await
+            }
+            HookAction::Post(url) => post(url, json.to_string()).await,
+        }
+    };
+    tokio::time::timeout(hook.timeout, attempt)
+        .await
+        .unwrap_or(Err(AttemptError::TimedOut(hook.timeout.into())))
+}
+
+/// If the command has not ended when this is dropped, it is killed with all that it has started.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Some(group) = self.0.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
+            // Fails if it has just ended.
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
+}
+
+async fn command(
+    command: &mut Command,
+    event: &serde_json::Value,
+    output: &mut Vec<u8>,
+) -> Result<(), AttemptError> {
+    for (field, value) in event.as_object().into_iter().flatten() {
+        let text = value
+            .as_str()
+            .map(printable)
+            .or_else(|| value.as_u64().map(|number| number.to_string()));
+        command.env(format!("PACKMASTER_HOOK_{}", field.to_uppercase()), text.unwrap_or_default());
+    }
+    // systemd would log each message of a hook's `systemctl` as one of a stranger.
+    command.env_remove("NOTIFY_SOCKET");
+    command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut running = Running(command.spawn()?);
+    let (mut stdin, mut stderr) =
+        running.0.stdin.take().zip(running.0.stderr.take()).expect("both are pipes");
+    // The command need not read it.
+    let _ = stdin.write_all(format!("{event}\n").as_bytes()).await;
+    drop(stdin);
+    let reading = async {
+        while let Ok(1..) = stderr.read_buf(output).await {
+            output.drain(..output.len().saturating_sub(OUTPUT_BYTES_MAX));
+        }
+    };
+    // A process in the background may keep the pipe open after the command has ended.
+    let status = tokio::select! {
+        biased;
+        () = reading => running.0.wait().await?,
+        status = running.0.wait() => status?,
+    };
+    if status.success() { Ok(()) } else { Err(AttemptError::Exit(status)) }
+}
+
+async fn post(url: &Url, json: String) -> Result<(), AttemptError> {
+    // Fails if it is installed already.
+    #[allow(deprecated, reason = "the same library as for archives and the peer port")]
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    // A redirect would turn the request into a GET without the event.
+    let mut client = reqwest::Client::builder().no_proxy().redirect(Policy::none());
+    if url.scheme() == "http" {
+        // The host need not have root certificates.
+        client = client.tls_certs_only([]);
+    }
+    let request = client.build()?.post(url.clone()).header("content-type", "application/json");
+    let status = request.body(json).send().await?.status();
+    if status.is_success() { Ok(()) } else { Err(AttemptError::Status(status)) }
+}

@@ -1,0 +1,214 @@
+//! The connections of the HTTP port: who may connect, TLS, and who is an administrator. `telemetry::access` decides what
+//! each reader gets.
+//!
+//! Load balancers may keep their connections open, but a connection is closed after two minutes without an answer.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::connect_info::Connected;
+use axum::serve::IncomingStream;
+use futures_util::future::BoxFuture;
+use slog::{Logger, debug, warn};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::config::Http;
+use crate::net::admission::{Admission, Port};
+use crate::net::strangers::{PLACES, Places};
+use crate::net::{bind, tls_port};
+use crate::node::peers::listener::ACCEPT_PAUSE;
+use crate::node::server::ServeError;
+use crate::security::{Callers, PortTls, Socket};
+use crate::telemetry::access::{self, Reader};
+
+/// Time limit for an HTTP connection without an answer. Longer than the interval of any monitoring.
+const IDLE: Duration = Duration::from_secs(120);
+
+/// The HTTP port, which accepts connections according to `Places`.
+pub struct HttpPort {
+    listener: TcpListener,
+    places: Places,
+    rules: Http,
+    tls: Option<Arc<PortTls>>,
+    handshakes: JoinSet<Option<(HttpStream, SocketAddr)>>,
+    admission: Arc<Admission>,
+    log: Logger,
+}
+
+impl HttpPort {
+    pub async fn bind(
+        address: &str,
+        rules: &Http,
+        cluster: &str,
+        admission: Arc<Admission>,
+        log: &Logger,
+    ) -> Result<HttpPort, ServeError> {
+        let rules = rules.clone();
+        Ok(HttpPort {
+            listener: bind::tcp("listen.http", address).await?,
+            places: Places::default(),
+            tls: tls_port::open(rules.tls.as_ref(), Callers::Administrators, cluster, log)?,
+            rules,
+            handshakes: JoinSet::new(),
+            admission,
+            log: log.clone(),
+        })
+    }
+
+    /// Serves until `stop`, and then completes the requests that have begun.
+    pub async fn serve(
+        self,
+        pages: Router,
+        stop: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<()> {
+        let pages = access::protect(pages, &self.rules.open);
+        axum::serve(self, pages.into_make_service_with_connect_info::<Reader>())
+            .with_graceful_shutdown(stop)
+            .await
+    }
+
+    /// None if a handshake comes first.
+    fn begin(&mut self, stream: TcpStream, from: SocketAddr) -> Option<HttpStream> {
+        let (mut place, full) = self.places.take();
+        if full {
+            debug!(self.log, "closing the oldest HTTP connection for a new one"; "new" => from, "places" => PLACES);
+        }
+        let is_listed = self.rules.administrators.contains(from.ip());
+        let Some(tls) = self.tls.clone() else {
+            let ends = Box::pin(async { _ = place.await });
+            return Some(HttpStream::new(Socket::Plain(stream), is_listed, ends));
+        };
+        let admission = self.admission.clone();
+        self.handshakes.spawn(async move {
+            let whom = from.to_string();
+            let (socket, shown) =
+                tls_port::handshake(&tls, stream, &mut place, (&admission, Port::Http), &whom)
+                    .await?;
+            let certificate = socket.peer_certificate();
+            let ends = Box::pin(async move {
+                tokio::select! {
+                    _ = place => {}
+                    why = tls.until_refused(certificate) => admission.deny(Port::Http, &whom, &why),
+                }
+            });
+            Some((HttpStream::new(socket, is_listed || shown.is_some(), ends), from))
+        });
+        None
+    }
+}
+
+impl axum::serve::Listener for HttpPort {
+    type Io = HttpStream;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (HttpStream, SocketAddr) {
+        loop {
+            let accepted = tokio::select! {
+                accepted = self.listener.accept() => accepted,
+                Some(done) = self.handshakes.join_next() => match done {
+                    Ok(Some(ready)) => return ready,
+                    _ => continue,
+                },
+            };
+            match accepted {
+                Ok((_, from)) if !self.admission.admits(Port::Http, from.ip()) => {}
+                Ok((stream, from)) => {
+                    if let Some(stream) = self.begin(stream, from) {
+                        return (stream, from);
+                    }
+                }
+                Err(error) => {
+                    warn!(self.log, "cannot accept HTTP connections"; "why" => %error);
+                    sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+}
+
+impl Connected<IncomingStream<'_, HttpPort>> for Reader {
+    fn connect_info(stream: IncomingStream<'_, HttpPort>) -> Reader {
+        Reader { is_administrator: stream.io().is_administrator }
+    }
+}
+
+/// One connection of the HTTP port.
+pub struct HttpStream {
+    stream: Socket,
+    is_administrator: bool,
+    /// Resolves when its place is needed, or its certificate is no longer valid. None: it must close.
+    ends: Option<BoxFuture<'static, ()>>,
+    idle: Pin<Box<Sleep>>,
+}
+
+impl HttpStream {
+    fn new(stream: Socket, is_administrator: bool, ends: BoxFuture<'static, ()>) -> HttpStream {
+        HttpStream { stream, is_administrator, ends: Some(ends), idle: Box::pin(sleep(IDLE)) }
+    }
+
+    fn may_stay(&mut self, task: &mut Context<'_>) -> io::Result<()> {
+        let ends = self.ends.as_mut().is_none_or(|ends| ends.as_mut().poll(task).is_ready());
+        match ends || self.idle.as_mut().poll(task).is_ready() {
+            true => {
+                self.ends = None;
+                Err(io::ErrorKind::ConnectionAborted.into())
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Data was sent. What is received does not count, or a request that never ends would keep its connection.
+    fn moves(&mut self) {
+        self.idle.as_mut().reset(Instant::now() + IDLE);
+    }
+}
+
+impl AsyncRead for HttpStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        task: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.may_stay(task)?;
+        Pin::new(&mut self.stream).poll_read(task, into)
+    }
+}
+
+impl AsyncWrite for HttpStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        task: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        // A reader that does not read its page must close as well.
+        self.may_stay(task)?;
+        let written = Pin::new(&mut self.stream).poll_write(task, bytes);
+        if written.is_ready() {
+            self.moves();
+        }
+        written
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // With TLS, this and the shutdown wait for the reader.
+        self.may_stay(task)?;
+        Pin::new(&mut self.stream).poll_flush(task)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.may_stay(task)?;
+        Pin::new(&mut self.stream).poll_shutdown(task)
+    }
+}

@@ -1,0 +1,45 @@
+//! Where each Durus client comes from. The core knows only numbers, so the shell completes its answers to `ctl top`.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use packmaster_core::admin::data_reply;
+use packmaster_core::admin::top::NodeTop;
+use packmaster_core::types::ConnId;
+use packmaster_proto::admin::AdminReply;
+
+#[derive(Clone, Default)]
+pub struct ClientNames(Arc<Mutex<HashMap<ConnId, String>>>);
+
+/// The name is known until this is dropped.
+pub struct Named<'a>(&'a ClientNames, ConnId);
+
+impl Drop for Named<'_> {
+    fn drop(&mut self) {
+        self.0.table().remove(&self.1);
+    }
+}
+
+impl ClientNames {
+    pub fn enter(&self, conn: ConnId, from: &str) -> Named<'_> {
+        self.table().insert(conn, from.to_owned());
+        Named(self, conn)
+    }
+
+    pub fn of(&self, conn: ConnId) -> Option<String> {
+        self.table().get(&conn).cloned()
+    }
+
+    /// A refusal stays as it is.
+    pub fn complete(&self, reply: AdminReply) -> AdminReply {
+        let Ok(mut top) = serde_json::from_slice::<NodeTop>(&reply.json) else { return reply };
+        for client in top.clients.iter_mut().filter(|it| it.from.is_none()) {
+            client.from = self.of(ConnId(client.connection));
+        }
+        data_reply(reply.id, &top)
+    }
+
+    fn table(&self) -> MutexGuard<'_, HashMap<ConnId, String>> {
+        self.0.lock().expect("a thread panicked while it held the names of clients")
+    }
+}

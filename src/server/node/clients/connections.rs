@@ -1,0 +1,539 @@
+//! Connections of Durus clients: transfers bytes between them and the core, which understands their meaning.
+//!
+//! All listening addresses serve the same sessions. The core's thread reads all connections in turn (`reactor`), except
+//! those from which the core wants no more input at present. The core also limits how much may wait to be sent: it asks
+//! to be told when everything that it has sent is out.
+//!
+//! For each connection a task writes what does not leave at once, and handles the end. A connection is closed if the
+//! client reads nothing for as long as a command may pause, or if more data waits for it than a session may use. A
+//! client that has closed its sending side may still read: the core is told, sends the remaining answers, and closes.
+//! `ClientClosed` is sent exactly once for every `ClientOpened`, after all other inputs of that connection.
+
+use std::collections::{HashMap, HashSet};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use packmaster_core::durus::Access;
+use packmaster_core::node::io::Input;
+use packmaster_core::types::ConnId;
+use slog::{Logger, debug, info};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{Notify, RwLock, RwLockWriteGuard, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::limits::{self, Limits, Quota};
+use crate::net::admission::Admission;
+use crate::net::bind::Stream;
+use crate::net::sockets::StopSeen;
+use crate::runtime::reactor;
+use crate::runtime::reactor::{InputSender, ReadStatus, Source, SourceId};
+
+/// Short answers are collected up to this length in bytes and sent with one write.
+const COLLECT_BYTES: usize = 64 << 10;
+/// The core's thread writes up to this many bytes to a client itself. That takes less time than making the answer did.
+const DIRECT_BYTES_MAX: usize = 1 << 20;
+/// Up to this many answers are sent from their own buffers. More are copied into one buffer.
+const PARTS_MAX: usize = 16;
+
+/// All open connections. The core's thread sends through this.
+#[derive(Clone, Default)]
+pub struct Clients(Arc<Mutex<HashMap<ConnId, Client>>>);
+
+struct Client {
+    /// The name of its listener.
+    listener: Arc<str>,
+    queue: UnboundedSender<Outgoing>,
+    unsent: Arc<Unsent>,
+    stream: Arc<Stream>,
+    source: SourceId,
+    /// The core wants no more input from this client at present.
+    unread: Arc<AtomicBool>,
+}
+
+/// Data that waits to be sent to one client.
+struct Unsent {
+    bytes: AtomicUsize,
+    bytes_max: usize,
+    /// The core has asked to be told when no data is left.
+    drain_asked: AtomicBool,
+    /// The client uses more memory than allowed; the reason is in `full_why`. Its connection is closed without sending
+    /// the rest.
+    full: Notify,
+    full_why: OnceLock<String>,
+}
+
+impl Unsent {
+    /// Whether the core must be told now. Called after data was sent, and after the core has asked. Returns true once
+    /// for each question.
+    fn is_drained(&self) -> bool {
+        self.bytes.load(Ordering::SeqCst) == 0 && self.drain_asked.swap(false, Ordering::SeqCst)
+    }
+
+    fn overflow(&self, why: String) {
+        // The first reason counts.
+        let _ = self.full_why.set(why);
+        self.full.notify_one();
+    }
+}
+
+enum Outgoing {
+    Data(Bytes),
+    /// Closes the connection after all earlier data was sent.
+    Close(Closing),
+}
+
+/// Why the core closes a connection.
+pub struct Closing {
+    pub reason: String,
+    /// The key of the limit that was exceeded, if there was one.
+    pub limit: Option<&'static str>,
+}
+
+impl Client {
+    /// Never waits. Data that the connection does not accept at once is left to its task.
+    fn send(&self, mut parts: Vec<Bytes>) {
+        let mut bytes: usize = parts.iter().map(Bytes::len).sum();
+        if parts.len() > PARTS_MAX && bytes <= COLLECT_BYTES {
+            parts = vec![parts.concat().into()];
+        }
+        // Nothing waits and nothing is being written: only this thread adds data, and the task subtracts it after
+        // writing.
+        let idle = self.unsent.bytes.load(Ordering::Acquire) == 0;
+        let written = match idle && bytes <= DIRECT_BYTES_MAX && parts.len() <= PARTS_MAX {
+            true => self.stream.try_write(&parts),
+            false => 0,
+        };
+        bytes -= written;
+        if bytes == 0 {
+            return;
+        }
+        let wait = self.unsent.bytes.fetch_add(bytes, Ordering::AcqRel) + bytes;
+        if wait > self.unsent.bytes_max {
+            self.unsent.overflow(format!("it reads too slowly: {wait} bytes are waiting for it"));
+        }
+        for part in unwritten(parts, written) {
+            // Fails only if the connection's task is ending.
+            let _ = self.queue.send(Outgoing::Data(part));
+        }
+    }
+}
+
+/// What follows the first `written` bytes.
+fn unwritten(parts: Vec<Bytes>, mut written: usize) -> impl Iterator<Item = Bytes> {
+    parts.into_iter().filter_map(move |mut part| {
+        let gone = written.min(part.len());
+        part.advance(gone);
+        written -= gone;
+        (!part.is_empty()).then_some(part)
+    })
+}
+
+/// The core's answers. All answers of one round are sent together.
+pub struct Replies {
+    clients: Clients,
+    to_core: InputSender,
+    /// In the order of their first answers.
+    waiting: Vec<(ConnId, Vec<Bytes>)>,
+    places: HashMap<ConnId, usize>,
+}
+
+impl Replies {
+    pub fn new(clients: Clients, to_core: InputSender) -> Replies {
+        Replies { clients, to_core, waiting: Vec::new(), places: HashMap::new() }
+    }
+
+    pub fn send(&mut self, conn: ConnId, bytes: Bytes) {
+        let place = *self.places.entry(conn).or_insert_with(|| {
+            self.waiting.push((conn, Vec::new()));
+            self.waiting.len() - 1
+        });
+        self.waiting[place].1.push(bytes);
+    }
+
+    /// Sends everything. Data for closed connections is dropped.
+    pub fn flush(&mut self) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        self.places.clear();
+        let table = self.clients.table();
+        for (conn, parts) in self.waiting.drain(..) {
+            if let Some(client) = table.get(&conn) {
+                client.send(parts);
+            }
+        }
+    }
+
+    /// Sets whether to read more from the client.
+    pub fn read(&mut self, conn: ConnId, on: bool) {
+        if let Some(client) = self.clients.table().get(&conn) {
+            client.unread.store(!on, Ordering::Relaxed);
+            if on {
+                self.to_core.resume(client.source);
+            }
+        }
+    }
+
+    /// Tells the core when everything that was sent to this client so far is out.
+    pub fn drain(&mut self, conn: ConnId) {
+        self.flush();
+        let table = self.clients.table();
+        if let Some(client) = table.get(&conn) {
+            client.unsent.drain_asked.store(true, Ordering::SeqCst);
+            if client.unsent.is_drained() {
+                // The table is locked, so that the end of the connection is reported after this.
+                self.to_core.put(Input::ClientDrained { conn });
+            }
+        }
+    }
+
+    /// Closes the connection after everything was sent; or at once if too much is waiting.
+    pub fn close(&mut self, conn: ConnId, closing: Closing) {
+        self.flush();
+        self.clients.close(conn, closing);
+    }
+
+    /// At shutdown: sends the remaining data of all connections and closes them.
+    pub fn close_all(&mut self) {
+        self.flush();
+        self.clients.close_all();
+    }
+}
+
+impl Clients {
+    /// The clients for which the kernel has not taken everything yet.
+    pub fn unflushed(&self) -> HashSet<ConnId> {
+        let table = self.table();
+        table
+            .iter()
+            .filter(|(_, it)| it.unsent.bytes.load(Ordering::SeqCst) > 0)
+            .map(|(conn, _)| *conn)
+            .collect()
+    }
+
+    /// With the name of its listener.
+    pub fn socket(&self, conn: ConnId) -> Option<(Arc<Stream>, Arc<str>)> {
+        self.table().get(&conn).map(|it| (it.stream.clone(), it.listener.clone()))
+    }
+
+    fn close(&self, conn: ConnId, closing: Closing) {
+        if let Some(client) = self.table().get(&conn) {
+            if closing.limit == Some(limits::SESSION_BYTES_MAX) {
+                return client.unsent.overflow(closing.reason);
+            }
+            let _ = client.queue.send(Outgoing::Close(closing));
+        }
+    }
+
+    pub(in crate::node) fn close_all(&self) {
+        self.table().clear();
+    }
+
+    fn table(&self) -> MutexGuard<'_, HashMap<ConnId, Client>> {
+        self.0.lock().expect("a thread panicked while it held the table of clients")
+    }
+}
+
+/// What all connections share.
+pub struct DurusPort {
+    pub names: super::client_names::ClientNames,
+    pub clients: Clients,
+    /// Limit for the data that waits for one client, in bytes.
+    pub session_bytes_max: usize,
+    /// How long a client may read nothing while data waits for it.
+    pub stalled: Duration,
+    pub limits: Arc<Limits>,
+    pub to_core: InputSender,
+    pub log: Logger,
+    pub stop: StopSeen,
+    /// For the connections of all listeners together.
+    pub quota: Quota,
+    /// For clients of the previous program that do not fit into `quota`.
+    pub(in crate::node) surplus: Quota,
+    pub accepted: AtomicU64,
+    /// Listeners accept only while they hold this for reading. `interrupt` makes them release it.
+    pub(in crate::node) accepting: RwLock<()>,
+    pub(in crate::node) interrupt: Notify,
+    pub admission: Arc<Admission>,
+}
+
+impl DurusPort {
+    pub fn new(
+        taken: &packmaster_core::durus::Limits,
+        names: super::client_names::ClientNames,
+        limits: Arc<Limits>,
+        admission: Arc<Admission>,
+        to_core: &InputSender,
+        stop: &StopSeen,
+        log: &Logger,
+    ) -> Arc<DurusPort> {
+        Arc::new(DurusPort {
+            names,
+            clients: Clients::default(),
+            quota: Quota::new(taken.clients_max),
+            surplus: Quota::new(tokio::sync::Semaphore::MAX_PERMITS),
+            session_bytes_max: usize::try_from(taken.session_bytes_max).unwrap_or(usize::MAX),
+            stalled: Duration::from_millis(taken.command_max_ms),
+            limits,
+            to_core: to_core.clone(),
+            log: log.clone(),
+            stop: stop.clone(),
+            accepted: Default::default(),
+            accepting: RwLock::default(),
+            interrupt: Notify::new(),
+            admission,
+        })
+    }
+
+    pub(in crate::node) fn next_conn(&self) -> ConnId {
+        ConnId(1 + self.accepted.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Until the result is dropped, new clients wait in the kernel. The core was told of all others.
+    pub async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
+        const LOOK: Duration = Duration::from_millis(1);
+        let mut exclusive = std::pin::pin!(self.accepting.write());
+        let paused = loop {
+            match timeout(LOOK, &mut exclusive).await {
+                Ok(paused) => break paused,
+                Err(_) => self.interrupt.notify_waiters(),
+            }
+        };
+        while self.clients.table().len() < self.quota.taken() + self.surplus.taken() {
+            sleep(LOOK).await;
+        }
+        paused
+    }
+}
+
+/// Serves a client that was let in, until its connection ends.
+pub(in crate::node) async fn serve(
+    port: &DurusPort,
+    conn: ConnId,
+    stream: Stream,
+    access: Access,
+    from: &str,
+    listener: &Arc<str>,
+) {
+    let _named = port.names.enter(conn, from);
+    let ended = converse(port, conn, access, stream, listener.clone()).await;
+    let listener = &**listener;
+    let limit = |key, why: &str| port.limits.bit(key, &format!("{from} at {listener}"), why);
+    match ended {
+        End::Left => {
+            debug!(port.log, "client left"; "from" => from, "listener" => listener, "conn" => conn.0)
+        }
+        End::Lost(why) => {
+            debug!(port.log, "client lost"; "from" => from, "listener" => listener, "conn" => conn.0, "why" => why)
+        }
+        End::Closed(Closing { reason, limit: Some(key) }) => limit(key, &reason),
+        End::Closed(Closing { reason, limit: None }) => {
+            info!(port.log, "client closed"; "from" => from, "listener" => listener, "conn" => conn.0, "why" => reason)
+        }
+        End::Stalled => limit(limits::COMMAND_MAX, "it does not read the data that waits for it"),
+        End::Full(why) => limit(limits::SESSION_BYTES_MAX, &why),
+    }
+}
+
+async fn converse(
+    port: &DurusPort,
+    conn: ConnId,
+    access: Access,
+    stream: Stream,
+    listener: Arc<str>,
+) -> End {
+    let (queue, queued) = unbounded_channel();
+    let unsent = Arc::new(Unsent {
+        bytes: AtomicUsize::new(0),
+        bytes_max: port.session_bytes_max,
+        drain_asked: AtomicBool::new(false),
+        full: Notify::new(),
+        full_why: OnceLock::new(),
+    });
+    let stream = Arc::new(stream);
+    let (source, unread) = (port.to_core.number(), Arc::new(AtomicBool::new(false)));
+    let finished = Arc::new(AtomicBool::new(false));
+    let client = Client {
+        listener,
+        queue,
+        unsent: unsent.clone(),
+        stream: stream.clone(),
+        source,
+        unread: unread.clone(),
+    };
+    {
+        // Whoever finds the client in the table knows that the core was told of it.
+        let mut table = port.clients.table();
+        table.insert(conn, client);
+        port.to_core.put(Input::ClientOpened { conn, access });
+    }
+    let (says_end, end_said) = oneshot::channel();
+    let heard = Hearing {
+        conn,
+        stream: stream.clone(),
+        unread,
+        finished: finished.clone(),
+        says_end: Some(says_end),
+    };
+    let attached = port.to_core.attach_as(source, Box::new(heard));
+    let ended = tokio::select! {
+        ended = write_all(port, conn, queued, &stream, &unsent, &finished) => ended,
+        Ok(ended) = end_said => ended,
+        () = unsent.full.notified() => End::Full(unsent.full_why.get().cloned().unwrap_or_default()),
+    };
+    port.clients.table().remove(&conn);
+    drop(attached);
+    port.to_core.put(Input::ClientClosed { conn });
+    ended
+}
+
+/// The part of a connection that the core's thread reads.
+struct Hearing {
+    conn: ConnId,
+    stream: Arc<Stream>,
+    unread: Arc<AtomicBool>,
+    /// The client has closed its sending side.
+    finished: Arc<AtomicBool>,
+    /// Taken when the connection is lost.
+    says_end: Option<oneshot::Sender<End>>,
+}
+
+impl Source for Hearing {
+    fn fd(&self) -> BorrowedFd<'_> {
+        self.stream.as_fd()
+    }
+
+    fn read_inputs(
+        &mut self,
+        scratch: &mut [u8],
+        ending: bool,
+        out: &mut Vec<Input>,
+    ) -> ReadStatus {
+        if self.unread.load(Ordering::Relaxed) {
+            return ReadStatus::Enough;
+        }
+        let end = match reactor::read(self.stream.as_fd(), scratch) {
+            Ok(None) => return ReadStatus::Enough,
+            Ok(Some(0)) => {
+                self.finished.store(true, Ordering::Relaxed);
+                out.push(Input::ClientFinished { conn: self.conn });
+                return ReadStatus::Ended;
+            }
+            Ok(Some(len)) => {
+                let bytes = Bytes::copy_from_slice(&scratch[..len]);
+                out.push(Input::ClientData { conn: self.conn, bytes });
+                let more = ending || len == scratch.len();
+                return if more { ReadStatus::More } else { ReadStatus::Enough };
+            }
+            Err(error) => End::Lost(error.to_string()),
+        };
+        if let Some(says_end) = self.says_end.take() {
+            // Fails if the task has ended for another reason.
+            let _ = says_end.send(end);
+        }
+        ReadStatus::Ended
+    }
+}
+
+enum End {
+    /// The client has closed its side and got all answers, or the node is stopping.
+    Left,
+    Lost(String),
+    /// The core has closed it.
+    Closed(Closing),
+    Stalled,
+    /// Too much data waits for it.
+    Full(String),
+}
+
+async fn write_all(
+    port: &DurusPort,
+    conn: ConnId,
+    queued: UnboundedReceiver<Outgoing>,
+    stream: &Stream,
+    unsent: &Unsent,
+    finished: &AtomicBool,
+) -> End {
+    let end = match write_queued(port, conn, queued, stream, unsent).await {
+        Ok(End::Closed(Closing { limit: None, .. })) if finished.load(Ordering::Relaxed) => {
+            End::Left
+        }
+        Ok(end) => end,
+        Err(end) => return end,
+    };
+    // Only after the reason is known, since the client closes its side when it sees this.
+    stream.shutdown();
+    end
+}
+
+/// Returns `Ok` if everything was sent.
+async fn write_queued(
+    port: &DurusPort,
+    conn: ConnId,
+    mut queued: UnboundedReceiver<Outgoing>,
+    stream: &Stream,
+    unsent: &Unsent,
+) -> Result<End, End> {
+    let mut collected = BytesMut::new();
+    while let Some(first) = queued.recv().await {
+        let mut next = Some(first);
+        while let Some(outgoing) = next {
+            match outgoing {
+                Outgoing::Data(bytes) if collected.len() + bytes.len() > COLLECT_BYTES => {
+                    push(port, conn, stream, &collected, unsent).await?;
+                    collected.clear();
+                    // Long data is sent without copying.
+                    push(port, conn, stream, &bytes, unsent).await?;
+                }
+                Outgoing::Data(bytes) => collected.extend_from_slice(&bytes),
+                Outgoing::Close(closing) => {
+                    push(port, conn, stream, &collected, unsent).await?;
+                    return Ok(End::Closed(closing));
+                }
+            }
+            next = queued.try_recv().ok();
+        }
+        push(port, conn, stream, &collected, unsent).await?;
+        // An idle client uses no buffer.
+        collected = BytesMut::new();
+    }
+    Ok(End::Left)
+}
+
+async fn push(
+    port: &DurusPort,
+    conn: ConnId,
+    stream: &Stream,
+    mut bytes: &[u8],
+    unsent: &Unsent,
+) -> Result<(), End> {
+    while !bytes.is_empty() {
+        let written = timeout(port.stalled, stream.write(bytes)).await.map_err(|_| End::Stalled)?;
+        let written = written.map_err(|error| End::Lost(error.to_string()))?;
+        bytes = &bytes[written..];
+        unsent.bytes.fetch_sub(written, Ordering::SeqCst);
+        if unsent.is_drained() {
+            port.to_core.put(Input::ClientDrained { conn });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: when a socket took only some of several parts, bytes of the later parts were left out.
+    #[test]
+    fn a_short_write_loses_no_byte() {
+        let parts = ["head", "a longer record", "", "end"].map(Bytes::from).to_vec();
+        let all = parts.concat();
+        for written in 0..=all.len() {
+            let rest: Vec<Bytes> = unwritten(parts.clone(), written).collect();
+            assert_eq!(rest.concat(), all[written..], "after {written} bytes");
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! Lets Durus clients in by the rules of their listener: its list of networks, then TLS, then the limits for the number of
+//! clients. A connection without a completed handshake takes no client's place, and the core never hears of it.
+//!
+//! The core's thread does no cryptography for clients. A task relays between TLS and a pair of local sockets, whose other
+//! end `clients` treats like any connection. The relay's buffers are fixed, so all limits for slow clients apply.
+
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use packmaster_core::durus::Access;
+use packmaster_core::node::Input;
+use packmaster_core::types::ConnId;
+use slog::{Logger, info, warn};
+use tokio::io::{AsyncWriteExt, copy, split};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::connections as clients;
+use super::connections::DurusPort;
+use super::limits::{self, Quota};
+use crate::config::{DurusAddress, Listener, Networks, UnixSockets};
+use crate::net::activation::Passed;
+use crate::net::admission::Port;
+use crate::net::bind::{Accepted, Bound, Stream};
+use crate::net::sockets::StopSeen;
+use crate::net::strangers::{Place, Places};
+use crate::net::{bind, tls_port};
+use crate::node::peers::listener::ACCEPT_PAUSE;
+use crate::node::server::ServeError;
+use crate::security::{Callers, PortTls, Socket};
+
+/// Unfinished handshakes of one listener. All clients of a failed node may arrive at once.
+pub const HANDSHAKES_MAX: usize = 1024;
+/// The connection and the pair of local sockets.
+pub const FILES_PER_TLS_CLIENT: u64 = 3;
+
+/// The default is for the addresses in `listen.durus`, to which only the node's rules apply.
+#[derive(Default)]
+pub struct Rules {
+    allow: Option<Networks>,
+    access: Access,
+    quota: Option<Quota>,
+    tls: Option<Arc<PortTls>>,
+}
+
+impl Rules {
+    pub fn of(listener: &Listener, cluster: &str, log: &Logger) -> Result<Rules, ServeError> {
+        Ok(Rules {
+            allow: Some(listener.allow.clone()),
+            access: listener.access,
+            quota: listener.clients_max.map(Quota::new),
+            tls: tls_port::open(listener.tls.as_ref(), Callers::Clients, cluster, log)?,
+        })
+    }
+}
+
+/// Sockets that systemd has `passed` replace the `plain` addresses.
+pub async fn bind_all(
+    (plain, listeners): (&[DurusAddress], &[Listener]),
+    passed: Vec<Passed>,
+    unix: &UnixSockets,
+    cluster: &str,
+    log: &Logger,
+) -> Result<Vec<(Bound, Rules)>, ServeError> {
+    let mut durus = Vec::new();
+    if !passed.is_empty() {
+        info!(log, "systemd has opened the sockets for Durus clients: listen.durus is not used");
+    }
+    for (number, one) in (1..).zip(passed) {
+        durus.push((bind::passed(number, one)?, Rules::default()));
+    }
+    if durus.is_empty() {
+        for address in plain {
+            durus.push((bind::durus("listen.durus", address, unix).await?, Rules::default()));
+        }
+    }
+    for listener in listeners {
+        let bound = bind::durus("listener.address", &listener.address, unix).await?;
+        durus.push((bound, Rules::of(listener, cluster, log)?));
+    }
+    for (bound, _) in &durus {
+        info!(log, "listening for Durus clients"; "listener" => &bound.name);
+    }
+    Ok(durus)
+}
+
+/// A connection that the previous process has accepted.
+pub struct InheritedClient {
+    pub conn: ConnId,
+    pub from: String,
+    pub socket: OwnedFd,
+}
+
+/// Accepts connections `until` a signal. Closes them when the port stops, and waits for them to end.
+pub async fn accept(
+    port: Arc<DurusPort>,
+    listener: Arc<Bound>,
+    rules: Rules,
+    inherited: Vec<InheritedClient>,
+    until: StopSeen,
+) {
+    let gate = Arc::new(Gate { port: port.clone(), name: listener.name.as_str().into(), rules });
+    let mut connections = JoinSet::new();
+    let mut handshakes = Places::new(HANDSHAKES_MAX);
+    for InheritedClient { conn, from, socket } in inherited {
+        // A lower limit applies to new clients only.
+        let own = gate.rules.quota.iter().filter_map(Quota::take);
+        let counted = own.chain(port.quota.take().or_else(|| port.surplus.take())).collect();
+        match Stream::new(socket).ok() {
+            Some(stream) => {
+                _ = connections.spawn(gate.clone().serve(conn, Ok(stream), counted, from))
+            }
+            None => port.to_core.put(Input::ClientClosed { conn }),
+        }
+    }
+    loop {
+        let _accepting = port.accepting.read().await;
+        let accepted = tokio::select! {
+            () = port.interrupt.notified() => continue,
+            accepted = listener.accept() => accepted,
+            Some(ended) = connections.join_next() => match ended {
+                Ok(Err(error)) => Err(error),
+                _ => continue,
+            },
+            () = until.seen() => break,
+        };
+        match (accepted, gate.rules.tls.clone()) {
+            (Ok((_, Some(from), _)), _) if !gate.admits(from) => {}
+            (Ok((Accepted::Tcp(stream), _, from)), Some(tls)) => {
+                connections.spawn(gate.clone().serve_tls(tls, stream, handshakes.take().0, from));
+            }
+            (Ok((accepted, _, from)), _) => {
+                if let Some(counted) = gate.count(&from) {
+                    connections.spawn(gate.clone().serve(
+                        port.next_conn(),
+                        Stream::of(accepted),
+                        counted,
+                        from,
+                    ));
+                }
+            }
+            (Err(error), _) => {
+                warn!(port.log, "cannot accept Durus clients"; "listener" => &*gate.name, "why" => %error);
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+    // From now on no new client can connect and expect to be served.
+    drop(listener);
+    port.stop.seen().await;
+    // A connection that was accepted just now is not in the table until its task runs.
+    while !connections.is_empty() {
+        port.clients.close_all();
+        let _ = timeout(Duration::from_millis(10), connections.join_next()).await;
+    }
+}
+
+/// What the connections of one listener share.
+struct Gate {
+    port: Arc<DurusPort>,
+    name: Arc<str>,
+    rules: Rules,
+}
+
+/// A client's part of the quotas of its listener and of the node.
+type Counted = Vec<OwnedSemaphorePermit>;
+
+impl Gate {
+    fn admits(&self, from: IpAddr) -> bool {
+        let admission = &self.port.admission;
+        match &self.rules.allow {
+            None => admission.admits(Port::Durus, from),
+            Some(own) => admission.admits_by(
+                Port::Durus,
+                from,
+                own,
+                &format_args!("allow of listener {}", self.name),
+            ),
+        }
+    }
+
+    fn count(&self, from: &str) -> Option<Counted> {
+        let take = |(quota, place): (&Quota, &str)| {
+            let taken = quota.take();
+            if taken.is_none() {
+                let why = format!("there are already {} at this {place}", quota.max);
+                self.port.limits.bit(
+                    limits::CLIENTS_MAX,
+                    &format!("{from} at {}", self.name),
+                    &why,
+                );
+            }
+            taken
+        };
+        let own = self.rules.quota.iter().map(|quota| (quota, "listener"));
+        own.chain([(&self.port.quota, "node")]).map(take).collect()
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        conn: ConnId,
+        stream: io::Result<Stream>,
+        _counted: Counted,
+        from: String,
+    ) -> io::Result<()> {
+        clients::serve(&self.port, conn, stream?, self.rules.access, &from, &self.name).await;
+        Ok(())
+    }
+
+    async fn serve_tls(
+        self: Arc<Self>,
+        tls: Arc<PortTls>,
+        stream: TcpStream,
+        mut place: Place,
+        from: String,
+    ) -> io::Result<()> {
+        let Gate { port, name, rules } = &*self;
+        let whom = format!("{from} at {name}");
+        let accepted = tokio::select! {
+            accepted = tls_port::handshake(&tls, stream, &mut place, (&port.admission, Port::Durus), &whom) => accepted,
+            () = port.stop.seen() => None,
+        };
+        drop(place);
+        let Some((socket, shown)) = accepted else { return Ok(()) };
+        let from = shown.map_or(from.clone(), |it| format!("{} from {from}", it.name));
+        let Some(_counted) = self.count(&from) else { return Ok(()) };
+        let (inner, outer) = UnixStream::pair()?;
+        let inner = Stream::of(Accepted::Unix(inner))?;
+        let certificate = socket.peer_certificate();
+        let mut session =
+            pin!(clients::serve(port, port.next_conn(), inner, rules.access, &from, name));
+        let mut relayed = pin!(async {
+            tokio::select! {
+                () = relay(socket, outer) => {}
+                why = tls.until_refused(certificate) => port.admission.deny(Port::Durus, &from, &why),
+            }
+        });
+        tokio::select! {
+            // The last answers may still be in the relay.
+            () = &mut session => timeout(port.stalled, relayed).await.unwrap_or(()),
+            // The session must tell the core of its end.
+            () = &mut relayed => session.await,
+        }
+        Ok(())
+    }
+}
+
+/// Ends when the session has ended and its answers are sent. The session sees every error as the end of its connection.
+async fn relay(socket: Socket, mut session: UnixStream) {
+    let (mut from_client, mut to_client) = split(socket);
+    let (mut from_session, mut to_session) = session.split();
+    let commands = async {
+        let _ = copy(&mut from_client, &mut to_session).await;
+        let _ = to_session.shutdown().await;
+        std::future::pending().await
+    };
+    let answers = async {
+        let _ = copy(&mut from_session, &mut to_client).await;
+        let _ = to_client.shutdown().await;
+    };
+    tokio::select! {
+        () = commands => {}
+        () = answers => {}
+    }
+}

@@ -1,0 +1,189 @@
+//! Counts how often each limit of this process was exceeded, for /metrics and the log, and checks that the process may
+//! open as many files as its limits require.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Resource, Rlimit, setrlimit};
+use slog::{Logger, info, warn};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::durus_listener::{FILES_PER_TLS_CLIENT, HANDSHAKES_MAX};
+use crate::config;
+use crate::net::strangers::PLACES;
+
+/// Repeated events are logged at most once in this time. The line says how many were left out.
+const LINE_EVERY: Duration = Duration::from_secs(1);
+/// Files that a process opens besides its clients' connections: data files, connections of peers, and the places on the
+/// peer port and the HTTP port.
+const OTHER_FILES: u64 = 256 + 2 * PLACES as u64;
+
+pub const CLIENTS_MAX: &str = "clients_max";
+pub const SESSION_BYTES_MAX: &str = "session_bytes_max";
+pub const COMMAND_MAX: &str = packmaster_core::durus::COMMAND_MAX;
+pub const PEER_QUEUE_BYTES_MAX: &str = "peer_queue_bytes_max";
+
+/// All limits, by their keys in `[limits]`.
+pub struct Limits {
+    log: Logger,
+    by_key: BTreeMap<&'static str, Limit>,
+}
+
+struct Limit {
+    /// A count, bytes or seconds.
+    value: f64,
+    hits: AtomicU64,
+    lines: Seldom,
+}
+
+/// Allows one line in the log per second, however often something happens.
+#[derive(Default)]
+pub struct Seldom(Mutex<LastLogged>);
+
+#[derive(Default)]
+struct LastLogged {
+    at: Option<Instant>,
+    /// How often it has happened since the last line.
+    left_out: u64,
+}
+
+impl Seldom {
+    /// Counts one more event. Returns `Some` if it should be logged, with the number of events that were not.
+    pub fn line(&self) -> Option<u64> {
+        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if said.at.is_some_and(|at| at.elapsed() < LINE_EVERY) {
+            said.left_out += 1;
+            return None;
+        }
+        said.at = Some(Instant::now());
+        Some(std::mem::take(&mut said.left_out))
+    }
+}
+
+/// A limit for the number of connected clients.
+#[derive(Clone)]
+pub struct Quota {
+    free: Arc<Semaphore>,
+    pub max: usize,
+}
+
+impl Quota {
+    pub fn new(max: usize) -> Quota {
+        Quota { free: Arc::new(Semaphore::new(max)), max }
+    }
+
+    pub fn taken(&self) -> usize {
+        self.max - self.free.available_permits()
+    }
+
+    /// Counts a client until the result is dropped. None if there are too many.
+    pub fn take(&self) -> Option<OwnedSemaphorePermit> {
+        self.free.clone().try_acquire_owned().ok()
+    }
+}
+
+impl Limits {
+    pub fn new(limits: &config::Limits, log: Logger) -> Arc<Limits> {
+        let peers = (PEER_QUEUE_BYTES_MAX, limits.peer_queue_bytes_max as f64);
+        let all = limits.clients.by_key().into_iter().chain([peers]);
+        let limit = |value| Limit { value, hits: AtomicU64::new(0), lines: Seldom::default() };
+        let by_key = all.map(|(key, value)| (key, limit(value))).collect();
+        Arc::new(Limits { log, by_key })
+    }
+
+    /// A limit was exceeded. `whom` is the connection that was closed for it, and `why` the reason.
+    pub fn bit(&self, key: &'static str, whom: &str, why: &str) {
+        let limit = self.by_key.get(key).unwrap_or_else(|| panic!("limit {key} is not listed"));
+        limit.hits.fetch_add(1, Ordering::Relaxed);
+        let Some(left_out) = limit.lines.line() else { return };
+        warn!(self.log, "a limit was exceeded: connection closed";
+            "limit" => format!("limits.{key}"), "whom" => whom, "why" => why, "lines_left_out" => left_out);
+    }
+
+    /// Key, value, and how often it was exceeded.
+    pub fn told(&self) -> Vec<(&'static str, f64, u64)> {
+        let told = |(key, limit): (&&'static str, &Limit)| {
+            (*key, limit.value, limit.hits.load(Ordering::Relaxed))
+        };
+        self.by_key.iter().map(told).collect()
+    }
+}
+
+/// Raises the number of files that this process may open, so that it is enough for `clients_max`. If the system does
+/// not allow so many, returns a lower number of clients and logs that.
+pub fn provide_files(clients_max: usize, tls_listeners: usize, log: &Logger) -> usize {
+    let Some((may, most)) = files_allowed() else {
+        warn!(log, "cannot find out how many files this process may open: no /proc/self/limits");
+        return clients_max;
+    };
+    let each = if tls_listeners > 0 { FILES_PER_TLS_CLIENT } else { 1 };
+    let others = OTHER_FILES + (tls_listeners * HANDSHAKES_MAX) as u64;
+    let needed = clients_max as u64 * each + others;
+    let mut have = may;
+    if may < needed {
+        let wanted = needed.min(most);
+        match setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum: Some(most) }) {
+            Ok(()) => {
+                have = wanted;
+                info!(log, "raised the number of files that this process may open"; "before" => may, "now" => wanted);
+            }
+            Err(error) => warn!(log, "cannot raise how many files this process may open";
+                "now" => may, "wanted" => wanted, "why" => %error),
+        }
+    }
+    if have >= needed {
+        return clients_max;
+    }
+    let fits = usize::try_from(have.saturating_sub(others) / each).unwrap_or(clients_max).max(1);
+    warn!(log, "limits.clients_max cannot be met: this process may not open that many files. Raise its hard limit \
+                (LimitNOFILE= in its systemd unit, `ulimit -Hn`), or lower limits.clients_max";
+        "clients_max" => clients_max, "files_allowed" => have, "files_needed" => needed, "clients_let_in" => fits);
+    fits
+}
+
+/// Soft and hard limit, read from /proc: hardened services may not use the system call, and rustix assumes that it
+/// cannot fail.
+fn files_allowed() -> Option<(u64, u64)> {
+    let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
+    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
+    let mut words = line.split_whitespace().map(|word| match word {
+        "unlimited" => Some(u64::MAX),
+        number => number.parse().ok(),
+    });
+    Some((words.next()??, words.next()??))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Config, EXAMPLE};
+    use crate::telemetry::testing::Lines;
+
+    #[test]
+    fn every_case_is_counted_but_many_share_one_line() {
+        let lines = Lines::default();
+        let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
+        let limits = Limits::new(&config.limits, lines.logger());
+        for _ in 0..50 {
+            limits.bit("bulk_oids_max", "10.0.0.9:4711 at 0.0.0.0:2972", "too many");
+        }
+        limits.bit(PEER_QUEUE_BYTES_MAX, "node 2", "it is slow");
+        let told = limits.told();
+        assert!(told.contains(&("bulk_oids_max", 100_000.0, 50)), "{told:?}");
+        assert!(told.contains(&(PEER_QUEUE_BYTES_MAX, f64::from(1 << 30), 1)), "{told:?}");
+        assert!(told.contains(&("wait_max", 60.0, 0)), "{told:?}");
+        let text = lines.text();
+        assert_eq!(text.lines().count(), 2, "{text}");
+        assert!(text.contains("limits.bulk_oids_max, whom: 10.0.0.9:4711 at"), "{text}");
+    }
+
+    #[test]
+    fn there_are_files_for_a_few_clients() {
+        let log = Logger::root(slog::Discard, slog::o!());
+        let (may, most) = files_allowed().unwrap();
+        assert!(0 < may && may <= most);
+        assert_eq!(provide_files(3, 0, &log), 3);
+    }
+}

@@ -1,0 +1,237 @@
+//! The connections between proxies and nodes after their hellos, the same on both sides.
+//!
+//! The core's thread reads them, and writes what is short and need not wait. A task encrypts and writes the rest. Only one of the two
+//! writes at a time, so encrypted bytes leave in their order. `LinkClosed` follows every `LinkOpened` once, after all its messages.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::{Buf, Bytes, BytesMut};
+use packmaster_core::node::io::Input;
+use packmaster_core::types::LinkId;
+use packmaster_proto::control::Lane;
+use packmaster_proto::proxy::LinkMessage;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use crate::net::bind::{Accepted, Stream};
+use crate::net::frame;
+use crate::net::frame::{FrameError, FrameReader, Taken};
+use crate::runtime::reactor;
+use crate::runtime::reactor::{InputSender, ReadStatus, Source};
+use crate::security::{Records, Socket};
+
+/// Bytes that are encrypted and written at a time.
+const PIECE_BYTES: usize = 128 << 10;
+
+/// All open links of this process.
+#[derive(Clone)]
+pub struct ProxyLinks {
+    open: Arc<Mutex<HashMap<LinkId, Arc<Link>>>>,
+    made: Arc<AtomicU64>,
+    to_core: InputSender,
+    unsent_bytes_max: usize,
+}
+
+struct Link {
+    stream: Stream,
+    /// None: without TLS. The core's thread decrypts while the task encrypts.
+    records: Option<Mutex<Records>>,
+    unsent_bytes: AtomicUsize,
+    unsent: UnboundedSender<Unsent>,
+    /// Ends the link, with the reason.
+    end: UnboundedSender<String>,
+}
+
+struct Unsent {
+    bytes: Bytes,
+    is_sealed: bool,
+}
+
+/// Tells the core of the end also if the task is cancelled.
+struct Entered<'a>(&'a ProxyLinks, LinkId);
+
+impl Drop for Entered<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.open).remove(&self.1);
+        self.0.to_core.put(Input::LinkClosed { link: self.1 });
+    }
+}
+
+fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
+    it.lock().expect("a thread panicked while it used a link")
+}
+
+impl ProxyLinks {
+    pub fn new(to_core: InputSender, unsent_bytes_max: usize) -> ProxyLinks {
+        ProxyLinks { open: Arc::default(), made: Arc::default(), to_core, unsent_bytes_max }
+    }
+
+    /// Carries messages between the connection and the core. Returns why that has ended.
+    pub async fn converse(&self, frames: FrameReader<Socket>, peer: &str) -> String {
+        self.carry(frames, peer).await.unwrap_or_else(|error| error.to_string())
+    }
+
+    async fn carry(&self, frames: FrameReader<Socket>, peer: &str) -> io::Result<String> {
+        let (socket, mut begun) = frames.into_parts();
+        let (stream, records) = socket.into_reader(&mut begun)?;
+        let other = stream.peer_addr()?.ip();
+        let is_local = other.is_loopback() || other == stream.local_addr()?.ip();
+        let ((unsent, queued), (end, mut ended)) = (unbounded_channel(), unbounded_channel());
+        let (stream, records) = (Stream::of(Accepted::Tcp(stream))?, records.map(Mutex::new));
+        let link =
+            Arc::new(Link { stream, records, unsent_bytes: AtomicUsize::new(0), unsent, end });
+        let id = LinkId(1 + self.made.fetch_add(1, Ordering::Relaxed));
+        lock(&self.open).insert(id, link.clone());
+        let _entered = Entered(self, id);
+        self.to_core.put(Input::LinkOpened { link: id, peer: peer.to_owned(), is_local });
+        let _attached = self.to_core.attach(Box::new(Reading { id, link: link.clone(), begun }));
+        tokio::select! {
+            Some(why) = ended.recv() => Ok(why),
+            Err(error) = link.write_queued(queued) => Err(error),
+        }
+    }
+}
+
+impl Link {
+    fn close(&self, why: impl ToString) {
+        // Fails if it has ended for another reason.
+        let _ = self.end.send(why.to_string());
+    }
+
+    fn seal(&self, plain: Bytes) -> io::Result<Bytes> {
+        let Some(records) = &self.records else { return Ok(plain) };
+        let mut sealed = BytesMut::new();
+        lock(records).seal(&plain, &mut sealed)?;
+        Ok(sealed.freeze())
+    }
+
+    /// Never waits.
+    fn send(&self, mut bytes: Bytes, unsent_bytes_max: usize) -> io::Result<()> {
+        let waiting = self.unsent_bytes.load(Ordering::Acquire);
+        if waiting > unsent_bytes_max {
+            return Err(io::Error::other(format!(
+                "{waiting} bytes wait to be sent (limits.peer_queue_bytes_max)"
+            )));
+        }
+        let is_sealed = waiting == 0 && bytes.len() <= PIECE_BYTES;
+        if is_sealed {
+            bytes = self.seal(bytes)?;
+            bytes.advance(self.stream.try_write(std::slice::from_ref(&bytes)));
+        }
+        if !bytes.is_empty() {
+            self.unsent_bytes.fetch_add(bytes.len(), Ordering::AcqRel);
+            // Fails only if the task is ending.
+            let _ = self.unsent.send(Unsent { bytes, is_sealed });
+        }
+        Ok(())
+    }
+
+    async fn write_queued(&self, mut queued: UnboundedReceiver<Unsent>) -> io::Result<()> {
+        while let Some(Unsent { mut bytes, is_sealed }) = queued.recv().await {
+            while !bytes.is_empty() {
+                let len = bytes.len().min(PIECE_BYTES);
+                let piece = bytes.split_to(len);
+                let mut piece = if is_sealed { piece } else { self.seal(piece)? };
+                while !piece.is_empty() {
+                    piece.advance(self.stream.write(&piece).await?);
+                }
+                self.unsent_bytes.fetch_sub(len, Ordering::AcqRel);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The core's messages. Those of one round leave together.
+pub struct Outbox {
+    links: ProxyLinks,
+    collected: BTreeMap<LinkId, BytesMut>,
+}
+
+impl Outbox {
+    pub fn new(links: ProxyLinks) -> Outbox {
+        Outbox { links, collected: BTreeMap::new() }
+    }
+
+    pub fn send(&mut self, link: LinkId, message: &LinkMessage) {
+        frame::encode(message, self.collected.entry(link).or_default());
+    }
+
+    /// Later messages must not arrive, since earlier ones may be lost.
+    pub fn close(&self, link: LinkId, why: impl ToString) {
+        if let Some(link) = lock(&self.links.open).remove(&link) {
+            link.close(why);
+        }
+    }
+
+    pub fn flush(&mut self) {
+        while let Some((id, bytes)) = self.collected.pop_first() {
+            let link = lock(&self.links.open).get(&id).cloned();
+            if let Some(Err(error)) =
+                link.map(|it| it.send(bytes.freeze(), self.links.unsent_bytes_max))
+            {
+                self.close(id, error);
+            }
+        }
+    }
+}
+
+/// The part of a link that the core's thread reads.
+struct Reading {
+    id: LinkId,
+    link: Arc<Link>,
+    /// The beginning of an incomplete message.
+    begun: BytesMut,
+}
+
+impl Reading {
+    fn read(
+        &mut self,
+        scratch: &mut [u8],
+        out: &mut Vec<Input>,
+    ) -> Result<Option<usize>, FrameError> {
+        let read = reactor::read(self.fd(), scratch)?;
+        let (bytes, link, before) = (&scratch[..read.unwrap_or(0)], self.id, out.len());
+        match &self.link.records {
+            None => self.begun.extend_from_slice(bytes),
+            Some(records) => lock(records).open(bytes, &mut self.begun)?,
+        }
+        while let Taken::Frame(frame) =
+            frame::take(&mut self.begun, frame::bytes_max(Lane::Requests))?
+        {
+            // Otherwise the link would keep the memory of its longest message.
+            if frame.len() > 16 * PIECE_BYTES {
+                self.begun = BytesMut::from(&self.begun[..]);
+            }
+            out.push(Input::Link { link, message: frame::decode("message of a link", frame)? });
+        }
+        if out.len() == before && !bytes.is_empty() {
+            out.push(Input::Link { link, message: Box::default() });
+        }
+        Ok(read)
+    }
+}
+
+impl Source for Reading {
+    fn fd(&self) -> BorrowedFd<'_> {
+        self.link.stream.as_fd()
+    }
+
+    fn read_inputs(
+        &mut self,
+        scratch: &mut [u8],
+        ending: bool,
+        out: &mut Vec<Input>,
+    ) -> ReadStatus {
+        match self.read(scratch, out) {
+            Ok(Some(0)) => self.link.close("closed by the other side"),
+            Ok(Some(len)) if ending || len == scratch.len() => return ReadStatus::More,
+            Ok(_) => return ReadStatus::Enough,
+            Err(error) => self.link.close(error),
+        }
+        ReadStatus::Ended
+    }
+}

@@ -1,0 +1,545 @@
+//! `packmaster node`: runs one node in the foreground.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{self, ExitCode};
+use std::sync::Arc;
+
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::delays::FOUND_AFTER_MS;
+use packmaster_core::durus::INVALIDATIONS_AT_ONCE;
+use packmaster_core::node::io::{Input, SMALL_COMMIT_BYTES_MAX};
+use packmaster_core::node::{
+    Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Setup, StartError, start_with, untouched_file,
+};
+use packmaster_core::raft::{RaftLog, RaftLogError};
+use packmaster_core::recorder::recorded;
+use packmaster_core::replication::transfer::Pacing;
+use packmaster_core::shelf::{Shelf, ShelfError};
+use packmaster_core::storage::task::CURRENT;
+use packmaster_core::storage::{Disk, DiskError, synced};
+use packmaster_core::types::{BootId, Generation, NodeId};
+use packmaster_proto::control;
+use packmaster_proto::control::{OddityKind, RaftRecord};
+use slog::{Logger, error, info, warn};
+use tokio::runtime::Runtime;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+
+use super::clients::limits;
+use super::clients::limits::Limits;
+use super::datadir::identity;
+use super::datadir::identity::{IdentityError, mark_born, new_boot};
+use super::datadir::prepare::{PrepareError, Prepared, prepare, prepare_locked};
+use super::datadir::salvage::{Checksums, Desk};
+use super::disk_space::{NeedsSpace, when_there_is_space};
+use super::peers::agreed::timing;
+use super::peers::hello::Me;
+use super::peers::{book, join};
+use super::server::{
+    Exit, Inlet, Parts, RaftStore, STOP_WITHIN, ServeError, mind_signals, runtime, serve,
+    stop_on_signals, stop_with_stdin,
+};
+use crate::config::{Config, ConfigError, Finding, Host, Tls};
+use crate::disk::HashBehind;
+use crate::net::activation::{ActivationError, Passed};
+use crate::net::admission::Admission;
+use crate::net::certificate::CertificateWatch;
+use crate::net::sockets::{Stop, StopSeen};
+use crate::net::{activation, bind};
+use crate::node::recording;
+use crate::node::recording::{RecordedCore, end_on_panic};
+use crate::runtime::first_process::EarlySignals;
+use crate::runtime::last_signals::LastSignals;
+use crate::runtime::run_loop::Clock;
+use crate::runtime::{systemd, threads, whereabouts};
+use crate::security::{Guard, SecurityError};
+use crate::telemetry::metrics::{self, Exposition};
+use crate::telemetry::monitor::Monitor;
+use crate::telemetry::{self, Logging, TelemetryError};
+
+/// Greatest size of a commit that is repeated in full, in bytes. For a longer one the node first asks by its id, on the
+/// same lane.
+const SENT_AGAIN_BYTES_MAX: u64 = SMALL_COMMIT_BYTES_MAX;
+
+/// Exit status: 0 stopped as requested; 1 could not start, or failed, with the reason.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example: packmaster node --config /etc/packmaster.toml --set node=n2\n\n\
+    SIGTERM and SIGINT hand the mastership over and then stop the node; a second one stops it at once.\n\
+    SIGHUP opens the log file again (for logrotate), and reads the files of the certificate again.")]
+pub struct Args {
+    /// Configuration file; `packmaster config example` prints one
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+    /// Override a key of the configuration
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    overrides: Vec<String>,
+    /// Stop when standard input ends, for programs that start nodes and must not leave any running
+    #[arg(long, hide = true)]
+    exit_with_stdin: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NodeError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("{0}")]
+    Host(String),
+    #[error("tls: {0}")]
+    Security(#[from] SecurityError),
+    #[error(transparent)]
+    Activation(#[from] ActivationError),
+    #[error(transparent)]
+    Telemetry(#[from] TelemetryError),
+    #[error(transparent)]
+    Prepare(#[from] PrepareError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error(
+        "{error}. If no backup has these bytes, this lists what is lost, and keeps the rest: packmaster ctl salvage {dir}"
+    )]
+    Damaged { error: StartError, dir: String },
+    #[error(transparent)]
+    Serve(#[from] ServeError),
+}
+
+pub fn run(args: Args) -> ExitCode {
+    // Once an upgrade has replaced the file, the kernel no longer tells its path.
+    let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
+    let begun =
+        Config::load(&args.config, &args.overrides).map_err(NodeError::from).and_then(|config| {
+            Ok((activation::passed()?, telemetry::start(&config.log, &config.me().name)?, config))
+        });
+    let (passed, logging, config) = match begun {
+        Ok(all) => all,
+        Err(error) => {
+            eprintln!("packmaster: {error}");
+            systemd::status(&format!("cannot start: {error}"));
+            return ExitCode::FAILURE;
+        }
+    };
+    let log = logging.log.clone();
+    end_on_panic(log.clone());
+    // The logging is dropped last, since dropping it writes all queued records.
+    let process = whereabouts::process(&args.config, &args.overrides, &config.data);
+    let has_log_file = config.log.file.is_some();
+    let has_passed = !passed.is_empty();
+    match run_node(config, process, passed, args.exit_with_stdin, &logging) {
+        Ok(exit) if exit.again => {
+            drop(logging);
+            start_again(&program, has_passed)
+        }
+        Ok(exit) if !exit.failed => ExitCode::SUCCESS,
+        Ok(_) => ExitCode::FAILURE,
+        Err(error) => {
+            error!(log, "cannot start"; "why" => %error);
+            systemd::status(&format!("cannot start: {error}"));
+            // Neither a terminal nor systemd's journal shows the log file.
+            if has_log_file {
+                eprintln!("packmaster: cannot start: {error}");
+            }
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Replaces this process by a new one of `program`, with the same arguments and process id. Returns only if that is not
+/// possible; then whoever supervises the node must start it again. systemd has to do it if it has passed sockets, since it passes
+/// them only to processes that it starts.
+fn start_again(program: &Path, has_passed: bool) -> ExitCode {
+    if !has_passed {
+        let error = process::Command::new(program).args(std::env::args_os().skip(1)).exec();
+        eprintln!("packmaster: cannot start again by itself: {error}. Start this node again");
+    }
+    ExitCode::FAILURE
+}
+
+impl NeedsSpace for NodeError {
+    fn space_needed(&self) -> Option<u64> {
+        match self {
+            NodeError::Prepare(error) => error.space_needed(),
+            NodeError::Identity(IdentityError::Disk(error)) => error.space_needed(),
+            NodeError::Start(error) => error.space_needed(),
+            _ => None,
+        }
+    }
+}
+
+/// A node whose disk has been read and repaired.
+pub(super) struct Begun {
+    prepared: Prepared,
+    boot: BootId,
+    pub(super) core: Core,
+    raft_log: RaftLog,
+}
+
+/// When a node with an empty data directory forms a cluster.
+#[derive(Clone, Copy)]
+pub(super) enum Forming {
+    /// An administrator has said so.
+    Now,
+    /// If all members in its list are new as well.
+    WithAllListed,
+    Never,
+}
+
+/// `forming` and the uuid `new_disk` are for an empty data directory. `kept` is from an earlier core of this process.
+pub(super) fn begin(
+    config: &Config,
+    process: &control::Process,
+    (forming, new_disk): (Forming, [u8; 16]),
+    kept: Option<(Prepared, Shelf)>,
+    clock: Clock,
+    log: &Logger,
+) -> Result<Begun, NodeError> {
+    systemd::status("reading and verifying the data file");
+    let (before, verified) = kept.unzip();
+    let prepared = match before {
+        Some(Prepared { disk, lock, imported, .. }) => {
+            Prepared { imported, ..prepare_locked((disk, lock), config, new_disk, log)? }
+        }
+        None => prepare(config, new_disk, log)?,
+    };
+    let boot = new_boot()?;
+    let setup = setup(config, process, &prepared, boot, forming, log);
+    let checksums = Checksums::read(&*prepared.disk);
+    let (core, raft_log) = start_with(setup, verified, HashBehind::start(), clock.now())
+        .map_err(|error| with_remedy(error, &config.data))?;
+    if let Some(checksums) = checksums {
+        checksums.keep(&*prepared.disk, log);
+    }
+    mark_born(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
+    join::forget_announced(&*prepared.disk).map_err(IdentityError::from)?;
+    Ok(Begun { prepared, boot, core, raft_log })
+}
+
+fn with_remedy(error: StartError, data: &Path) -> NodeError {
+    match error.in_directory(data) {
+        error @ StartError::Shelf {
+            error: ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. },
+            ..
+        } => NodeError::Damaged { error, dir: quoted(&data.to_string_lossy()) },
+        other => other.into(),
+    }
+}
+
+pub(super) fn guard(tls: &Tls) -> Result<(Guard, Option<CertificateWatch>), SecurityError> {
+    let (files, also_plain) = match tls {
+        Tls::Absent | Tls::Unprotected => return Ok((Guard::Plain, None)),
+        Tls::Both(files) => (files, true),
+        Tls::Required(files) => (files, false),
+    };
+    let (keys, watch) = CertificateWatch::open(files)?;
+    Ok((Guard::Tls { keys, also_plain }, Some(watch)))
+}
+
+/// What stays when the node starts again in the same process.
+struct Lasting {
+    runtime: Runtime,
+    hung_up: Arc<Notify>,
+    /// Given to the signals when the first core is ready. Until then, a signal ends the process.
+    stop: Option<Arc<Stop>>,
+    early_signals: EarlySignals,
+    last_signals: LastSignals,
+    asked_to_stop: StopSeen,
+    /// The directory and the verified file, which the next core need not read again.
+    kept: Option<(Prepared, Shelf)>,
+}
+
+fn run_node(
+    config: Config,
+    process: control::Process,
+    mut passed: Vec<Passed>,
+    exit_with_stdin: bool,
+    logging: &Logging,
+) -> Result<Exit, NodeError> {
+    let log = &logging.log;
+    let early_signals = EarlySignals::end_the_process();
+    let runtime = runtime()?;
+    let hung_up = Arc::new(Notify::new());
+    mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
+    let (stop, asked_to_stop) = Stop::pair();
+    let stop = Arc::new(stop);
+    if exit_with_stdin {
+        let early_signals = early_signals.clone();
+        stop_with_stdin(stop.clone(), move || early_signals.are_fatal(), log.clone())?;
+    }
+    let mut lasting = Lasting {
+        runtime,
+        hung_up,
+        stop: Some(stop),
+        early_signals,
+        last_signals: LastSignals::default(),
+        asked_to_stop,
+        kept: None,
+    };
+    // Passed sockets are closed with the core that has used them.
+    let can_stay = passed.is_empty();
+    loop {
+        let exit = run_core(
+            config.clone(),
+            process.clone(),
+            std::mem::take(&mut passed),
+            &mut lasting,
+            logging,
+        )?;
+        if !can_stay || lasting.kept.is_none() {
+            // A task that hangs must not keep the process alive.
+            lasting.runtime.shutdown_background();
+            if exit.again && lasting.last_signals.close() {
+                info!(log, "asked to stop, so this node does not start again");
+                return Ok(Exit { again: false, failed: false, ..exit });
+            }
+            return Ok(exit);
+        }
+        info!(log, "starting again with the verified file");
+    }
+}
+
+/// Runs one core from its start to its end.
+fn run_core(
+    mut config: Config,
+    process: control::Process,
+    passed: Vec<Passed>,
+    lasting: &mut Lasting,
+    logging: &Logging,
+) -> Result<Exit, NodeError> {
+    let log = &logging.log;
+    let Lasting { runtime, hung_up, stop, early_signals, last_signals, asked_to_stop, kept } =
+        lasting;
+    let version = env!("CARGO_PKG_VERSION");
+    let name = config.me().name.clone();
+    info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
+    let host = check_host(&config, log)?;
+    let (guard, certificate) = guard(&config.tls)?;
+    let mut new_disk = identity::new_uuid()?;
+    let forming = if config.join.is_some() { Forming::Never } else { Forming::WithAllListed };
+    if config.join.is_some() {
+        new_disk = runtime.block_on(join::complete(&mut config, new_disk, &guard, log))?;
+    }
+    let open = config.peer_port_is_open(&host).then(|| (config.node, config.listen.peer.clone()));
+    let tls_listeners = config.listeners.iter().filter(|it| it.tls.is_some()).count();
+    config.limits.clients.clients_max =
+        limits::provide_files(config.limits.clients.clients_max, tls_listeners, log);
+    let limits = Limits::new(&config.limits, log.clone());
+    let admission = Arc::new(Admission::new(&config.listen.allow, log.clone()));
+    let clock = Clock::start();
+    let (monitor, observer) = {
+        let (limits, admission, _inside) = (limits.clone(), admission.clone(), runtime.enter());
+        let more = move |out: &mut Exposition| {
+            metrics::process::limits(&limits.told(), out);
+            metrics::process::denied(&admission.denied(), out);
+        };
+        Monitor::start(&config, logging, Box::new(more))?
+    };
+    let begin = || begin(&config, &process, (forming, new_disk), kept.take(), clock, log);
+    let begun = when_there_is_space(&config, log, begin)?;
+    let Begun { prepared, boot, core, raft_log } = begun;
+    let mut recorded_core = RecordedCore::new(core, &config, &process, log.clone());
+
+    let me = Me::new(&config, boot, prepared.known.disk_uuid)?;
+    let (_samples, sampling_ends) = tokio::sync::oneshot::channel();
+    let (_readiness, readiness_ends) = tokio::sync::oneshot::channel();
+    let inlet = Inlet::new()?;
+    let salvage = Desk::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
+    let desk = salvage.clone();
+    let parts = Parts {
+        config: Arc::new(config),
+        limits: limits.clone(),
+        admission: admission.clone(),
+        passed,
+        me,
+        guard,
+        disk: recorded(prepared.disk.clone()),
+        raft_log: Box::new(raft_log),
+        pages: Box::new(|gateway| {
+            gateway.set_monitor(monitor.clone());
+            gateway.set_salvage(desk);
+            let ask = move |request| {
+                let gateway = gateway.clone();
+                async move { gateway.ask(request).await }
+            };
+            tokio::spawn(monitor.clone().sample(ask.clone(), sampling_ends));
+            tokio::spawn(systemd::show_readiness(ask.clone(), readiness_ends));
+            telemetry::http::router(ask, monitor)
+        }),
+        clock,
+        observer,
+        log: log.clone(),
+    };
+    if let Some((peer, what)) = open {
+        inlet.to_core.put(Input::PeerOdd { peer, kind: OddityKind::Unprotected, what });
+    }
+    let mut watchers = JoinSet::new();
+    if let Some(watch) = certificate {
+        watchers.spawn_on(
+            watch.run(hung_up.clone(), inlet.to_core.clone(), log.clone()),
+            runtime.handle(),
+        );
+    }
+    let (asked, to_core) = (asked_to_stop.clone(), inlet.to_core.clone());
+    let pass_on = async move {
+        asked.seen().await;
+        to_core.put(Input::Stop);
+    };
+    watchers.spawn_on(pass_on, runtime.handle());
+    if let Some(stop) = stop.take() {
+        stop_on_signals(runtime, stop, log.clone())?;
+        last_signals.watch();
+        early_signals.are_handled_now();
+    }
+    let tables = threads::tables(prepared.disk.clone(), log.clone());
+    let tables = tables.map_err(|source| ServeError::Start { what: "a thread", source })?;
+    let exit = serve(parts, &mut recorded_core, inlet, runtime)?;
+    if exit.failed {
+        recorded_core.save("failure", STOP_WITHIN);
+    } else {
+        tables.give(());
+        tables.finish(STOP_WITHIN);
+    }
+    let core = recorded_core.core;
+    if exit.is_durable {
+        end_cleanly(&*prepared.disk, core.generation(), log);
+    }
+    if salvage.is_decided() && !exit.failed {
+        return Ok(Exit { again: true, ..exit });
+    }
+    if exit.again && exit.is_durable {
+        *kept = untouched_file(core).map(|shelf| (prepared, shelf));
+    }
+    Ok(exit)
+}
+
+/// Finds what is wrong with this host before the data file is read, which can take minutes.
+fn check_host(config: &Config, log: &Logger) -> Result<Host, NodeError> {
+    let host = Host::this();
+    for finding in config.findings(&host) {
+        match finding {
+            Finding::Odd(text) => warn!(log, "{}", text),
+            Finding::Wrong(text) => return Err(NodeError::Host(text)),
+        }
+    }
+    bind::check_local("listen.peer", &config.listen.peer).map_err(ServeError::from)?;
+    Ok(host)
+}
+
+/// Records that the next start need not write the data again. If this fails, it will.
+fn end_cleanly(disk: &dyn Disk, generation: Generation, log: &Logger) {
+    let len = disk.open(CURRENT).and_then(|file| file.len());
+    if let Err(error) = len.and_then(|len| synced::end(disk, generation, len)) {
+        warn!(log, "cannot record that all data is on the disk: the next start writes again what is not recorded as \
+                    synced";
+            "why" => %error);
+    }
+}
+
+fn setup(
+    config: &Config,
+    process: &control::Process,
+    Prepared { disk, known, founders, imported, .. }: &Prepared,
+    boot: BootId,
+    forming: Forming,
+    log: &Logger,
+) -> Setup {
+    // The configuration may list other members by now. What it says about the first ones only matters until they have started.
+    let member = |id: &NodeId| match config.members.iter().find(|member| member.id == *id) {
+        Some(member) => book::message(member),
+        None => control::Member {
+            id: id.0,
+            name: format!("node {id}"),
+            role: "voter".into(),
+            ..control::Member::default()
+        },
+    };
+    Setup {
+        id: config.node,
+        boot,
+        disk_uuid: known.disk_uuid,
+        born: known.born,
+        cluster: config.cluster.clone(),
+        version: env!("CARGO_PKG_VERSION").into(),
+        command_level: packmaster_core::control::COMMAND_LEVEL,
+        process: control::Process { imported: imported.clone(), ..process.clone() },
+        members: founders.iter().map(member).collect(),
+        me: book::message(config.me()),
+        timing: timing(&config.timing),
+        limits: config.limits.clients.clone(),
+        found_after_ms: match forming {
+            Forming::Now => 0,
+            Forming::WithAllListed => FOUND_AFTER_MS,
+            Forming::Never => u64::MAX,
+        },
+        keep_generations: config.keep_generations,
+        block_bytes: packmaster_core::pack::BLOCK_BYTES,
+        fetch_bytes: FETCH_BYTES_MAX,
+        sent_again_bytes_max: SENT_AGAIN_BYTES_MAX,
+        follow_bytes: FOLLOW_BYTES,
+        record_cache_bytes: config.limits.record_cache_bytes_max,
+        invalidations_at_once: INVALIDATIONS_AT_ONCE,
+        fetch_bytes_per_s_max: Some(config.limits.fetch_bytes_per_s_max).filter(|max| *max > 0),
+        pacing: Pacing::default(),
+        // `mark_born` writes this before the node runs.
+        kept: Arc::new(identity::kept(&config.cluster, config.node, *known)),
+        disk: recorded(disk.clone()),
+        log: recording::watched(log),
+    }
+}
+
+impl RaftStore for RaftLog {
+    fn append(&mut self, record: &RaftRecord) -> Result<(), DiskError> {
+        RaftLog::append(self, record).map_err(raft_log_error)
+    }
+
+    fn keep_names(&mut self) -> Result<bool, DiskError> {
+        RaftLog::keep_names(self).map_err(raft_log_error)
+    }
+}
+
+fn raft_log_error(error: RaftLogError) -> DiskError {
+    match error {
+        RaftLogError::Disk(error) => error,
+        other => DiskError::Io {
+            verb: "append to",
+            name: "the Raft log".into(),
+            source: io::Error::other(other),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::node::Timing;
+
+    use super::*;
+    use crate::config::EXAMPLE;
+
+    #[test]
+    fn the_example_shows_the_core_s_own_timing() {
+        let uncommented: String = EXAMPLE
+            .lines()
+            .map(|line| format!("{}\n", shown_default(line).unwrap_or(line)))
+            .collect();
+        let config = Config::parse(&uncommented, "example", &[]).unwrap();
+        assert!(config.timing.beat_ms.is_some());
+        assert_eq!(config.timing.busy_poll_us, Some(super::super::server::BUSY_POLL_US));
+        // Limits that are given do not adapt.
+        let fixed = Timing { silence_adapts_after_ms: None, ..Timing::default() };
+        assert_eq!(format!("{:?}", timing(&config.timing)), format!("{fixed:?}"));
+    }
+
+    fn shown_default(line: &str) -> Option<&str> {
+        let keys = [
+            "beat_ms",
+            "silence_ms",
+            "raft_tick_ms",
+            "raft_election_ticks",
+            "open_timeout_ms",
+            "busy_poll_us",
+        ];
+        let shown = line.strip_prefix("# ")?;
+        keys.iter().any(|key| shown.starts_with(&format!("{key} = "))).then_some(shown)
+    }
+}

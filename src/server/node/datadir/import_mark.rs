@@ -1,0 +1,145 @@
+//! Keeps a single node from importing its file again when its data directory is only missing, as with a disk that is not mounted.
+//!
+//! A node of a cluster learns from the others that its disk is new. A single node has only the imported file outside its directory.
+//! So it leaves a mark beside that file: "this version of the file was imported into that directory". Each directory has a mark of its
+//! own, so several nodes can begin with one file. A file that was written since, such as the next backup to restore, is imported
+//! again, with a warning. The file itself is never changed.
+
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+use std::{fs, io};
+
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::raft::RaftLog;
+use packmaster_core::storage::task::CURRENT;
+use packmaster_core::storage::{Disk, DiskError, whole};
+use packmaster_proto::control::Imported;
+use slog::{Logger, warn};
+
+use super::prepare::{FIRST, PrepareError};
+use super::{identity, rescue};
+use crate::config::Config;
+use crate::disk::posix::PosixDisk;
+use crate::runtime::whereabouts::IN_PLAYGROUND;
+
+/// The mark for one file and one data directory. It need not exist.
+pub(in crate::node) struct Mark {
+    file: PathBuf,
+    data: PathBuf,
+    path: PathBuf,
+}
+
+#[derive(PartialEq)]
+enum Found {
+    Nothing,
+    /// The file has not changed since, or is gone.
+    Same,
+    /// It is about another version of the file, or cannot be read.
+    Other,
+}
+
+impl Mark {
+    /// None unless this is a single node with `import`. With `join`, only `cluster init` imports. A playground is thrown away, and
+    /// leaves nothing beside a backup that somebody looks at.
+    pub fn of(config: &Config) -> Option<Mark> {
+        let is_single = config.members.len() == 1 && config.join.is_none();
+        let is_lasting = std::env::var_os(IN_PLAYGROUND).is_none();
+        let file = absolute(config.import.as_ref().filter(|_| is_single && is_lasting)?);
+        let data = absolute(&config.data);
+        let mut path = file.clone().into_os_string();
+        path.push(format!(".imported-{:08x}", crc32c::crc32c(data.as_os_str().as_bytes())));
+        Some(Mark { file, data, path: path.into() })
+    }
+
+    /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be mounted there.
+    pub fn check(&self) -> Result<(), PrepareError> {
+        if self.find() != Found::Same || has_data(&PosixDisk::read_only(&self.data))? {
+            return Ok(());
+        }
+        Err(PrepareError::ImportedBefore {
+            path: self.file.clone(),
+            data: self.data.clone(),
+            mark: quoted(&self.path.to_string_lossy()),
+        })
+    }
+
+    /// To be called at every start, when the directory has data. Returns what the status says about an import of this start.
+    pub fn leave(&self, has_imported: bool, log: &Logger) -> Option<Imported> {
+        let found = self.find();
+        let written = if found == Found::Same { Ok(()) } else { self.write() };
+        let unmarked =
+            written.err().map(|error| format!("no mark can be left beside it ({error})"));
+        if !has_imported {
+            if let Some(why) = unmarked {
+                warn!(log, "a start without the data directory would import the old file again: rename that file to prevent it";
+                    "import" => self.file.display(), "why" => why);
+            }
+            return None;
+        }
+        let changed = "it was imported into this directory before, and has changed since";
+        let doubt = unmarked.or_else(|| (found == Found::Other).then(|| changed.to_owned()));
+        if let Some(why) = &doubt {
+            warn!(log, "the data directory was empty, and the file was imported. If this node had data before, it serves OLD data now: \
+                        stop it, and mount its disk or put its directory back";
+                "import" => self.file.display(), "data" => self.data.display(), "why" => why);
+        }
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Some(Imported {
+            file: self.file.to_string_lossy().into_owned(),
+            wall_us: since_1970.as_micros() as u64,
+            doubt: doubt.unwrap_or_default(),
+        })
+    }
+
+    fn find(&self) -> Found {
+        match (fs::read_to_string(&self.path), self.version()) {
+            (Err(error), _) if error.kind() == io::ErrorKind::NotFound => Found::Nothing,
+            (Ok(_), None) => Found::Same,
+            (Ok(text), Some(version)) if text.lines().any(|line| line == version) => Found::Same,
+            _ => Found::Other,
+        }
+    }
+
+    /// The line of the mark that tells versions of the file apart; None if the file is gone.
+    fn version(&self) -> Option<String> {
+        let file = fs::metadata(&self.file).ok()?;
+        Some(format!(
+            "file: {} bytes, modified at {}.{:09} s",
+            file.len(),
+            file.mtime(),
+            file.mtime_nsec()
+        ))
+    }
+
+    fn write(&self) -> Result<(), DiskError> {
+        // Without the file, no start can import it.
+        let (Some(version), Some(directory), Some(name)) =
+            (self.version(), self.path.parent(), self.path.file_name())
+        else {
+            return Ok(());
+        };
+        let text = format!(
+            "packmaster has imported a file into a data directory, and does not do so again while this mark exists.\n\
+             import: {}\ndata: {}\n{version}\n",
+            self.file.display(),
+            self.data.display()
+        );
+        whole::write(&PosixDisk::new(directory), &name.to_string_lossy(), text.as_bytes())
+    }
+}
+
+/// Links are not followed, since they lead nowhere while the disk is missing.
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).components().collect()
+}
+
+/// Whether a start would import nothing into this directory.
+fn has_data(disk: &dyn Disk) -> Result<bool, PrepareError> {
+    Ok(disk.read_link(CURRENT)?.is_some()
+        || disk.exists(FIRST)?
+        || RaftLog::exists(disk)?
+        || rescue::decided(disk)?.is_some()
+        || identity::is_born(disk)?)
+}

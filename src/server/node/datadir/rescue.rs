@@ -1,0 +1,306 @@
+//! Makes a data directory the beginning of a new cluster, after a majority of the old one's disks is lost for good.
+//!
+//! `ctl rescue apply` decides, and writes its decision into the file `rescue` of the stopped node's directory. The next start of the
+//! node carries it out, since it knows the configuration. Nothing of the old cluster is changed or removed: its Raft log, promise and
+//! identity are put aside under `orphans/`. All steps can be repeated, and the file `rescue` is removed last. So after a crash at any
+//! point, the next start continues.
+//!
+//! `control::rescue` says why the old cluster can do no harm.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use packmaster_core::control::{COMMAND_LEVEL, GenerationRecord, State, StateError};
+use packmaster_core::raft::{RaftLog, RaftLogError};
+use packmaster_core::replication::wire::Position;
+use packmaster_core::shelf::{Opened, Shelf, ShelfError};
+use packmaster_core::storage::task::{
+    AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING, generation_of,
+};
+use packmaster_core::storage::{Disk, DiskError, promise, whole};
+use packmaster_core::types::{Epoch, NodeId, Seq};
+use packmaster_proto::control as pb;
+use packmaster_proto::control::Rescue;
+use prost::Message;
+use slog::{Logger, info, warn};
+
+use super::identity::{self, IdentityError, Known};
+use crate::config::Config;
+use crate::node::peers::book;
+
+/// The name of the file with the decision: a `Rescue`, and its CRC32C in 4 bytes.
+const NAME: &str = "rescue";
+/// Files of the old cluster that must not count in the new one.
+const OF_THE_OLD: [&str; 11] = [
+    "raft-a.log",
+    "raft-b.log",
+    promise::NAME,
+    identity::NAME,
+    identity::SECOND,
+    super::prepare::MEMBERS,
+    packmaster_core::storage::synced::SYNCED,
+    RECOVERING,
+    REJOINING,
+    AMNESIAC,
+    CONFIRMED,
+];
+/// Added to the greatest term and index of the old Raft log.
+const AHEAD: u64 = 1000;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RescueError {
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error(transparent)]
+    RaftLog(#[from] RaftLogError),
+    #[error("{0}")]
+    Shelf(#[from] ShelfError),
+    #[error("{0}")]
+    State(#[from] StateError),
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Stores the decision durably. From then on, the next start of the node carries it out.
+pub fn decide(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
+    let mut bytes = rescue.encode_to_vec();
+    bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+    whole::write(disk, NAME, &bytes)
+}
+
+/// The decision that the next start will carry out.
+pub fn decided(disk: &dyn Disk) -> Result<Option<Rescue>, RescueError> {
+    if !disk.exists(NAME)? {
+        return Ok(None);
+    }
+    let file = disk.open(NAME)?;
+    let mut bytes = vec![0; file.len()? as usize];
+    file.read_at(0, &mut bytes)?;
+    let rescue = bytes.split_last_chunk().and_then(|(text, sum)| {
+        let is_intact = u32::from_be_bytes(*sum) == crc32c::crc32c(text);
+        Rescue::decode(text).ok().filter(|it| is_intact && it.id.len() == 16)
+    });
+    let damaged = || {
+        RescueError::Refused(format!(
+            "the file {NAME} in the data directory is damaged: remove it, and repeat `packmaster ctl rescue apply`"
+        ))
+    };
+    rescue.map(Some).ok_or_else(damaged)
+}
+
+/// The last state of the cluster that a directory knows, and the greatest term and index of its Raft log. Before the names of the
+/// log's files stands `prefix`. None if the log is lost.
+pub fn last_state(disk: &dyn Disk, prefix: &str) -> Result<Option<(State, u64, u64)>, RescueError> {
+    let log = match RaftLog::look(disk, prefix) {
+        Err(RaftLogError::Corrupt { .. }) | Ok(None) => return Ok(None),
+        log => log?.expect("checked above"),
+    };
+    let founders =
+        super::prepare::known_founders(disk, &format!("{prefix}{}", super::prepare::MEMBERS))?;
+    let snapshot = log.snapshot.as_ref();
+    refuse_newer(snapshot, &log.entries)?;
+    let last = log.entries.last().map(|entry| (entry.term, entry.index));
+    let (term, index) = last.or(snapshot.map(|it| (it.term, it.index))).unwrap_or_default();
+    let entries = log.entries.iter().map(|entry| (entry.index, &entry.data[..]));
+    let state =
+        State::of_log(snapshot.map(|it| &it.data[..]), &founders.unwrap_or_default(), entries);
+    Ok(state.map(|state| (state, term.max(log.hard_state.term), index)))
+}
+
+/// A log of a newer version must count neither as lost, nor with the parts that this version understands.
+fn refuse_newer(
+    snapshot: Option<&pb::RaftSnapshot>,
+    entries: &[pb::RaftEntry],
+) -> Result<(), StateError> {
+    if let Some(Err(newer @ (StateError::Format(_) | StateError::Level(_)))) =
+        snapshot.map(|it| State::decode(&it.data))
+    {
+        return Err(newer);
+    }
+    let commands = entries.iter().filter_map(|entry| pb::Command::decode(&entry.data[..]).ok());
+    match commands.map(|command| command.level).max() {
+        Some(level) if level > COMMAND_LEVEL => Err(StateError::Level(level)),
+        _ => Ok(()),
+    }
+}
+
+/// The last state of the cluster that a directory knows, also while a rescue is carried out there.
+pub(in crate::node) fn known_state(disk: &dyn Disk) -> Result<Option<State>, RescueError> {
+    let aside = decided(disk)?.map(|rescue| last_state(disk, &prefix(&rescue))).transpose()?;
+    Ok(aside.flatten().or(last_state(disk, "")?).map(|(state, ..)| state))
+}
+
+/// The beginning of the names under which the old cluster's files are kept.
+pub(in crate::node) fn prefix(rescue: &Rescue) -> String {
+    let first: [u8; 4] = rescue.id[..4].try_into().expect("checked by `decided`");
+    format!("orphans/rescue-{:08x}-", u32::from_be_bytes(first))
+}
+
+/// The node that begins the new cluster, as its configuration describes it.
+pub struct Rescued {
+    pub cluster: String,
+    pub node: NodeId,
+    /// They count only if the Raft log is lost.
+    pub members: Vec<pb::Member>,
+    /// The present time, in microseconds since 1970.
+    pub wall_us: u64,
+}
+
+impl Rescued {
+    pub(in crate::node) fn of(config: &Config) -> Rescued {
+        Rescued {
+            cluster: config.cluster.clone(),
+            node: config.node,
+            members: config.members.iter().map(book::message).collect(),
+            wall_us: SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |it| it.as_micros() as u64),
+        }
+    }
+}
+
+/// Carries out the decision of `ctl rescue apply`, if there is one.
+pub fn carry_out(disk: &Arc<dyn Disk>, me: &Rescued, log: &Logger) -> Result<(), RescueError> {
+    let Some(rescue) = decided(&**disk)? else { return Ok(()) };
+    let id: [u8; 16] = rescue.id[..].try_into().expect("checked above");
+    let prefix = prefix(&rescue);
+    if !rescue.is_aside {
+        put_aside(&**disk, &prefix, &rescue, me)?;
+    }
+    let file = open_file(&**disk, &rescue.file, &prefix, log)?;
+    let (old, term, index) = match last_state(&**disk, &prefix)? {
+        Some(known) => known,
+        None => {
+            warn!(
+                log,
+                "rescue: the Raft log is lost, so the settings and the history are, too; the members are those of the \
+                configuration"
+            );
+            let members = me.members.iter().cloned();
+            (State::first(members).map_err(|error| RescueError::Refused(error.to_string()))?, 0, 0)
+        }
+    };
+    let (term, index) = (term + AHEAD, index + AHEAD);
+    let seal = file.seal();
+    let generation = GenerationRecord {
+        number: file.generation(),
+        base_hash: file.base_hash(),
+        // It is not in the file. Without it, other nodes fetch this base, and do not build it.
+        pack_seq: Seq(0),
+        cut_seq: seal.cut,
+        cut_chain: seal.previous_chain,
+        since_wall_us: file.last_time_us(),
+        block_root: None,
+    };
+    let position =
+        Position { generation: file.generation(), base_hash: file.base_hash(), tip: file.tip() };
+    let state = old
+        .rescued(me.node, &rescue, &position, generation, (index, me.wall_us))
+        .map_err(|error| RescueError::Refused(error.to_string()))?;
+    write_raft_log(disk, &state, term, index)?;
+    promise::write(&**disk, Epoch(rescue.epoch))?;
+    let known = Known { disk_uuid: id, born: false, mended: false };
+    identity::mark_born(&**disk, &me.cluster, me.node, known)?;
+    disk.remove(NAME)?;
+    disk.sync_dir()?;
+    info!(log, "rescue: this node begins a new cluster"; "position" => %file.tip(), "epoch" => rescue.epoch,
+        "old_files" => format!("{prefix}*"));
+    Ok(())
+}
+
+/// After this, all files with these names belong to the new cluster. The decision notes that.
+fn put_aside(
+    disk: &dyn Disk,
+    prefix: &str,
+    rescue: &Rescue,
+    me: &Rescued,
+) -> Result<(), RescueError> {
+    check_identity(disk, me)?;
+    // A node removes files of later generations than its own, as leftovers of a pack.
+    let own = generation_of(&rescue.file);
+    let is_later = |name: &String| *name != rescue.file && generation_of(name) >= own;
+    let files = disk.list()?.into_iter().filter(|it| generation_of(it).is_some() && is_later(it));
+    for name in files {
+        disk.rename(&name, &format!("{prefix}{name}"))?;
+    }
+    put_memory_aside(disk, rescue)?;
+    Ok(decide(disk, &Rescue { is_aside: true, ..rescue.clone() })?)
+}
+
+/// Refuses the directory of another node.
+pub(in crate::node) fn check_identity(disk: &dyn Disk, me: &Rescued) -> Result<(), RescueError> {
+    match identity::look(disk)? {
+        Some((cluster, node)) if (&cluster, node) != (&me.cluster, me.node) => {
+            Err(IdentityError::Other { cluster, node: node.0 }.into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Durably puts aside all that the directory remembers of the old cluster, except for its data.
+pub(in crate::node) fn put_memory_aside(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
+    for name in OF_THE_OLD {
+        if disk.exists(name)? {
+            disk.rename(name, &format!("{}{name}", prefix(rescue)))?;
+        }
+    }
+    disk.sync_dir()
+}
+
+/// Makes the file current, and cuts off what does not verify, which is kept.
+fn open_file(
+    disk: &dyn Disk,
+    name: &str,
+    prefix: &str,
+    log: &Logger,
+) -> Result<Shelf, RescueError> {
+    // Here, the link is a copy of the file, as after a copy that followed links.
+    if disk.read_link(CURRENT)?.is_none() && disk.exists(CURRENT)? {
+        let aside = format!("{prefix}{CURRENT}");
+        disk.rename(CURRENT, if disk.exists(name)? { &aside } else { name })?;
+    }
+    let (Opened { mut shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
+    if let Some(torn) = torn {
+        let keep_as = format!("{prefix}{name}-from-{}", torn.offset);
+        warn!(log, "rescue: the end of the file does not verify, and is cut off"; "offset" => torn.offset, "bytes" => torn.len,
+            "kept_as" => &keep_as, "damage" => damage.map(|it| it.to_string()));
+        drop(shelf);
+        Shelf::cut_torn(disk, name, &torn, &keep_as)?;
+        shelf = Shelf::open(disk, name)?.shelf;
+    }
+    disk.sync_dir()?;
+    disk.set_link(CURRENT, name)?;
+    disk.sync_dir()?;
+    Ok(shelf)
+}
+
+/// The old log is never continued: entries that were not applied could change the members again.
+fn write_raft_log(
+    disk: &Arc<dyn Disk>,
+    state: &State,
+    term: u64,
+    index: u64,
+) -> Result<(), RescueError> {
+    let (mut raft_log, _) = RaftLog::anew(disk.clone(), false)?;
+    let numbers = |ids: Vec<NodeId>| ids.into_iter().map(|id| id.0).collect();
+    let conf_state = pb::RaftConfState {
+        voters: numbers(state.raft_voters()),
+        learners: numbers(state.raft_learners()),
+        ..Default::default()
+    };
+    let place = pb::SnapshotPlace { raft_index: index, raft_term: term };
+    let data = [state.encode(), place.encode_to_vec()].concat().into();
+    let snapshot = pb::RaftSnapshot { data, conf_state: Some(conf_state), index, term };
+    let hard_state = pb::RaftHardState { term, vote: 0, commit: index };
+    let record = pb::RaftRecord {
+        hard_state: Some(hard_state),
+        snapshot: Some(snapshot),
+        ..Default::default()
+    };
+    Ok(raft_log.append(&record)?)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,179 @@
+use std::sync::Mutex;
+
+use packmaster_core::shelf::testing::commit;
+use packmaster_core::storage::DiskFile;
+use packmaster_core::storage::mem::MemDisk;
+use packmaster_core::types::Oid;
+use slog::o;
+
+use super::*;
+use crate::config::EXAMPLE;
+
+/// Ends the process, so to speak, after a number of changes.
+struct KilledDisk {
+    disk: MemDisk,
+    left: Mutex<usize>,
+}
+
+impl KilledDisk {
+    fn change(&self) -> Result<&MemDisk, DiskError> {
+        let mut left = self.left.lock().unwrap();
+        *left = left.checked_sub(1).ok_or_else(|| DiskError::Io {
+            verb: "change",
+            name: "a killed process".into(),
+            source: std::io::Error::other("killed"),
+        })?;
+        Ok(&self.disk)
+    }
+}
+
+impl Disk for KilledDisk {
+    fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
+        self.disk.open(name)
+    }
+    fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
+        self.change()?.create(name)
+    }
+    fn exists(&self, name: &str) -> Result<bool, DiskError> {
+        self.disk.exists(name)
+    }
+    fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
+        self.change()?.rename(from, to)
+    }
+    fn remove(&self, name: &str) -> Result<(), DiskError> {
+        self.change()?.remove(name)
+    }
+    fn list(&self) -> Result<Vec<String>, DiskError> {
+        self.disk.list()
+    }
+    fn sync_dir(&self) -> Result<(), DiskError> {
+        self.change()?.sync_dir()
+    }
+    fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
+        self.change()?.set_link(name, target)
+    }
+    fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
+        self.disk.read_link(name)
+    }
+    fn free_bytes(&self) -> Result<u64, DiskError> {
+        self.disk.free_bytes()
+    }
+}
+
+const FILE: &str = "g00000001.durus";
+/// Of a later generation, which could not be opened.
+const LATER: &str = "g00000002-01234567.durus";
+const ID: [u8; 16] = [7; 16];
+
+/// The directory of a stopped node, in which a rescue is decided.
+fn decided_disk(config: &Config) -> MemDisk {
+    let disk = MemDisk::new();
+    let mut shelf = Shelf::create(&disk, FILE).unwrap();
+    commit(&mut shelf, &[(0, b"root", &[])]);
+    disk.create(LATER).unwrap();
+    disk.set_link(CURRENT, LATER).unwrap();
+    let known = Known { disk_uuid: [1; 16], born: false, mended: false };
+    identity::mark_born(&disk, &config.cluster, config.node, known).unwrap();
+    promise::write(&disk, Epoch(4)).unwrap();
+    let state = State::first(config.members.iter().map(book::message)).unwrap();
+    let position =
+        Position { generation: shelf.generation(), base_hash: shelf.base_hash(), tip: shelf.tip() };
+    let generation = GenerationRecord {
+        number: shelf.generation(),
+        base_hash: shelf.base_hash(),
+        pack_seq: Seq(0),
+        cut_seq: Seq(0),
+        cut_chain: shelf.seal().previous_chain,
+        since_wall_us: 0,
+        block_root: None,
+    };
+    let rescue = Rescue { id: vec![1; 16].into(), epoch: 4, oid_limit: 900, ..Rescue::default() };
+    let state = state.rescued(config.node, &rescue, &position, generation, (70, 1)).unwrap();
+    write_raft_log(&(Arc::new(disk.clone()) as Arc<dyn Disk>), &state, 30, 70).unwrap();
+    let rescue = Rescue {
+        id: ID.to_vec().into(),
+        epoch: 1000,
+        oid_limit: 500,
+        last_node: 103,
+        file: FILE.into(),
+        ..Rescue::default()
+    };
+    decide(&disk, &rescue).unwrap();
+    disk
+}
+
+#[test]
+fn a_killed_start_continues_wherever_it_was() {
+    let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
+    let log = Logger::root(slog::Discard, o!());
+    let carry = |disk: &MemDisk, changes| {
+        let disk: Arc<dyn Disk> =
+            Arc::new(KilledDisk { disk: disk.clone(), left: Mutex::new(changes) });
+        carry_out(&disk, &Rescued::of(&config), &log)
+    };
+    let mut kills = 0;
+    loop {
+        let disk = decided_disk(&config);
+        let is_done = carry(&disk, kills).is_ok();
+        if !is_done {
+            carry(&disk, usize::MAX).unwrap();
+        }
+        assert!(decided(&disk).unwrap().is_none());
+        let (state, term, index) = last_state(&disk, "").unwrap().expect("a Raft log");
+        assert_eq!((term, index), (30 + AHEAD, 70 + AHEAD), "after {kills} changes");
+        assert_eq!(state.rescues(), [[1; 16], ID]);
+        assert_eq!(state.rollback_epoch(), Some(Epoch(1000)));
+        assert_eq!((state.epoch(), state.oid_limit()), (Epoch(1000), Oid(900)));
+        assert_eq!((state.voters(), state.raft_voters()), (vec![config.node], vec![config.node]));
+        assert_eq!((state.members().count(), state.last_node()), (3, NodeId(103)));
+        let disks: Vec<_> = state.members().map(|member| member.disk_uuid).collect();
+        assert!(disks.contains(&Some(ID)) && disks.iter().all(|disk| *disk != Some([1; 16])));
+        assert_eq!(promise::look(&disk).unwrap(), Some(Epoch(1000)));
+        assert!(!Shelf::open(&disk, FILE).unwrap().shelf.is_blank());
+        let known = identity::read_or_make(&disk, &config.cluster, config.node, identity::new_uuid);
+        assert_eq!(known.unwrap(), Known { disk_uuid: ID, born: true, mended: false });
+        let names = disk.list().unwrap();
+        assert!(
+            names.contains(&"g00000001.durus".to_owned()) && !names.contains(&LATER.to_owned())
+        );
+        for name in ["raft-a.log", "promise", "identity.toml", LATER] {
+            assert!(
+                names.iter().any(|it| it.starts_with("orphans/rescue-") && it.ends_with(name)),
+                "{names:?}"
+            );
+        }
+        if is_done {
+            break;
+        }
+        kills += 1;
+    }
+    assert!(kills > 20, "{kills} changes");
+}
+
+#[test]
+fn another_nodes_directory_and_a_damaged_decision_are_refused() {
+    let mut config = Config::parse(EXAMPLE, "example", &[]).unwrap();
+    let log = Logger::root(slog::Discard, o!());
+    let disk = decided_disk(&config);
+    let any: Arc<dyn Disk> = Arc::new(disk.clone());
+    config.node = NodeId(2);
+    let error = carry_out(&any, &Rescued::of(&config), &log).unwrap_err().to_string();
+    assert!(error.contains("belongs to node 1"), "{error}");
+    disk.open(NAME).unwrap().write_at(3, b"?").unwrap();
+    let error = carry_out(&any, &Rescued::of(&config), &log).unwrap_err().to_string();
+    assert!(error.contains("repeat `packmaster ctl rescue apply`"), "{error}");
+}
+
+#[test]
+fn a_log_of_a_newer_version_is_refused() {
+    let entry = |level| {
+        let data = pb::Command { level, ..Default::default() }.encode_to_vec().into();
+        [pb::RaftEntry { data, ..Default::default() }]
+    };
+    let level = COMMAND_LEVEL + 1;
+    assert_eq!(refuse_newer(None, &entry(COMMAND_LEVEL)), Ok(()));
+    assert_eq!(refuse_newer(None, &entry(level)), Err(StateError::Level(level)));
+    let state = pb::ControlState { format: 1, command_level: level, ..Default::default() };
+    let snapshot = pb::RaftSnapshot { data: state.encode_to_vec().into(), ..Default::default() };
+    assert_eq!(refuse_newer(Some(&snapshot), &[]), Err(StateError::Level(level)));
+}

@@ -1,0 +1,214 @@
+//! A node's part in `ctl salvage`: it reports the damage of its file, stores the decision, and carries it out at its next start.
+//!
+//! A salvage is a rescue (`rescue`) whose data file is made from the damaged one. The chosen node begins a new cluster with that
+//! file. Each other node puts its data and its memory of the old cluster aside, and takes the disk id that the new cluster expects
+//! of it. So the old cluster ignores it from then on, and the new one lets it in like a node that has lost its Raft log.
+//!
+//! The decision is in the file `salvage`, which is removed last. All steps can be repeated, so after a crash the next start
+//! continues. The damaged file is kept in `orphans/`.
+
+use std::sync::Arc;
+
+use packmaster_core::control::disk_of;
+use packmaster_core::node::FIRST;
+use packmaster_core::shelf::Shelf;
+use packmaster_core::storage::task::{CURRENT, RECOVERING, generation_of};
+use packmaster_core::storage::{Disk, DiskError, table_file, whole};
+use packmaster_core::types::{Generation, NodeId};
+use packmaster_proto::admin::SalvageDecision;
+use packmaster_proto::control::Rescue;
+use prost::Message;
+use serde::{Deserialize, Serialize};
+use slog::{Logger, warn};
+
+use super::identity::{self, Known};
+use super::rescue::{self, RescueError, Rescued};
+use crate::salvage::{Loss, Plan, Report, Source};
+
+mod desk;
+
+pub(in crate::node) use desk::Desk;
+
+/// The name of the file with the decision: a `SalvageDecision`, and its CRC32C in 4 bytes.
+const NAME: &str = "salvage";
+/// The new data file until it is complete.
+const UNFINISHED: &str = "salvaged.durus.new";
+
+/// What a node answers to `ctl salvage`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Finding {
+    pub report: Report,
+    /// The greatest numbers that its directory knows of.
+    pub epoch: u64,
+    pub oid_limit: u64,
+    pub last_node: u64,
+    /// It has a Raft log, with the members and the settings.
+    pub knows_cluster: bool,
+}
+
+/// Reads the data of a node, which may be running. The report lists at most `objects_max` objects.
+pub fn examine(disk: &dyn Disk, objects_max: usize) -> Result<Finding, RescueError> {
+    let plan = Plan::of(Source::of_node(disk)?)?;
+    let report = plan.report(objects_max)?;
+    let state = rescue::last_state(disk, "")?.map(|(state, ..)| state);
+    let oids = plan.last_oid().map_or(0, |oid| oid.0 + 1);
+    Ok(Finding {
+        epoch: state.as_ref().map_or(0, |state| state.epoch().0).max(report.epoch),
+        oid_limit: state.as_ref().map_or(0, |state| state.oid_limit().0).max(oids),
+        knows_cluster: state.is_some(),
+        last_node: state.map_or(0, |state| state.last_node().0),
+        report,
+    })
+}
+
+/// The saved checksums of the current file. A start that finds damage drops those after it, although they prove most of these bytes.
+pub(in crate::node) struct Checksums {
+    name: String,
+    bytes: Vec<u8>,
+}
+
+impl Checksums {
+    /// Before the start. None if there are none, or if an earlier start has dropped them.
+    pub fn read(disk: &dyn Disk) -> Option<Checksums> {
+        let name = table_file::name_of(&disk.read_link(CURRENT).ok()??);
+        let file =
+            disk.open(&name).ok().filter(|_| matches!(disk.exists(RECOVERING), Ok(false)))?;
+        let mut bytes = vec![0; file.len().ok()? as usize];
+        file.read_at(0, &mut bytes).ok()?;
+        Some(Checksums { name, bytes })
+    }
+
+    /// After the start: keeps them in `orphans/` if it has found damage.
+    pub fn keep(self, disk: &dyn Disk, log: &Logger) {
+        if matches!(disk.exists(RECOVERING), Ok(true))
+            && let Err(error) = whole::write(disk, &format!("orphans/{}", self.name), &self.bytes)
+        {
+            warn!(log, "cannot keep the block checksums of the damaged file: a salvage could prove less"; "why" => %error);
+        }
+    }
+}
+
+/// Stores the decision durably, in place of an earlier one.
+pub fn decide(disk: &dyn Disk, decision: &SalvageDecision) -> Result<(), DiskError> {
+    let mut bytes = decision.encode_to_vec();
+    bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+    whole::write(disk, NAME, &bytes)
+}
+
+/// The rescue of a complete decision, and its id.
+fn rescue_of(decision: &SalvageDecision) -> Option<(&Rescue, [u8; 16])> {
+    let rescue = decision.rescue.as_ref()?;
+    Some((rescue, rescue.id[..].try_into().ok()?))
+}
+
+/// Carries out the decision of `ctl salvage`, if there is one. On the chosen node, `rescue::carry_out` must follow.
+pub(in crate::node) fn carry_out(
+    disk: &Arc<dyn Disk>,
+    me: &Rescued,
+    log: &Logger,
+) -> Result<(), RescueError> {
+    let disk = &**disk;
+    if !disk.exists(NAME)? {
+        return Ok(());
+    }
+    let file = disk.open(NAME)?;
+    let mut bytes = vec![0; file.len()? as usize];
+    file.read_at(0, &mut bytes)?;
+    let intact = bytes
+        .split_last_chunk()
+        .filter(|(text, sum)| u32::from_be_bytes(**sum) == crc32c::crc32c(text));
+    let decision =
+        intact.and_then(|(text, _)| SalvageDecision::decode(text).ok()).unwrap_or_default();
+    let Some((rescue, id)) = rescue_of(&decision) else {
+        return Err(RescueError::Refused(format!(
+            "the file {NAME} in the data directory is damaged: remove it, and repeat `packmaster ctl salvage`"
+        )));
+    };
+    rescue::check_identity(disk, me)?;
+    let chosen = NodeId(decision.chosen);
+    if chosen == me.node {
+        lead(disk, rescue, &decision.accept_loss, me, log)?;
+    } else {
+        follow(disk, rescue, disk_of(id, me.node, chosen), me)?;
+        warn!(log, "salvage: the data of this node is put aside in orphans/, and the salvaged data is fetched";
+            "from_node" => chosen.0, "asked_by" => &rescue.asked_by);
+    }
+    disk.remove(NAME)?;
+    Ok(disk.sync_dir()?)
+}
+
+/// Writes the new file, and decides on a rescue with it.
+fn lead(
+    disk: &dyn Disk,
+    rescue: &Rescue,
+    accepted: &str,
+    me: &Rescued,
+    log: &Logger,
+) -> Result<(), RescueError> {
+    if let Some(decided) = rescue::decided(disk)?.filter(|decided| decided.id == rescue.id) {
+        return put_data_aside(disk, &decided.file, rescue, me);
+    }
+    let plan = Plan::of(Source::of_node(disk)?)?;
+    let loss = plan.loss();
+    if !Loss::parse(accepted).is_some_and(|accepted| loss.is_within(accepted)) {
+        return Err(RescueError::Refused(format!(
+            "a loss of {accepted} was accepted for the salvage, but now it is {loss}: type `packmaster ctl salvage` with this \
+             node's data directory as its argument"
+        )));
+    }
+    let state = rescue::last_state(disk, "")?;
+    let agreed = state.and_then(|(state, ..)| Some(state.generation()?.number.0));
+    let present = disk.list()?.iter().filter_map(|name| generation_of(name)).max();
+    let newest = plan.generation().max(agreed.unwrap_or(0)).max(present.unwrap_or_default().0);
+    let generation = Generation(newest + 1);
+    let base_hash = plan.write(disk, UNFINISHED, generation)?;
+    let file = packmaster_core::node::file_name(generation, base_hash);
+    disk.rename(UNFINISHED, &file)?;
+    disk.sync_dir()?;
+    rescue::decide(disk, &Rescue { file: file.clone(), is_aside: false, ..rescue.clone() })?;
+    warn!(log, "salvage: a new data file is made from the damaged one, which is kept in orphans/"; "file" => &file,
+        "loss" => %loss, "asked_by" => &rescue.asked_by);
+    put_data_aside(disk, &file, rescue, me)
+}
+
+/// Leaves a directory that has this disk id, a blank file, and no Raft log.
+fn follow(
+    disk: &dyn Disk,
+    rescue: &Rescue,
+    disk_uuid: [u8; 16],
+    me: &Rescued,
+) -> Result<(), RescueError> {
+    put_data_aside(disk, "", rescue, me)?;
+    rescue::put_memory_aside(disk, rescue)?;
+    Shelf::create(disk, FIRST)?;
+    disk.set_link(CURRENT, FIRST)?;
+    disk.sync_dir()?;
+    let known = Known { disk_uuid, born: false, mended: false };
+    Ok(identity::mark_born(disk, &me.cluster, me.node, known)?)
+}
+
+/// Moves all data files except `keep` to `orphans/`. The current one keeps its checksums, and is named as `Source` looks for it.
+fn put_data_aside(
+    disk: &dyn Disk,
+    keep: &str,
+    rescue: &Rescue,
+    me: &Rescued,
+) -> Result<(), RescueError> {
+    let has_data = |name: &String| Source::is_blank(disk, name).is_ok_and(|is_blank| !is_blank);
+    let current = disk.read_link(CURRENT)?.filter(has_data);
+    for name in disk.list()? {
+        if generation_of(&name).is_none() || name == keep {
+            continue;
+        }
+        let aside = if Some(&name) == current.as_ref() {
+            format!("orphans/{name}-damaged-{}", me.wall_us)
+        } else {
+            format!("{}{name}", rescue::prefix(rescue))
+        };
+        if disk.exists(&table_file::name_of(&name))? {
+            disk.rename(&table_file::name_of(&name), &table_file::name_of(&aside))?;
+        }
+        disk.rename(&name, &aside)?;
+    }
+    Ok(disk.sync_dir()?)
+}

@@ -1,0 +1,125 @@
+//! Answers the requests of `ctl salvage` in a running node, without its core.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::{done_reply, refusal};
+use packmaster_core::node::io::Input;
+use packmaster_core::storage::checked::CheckedDisk;
+use packmaster_proto::admin::{AdminReply, AdminRequest, Salvage, SalvageDecision};
+
+use super::{decide, examine, rescue_of};
+use crate::runtime::reactor::InputSender;
+
+/// An answer lists at most this many objects, so that it fits into a message.
+const OBJECTS_MAX: usize = 100_000;
+/// The results of this many examinations are kept, for administrators who ask at the same time.
+const RESULTS_MAX: usize = 4;
+/// The node stops this long after a decision, so that its answer can leave.
+const STOP_AFTER: Duration = Duration::from_millis(200);
+
+/// The state of salvages in one core's lifetime.
+pub(in crate::node) struct Desk {
+    disk: Arc<CheckedDisk>,
+    disk_uuid: [u8; 16],
+    to_core: InputSender,
+    /// By the number that ctl gives them, the newest last. Only that one may be running, and has no answer then.
+    examinations: Mutex<VecDeque<(u64, Option<AdminReply>)>>,
+    is_decided: AtomicBool,
+}
+
+impl Desk {
+    pub fn new(disk: Arc<CheckedDisk>, disk_uuid: [u8; 16], to_core: InputSender) -> Arc<Desk> {
+        let (examinations, is_decided) = Default::default();
+        Arc::new(Desk { disk, disk_uuid, to_core, examinations, is_decided })
+    }
+
+    /// Whether the node must start again when its core has ended.
+    pub fn is_decided(&self) -> bool {
+        self.is_decided.load(Ordering::SeqCst)
+    }
+
+    pub async fn answer(self: &Arc<Desk>, request: &AdminRequest, salvage: &Salvage) -> AdminReply {
+        let reply = match &salvage.decision {
+            Some(decision) => self.decide(decision.clone(), &request.asked_by).await,
+            None if salvage.examination == 0 => done_reply(0, String::new(), Vec::new()),
+            None => self.examine(salvage.examination),
+        };
+        AdminReply { id: request.id, data: self.disk_uuid.to_vec().into(), ..reply }
+    }
+
+    /// Begins the examination, unless another one is running. The answer has no JSON until it has ended.
+    fn examine(self: &Arc<Desk>, number: u64) -> AdminReply {
+        let mut all = self.examinations();
+        if let Some((_, Some(reply))) = all.iter().find(|(other, _)| *other == number) {
+            return reply.clone();
+        }
+        if all.back().is_none_or(|(_, reply)| reply.is_some()) {
+            if all.len() == RESULTS_MAX {
+                all.pop_front();
+            }
+            all.push_back((number, None));
+            let desk = self.clone();
+            tokio::task::spawn_blocking(move || {
+                let reply = desk.read_file();
+                if let Some((_, result)) = desk.examinations().back_mut() {
+                    *result = Some(reply);
+                }
+            });
+        }
+        done_reply(0, String::new(), Vec::new())
+    }
+
+    fn read_file(&self) -> AdminReply {
+        // The checksums in memory are older than the damage. Without them, as on a full disk, less can be proved.
+        let _ = self.disk.save_tables(true);
+        match examine(&*self.disk, OBJECTS_MAX) {
+            Ok(finding) => {
+                done_reply(0, String::new(), serde_json::to_vec(&finding).expect("plain data"))
+            }
+            Err(error) => refusal(0, format!("cannot read its data: {error}")),
+        }
+    }
+
+    async fn decide(self: &Arc<Desk>, mut decision: SalvageDecision, asked_by: &str) -> AdminReply {
+        if rescue_of(&decision).is_none() {
+            return refusal(0, "the decision has no id: use the ctl of the node's version");
+        }
+        if let Some(rescue) = &mut decision.rescue {
+            (rescue.asked_by, rescue.why) = (asked_by.to_owned(), printable(&rescue.why));
+        }
+        let desk = self.clone();
+        let store = move || {
+            // The lock keeps two administrators from writing at once.
+            let _one = desk.examinations();
+            if desk.is_decided() {
+                return Err(
+                    "another salvage is being carried out: see `packmaster ctl status`".to_owned()
+                );
+            }
+            decide(&*desk.disk, &decision)
+                .map_err(|error| format!("cannot store the decision: {error}"))?;
+            desk.is_decided.store(true, Ordering::SeqCst);
+            let to_core = desk.to_core.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(STOP_AFTER).await;
+                to_core.put(Input::Stop);
+            });
+            Ok(())
+        };
+        match tokio::task::spawn_blocking(store)
+            .await
+            .unwrap_or_else(|error| Err(error.to_string()))
+        {
+            Ok(()) => done_reply(0, String::new(), Vec::new()),
+            Err(why) => refusal(0, why),
+        }
+    }
+
+    fn examinations(&self) -> MutexGuard<'_, VecDeque<(u64, Option<AdminReply>)>> {
+        self.examinations.lock().expect("no thread panics while it holds this")
+    }
+}

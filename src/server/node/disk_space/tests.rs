@@ -1,0 +1,103 @@
+use std::cell::Cell;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use super::*;
+use crate::config::EXAMPLE;
+use crate::telemetry::testing::Lines;
+
+#[derive(Debug)]
+enum Fails {
+    NoSpace(u64),
+    Otherwise,
+}
+
+impl std::fmt::Display for Fails {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{self:?}")
+    }
+}
+
+impl NeedsSpace for Fails {
+    fn space_needed(&self) -> Option<u64> {
+        match self {
+            Fails::NoSpace(needed) => Some(*needed),
+            Fails::Otherwise => None,
+        }
+    }
+}
+
+fn config(dir: &std::path::Path) -> Config {
+    let mut config = Config::parse(EXAMPLE, "example", &[]).unwrap();
+    config.data = dir.to_path_buf();
+    config.listen.http = "127.0.0.1:0".into();
+    config
+}
+
+#[test]
+fn only_a_full_disk_makes_the_start_wait() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(dir.path());
+    let lines = Lines::default();
+    let tries = Cell::new(0);
+    let begin = || {
+        tries.set(tries.get() + 1);
+        match tries.get() {
+            1 => Err(Fails::NoSpace(1)),
+            2 => Err(Fails::Otherwise),
+            _ => Ok(()),
+        }
+    };
+    let failed = when_there_is_space(&config, &lines.logger(), begin);
+    assert!(matches!(failed, Err(Fails::Otherwise)));
+    assert_eq!(tries.get(), 2);
+    let text = lines.text();
+    assert_eq!(text.matches("the disk is full: 1 bytes are needed in").count(), 1, "{text}");
+}
+
+/// The node first waits for the space that the previous process has recorded, which here is more than any disk has.
+#[test]
+fn the_start_waits_for_the_recorded_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(dir.path());
+    let disk = PosixDisk::new(dir.path());
+    disk_space::begin(&disk).unwrap();
+    let full = std::io::ErrorKind::StorageFull.into();
+    let error =
+        packmaster_core::storage::DiskError::Io { verb: "write", name: "g".into(), source: full };
+    disk_space::missed(&disk, error, 1 << 60);
+    drop(disk);
+    // The call never returns, as expected, so it runs in another thread.
+    let lines = Lines::default();
+    let log = lines.logger();
+    std::thread::spawn(move || when_there_is_space(&config, &log, || Ok::<_, Fails>(())));
+    std::thread::sleep(Duration::from_millis(1500));
+    let text = lines.text();
+    assert!(
+        text.contains(&format!("{} bytes are needed", (1u64 << 60) + disk_space::START_BYTES)),
+        "{text}"
+    );
+    assert!(!text.contains("there is free space: starting"), "{text}");
+}
+
+#[test]
+fn the_pages_show_what_the_node_waits_for() {
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let config = Config::parse(EXAMPLE, "example", &[format!("listen.http={port}")]).unwrap();
+    let pages =
+        serve_word(&config, "no room: 17 bytes".into(), &Lines::default().logger()).unwrap();
+    let ask = |path: &str| {
+        let mut stream = TcpStream::connect(port).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n").unwrap();
+        let mut text = String::new();
+        stream.read_to_string(&mut text).unwrap();
+        text
+    };
+    for path in ["/health", "/status", "/"] {
+        let text = ask(path);
+        assert!(text.starts_with("HTTP/1.1 503") && text.contains("no room: 17 bytes"), "{text}");
+    }
+    let waiting = Waiting { pages: Some(pages) };
+    drop(waiting);
+    assert!(std::net::TcpListener::bind(port).is_ok(), "the node can't have its port");
+}

@@ -1,0 +1,81 @@
+//! `packmaster cluster init`: forms a new cluster of one node, which the others join (`join`).
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Result, bail, ensure};
+use packmaster_core::admin::shell::{printable, quoted};
+use slog::{Discard, Logger, o};
+
+use super::command::{Forming, begin, guard};
+use super::datadir::identity;
+use super::peers::join;
+use super::server::runtime;
+use crate::config::Config;
+use crate::disk::posix::PosixDisk;
+use crate::runtime::run_loop::Clock;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Verb {
+    /// Form a new cluster of this one node; run it once, as the user that runs the node
+    #[command(after_help = "\
+The configuration must have `join`. It fills the empty data directory, with the file in `import` if there is one, and ends.
+Then start this node and the others, and add each of the others with `packmaster ctl member add NODE`.
+Example: packmaster cluster init --config /etc/packmaster/packmaster.toml")]
+    Init {
+        /// Configuration file of the first node
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+        /// Override a key of the configuration
+        #[arg(long = "set", value_name = "KEY=VALUE")]
+        overrides: Vec<String>,
+    },
+}
+
+/// Exit status: 0 if the cluster was formed, otherwise 1.
+pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
+    match Config::load(&config, &overrides).map_err(anyhow::Error::from).and_then(|it| init(&it)) {
+        Ok(()) => {
+            let sets: String =
+                overrides.iter().map(|it| format!(" --set {}", quoted(it))).collect();
+            println!(
+                "The cluster is formed. Start its first node, with systemd or with: packmaster node --config {}{sets}\n\
+                 Then start the others. `packmaster ctl status` shows the command that adds each one.",
+                quoted(&config.to_string_lossy())
+            );
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("packmaster: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn init(config: &Config) -> Result<()> {
+    ensure!(
+        config.join.is_some(),
+        "this configuration has a list of members, which forms the cluster when all of them run: start them with `packmaster node`"
+    );
+    ensure!(
+        config.me().role == packmaster_core::control::Role::Voter,
+        "the first node of a cluster must be a voter: remove `role` from its configuration"
+    );
+    ensure!(
+        !identity::is_born(&PosixDisk::read_only(&config.data))?,
+        "{} belongs to a cluster already: start the node with `packmaster node`",
+        config.data.display()
+    );
+    let (guard, _) = guard(&config.tls)?;
+    if let Some(member) = runtime()?.block_on(join::find_cluster(config, &guard))? {
+        bail!(
+            "the cluster {} exists already, with {} at {}: start this node with `packmaster node`, and it asks to join",
+            config.cluster,
+            printable(&member.name),
+            printable(&member.peer)
+        );
+    }
+    let (log, disk) = (Logger::root(Discard, o!()), identity::new_uuid()?);
+    begin(config, &Default::default(), (Forming::Now, disk), None, Clock::start(), &log)?;
+    Ok(())
+}

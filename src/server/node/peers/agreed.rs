@@ -1,0 +1,85 @@
+//! Settings that should be the same in the configurations of all nodes. Nodes compare them when they connect. A
+//! difference is reported, but nothing is refused for it: while a setting is changed on one node after the other, they
+//! differ.
+
+use std::collections::BTreeMap;
+
+use packmaster_core::node::Timing;
+
+use crate::config::{Config, RawTiming};
+
+/// One line `KEY = VALUE` for each setting. The members are left out: Raft has agreed on them.
+pub fn of(config: &Config) -> Vec<String> {
+    let timing = timing(&config.timing);
+    vec![
+        format!("timing.beat_ms = {}", timing.beat_ms),
+        format!("timing.silence_ms = {}", timing.silence_ms),
+        format!("timing.raft_tick_ms = {}", timing.raft_tick_ms),
+        format!("timing.raft_election_ticks = {}", timing.raft_election_ticks),
+        format!("timing.open_timeout_ms = {}", timing.open_timeout_ms),
+    ]
+}
+
+/// The timing with defaults for everything that is not given.
+pub fn timing(raw: &RawTiming) -> Timing {
+    let default = Timing::default();
+    // Whoever has said how long a silent master or Raft leader is waited for gets exactly that.
+    let is_fixed = raw.silence_ms.or(raw.raft_tick_ms).or(raw.raft_election_ticks).is_some();
+    Timing {
+        silence_adapts_after_ms: default.silence_adapts_after_ms.filter(|_| !is_fixed),
+        beat_ms: raw.beat_ms.unwrap_or(default.beat_ms),
+        silence_ms: raw.silence_ms.unwrap_or(default.silence_ms),
+        raft_tick_ms: raw.raft_tick_ms.unwrap_or(default.raft_tick_ms),
+        raft_election_ticks: raw.raft_election_ticks.unwrap_or(default.raft_election_ticks),
+        open_timeout_ms: raw.open_timeout_ms.unwrap_or(default.open_timeout_ms),
+        ..default
+    }
+}
+
+/// The differences as text; empty if there are none. Settings that a node of another version does not report do not
+/// count. `here` and `there` are the names of the two nodes.
+pub fn differences(ours: &[String], theirs: &[String], (here, there): (&str, &str)) -> String {
+    let split = |lines: &[String]| -> BTreeMap<String, String> {
+        let lines = lines.iter().filter_map(|line| line.split_once(" = "));
+        lines.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    };
+    if theirs.is_empty() {
+        return String::new();
+    }
+    let (ours, theirs) = (split(ours), split(theirs));
+    let keys: std::collections::BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
+    let told = keys.into_iter().filter_map(|key| {
+        let (our, their) = (ours.get(key)?, theirs.get(key)?);
+        (our != their).then(|| format!("{key} is {our} on {here} and {their} on {there}"))
+    });
+    told.collect::<Vec<String>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::EXAMPLE;
+
+    const NAMES: (&str, &str) = ("n1", "n2");
+
+    fn lines(edit: impl Fn(&mut Config)) -> Vec<String> {
+        let mut config = Config::parse(EXAMPLE, "example", &[]).unwrap();
+        edit(&mut config);
+        of(&config)
+    }
+
+    #[test]
+    fn only_differences_are_reported() {
+        let ours = lines(|_| ());
+        assert_eq!(differences(&ours, &ours, NAMES), "");
+        assert_eq!(differences(&ours, &[], NAMES), "", "an older program");
+        let usual = lines(|config| config.timing.silence_ms = Some(Timing::default().silence_ms));
+        assert_eq!(differences(&ours, &usual, NAMES), "");
+        let other = lines(|config| {
+            config.timing.silence_ms = Some(60_000);
+            config.members.pop();
+        });
+        let told = differences(&ours, &other, NAMES);
+        assert_eq!(told, "timing.silence_ms is 500 on n1 and 60000 on n2");
+    }
+}

@@ -1,0 +1,179 @@
+//! Which members this node connects to, and whose connections it accepts.
+//!
+//! At first these are the members of the configuration. Then the core says which members there are, and where. An address in the
+//! configuration counts as long as the member has not moved, since nodes may reach each other by different addresses. Once a member has
+//! moved, the replicated state has its address, and the configured one is only tried if the member does not answer there
+//! (`links::elsewhere`).
+
+use std::collections::BTreeMap;
+
+use packmaster_core::control::Role;
+use packmaster_core::types::NodeId;
+use packmaster_proto::control;
+use tokio::sync::watch;
+
+use crate::config::{Config, Member};
+
+#[derive(Clone)]
+pub struct Book(watch::Sender<Others>);
+
+#[derive(Default)]
+struct Others {
+    members: Vec<Member>,
+    /// For members that have moved: the address in the configuration, if it is another one.
+    configured: BTreeMap<NodeId, String>,
+    /// The name that each member has reported. After `ctl member set --name`, that is its former one.
+    reported_names: BTreeMap<NodeId, String>,
+}
+
+impl Book {
+    pub fn new(config: &Config) -> Book {
+        let others = config.members.iter().filter(|member| member.id != config.node);
+        let members = others.cloned().collect();
+        Book(watch::Sender::new(Others { members, ..Others::default() }))
+    }
+
+    pub fn update(&self, told: Vec<control::Member>, config: &Config) {
+        let mut others = Others::default();
+        for member in told.into_iter().filter(|member| member.id != config.node.0) {
+            let moved = member.moved;
+            let names = member.configured.as_ref().map(|it| (member.name.clone(), it.name.clone()));
+            let told = of_message(member);
+            let listed = config.members.iter().find(|member| member.id == told.id);
+            let mut member = match listed {
+                Some(listed) if !moved || told.peer.is_empty() => listed.clone(),
+                Some(listed) => {
+                    if listed.peer != told.peer {
+                        others.configured.insert(told.id, listed.peer.clone());
+                    }
+                    told
+                }
+                None => told,
+            };
+            if let Some((agreed, reported)) = names {
+                member.name = agreed;
+                others.reported_names.insert(member.id, reported);
+            }
+            if !member.peer.is_empty() {
+                others.members.push(member);
+            }
+        }
+        self.0.send_replace(others);
+    }
+
+    pub fn members(&self) -> Vec<Member> {
+        self.all().members.clone()
+    }
+
+    pub fn find(&self, id: NodeId) -> Option<Member> {
+        self.all().members.iter().find(|member| member.id == id).cloned()
+    }
+
+    /// The name that this member's certificate must have. A renamed member has two; then it is the one that is `shown`.
+    pub fn certified_name(&self, id: NodeId, shown: &str) -> String {
+        let reported = self.all().reported_names.get(&id).filter(|it| *it == shown).cloned();
+        reported.or_else(|| Some(self.find(id)?.name)).unwrap_or_default()
+    }
+
+    /// For a member that has moved: its address in this node's configuration, if that is another one.
+    pub fn configured(&self, id: NodeId) -> Option<String> {
+        self.all().configured.get(&id).cloned()
+    }
+
+    /// For other nodes, which may be behind and lack a member.
+    pub fn told(&self) -> Vec<control::Member> {
+        let all = self.all();
+        let told = |it: &Member| {
+            let name = all.reported_names.get(&it.id).filter(|name| **name != it.name).cloned();
+            let configured = name.map(|name| control::Configured { name, ..Default::default() });
+            control::Member { configured, ..message(it) }
+        };
+        all.members.iter().map(told).collect()
+    }
+
+    /// Returns when this node no longer accepts connections of that one.
+    pub async fn until_unlisted(&self, id: NodeId) {
+        let is_unlisted = |others: &Others| others.members.iter().all(|member| member.id != id);
+        self.0.subscribe().wait_for(is_unlisted).await.expect("this book is the sender");
+    }
+
+    fn all(&self) -> watch::Ref<'_, Others> {
+        self.0.borrow()
+    }
+}
+
+/// Whether this node's configuration has another peer address than when the cluster last heard of it, and the cluster does not have the
+/// new one yet.
+pub fn has_moved(told: &[control::Member], config: &Config) -> bool {
+    let peer = &config.me().peer;
+    let me = told.iter().find(|member| member.id == config.node.0);
+    me.is_some_and(|me| {
+        me.peer != *peer && me.configured.as_ref().is_some_and(|before| before.peer != *peer)
+    })
+}
+
+pub(in crate::node) fn of_message(member: control::Member) -> Member {
+    let role = Role::from_name(&member.role).unwrap_or(Role::Voter);
+    let control::Member { id, name, durus, peer, http, priority, may_be_master, .. } = member;
+    Member { id: NodeId(id), name, durus, peer, http, priority, may_be_master, role }
+}
+
+/// A member as nodes describe it to each other. Each node reports its own disk when it has started.
+pub fn message(member: &Member) -> control::Member {
+    control::Member {
+        id: member.id.0,
+        name: member.name.clone(),
+        disk_uuid: Default::default(),
+        durus: member.durus.clone(),
+        peer: member.peer.clone(),
+        http: member.http.clone(),
+        role: member.role.name().into(),
+        priority: member.priority,
+        may_be_master: member.may_be_master,
+        moved: false,
+        configured: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::EXAMPLE;
+
+    #[test]
+    fn addresses_of_the_configuration_come_first() {
+        let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
+        let book = Book::new(&config);
+        assert_eq!(book.members().len(), 2, "without this node");
+        let told =
+            |id: u64, peer: &str| control::Member { id, peer: peer.into(), ..Default::default() };
+        book.update(vec![told(1, "x:1"), told(3, "x:3"), told(4, "x:4"), told(5, "")], &config);
+        let peers: Vec<String> = book.members().into_iter().map(|member| member.peer).collect();
+        assert_eq!(peers, ["10.0.0.3:3972", "x:4"]);
+        assert!(book.find(NodeId(2)).is_none(), "it is no longer a member");
+    }
+
+    #[test]
+    fn a_member_that_has_moved_is_where_the_cluster_says() {
+        let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
+        let book = Book::new(&config);
+        let told = |id: u64, peer: &str, before: &str| control::Member {
+            id,
+            peer: peer.into(),
+            moved: true,
+            configured: Some(control::Configured { peer: before.into(), ..Default::default() }),
+            ..Default::default()
+        };
+        book.update(vec![told(2, "new:2", "new:2"), told(3, "10.0.0.3:3972", "")], &config);
+        let place = |id| (book.find(NodeId(id)).unwrap().peer, book.configured(NodeId(id)));
+        assert_eq!(place(2), ("new:2".to_owned(), Some("10.0.0.2:3972".to_owned())));
+        assert_eq!(place(3), ("10.0.0.3:3972".to_owned(), None), "it is back");
+
+        let me = &config.me().peer;
+        let moved = |peer: &str, before: &str| has_moved(&[told(1, peer, before)], &config);
+        assert!(moved("old:1", "old:1"), "the configuration was edited");
+        assert!(!moved(me, "old:1"), "and the cluster knows that");
+        assert!(!moved("new:1", me), "an administrator has said where it is");
+        assert!(!has_moved(&[], &config), "it is new");
+    }
+}

@@ -1,0 +1,189 @@
+//! The Unix socket for `packmaster ctl` on this host. The kernel says which user is at the other end, so nobody needs a certificate or
+//! gives a name.
+//!
+//! Root and the user of the node have the role `admin`. Other users get their role from the groups in `[ctl]`.
+
+use std::ffi::CString;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use packmaster_proto::control::{Hello, Lane};
+use slog::{Logger, debug, info, warn};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::hello::{HelloError, Visitor};
+use super::listener::{ACCEPT_PAUSE, HELLO_WITHIN, PeerPort, ProtocolError, answer_admin, send};
+use crate::config::{Config, Host, HostSocket, UnixSockets};
+use crate::net::bind::{BindError, unix};
+use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
+use crate::net::strangers::{Place, Places};
+use crate::net::unix_socket::SocketFile;
+use crate::net::{frame, unix_socket};
+use crate::security::{Identity, Role, Shown};
+
+/// The name of the socket in the node's own directory.
+const NAME: &str = "ctl.sock";
+
+pub struct HostListener {
+    // Fields are dropped in this order.
+    socket: UnixListener,
+    _file: SocketFile,
+    rules: HostSocket,
+}
+
+/// Opens the socket. Without a configured path, the node also works without one. Must be called before other threads create files (see
+/// `unix_socket::listen`).
+pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindError> {
+    const KEY: &str = "ctl.socket";
+    let rules = config.ctl.clone();
+    // Systemd names the directory that it has made for this service in /run.
+    let made = std::env::var("RUNTIME_DIRECTORY").ok().filter(|made| made.starts_with('/'));
+    let made = made.and_then(|made| made.split(':').next().map(PathBuf::from));
+    let usual = || made.unwrap_or_else(|| config.data.clone()).join(NAME);
+    let path = rules.path.clone().unwrap_or_else(usual);
+    // Whoever may connect is still asked for a role.
+    let umask = if rules.roles.is_empty() { 0o177 } else { 0o111 };
+    let as_ = UnixSockets { umask: Some(umask), ..UnixSockets::default() };
+    let name = path.display().to_string();
+    match unix_socket::listen(&path, &as_) {
+        Ok((listener, file)) => {
+            info!(log, "listening for ctl on this host"; "listener" => &name);
+            let socket = unix(listener);
+            let socket = socket.map_err(|source| BindError::Socket { key: KEY, name, source })?;
+            Ok(Some(HostListener { socket, _file: file, rules }))
+        }
+        Err(source) if rules.path.is_some() => Err(BindError::Unix { key: KEY, name, source }),
+        Err(error) => {
+            info!(log, "no socket for ctl on this host; the peer port also serves ctl"; "path" => name, "why" => %error);
+            Ok(None)
+        }
+    }
+}
+
+/// Accepts until the node stops.
+pub async fn accept(port: Arc<PeerPort>, listener: HostListener) {
+    let mut connections = JoinSet::new();
+    let mut places = Places::default();
+    let rules = Arc::new(listener.rules);
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.socket.accept() => accepted,
+            Some(_) = connections.join_next() => continue,
+            () = port.stop.seen() => break,
+        };
+        match accepted {
+            Ok((stream, _)) => {
+                let (port, rules, place) = (port.clone(), rules.clone(), places.take().0);
+                connections.spawn(async move {
+                    let ended = tokio::select! {
+                        ended = converse(&port, stream, &rules, place) => ended,
+                        () = port.stop.seen() => Ok(()),
+                    };
+                    if let Err(why) = ended {
+                        debug!(port.log, "connection on the socket for ctl closed"; "why" => %why);
+                    }
+                });
+            }
+            Err(error) => {
+                warn!(port.log, "cannot accept on the socket for ctl"; "why" => %error);
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+    while connections.join_next().await.is_some() {}
+}
+
+async fn converse(
+    port: &PeerPort,
+    stream: UnixStream,
+    rules: &HostSocket,
+    mut place: Place,
+) -> Result<(), ProtocolError> {
+    let user = stream.peer_cred().map_err(frame::FrameError::Io)?.uid();
+    let mut frames = FrameReader::new(stream);
+    let first = tokio::select! {
+        first = timeout(HELLO_WITHIN, frames.next(HELLO_BYTES_MAX)) => first,
+        _ = &mut place => return Err(ProtocolError::Crowded),
+    };
+    let Some(first) = first.map_err(|_| ProtocolError::Mute)?? else { return Ok(()) };
+    let hello: Hello = frame::decode("hello", first)?;
+    let shown = match port.me.admit(&hello, &port.book) {
+        Ok(Visitor::Admin) => identify(user, rules, &port.me.cluster),
+        Ok(_) => Err(AccessError::Node),
+        Err(why) => Err(why.into()),
+    };
+    let refused = shown.as_ref().err().map(ToString::to_string).unwrap_or_default();
+    send(frames.stream(), &Hello { refused, ..port.me.hello(Lane::Control) }).await?;
+    let shown = shown.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
+    tokio::select! {
+        ended = answer_admin(port, frames, Shown::User(shown, user)) => ended,
+        _ = place => Err(ProtocolError::Crowded),
+    }
+}
+
+/// Why a connection to this socket is refused.
+#[derive(Debug, thiserror::Error)]
+enum AccessError {
+    #[error(transparent)]
+    Hello(#[from] HelloError),
+    #[error("nodes connect to the peer port")]
+    Node,
+    #[error(
+        "{0} has no role on this host: use sudo, or name one of {0}'s groups in [ctl] in the node's configuration, \
+         such as viewers = [\"adm\"]"
+    )]
+    NoRole(String),
+}
+
+/// The role of a user of this host.
+fn identify(user: u32, rules: &HostSocket, cluster: &str) -> Result<Identity, AccessError> {
+    let known = User::from_uid(Uid::from_raw(user)).ok().flatten();
+    let name = known.as_ref().map_or_else(|| format!("user {user}"), |known| known.name.clone());
+    let trusted = user == 0 || user == Uid::effective().as_raw();
+    let role = if trusted { Some(Role::Admin) } else { known.and_then(|it| of_groups(&it, rules)) };
+    let (cluster, at) = (cluster.to_owned(), format!("{name}@{}", Host::name()));
+    role.map(|role| Identity { cluster, role, name: at }).ok_or(AccessError::NoRole(name))
+}
+
+/// The greatest role that one of the user's groups has.
+fn of_groups(user: &User, rules: &HostSocket) -> Option<Role> {
+    let name = CString::new(user.name.as_str()).ok()?;
+    let groups = getgrouplist(&name, user.gid).ok()?;
+    let is_in = |group: &str| {
+        let number = group.parse().ok().map(Gid::from_raw);
+        let found = || Group::from_name(group).ok().flatten().map(|found| found.gid);
+        number.or_else(found).is_some_and(|gid| groups.contains(&gid))
+    };
+    rules.roles.iter().filter(|(group, _)| is_in(group)).map(|(_, role)| *role).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_give_roles_and_the_greatest_one_counts() {
+        let rules = |roles: &[(&str, Role)]| HostSocket {
+            path: None,
+            roles: roles.iter().map(|(group, role)| ((*group).to_owned(), *role)).collect(),
+        };
+        let me = Uid::effective().as_raw();
+        assert_eq!(identify(me, &rules(&[]), "shop").unwrap().role, Role::Admin);
+        assert_eq!(identify(0, &rules(&[]), "shop").unwrap().role, Role::Admin);
+        // This user and its group exist wherever /etc/passwd does.
+        let Some(daemon) = User::from_name("daemon").unwrap().filter(|it| it.uid.as_raw() != me)
+        else {
+            return;
+        };
+        let user = daemon.uid.as_raw();
+        let why = identify(user, &rules(&[("root", Role::Admin)]), "shop").unwrap_err().to_string();
+        assert!(why.contains("daemon has no role") && why.contains("[ctl]"), "{why}");
+        let number = daemon.gid.as_raw().to_string();
+        let both = rules(&[("daemon", Role::Operator), (&number, Role::Viewer)]);
+        let shown = identify(user, &both, "shop").unwrap();
+        assert!(shown.role == Role::Operator && shown.name.starts_with("daemon@"), "{shown}");
+    }
+}

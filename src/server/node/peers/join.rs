@@ -1,0 +1,265 @@
+//! How a node whose configuration has `join` learns its id and the other members, before its core starts.
+//!
+//! Usually its own Raft log has them. Without one, it asks the addresses in `join`, with a hello under a provisional id. Every node
+//! refuses such a hello, notes that this node asks to join, and answers with the members. If they include this node's name, that member
+//! is this node. Otherwise it asks again until an administrator has added it. It never forms a cluster: only `packmaster cluster init` does.
+//!
+//! The hello names the node's disk, and `ctl member add` binds that one to the member. So its uuid is stored before the first hello,
+//! although the identity, which has the node's id as well, can only be written afterwards.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN, Role};
+use packmaster_core::storage::{Disk, DiskError, promise, whole};
+use packmaster_core::types::NodeId;
+use packmaster_proto::control;
+use packmaster_proto::control::{Hello, Lane};
+use slog::{Logger, warn};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::book;
+use super::hello::{HelloError, Me};
+use crate::config::{Config, Member};
+use crate::disk::posix::PosixDisk;
+use crate::net::frame;
+use crate::net::frame::{FrameError, FrameReader, HELLO_BYTES_MAX};
+use crate::node::datadir::identity::IdentityError;
+use crate::node::datadir::prepare::{PrepareError, has_votes, make_private};
+use crate::node::datadir::{identity, rescue};
+use crate::runtime::systemd;
+use crate::security::{Guard, HandshakeError, SecurityError};
+
+/// The name of the file with the uuid (16 bytes) under which a node without an identity asks to join, followed by the node's name.
+const ANNOUNCED: &str = "joining";
+const ASK_EVERY: Duration = Duration::from_millis(200);
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// Why an address has not told the members of this node's cluster.
+#[derive(Debug, thiserror::Error)]
+enum NoAnswer {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Handshake(#[from] HandshakeError),
+    #[error(transparent)]
+    Security(#[from] SecurityError),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Hello(#[from] HelloError),
+    #[error("no answer")]
+    Silent,
+    #[error("{0}")]
+    Refused(String),
+    #[error("that node belongs to no cluster yet")]
+    NoCluster,
+}
+
+/// Fills in `node` and `members`. Waits for as long as neither the data directory nor the cluster knows this node. Returns the
+/// uuid that a data directory without an identity must get: `new_disk`, unless an earlier process has announced another one.
+pub async fn complete(
+    config: &mut Config,
+    mut new_disk: [u8; 16],
+    guard: &Guard,
+    log: &Logger,
+) -> Result<[u8; 16], PrepareError> {
+    let disk = PosixDisk::read_only(&config.data);
+    let exists = config.data.is_dir();
+    // A damaged identity is reported when the directory is opened.
+    let own_id = identity::look(&disk)?.map(|(_, id)| id);
+    let is_rescued = exists && rescue::decided(&disk)?.is_some();
+    let state = if exists { rescue::known_state(&disk)? } else { None };
+    let knows = exists && has_votes(&disk)? && (state.is_some() || disk.exists(promise::NAME)?);
+    let listed: Vec<_> = state.iter().flat_map(|it| it.members()).map(|it| it.message()).collect();
+    if own_id.is_none() && !knows && !is_rescued {
+        make_private(&config.data)
+            .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
+        match announce(&PosixDisk::new(&config.data).private(), &config.me().name, new_disk) {
+            Ok(announced) => new_disk = announced,
+            // The start of the core waits for space, and says so.
+            Err(error) if error.space_needed().is_some() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let members = match knows || is_rescued {
+        true => listed,
+        false => wait_for_members(config, &listed, new_disk, own_id.is_some(), guard, log).await?,
+    };
+    let mut members: Vec<Member> = members.into_iter().map(book::of_message).collect();
+    let mut me = config.me().clone();
+    // Another name at the same address is a new name. At another address, this may be a copy of another node's directory.
+    let was_named =
+        |id| state.as_ref().and_then(|it| it.member(id)).is_some_and(|it| it.answers_to(&me.name));
+    let is_another = |it: &Member| it.name != me.name && it.peer != me.peer && !was_named(it.id);
+    if let Some(owner) = members.iter().find(|it| Some(it.id) == own_id && is_another(it)) {
+        return Err(
+            IdentityError::Other { cluster: config.cluster.clone(), node: owner.id.0 }.into()
+        );
+    }
+    let named = members.iter().find(|it| own_id.map_or(it.name == me.name, |id| it.id == id));
+    // The configured role only counts for `ctl member add`. A node that no list names begins a cluster, as its voter.
+    (me.id, me.role) = named.map_or((me.id, Role::Voter), |it| (it.id, it.role));
+    me.id = own_id.unwrap_or(me.id);
+    config.node = me.id;
+    members.retain(|member| member.id != me.id);
+    members.push(me);
+    members.sort_by_key(|member| member.id);
+    config.members = members;
+    // The data comes from the cluster.
+    config.import = None;
+    Ok(new_disk)
+}
+
+/// Returns the uuid that this node has announced before, or else stores `new`. A copy of the directory for a node of another name is
+/// another disk.
+fn announce(disk: &dyn Disk, name: &str, new: [u8; 16]) -> Result<[u8; 16], DiskError> {
+    let mut uuid = new;
+    if disk.exists(ANNOUNCED)? {
+        let (file, mut bytes) = (disk.open(ANNOUNCED)?, vec![0; new.len() + name.len()]);
+        if file.len()? == bytes.len() as u64 {
+            file.read_at(0, &mut bytes)?;
+            uuid = bytes
+                .strip_suffix(name.as_bytes())
+                .and_then(|stored| stored.try_into().ok())
+                .unwrap_or(new);
+        }
+    }
+    // An earlier process may have ended before its sync.
+    whole::write(disk, ANNOUNCED, &[&uuid[..], name.as_bytes()].concat())?;
+    Ok(uuid)
+}
+
+/// To be called when the identity has the uuid. A directory that loses its identity must become another disk.
+pub(in crate::node) fn forget_announced(disk: &dyn Disk) -> Result<(), DiskError> {
+    if disk.exists(ANNOUNCED)? {
+        disk.remove(ANNOUNCED)?;
+        disk.sync_dir()?;
+    }
+    Ok(())
+}
+
+/// Asks until the members are known and, unless this node `has_id`, include its name. `former` are members that it once knew.
+async fn wait_for_members(
+    config: &Config,
+    former: &[control::Member],
+    disk: [u8; 16],
+    has_id: bool,
+    guard: &Guard,
+    log: &Logger,
+) -> Result<Vec<control::Member>, IdentityError> {
+    let (me, mut members, mut logged) = (newcomer(config, disk)?, former.to_vec(), String::new());
+    loop {
+        // The Raft leader must hear of this node, whichever member that is.
+        let known = members.iter().map(|member| &member.peer);
+        let addresses = config.join.iter().flatten().chain(known);
+        let why = match ask_all(addresses, &me, guard).await {
+            Ok(told) if has_id || told.iter().any(|member| member.name == me.name) => {
+                return Ok(told);
+            }
+            Ok(told) => {
+                members = told;
+                format!(
+                    "it is no member yet. To add it: packmaster ctl member add {}",
+                    quoted(&me.name)
+                )
+            }
+            Err(failures) => {
+                let remedy = match has_id {
+                    true => {
+                        "If they are lost for good, stop this node and see `packmaster ctl rescue show --help`"
+                    }
+                    false => {
+                        "Only if there has never been a cluster, stop one node and run `packmaster cluster init` for it"
+                    }
+                };
+                format!(
+                    "no member answers ({}). Check that the addresses in `join` are the present ones. {remedy}",
+                    failures.join("; ")
+                )
+            }
+        };
+        if why != logged {
+            warn!(log, "this node waits for its cluster"; "why" => &why);
+            systemd::waiting(&format!("waiting for its cluster: {why}"));
+            logged = why;
+        }
+        sleep(ASK_EVERY).await;
+    }
+}
+
+/// A member of the cluster that runs at the addresses in `join`; None if none answers.
+pub async fn find_cluster(
+    config: &Config,
+    guard: &Guard,
+) -> Result<Option<control::Member>, IdentityError> {
+    let me = newcomer(config, identity::new_uuid()?)?;
+    let members = ask_all(config.join.iter().flatten(), &me, guard).await;
+    Ok(members.ok().and_then(|mut members| members.pop()))
+}
+
+fn newcomer(config: &Config, disk: [u8; 16]) -> Result<Me, IdentityError> {
+    let boot = identity::new_boot()?;
+    let me = Member { id: NodeId(boot.0 | PROVISIONAL_ID_MIN), ..config.me().clone() };
+    Me::new(&Config { node: me.id, members: vec![me], ..config.clone() }, boot, disk)
+}
+
+/// The members as the node with the newest state knows them, that node last; or what went wrong at each address.
+async fn ask_all(
+    addresses: impl Iterator<Item = &String>,
+    me: &Me,
+    guard: &Guard,
+) -> Result<Vec<control::Member>, Vec<String>> {
+    let mut asked = JoinSet::new();
+    for address in addresses.filter(|it| **it != me.member.peer).cloned().collect::<BTreeSet<_>>() {
+        let (me, guard) = (me.clone(), guard.clone());
+        asked.spawn(async move {
+            let answer = timeout(ANSWER_WITHIN, ask(&address, &me, &guard)).await;
+            (answer.unwrap_or(Err(NoAnswer::Silent)), address)
+        });
+    }
+    let (mut answers, mut failures) = (Vec::new(), Vec::new());
+    for (answer, address) in asked.join_all().await {
+        match answer {
+            Ok(hello) => answers.push(hello),
+            Err(why) => failures.push(printable(&format!("{address}: {why}"))),
+        }
+    }
+    failures.sort();
+    let mut newest = answers.into_iter().max_by_key(|hello| hello.last_node).ok_or(failures)?;
+    let is_member = |it: &control::Member| (1..=newest.last_node).contains(&it.id);
+    // A member that was renamed may still have its former name in its configuration.
+    for member in &mut newest.members {
+        if member.configured.as_ref().is_some_and(|it| it.name == me.name) {
+            member.name.clone_from(&me.name);
+        }
+    }
+    Ok(newest
+        .members
+        .into_iter()
+        .filter(is_member)
+        .take(MEMBERS_MAX)
+        .chain(newest.member)
+        .collect())
+}
+
+async fn ask(address: &str, me: &Me, guard: &Guard) -> Result<Hello, NoAnswer> {
+    let mut socket = guard.connect(TcpStream::connect(address).await?).await?;
+    let mut out = BytesMut::new();
+    frame::encode(&me.hello(Lane::Control), &mut out);
+    socket.write_all(&out).await?;
+    socket.flush().await?;
+    let answer = FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await?;
+    let hello: Hello = frame::decode("hello", answer.ok_or(NoAnswer::Silent)?)?;
+    me.check_version_and_cluster(&hello, false)?;
+    let Some(member) = &hello.member else { return Err(NoAnswer::Refused(hello.refused)) };
+    if let Some(shown) = socket.identity()? {
+        me.check_certificate(&shown, &member.name)?;
+    }
+    if hello.last_node == 0 { Err(NoAnswer::NoCluster) } else { Ok(hello) }
+}

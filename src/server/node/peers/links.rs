@@ -1,0 +1,515 @@
+//! The connections from this node to the others, one for each lane. They only carry our messages; the others' messages
+//! arrive on connections that those nodes open.
+//!
+//! A link is opened again when it closes, the control link at once, and then after increasing pauses. Messages wait for a link until an
+//! attempt to connect has failed. Then they are dropped, and so are all that had waited: senders must tolerate the loss
+//! of messages, as in any network. A queue is limited in bytes. If it is exceeded, the connection is closed and opened
+//! again with an empty queue.
+//!
+//! When a lost lane is open again, the core gets another `PeerUp`, since messages on it may have been lost.
+//!
+//! If nothing else waits, the core's thread itself writes the short messages of a round together, because waking the
+//! link's task would take about as long. The queue takes long messages and those that the connection does not accept at
+//! once.
+//!
+//! The control link shows that a process has died: its connection closes, and the port refuses new ones. If a peer's
+//! own control connection to this node closes, the peer's port is checked at once in the same way, without waiting for
+//! a timer.
+//!
+//! The task of the bulk lane sends a pulse whenever it has been idle for a short time. So the peer can tell a stopped process
+//! from a busy core (`failover::silence`). It is this lane because the core's thread never writes to it.
+//!
+//! A peer accepts our connections when they carry the token that it has sent to our address (`tokens`).
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use packmaster_core::delays::PULSE_EVERY_MS;
+use packmaster_core::node::io::{LANES, SMALL_COMMIT_BYTES_MAX, lane};
+use packmaster_core::types::NodeId;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Lane, PeerMessage, Pulse};
+use prost::Message;
+use slog::{Logger, debug};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::book::Book;
+use super::hello::Me;
+use crate::config::Member;
+use crate::net::frame;
+use crate::net::line::{Line, Unsent};
+use crate::net::route::{Failure, Route};
+use crate::net::sockets::StopSeen;
+use crate::node::clients::limits;
+use crate::node::clients::limits::Limits;
+use crate::runtime::reactor::InputSender;
+use crate::security::Guard;
+
+mod dial;
+mod elsewhere;
+
+use elsewhere::Routes;
+
+/// Greatest length of one write in bytes.
+const WRITE_BYTES: usize = 1 << 20;
+const BATCH_MAX: usize = 256;
+/// The core's thread writes up to this many bytes of short messages per round. Longer messages are left to the link's
+/// task.
+const ROUND_BYTES: usize = 64 << 10;
+
+/// All links. The core's thread sends through this. When it is dropped, every link sends what waits and closes.
+pub struct Links {
+    links: BTreeMap<NodeId, Lanes>,
+    bells: Bells,
+    wiring: Wiring,
+    tasks: JoinSet<()>,
+}
+
+struct Lanes {
+    addresses: Addresses,
+    lanes: [Link; LANES.len()],
+}
+
+/// What every link needs.
+pub struct Wiring {
+    pub me: Me,
+    pub guard: Guard,
+    pub to_core: InputSender,
+    pub limits: Arc<Limits>,
+    /// Limit for the data that waits on one link, in bytes.
+    pub queued_bytes_max: usize,
+    pub stop: StopSeen,
+    pub log: Logger,
+    pub runtime: Handle,
+}
+
+/// Where a member is, and for one that has moved, its address in the configuration if that is another one.
+type Addresses = (String, Option<String>);
+
+struct Link {
+    queue: UnboundedSender<Queued>,
+    gate: Arc<Gate>,
+    peer: NodeId,
+    lane: Lane,
+    limits: Arc<Limits>,
+    /// The short messages of this round, and their era.
+    round: BytesMut,
+    round_era: u64,
+}
+
+/// State that is shared by the sender, the task and the listener.
+struct Gate {
+    /// Whether messages wait; otherwise they are dropped.
+    accepts: AtomicBool,
+    /// Messages of an earlier era are dropped unless a part of them was sent. They were meant for a connection that is
+    /// lost, and perhaps for a process that is gone.
+    era: AtomicU64,
+    queued_bytes: AtomicUsize,
+    queued_bytes_max: usize,
+    /// Whether there is a connection.
+    connected: AtomicBool,
+    /// Whether pulses are sent on the connection.
+    pulses: AtomicBool,
+    /// The connection, while the task sends on it.
+    line: Mutex<Option<Arc<Line>>>,
+    /// The queue has exceeded its limit since the connection was opened.
+    overflowed: AtomicBool,
+    overflow: Notify,
+    dial_now: Notify,
+    verify: Notify,
+}
+
+/// A waiting message. Its length counts towards the queue until this is dropped.
+struct Queued {
+    waits: Waits,
+    era: u64,
+    charge: Charge,
+}
+
+enum Waits {
+    Message(Box<PeerMessage>),
+    /// Encoded messages.
+    Frames(Bytes),
+    /// The rest of messages that this connection has not accepted. It may begin in the middle of a message, so it must
+    /// be sent next on the same connection, whatever its era, and is useless for any other.
+    Rest(Weak<Line>, Bytes),
+}
+
+struct Charge {
+    bytes: usize,
+    gate: Arc<Gate>,
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.gate.queued_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
+    }
+}
+
+/// The listener uses this to report what it sees of the peers' own connections.
+#[derive(Clone, Default)]
+pub struct Bells(Arc<Mutex<BTreeMap<NodeId, Arc<Gate>>>>);
+
+impl Bells {
+    fn gates(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<Gate>>> {
+        self.0.lock().expect("a thread panicked while it held the links")
+    }
+
+    /// The peer has opened its control connection, so it is running.
+    pub fn opened(&self, peer: NodeId) {
+        if let Some(gate) = self.gates().get(&peer) {
+            gate.dial_now.notify_one();
+        }
+    }
+
+    /// The peer has sent a new token, so it may accept our connections now.
+    pub fn heard(&self, peer: NodeId) {
+        self.opened(peer);
+    }
+
+    /// The peer's control connection has closed, so its port must be checked.
+    pub fn closed(&self, peer: NodeId) {
+        if let Some(gate) = self.gates().get(&peer) {
+            gate.verify.notify_one();
+        }
+    }
+}
+
+impl Links {
+    /// There are no links before the first `connect`. The core asks for that at its start, when it knows who has moved.
+    pub fn new(wiring: Wiring) -> Links {
+        let (links, tasks) = (BTreeMap::new(), JoinSet::new());
+        Links { links, bells: Bells::default(), wiring, tasks }
+    }
+
+    pub fn bells(&self) -> Bells {
+        self.bells.clone()
+    }
+
+    /// The members have changed: opens links to new ones, and closes those to others.
+    pub fn connect(&mut self, book: &Book) {
+        let members = book.members();
+        for peer in &members {
+            let addresses = (peer.peer.clone(), book.configured(peer.id));
+            match self.links.get(&peer.id) {
+                Some(lanes) if lanes.addresses == addresses => continue,
+                // A process at the old address must not be accepted any more.
+                Some(_) => self.wiring.me.tokens.renew(peer.id),
+                None => {}
+            }
+            self.open(peer, addresses, book);
+        }
+        self.links.retain(|id, _| members.iter().any(|member| member.id == *id));
+        self.bells.gates().retain(|id, _| self.links.contains_key(id));
+    }
+
+    /// From now on, nodes of another cluster with the same name are refused. Empty: it is not known yet.
+    pub fn set_origin(&self, origin: Bytes) {
+        if !origin.is_empty() {
+            self.wiring.me.origin.get_or_init(|| origin);
+        }
+    }
+
+    /// What this node tells the others from now on: the greatest id that a member ever had, and whether this node has moved.
+    pub fn set_hello_fields(&self, last_node: u64, moved: bool) {
+        self.wiring.me.last_node.store(last_node, Ordering::Release);
+        self.wiring.me.moved.store(moved, Ordering::Release);
+    }
+
+    fn open(&mut self, peer: &Member, addresses: Addresses, book: &Book) {
+        let Wiring { me, guard, to_core, limits, queued_bytes_max, stop, log, runtime } =
+            &self.wiring;
+        me.tokens.add(peer.id);
+        let gates: [Arc<Gate>; LANES.len()] =
+            std::array::from_fn(|_| Arc::new(Gate::new(*queued_bytes_max)));
+        let is_elsewhere = Arc::new(AtomicBool::new(false));
+        let lanes = LANES.map(|lane| {
+            let (queue, queued) = unbounded_channel();
+            let gate = gates[lane as usize].clone();
+            let dialler = Dialler {
+                book: book.clone(),
+                me: me.clone(),
+                guard: guard.clone(),
+                is_plain: AtomicBool::new(false),
+                routes: Routes::new(&addresses.0, addresses.1.as_deref(), is_elsewhere.clone()),
+                peer: peer.clone(),
+                lane,
+                gate: gate.clone(),
+                queued,
+                control: gates[Lane::Control as usize].clone(),
+                others: if lane == Lane::Control { gates[1..].to_vec() } else { Vec::new() },
+                to_core: to_core.clone(),
+                stop: stop.clone(),
+                log: log.new(slog::o!("peer" => peer.name.clone(), "lane" => name(lane))),
+                up: false,
+                failing: false,
+                turned_away: None,
+            };
+            self.tasks.spawn_on(dialler.run(), runtime);
+            let (round, round_era, limits) = (BytesMut::new(), 0, limits.clone());
+            Link { queue, gate, peer: peer.id, lane, limits, round, round_era }
+        });
+        self.bells.gates().insert(peer.id, gates[Lane::Control as usize].clone());
+        self.links.insert(peer.id, Lanes { addresses, lanes });
+    }
+
+    /// Closes all links. Their tasks first send what waits.
+    pub fn close(self) -> JoinSet<()> {
+        self.tasks
+    }
+
+    /// Never waits. The message is sent at the next `flush` at the latest. Messages to unknown nodes are dropped.
+    pub fn send(&mut self, to: NodeId, message: PeerMessage, log: &Logger) {
+        let Some(links) = self.links.get_mut(&to) else {
+            debug!(log, "dropped a message to a node that is not a member"; "node" => to.0);
+            return;
+        };
+        links.lanes[lane(&message, SMALL_COMMIT_BYTES_MAX) as usize].send(message);
+    }
+
+    /// Sends the messages of this round.
+    pub fn flush(&mut self) {
+        self.links.values_mut().flat_map(|links| &mut links.lanes).for_each(Link::flush);
+    }
+}
+
+impl Link {
+    fn send(&mut self, message: PeerMessage) {
+        if !self.gate.accepts.load(Ordering::Acquire) {
+            return;
+        }
+        let bytes = message.encoded_len();
+        let era = self.gate.era.load(Ordering::Acquire);
+        if self.lane == Lane::Bulk || bytes > ROUND_BYTES {
+            self.flush();
+            return self.enqueue(Waits::Message(Box::new(message)), bytes, era);
+        }
+        if era != self.round_era || self.round.len() + bytes > ROUND_BYTES {
+            self.flush();
+        }
+        self.round_era = era;
+        frame::encode(&message, &mut self.round);
+    }
+
+    fn flush(&mut self) {
+        if self.round.is_empty() {
+            return;
+        }
+        let frames = self.round.split().freeze();
+        let gate = &self.gate;
+        // Nothing waits and nothing is being written: only this thread adds data, and the task subtracts it after
+        // writing.
+        let (waits, bytes) = if gate.queued_bytes.load(Ordering::Acquire) == 0
+            && gate.era.load(Ordering::Acquire) == self.round_era
+            && let Some(line) = &*gate.line()
+        {
+            match line.try_send(frames) {
+                Unsent::Nothing => return,
+                Unsent::All(frames) => (Waits::Frames(frames.clone()), frames.len()),
+                Unsent::Rest(rest) => {
+                    let bytes = rest.len();
+                    (Waits::Rest(Arc::downgrade(line), rest), bytes)
+                }
+            }
+        } else {
+            let bytes = frames.len();
+            (Waits::Frames(frames), bytes)
+        };
+        self.enqueue(waits, bytes, self.round_era);
+    }
+
+    fn enqueue(&self, waits: Waits, bytes: usize, era: u64) {
+        let gate = &self.gate;
+        let before = gate.queued_bytes.fetch_add(bytes, Ordering::AcqRel);
+        let queued = Queued { waits, era, charge: Charge { bytes, gate: gate.clone() } };
+        // A message longer than the limit may enter an empty queue.
+        if before > 0 && before + bytes > gate.queued_bytes_max {
+            if !gate.overflowed.swap(true, Ordering::AcqRel) {
+                let why = format!("{before} bytes are waiting to be sent; reconnecting");
+                let node = format!("node {}", self.peer);
+                self.limits.bit(limits::PEER_QUEUE_BYTES_MAX, &node, &why);
+            }
+            gate.overflow.notify_one();
+            return;
+        }
+        // Fails only if the link's task has ended at shutdown.
+        let _ = self.queue.send(queued);
+    }
+}
+
+impl Gate {
+    /// Messages that wait now are no longer sent.
+    fn new_era(&self) {
+        self.era.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Also drops later messages.
+    fn shut(&self) {
+        self.accepts.store(false, Ordering::Release);
+        self.new_era();
+    }
+
+    fn line(&self) -> MutexGuard<'_, Option<Arc<Line>>> {
+        self.line.lock().expect("a thread panicked while it held a link's connection")
+    }
+
+    fn new(queued_bytes_max: usize) -> Gate {
+        Gate {
+            accepts: AtomicBool::new(true),
+            era: AtomicU64::new(0),
+            queued_bytes: AtomicUsize::new(0),
+            queued_bytes_max,
+            connected: AtomicBool::new(false),
+            pulses: AtomicBool::new(false),
+            line: Mutex::new(None),
+            overflowed: AtomicBool::new(false),
+            overflow: Notify::new(),
+            dial_now: Notify::new(),
+            verify: Notify::new(),
+        }
+    }
+}
+
+/// The task of one link. It ends when the queue is closed and everything is sent, or at shutdown if it has no
+/// connection.
+struct Dialler {
+    book: Book,
+    me: Me,
+    guard: Guard,
+    /// While the cluster changes to TLS: this peer does not use it yet.
+    is_plain: AtomicBool,
+    peer: Member,
+    routes: Routes,
+    lane: Lane,
+    gate: Arc<Gate>,
+    queued: UnboundedReceiver<Queued>,
+    control: Arc<Gate>,
+    /// On the control link: the other lanes.
+    others: Vec<Arc<Gate>>,
+    to_core: InputSender,
+    stop: StopSeen,
+    log: Logger,
+    /// The link has been open. On the control link: the core considers the peer connected.
+    up: bool,
+    /// An attempt to connect has failed, and that was logged.
+    failing: bool,
+    /// Since when the peer answers but refuses this connection, and whether that was reported.
+    turned_away: Option<(Instant, bool)>,
+}
+
+enum End {
+    /// This node has closed the queue, and everything was sent.
+    Finished,
+    Lost(String),
+    Refused,
+}
+
+/// Sends pulses, if this link does that, until messages wait. Puts those into `batch`, which stays empty if the queue is closed.
+async fn next_batch(
+    queued: &mut UnboundedReceiver<Queued>,
+    batch: &mut Vec<Queued>,
+    gate: &Gate,
+    line: &Line,
+) -> std::io::Result<()> {
+    while gate.pulses.load(Ordering::Acquire) {
+        let idle = Duration::from_millis(PULSE_EVERY_MS);
+        if timeout(idle, queued.recv_many(batch, BATCH_MAX)).await.is_ok() {
+            return Ok(());
+        }
+        let mut pulse = BytesMut::new();
+        frame::encode(&PeerMessage { kind: Some(Kind::Pulse(Pulse {})) }, &mut pulse);
+        line.send(&pulse).await?;
+    }
+    queued.recv_many(batch, BATCH_MAX).await;
+    Ok(())
+}
+
+async fn write_queued(
+    queued: &mut UnboundedReceiver<Queued>,
+    gate: &Gate,
+    line: &Arc<Line>,
+) -> End {
+    let mut batch = Vec::with_capacity(BATCH_MAX);
+    let mut out = BytesMut::new();
+    let mut charges = Vec::new();
+    loop {
+        if let Err(error) = next_batch(queued, &mut batch, gate, line).await {
+            return End::Lost(error.to_string());
+        }
+        if batch.is_empty() {
+            line.close();
+            return End::Finished;
+        }
+        let mut rest = batch.drain(..).peekable();
+        while let Some(next) = rest.next() {
+            let is_due = match &next.waits {
+                Waits::Rest(begun, _) => begun.as_ptr() == Arc::as_ptr(line),
+                _ => next.era == gate.era.load(Ordering::Acquire),
+            };
+            if is_due {
+                match next.waits {
+                    Waits::Message(message) => frame::encode(&*message, &mut out),
+                    Waits::Frames(frames) => out.extend_from_slice(&frames),
+                    Waits::Rest(_, rest) => {
+                        // Nothing waited when it was left over, so it comes first.
+                        debug_assert!(out.is_empty(), "the rest of a message follows another one");
+                        if let Err(error) = line.send_rest(&rest).await {
+                            return End::Lost(error.to_string());
+                        }
+                    }
+                }
+                charges.push(next.charge);
+            }
+            if rest.peek().is_some() && out.len() < WRITE_BYTES {
+                continue;
+            }
+            if let Err(error) = line.send(&out).await {
+                return End::Lost(error.to_string());
+            }
+            charges.clear();
+            out.clear();
+            if out.capacity() > 4 * WRITE_BYTES {
+                out = BytesMut::new();
+            }
+        }
+    }
+}
+
+async fn overflow(gate: &Gate) {
+    loop {
+        gate.overflow.notified().await;
+        // The notification may be left over from the last connection.
+        if gate.overflowed.load(Ordering::Acquire) {
+            return;
+        }
+    }
+}
+
+/// Ends when the peer had to be checked and its port refuses.
+async fn refused(gate: &Gate, route: &Route) {
+    loop {
+        gate.verify.notified().await;
+        if matches!(route.connect().await, Err(Failure::Refused)) {
+            return;
+        }
+    }
+}
+
+fn name(lane: Lane) -> &'static str {
+    match lane {
+        Lane::Control => "control",
+        Lane::Live => "live",
+        Lane::Bulk => "bulk",
+        Lane::Requests => "requests",
+    }
+}
+
+#[cfg(test)]
+mod tests;

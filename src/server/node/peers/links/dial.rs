@@ -1,0 +1,320 @@
+//! The task of one link: it connects, exchanges hellos, and connects again when the connection is lost.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use packmaster_core::admin::shell;
+use packmaster_core::delays::FOUND_AFTER_MS;
+use packmaster_core::node::io::Input;
+use packmaster_proto::control::{Hello, Lane, OddityKind};
+use slog::{debug, info};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::{Dialler, End, overflow, refused, write_queued};
+use crate::net::frame;
+use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
+use crate::net::line::Line;
+use crate::net::route::{Failure, Route};
+use crate::node::peers::agreed;
+use crate::node::peers::hello::HelloError;
+use crate::security::{HandshakeError, Socket, explain};
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
+// A member must reach a node with a new disk before that node forms another cluster.
+const _: () = assert!(BACKOFF_MAX.as_millis() + 100 < FOUND_AFTER_MS as u128);
+/// Longest pause if the peer answers but refuses the connection. The listener reports when that may have changed
+/// (`Bells::heard`).
+const TURNED_AWAY_BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// A refusal is logged only after this time: until both sides have connected once, both are refused (`tokens`).
+const TURNED_AWAY_LOG_AFTER: Duration = Duration::from_secs(1);
+/// A dying process closes its listening socket and its connections one after the other. A connection made in between is
+/// reset, and another attempt shows whether the port refuses. Usually the reset comes from closing the listening socket, so
+/// the first attempts follow at once: the shortest pause of a timer would be a large part of a failover.
+const RESETS_AT_ONCE: u32 = 2;
+const RESETS_MAX: u32 = RESETS_AT_ONCE + 3;
+const RESET_PAUSE: Duration = Duration::from_millis(2);
+
+impl Dialler {
+    pub(super) async fn run(mut self) {
+        let mut backoff = BACKOFF_MIN;
+        loop {
+            let dialled = tokio::select! {
+                dialled = self.dial_watching() => dialled,
+                () = self.stop.seen() => return,
+            };
+            let failure = match dialled {
+                Ok(socket) => {
+                    backoff = BACKOFF_MIN;
+                    let opened = Instant::now();
+                    self.on_open();
+                    let end = self.carry(socket).await;
+                    self.gate.connected.store(false, Ordering::Release);
+                    match end {
+                        End::Finished => return,
+                        End::Refused => Failure::Refused,
+                        End::Lost(why) => {
+                            self.tell("connection lost", &why);
+                            self.gate.new_era();
+                            self.drop_queued();
+                            // If the process has died, the control lane finds that out. Attempts of the others would only
+                            // take processor time from the failover.
+                            if self.lane != Lane::Control || opened.elapsed() < BACKOFF_MIN {
+                                sleep(BACKOFF_MIN).await;
+                            }
+                            continue;
+                        }
+                    }
+                }
+                Err(failure) => failure,
+            };
+            // The peer is no longer a member.
+            if self.queued.is_closed() {
+                return;
+            }
+            let turned_away = matches!(failure, Failure::TurnedAway(_));
+            // While the control lane is open, the peer is running, so messages for this lane continue to wait.
+            if !(turned_away && self.lane != Lane::Control && self.control_is_open()) {
+                self.on_failure(&failure);
+            }
+            self.look_elsewhere().await;
+            let longest = if turned_away { TURNED_AWAY_BACKOFF_MAX } else { BACKOFF_MAX };
+            tokio::select! {
+                () = sleep(backoff) => backoff = (backoff * 2).min(longest),
+                () = self.gate.dial_now.notified() => {}
+                () = self.stop.seen() => return,
+            }
+        }
+    }
+
+    fn on_open(&mut self) {
+        self.tell("connected", "");
+        self.is_turned_away("");
+        self.failing = false;
+        self.turned_away = None;
+        self.routes.is_open();
+        self.gate.overflowed.store(false, Ordering::Release);
+        self.gate.accepts.store(true, Ordering::Release);
+        self.gate.connected.store(true, Ordering::Release);
+        if self.lane != Lane::Control {
+            let again = std::mem::replace(&mut self.up, true);
+            if again && self.control_is_open() {
+                self.to_core.put(Input::PeerUp { peer: self.peer.id });
+            }
+            return;
+        }
+        // The core sends messages because of this. The other lanes must be ready to queue them.
+        for gate in &self.others {
+            gate.accepts.store(true, Ordering::Release);
+            gate.dial_now.notify_one();
+        }
+        if std::mem::replace(&mut self.up, true) {
+            self.to_core.put(Input::PeerDown { peer: self.peer.id, refused: false });
+        }
+        self.to_core.put(Input::PeerUp { peer: self.peer.id });
+    }
+
+    fn on_failure(&mut self, failure: &Failure) {
+        self.gate.shut();
+        self.drop_queued();
+        // If the control lane cannot reach the peer, the other lanes cannot either, but may not have noticed yet.
+        for gate in &self.others {
+            gate.shut();
+        }
+        let refused = matches!(failure, Failure::Refused);
+        let why = match failure {
+            Failure::Refused => "connection refused",
+            Failure::Reset(why)
+            | Failure::TurnedAway(why)
+            | Failure::Unusable(why)
+            | Failure::Other(why) => why,
+        };
+        match failure {
+            Failure::TurnedAway(_) => {
+                let (since, told) = self.turned_away.get_or_insert_with(|| (Instant::now(), false));
+                if since.elapsed() >= TURNED_AWAY_LOG_AFTER && !std::mem::replace(told, true) {
+                    self.tell("cannot connect", why);
+                    self.is_turned_away(why);
+                }
+            }
+            _ => {
+                // What a process has answered says nothing about the next one.
+                if refused && self.turned_away.take().is_some() {
+                    self.is_turned_away("");
+                }
+                if !std::mem::replace(&mut self.failing, true) {
+                    self.tell("cannot connect", why);
+                }
+            }
+        }
+        if self.lane == Lane::Control {
+            self.up = false;
+            let peer = self.peer.id;
+            self.to_core.put(match failure {
+                Failure::Refused | Failure::Other(_) => Input::PeerDown { peer, refused },
+                Failure::Reset(_) | Failure::TurnedAway(_) | Failure::Unusable(_) => {
+                    Input::PeerUnusable { peer }
+                }
+            });
+        }
+    }
+
+    /// Reports that the peer refuses this node, with its reason; an empty text means that it has accepted the
+    /// connection.
+    fn is_turned_away(&self, why: &str) {
+        if self.lane == Lane::Control {
+            let (peer, kind) = (self.peer.id, OddityKind::TurnsAway);
+            self.to_core.put(Input::PeerOdd { peer, kind, what: why.to_owned() });
+        }
+    }
+
+    fn control_is_open(&self) -> bool {
+        self.control.connected.load(Ordering::Acquire)
+    }
+
+    /// All lanes usually connect and fail together, so only the control lane is logged as INFO.
+    pub(super) fn tell(&self, what: &str, why: &str) {
+        let (log, address) = (&self.log, &self.peer.peer);
+        match self.lane {
+            Lane::Control => info!(log, "{}", what; "address" => address, "why" => why),
+            _ => debug!(log, "{}", what; "address" => address, "why" => why),
+        }
+    }
+
+    /// Frees the memory. These messages belong to an older era and would not be sent anyway.
+    fn drop_queued(&mut self) {
+        while self.queued.try_recv().is_ok() {}
+    }
+
+    /// A failover may wait for the first attempt after the control connection was lost.
+    async fn dial_watching(&self) -> Result<Socket, Failure> {
+        match self.lane == Lane::Control && self.up {
+            true => self.routes.present().unless_refused(self.dial()).await,
+            false => self.dial().await,
+        }
+    }
+
+    async fn dial(&self) -> Result<Socket, Failure> {
+        for resets in 0..RESETS_MAX {
+            match self.dial_once().await {
+                Err(Failure::Reset(_)) if resets < RESETS_AT_ONCE => {}
+                Err(Failure::Reset(_)) => sleep(RESET_PAUSE).await,
+                other => return other,
+            }
+        }
+        self.dial_once().await
+    }
+
+    async fn dial_once(&self) -> Result<Socket, Failure> {
+        let mut hello = self.me.hello(self.lane);
+        self.me.tokens.put(self.peer.id, &mut hello);
+        let (socket, hello) = self.greet(self.routes.present(), &hello).await?;
+        if self.lane == Lane::Control {
+            let (members, last_node) = (hello.members.clone(), hello.last_node);
+            self.to_core.put(Input::MembersTold { members, last_node });
+        }
+        if !hello.refused.is_empty() {
+            return Err(Failure::TurnedAway(shell::printable(&hello.refused)));
+        }
+        if self.lane == Lane::Control {
+            let names = (&*self.me.name, &*self.peer.name);
+            let what = agreed::differences(&self.me.agreed, &hello.agreed, names);
+            let (peer, kind) = (self.peer.id, OddityKind::Configuration);
+            self.to_core.put(Input::PeerOdd { peer, kind, what });
+        }
+        self.gate.pulses.store(self.lane == Lane::Bulk && hello.takes_pulses, Ordering::Release);
+        Ok(socket)
+    }
+
+    /// Connects, and returns the answer of the peer, which may refuse the connection. An error if it is not the peer.
+    pub(super) async fn greet(
+        &self,
+        route: &Route,
+        hello: &Hello,
+    ) -> Result<(Socket, Hello), Failure> {
+        let stream = route.connect().await?;
+        let mut out = BytesMut::new();
+        frame::encode(hello, &mut out);
+        let answered = timeout(ANSWER_WITHIN, async {
+            let mut socket = self.protect(stream).await?;
+            socket.write_all(&out).await?;
+            socket.flush().await?;
+            let mut frames = FrameReader::new(&mut socket);
+            match frames.next(HELLO_BYTES_MAX).await {
+                Ok(Some(answer)) => Ok((socket, answer)),
+                Ok(None) => {
+                    Err(Failure::Reset("it closed the connection without an answer".into()))
+                }
+                Err(frame::FrameError::Io(error)) => match explain(&error) {
+                    Some(why) => Err(Failure::TurnedAway(why)),
+                    None => Err(error.into()),
+                },
+                Err(error) => Err(Failure::Unusable(error.to_string())),
+            }
+        });
+        let (socket, answer) = answered.await.map_err(|_| {
+            route.is_mute();
+            Failure::Unusable("no answer to the hello".into())
+        })??;
+        let other = |why: frame::FrameError| Failure::Unusable(why.to_string());
+        let hello: Hello = frame::decode("hello", answer).map_err(other)?;
+        self.me.check_answer(&hello, &self.peer).map_err(|error| match error {
+            HelloError::OtherOrigin | HelloError::Version(_) => {
+                Failure::TurnedAway(error.to_string())
+            }
+            _ => Failure::Other(error.to_string()),
+        })?;
+        if let Some(shown) = socket.identity().map_err(|why| Failure::Unusable(why.to_string()))? {
+            self.me
+                .check_certificate(&shown, &self.book.certified_name(self.peer.id, &shown.name))
+                .map_err(|why| Failure::Unusable(why.to_string()))?;
+        } else if hello.needs_tls && self.guard.uses_tls() {
+            self.is_plain.store(false, Ordering::Relaxed);
+            return Err(Failure::Reset(hello.refused));
+        }
+        route.is_right();
+        Ok((socket, hello))
+    }
+
+    /// The handshake of TLS, if this connection uses it.
+    async fn protect(&self, stream: TcpStream) -> Result<Socket, Failure> {
+        if self.is_plain.load(Ordering::Relaxed) {
+            return Ok(Socket::Plain(stream));
+        }
+        let error = match self.guard.connect(stream).await {
+            Ok(socket) => return Ok(socket),
+            Err(error) => error,
+        };
+        // A version without TLS closes the connection without an answer.
+        let has_none = matches!(error, HandshakeError::Missing | HandshakeError::Io(_));
+        if has_none && !self.guard.is_strict() {
+            self.is_plain.store(true, Ordering::Relaxed);
+            return Err(Failure::Reset(error.to_string()));
+        }
+        match error {
+            HandshakeError::Io(error) => Err(error.into()),
+            other => Err(Failure::TurnedAway(other.to_string())),
+        }
+    }
+
+    /// Sends queued messages until the connection or the queue ends.
+    async fn carry(&mut self, socket: Socket) -> End {
+        let certificate = socket.peer_certificate();
+        let (gate, line) = (self.gate.clone(), Arc::new(Line::new(socket)));
+        *gate.line() = Some(line.clone());
+        let end = tokio::select! {
+            end = write_queued(&mut self.queued, &gate, &line) => end,
+            why = line.read_nothing() => End::Lost(why),
+            why = self.guard.until_refused(&certificate, true) => End::Lost(why),
+            () = overflow(&gate) => End::Lost("too much data was waiting to be sent".into()),
+            () = refused(&gate, self.routes.present()) => End::Refused,
+        };
+        *gate.line() = None;
+        end
+    }
+}

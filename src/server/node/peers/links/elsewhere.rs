@@ -1,0 +1,105 @@
+//! Where a member that has moved is looked for.
+//!
+//! The replicated state says where each member is, and that counts. But if all hosts move at once, or move back, no majority can agree on
+//! the new addresses. So while a member that has moved before does not answer at its agreed address, the control lane also asks at the one
+//! in this node's configuration.
+//!
+//! A process there counts only if it knows that it was moved, or where the member is now. Otherwise it is the old host, which may still
+//! have the member's directory and start it. It gets no token, so it cannot send in the member's name.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use packmaster_proto::control::{Hello, Lane};
+
+use super::{Dialler, Route};
+
+/// A member that only restarts is back before this.
+const ELSEWHERE_AFTER: Duration = Duration::from_secs(1);
+
+/// The routes to a member.
+pub(super) struct Routes {
+    agreed: Route,
+    /// For a member that has moved: its address in this node's configuration, if that is another one.
+    configured: Option<Route>,
+    /// Whether the member was found there. All lanes follow the control lane.
+    is_elsewhere: Arc<AtomicBool>,
+    /// Since when the member does not answer at the agreed address.
+    silent: Option<Instant>,
+}
+
+impl Routes {
+    pub(super) fn new(
+        agreed: &str,
+        configured: Option<&str>,
+        is_elsewhere: Arc<AtomicBool>,
+    ) -> Routes {
+        let configured = configured.map(Route::new);
+        Routes { agreed: Route::new(agreed), configured, is_elsewhere, silent: None }
+    }
+
+    pub(super) fn present(&self) -> &Route {
+        match &self.configured {
+            Some(configured) if self.is_elsewhere.load(Ordering::Acquire) => configured,
+            _ => &self.agreed,
+        }
+    }
+
+    pub(super) fn is_open(&mut self) {
+        self.silent = None;
+    }
+}
+
+impl Dialler {
+    /// Called after each failed attempt to connect.
+    pub(super) async fn look_elsewhere(&mut self) {
+        let Some(configured) = &self.routes.configured else { return };
+        if self.lane != Lane::Control || self.routes.is_elsewhere.swap(false, Ordering::AcqRel) {
+            return;
+        }
+        if self.routes.silent.get_or_insert_with(Instant::now).elapsed() < ELSEWHERE_AFTER {
+            return;
+        }
+        let hello = self.me.hello(Lane::Control);
+        let answered = tokio::select! {
+            answered = self.greet(configured, &hello) => answered,
+            // The member itself connects, so it can be reached again.
+            () = self.gate.dial_now.notified() => {
+                self.gate.dial_now.notify_one();
+                return;
+            }
+            () = self.stop.seen() => return,
+        };
+        self.routes.silent = None;
+        if answered.is_ok_and(|(_, answer)| knows_of_move(&answer, &self.peer.peer)) {
+            self.tell("found at the address in the configuration", "");
+            self.routes.is_elsewhere.store(true, Ordering::Release);
+            self.gate.dial_now.notify_one();
+        }
+    }
+}
+
+/// `agreed` is the member's address in the replicated state.
+fn knows_of_move(answer: &Hello, agreed: &str) -> bool {
+    answer.moved || answer.member.as_ref().is_some_and(|member| member.peer == agreed)
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_proto::control::Member;
+
+    use super::*;
+
+    #[test]
+    fn the_old_host_does_not_count() {
+        let answer = |peer: &str, moved| {
+            let member = Some(Member { peer: peer.into(), ..Member::default() });
+            Hello { member, moved, ..Hello::default() }
+        };
+        assert!(!knows_of_move(&answer("old:1", false), "new:1"), "its directory was left there");
+        assert!(knows_of_move(&answer("new:1", false), "new:1"), "reached by another address");
+        assert!(knows_of_move(&answer("old:1", true), "new:1"), "all hosts have moved back");
+        assert!(!knows_of_move(&Hello::default(), "new:1"));
+    }
+}

@@ -1,0 +1,562 @@
+//! The peer port: messages of other nodes and of proxies, and requests of administrators.
+//!
+//! A connection counts only after a matching hello, which must arrive within a few seconds; and in a member's name only
+//! if it comes from a process that answers at that member's address (`tokens`). Then the core's thread itself reads its
+//! messages (`reactor`), so a peer that sends faster than the core can process waits in its own queue. An error ends
+//! only its own connection, with one line in the log that names the origin and the reason.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::node::io::Input;
+use packmaster_core::types::NodeId;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
+use packmaster_proto::control::{Hello, Lane, OddityKind, PeerMessage};
+use slog::{Logger, debug, info, warn};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::book::Book;
+use super::hello::{Me, Visitor};
+use super::links::Bells;
+use crate::config::host_and_port;
+use crate::net::admission::{Admission, Port};
+use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX, Taken};
+use crate::net::handshakes::Handshakes;
+use crate::net::sockets::{StopSeen, tune};
+use crate::net::strangers::{PLACES, Place, Places};
+use crate::net::{frame, versions};
+use crate::node::admin::admin_gateway::AdminGateway;
+use crate::node::clients::limits::{Quota, Seldom};
+use crate::node::clients::proxy_link::ProxyLinks;
+use crate::runtime::reactor;
+use crate::runtime::reactor::{InputSender, ReadStatus, Source};
+use crate::security::{Guard, HandshakeError, Identity, Records, Role, Shown, Socket};
+
+pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
+const TOOL_IDLE: Duration = Duration::from_secs(120);
+/// Pause after a failed `accept`, which is most likely caused by a lack of file descriptors.
+pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// What all connections share.
+pub struct PeerPort {
+    pub book: Book,
+    pub me: Me,
+    pub guard: Guard,
+    pub to_core: InputSender,
+    pub gateway: AdminGateway,
+    pub bells: Bells,
+    pub log: Logger,
+    pub stop: StopSeen,
+    pub current: Current,
+    pub refusals: Refusals,
+    pub handshakes: Handshakes,
+    pub admission: Arc<Admission>,
+    pub proxies: ProxyLinks,
+    /// That of Durus clients. A proxy counts as one.
+    pub quota: Quota,
+}
+
+/// Limits how often each kind of invalid connection is logged.
+#[derive(Default)]
+pub struct Refusals([Seldom; 7]);
+
+impl Refusals {
+    fn of(&self, wrong: &ProtocolError) -> &Seldom {
+        &self.0[match wrong {
+            ProtocolError::Frame(_) => 0,
+            ProtocolError::Mute => 1,
+            ProtocolError::Stranger(_) => 2,
+            ProtocolError::UnknownKind => 3,
+            ProtocolError::Crowded => 4,
+            ProtocolError::Handshake(_) => 5,
+            ProtocolError::WrongCertificate(_) => 6,
+        }]
+    }
+}
+
+/// The newest connection of each peer and lane. It replaces the previous one, whose other end is gone.
+#[derive(Default)]
+pub struct Current {
+    next: AtomicU64,
+    of: Mutex<Newest>,
+}
+
+/// By node and lane: the connection's number, and the signal that it was replaced.
+type Newest = HashMap<(NodeId, i32), (u64, Arc<Notify>)>;
+
+impl Current {
+    /// Registers a connection. Returns its number, and the signal that a newer one has replaced it.
+    fn enter(&self, node: NodeId, lane: Lane) -> (u64, Arc<Notify>) {
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let replaced = Arc::new(Notify::new());
+        let older = self.of().insert((node, lane.into()), (number, replaced.clone()));
+        if let Some((_, older)) = older {
+            older.notify_one();
+        }
+        (number, replaced)
+    }
+
+    /// Returns true if this connection was still the newest.
+    fn leave(&self, node: NodeId, lane: Lane, number: u64) -> bool {
+        let mut of = self.of();
+        let key = (node, lane.into());
+        let newest = of.get(&key).is_some_and(|(newest, _)| *newest == number);
+        if newest {
+            of.remove(&key);
+        }
+        newest
+    }
+
+    fn of(&self) -> MutexGuard<'_, Newest> {
+        self.of.lock().expect("a thread panicked while it held the table of peers")
+    }
+}
+
+/// Why a connection was ended by this node.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::node) enum ProtocolError {
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Handshake(#[from] HandshakeError),
+    #[error("no hello within {} s", HELLO_WITHIN.as_secs())]
+    Mute,
+    #[error("{0}")]
+    Stranger(String),
+    /// It is not valid for what its owner claims to be, or no longer valid.
+    #[error("{0}")]
+    WrongCertificate(String),
+    #[error("the message is of an unknown kind")]
+    UnknownKind,
+    #[error("{PLACES} newer connections that are not from members have taken all places")]
+    Crowded,
+}
+
+/// Accepts until the node stops. Connections notice that themselves and are not waited for.
+pub async fn accept(port: Arc<PeerPort>, listener: TcpListener) {
+    let mut connections = JoinSet::new();
+    let mut places = Places::default();
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            Some(_) = connections.join_next() => continue,
+            () = port.stop.seen() => break,
+        };
+        match accepted {
+            Ok((_, from)) if !port.admission.admits(Port::Peer, from.ip()) => {}
+            Ok((stream, from)) => {
+                connections.spawn(serve(port.clone(), stream, from, places.take().0));
+            }
+            Err(error) => {
+                warn!(port.log, "cannot accept on the peer port"; "why" => %error);
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+    while connections.join_next().await.is_some() {}
+}
+
+async fn serve(port: Arc<PeerPort>, stream: TcpStream, from: SocketAddr, place: Place) {
+    let ended = tokio::select! {
+        ended = converse(&port, stream, from, place) => ended,
+        () = port.stop.seen() => Ok(()),
+    };
+    match ended {
+        Ok(()) => {}
+        // The usual end of the connection of a killed process.
+        Err(
+            ProtocolError::Frame(FrameError::Io(error))
+            | ProtocolError::Handshake(HandshakeError::Io(error)),
+        ) => {
+            debug!(port.log, "connection on the peer port lost"; "from" => from, "why" => %error);
+        }
+        Err(wrong) => {
+            // Invalid frames also come from members that were let in.
+            if !matches!(wrong, ProtocolError::Frame(_) | ProtocolError::UnknownKind) {
+                port.admission.count(Port::Peer);
+            }
+            if let Some(left_out) = port.refusals.of(&wrong).line() {
+                warn!(port.log, "connection on the peer port closed"; "from" => from, "why" => %wrong,
+                    "lines_left_out" => left_out);
+            }
+        }
+    }
+}
+
+async fn converse(
+    port: &PeerPort,
+    stream: TcpStream,
+    from: SocketAddr,
+    mut place: Place,
+) -> Result<(), ProtocolError> {
+    tune(&stream).map_err(FrameError::Io)?;
+    let greeted = tokio::select! {
+        greeted = timeout(HELLO_WITHIN, greet(port, stream)) => greeted,
+        _ = &mut place => return Err(ProtocolError::Crowded),
+    };
+    let (mut frames, first) = greeted.map_err(|_| ProtocolError::Mute)??;
+    let Some(first) = first else {
+        // Somebody has only checked whether the port is open.
+        return Ok(());
+    };
+    let hello: Hello = frame::decode("hello", first)?;
+    let lane = Lane::try_from(hello.lane).unwrap_or(Lane::Control);
+    let certificate = frames.stream().peer_certificate();
+    let shown = match identify(port, frames.stream()) {
+        Ok(shown) => shown,
+        Err((why, needs_tls)) => {
+            // Strangers learn no more than they need for the right connection.
+            let answer = Hello {
+                cluster: port.me.cluster.clone(),
+                node: port.me.node.0,
+                refused: why.clone(),
+                needs_tls,
+                program_version: String::new(),
+                ..versions::hello()
+            };
+            send(frames.stream(), &answer).await?;
+            return Err(ProtocolError::Stranger(why));
+        }
+    };
+    let admitted =
+        port.me.admit(&hello, &port.book).map_err(|why| ProtocolError::Stranger(why.to_string()));
+    let admitted = admitted.and_then(|visitor| {
+        let certified = shown.as_ref().map(|it| port.me.certify(&visitor, it, &port.book));
+        certified
+            .unwrap_or(Ok(()))
+            .map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
+        Ok(visitor)
+    });
+    let counted = matches!(admitted, Ok(Visitor::Proxy)).then(|| port.quota.take()).flatten();
+    let refused = match &admitted {
+        Ok(Visitor::Proxy) if counted.is_none() => {
+            Some("this node has reached limits.clients_max".to_owned())
+        }
+        Ok(Visitor::Admin | Visitor::Proxy) => None,
+        Ok(Visitor::Peer { node, disk_uuid, .. }) => {
+            turned_away(port, (*node, *disk_uuid), &hello, from, shown.is_some())
+        }
+        Ok(Visitor::Newcomer(it)) => Some(format!(
+            "{} is no member of this cluster. To add it: packmaster ctl member add {}",
+            printable(&it.name),
+            quoted(&it.name)
+        )),
+        Err(why) => Some(why.to_string()),
+    };
+    // The hello has the greatest id of a member, and must be no newer than the list.
+    let hello_back = port.me.hello(lane);
+    let members = if lane == Lane::Control { port.book.told() } else { Vec::new() };
+    let refused_text = refused.clone().unwrap_or_default();
+    let answer = Hello { refused: refused_text, members, proxy: hello.proxy, ..hello_back };
+    send(frames.stream(), &answer).await?;
+    let address = from.ip().to_canonical();
+    let shown = shown.map_or(Shown::Address(address), |it| Shown::Certificate(it, address));
+    match admitted? {
+        Visitor::Newcomer(member) => {
+            // Its ids say something about this cluster only if it belongs to it.
+            let is_ours = port.me.origin.get().is_none_or(|origin| hello.origin == origin);
+            let last_node = if is_ours { hello.last_node } else { 0 };
+            port.to_core.put(Input::Newcomer { member, last_node });
+            Ok(())
+        }
+        Visitor::Peer { .. } | Visitor::Proxy if refused.is_some() => Ok(()),
+        Visitor::Proxy => {
+            drop(place);
+            serve_proxy(port, frames, &shown).await
+        }
+        Visitor::Admin => tokio::select! {
+            ended = answer_admin(port, frames, shown) => ended,
+            why = port.guard.until_refused(&certificate, false) => {
+                Err(ProtocolError::WrongCertificate(why))
+            }
+            _ = place => Err(ProtocolError::Crowded),
+        },
+        Visitor::Peer { node, lane, disk_uuid } => {
+            // Members do not use the limited places for unknown connections.
+            drop(place);
+            debug!(port.log, "a peer has connected"; "from" => from, "node" => node.0, "lane" => lane.as_str_name());
+            let (number, replaced) = port.current.enter(node, lane);
+            if lane == Lane::Control {
+                port.bells.opened(node);
+            }
+            let ended = tokio::select! {
+                ended = take_messages(port, frames, Speaker { node, disk_uuid, lane }) => ended,
+                () = replaced.notified() => Ok(()),
+                // It was only listed in the configuration, or taken for a newer member. It asks to join when it connects again.
+                () = port.book.until_unlisted(node) => Ok(()),
+                why = port.guard.until_refused(&certificate, true) => {
+                    Err(ProtocolError::WrongCertificate(why))
+                }
+            };
+            // The end of a replaced connection says nothing about the peer.
+            if port.current.leave(node, lane, number) && lane == Lane::Control {
+                info!(port.log, "a peer's control connection has closed"; "node" => node.0);
+                port.bells.closed(node);
+            }
+            ended
+        }
+    }
+}
+
+async fn serve_proxy(
+    port: &PeerPort,
+    mut frames: FrameReader<Socket>,
+    shown: &Shown,
+) -> Result<(), ProtocolError> {
+    let certificate = frames.stream().peer_certificate();
+    let peer = match shown {
+        Shown::Address(address) => address.to_string(),
+        certified => certified.asked_by(""),
+    };
+    tokio::select! {
+        why = port.proxies.converse(frames, &peer) => {
+            info!(port.log, "a proxy's connection has closed"; "from" => &peer, "why" => why);
+            Ok(())
+        }
+        why = port.guard.until_refused(&certificate, false) => Err(ProtocolError::WrongCertificate(why)),
+    }
+}
+
+/// The handshake, and the first message. The caller limits the time.
+async fn greet(
+    port: &PeerPort,
+    stream: TcpStream,
+) -> Result<(FrameReader<Socket>, Option<Bytes>), ProtocolError> {
+    let mut frames = FrameReader::new(port.handshakes.accept(port.guard.clone(), stream).await?);
+    let first = frames.next(HELLO_BYTES_MAX).await?;
+    Ok((frames, first))
+}
+
+/// Whom the certificate names; None if this node accepts connections without one. The error says why the connection is
+/// refused, and whether that is for the lack of TLS.
+fn identify(port: &PeerPort, socket: &Socket) -> Result<Option<Identity>, (String, bool)> {
+    match socket.identity() {
+        Ok(None) if port.guard.is_strict() => Err((
+            "this node accepts only connections with TLS and a certificate: for ctl, name its directory with --tls DIR or \
+             in PACKMASTER_TLS"
+                .to_owned(),
+            true,
+        )),
+        Ok(Some(it)) if it.role == Role::Client || it.cluster != port.me.cluster => {
+            let cluster = &port.me.cluster;
+            Err((format!("this certificate is that of {it}, not of a node or an administrator of cluster {cluster}"), false))
+        }
+        Ok(shown) => Ok(shown),
+        Err(why) => Err((why.to_string(), false)),
+    }
+}
+
+/// Why a connection in a member's name is refused: it has not proved that it comes from the member's address.
+fn turned_away(
+    port: &PeerPort,
+    (node, disk): (NodeId, [u8; 16]),
+    hello: &Hello,
+    from: SocketAddr,
+    certified: bool,
+) -> Option<String> {
+    let judged = port.me.tokens.judge(node, hello, Instant::now());
+    if judged.news {
+        port.bells.heard(node);
+    }
+    if judged.proved {
+        return None;
+    }
+    let member = port.book.find(node)?;
+    let (name, address) = (&member.name, &member.peer);
+    let moved = hello
+        .member
+        .as_ref()
+        .filter(|it| hello.moved && it.id == node.0 && host_and_port(&it.peer).is_some());
+    if judged.stranger
+        && let Some(said) = moved
+    {
+        port.to_core.put(Input::Moved { node, disk, peer: said.peer.clone(), certified });
+    } else if judged.stranger && !hello.moved && !port.me.tokens.may_wait_for_dns(node, address) {
+        let what = format!(
+            "from {}, which does not answer at {name}'s address {address}: it may be a copy of the node's directory, \
+             a node of another cluster with the same name, or have a configuration with another address",
+            from.ip()
+        );
+        port.to_core.put(Input::PeerOdd { peer: node, kind: OddityKind::Stranger, what });
+    }
+    let me = &port.me.name;
+    if let Some(said) = moved {
+        return Some(format!(
+            "{me} knows {name} at {address}. If it has moved: packmaster ctl member set {} --peer {}",
+            quoted(name),
+            quoted(&said.peer)
+        ));
+    }
+    Some(format!(
+        "{me} accepts connections of {name} only from the process that answers at {address}, and this one has not \
+         proved that"
+    ))
+}
+
+async fn take_messages(
+    port: &PeerPort,
+    frames: FrameReader<Socket>,
+    from: Speaker,
+) -> Result<(), ProtocolError> {
+    let (says_end, end_said) = oneshot::channel();
+    let hearing = Hearing::new(frames, from, says_end).map_err(FrameError::Io)?;
+    let _attached = port.to_core.attach(Box::new(hearing));
+    // An error means that the core has ended.
+    end_said.await.unwrap_or(Ok(()))
+}
+
+/// The origin of a connection's messages.
+#[derive(Clone, Copy)]
+struct Speaker {
+    node: NodeId,
+    disk_uuid: [u8; 16],
+    lane: Lane,
+}
+
+/// The part of a peer's lane that the core's thread reads.
+struct Hearing {
+    stream: OwnedFd,
+    /// None: without TLS.
+    opener: Option<Records>,
+    from: Speaker,
+    /// The beginning of an incomplete message.
+    begun: BytesMut,
+    /// Taken when the connection has ended.
+    says_end: Option<EndSaid>,
+}
+
+type EndSaid = oneshot::Sender<Result<(), ProtocolError>>;
+
+impl Hearing {
+    fn new(frames: FrameReader<Socket>, from: Speaker, says_end: EndSaid) -> io::Result<Hearing> {
+        let (socket, mut begun) = frames.into_parts();
+        let (stream, opener) = socket.into_reader(&mut begun)?;
+        let stream = stream.into_std()?.into();
+        Ok(Hearing { stream, opener, from, begun, says_end: Some(says_end) })
+    }
+
+    fn take(&mut self, out: &mut Vec<Input>) -> Result<(), ProtocolError> {
+        let Speaker { node, disk_uuid, lane } = self.from;
+        while let Taken::Frame(frame) = frame::take(&mut self.begun, frame::bytes_max(lane))? {
+            let message: PeerMessage = frame::decode("peer message", frame)?;
+            if message.kind.is_none() {
+                return Err(ProtocolError::UnknownKind);
+            }
+            out.push(Input::Peer { from: node, from_disk: disk_uuid, message });
+        }
+        Ok(())
+    }
+
+    fn read(
+        &mut self,
+        scratch: &mut [u8],
+        out: &mut Vec<Input>,
+    ) -> Result<Option<usize>, ProtocolError> {
+        let read = reactor::read(self.stream.as_fd(), scratch).map_err(FrameError::Io)?;
+        if let Some(len) = read {
+            match &mut self.opener {
+                None => self.begun.extend_from_slice(&scratch[..len]),
+                Some(opener) => {
+                    opener.open(&scratch[..len], &mut self.begun).map_err(FrameError::Io)?
+                }
+            }
+        }
+        // Includes bytes that arrived together with the hello, or with the end of the TLS handshake.
+        self.take(out)?;
+        if read == Some(0) {
+            frame::ended(&self.begun)?;
+        }
+        Ok(read)
+    }
+}
+
+impl Source for Hearing {
+    fn fd(&self) -> BorrowedFd<'_> {
+        self.stream.as_fd()
+    }
+
+    fn read_inputs(
+        &mut self,
+        scratch: &mut [u8],
+        ending: bool,
+        out: &mut Vec<Input>,
+    ) -> ReadStatus {
+        let end = match self.read(scratch, out) {
+            Ok(None) => return ReadStatus::Enough,
+            Ok(Some(0)) => Ok(()),
+            Ok(Some(len)) if ending || len == scratch.len() => return ReadStatus::More,
+            Ok(Some(_)) => return ReadStatus::Enough,
+            Err(wrong) => Err(wrong),
+        };
+        if let Some(says_end) = self.says_end.take() {
+            // Fails if the connection was replaced.
+            let _ = says_end.send(end);
+        }
+        ReadStatus::Ended
+    }
+}
+
+/// Answers one request at a time. A tool must wait for each answer.
+pub(in crate::node) async fn answer_admin(
+    port: &PeerPort,
+    mut frames: FrameReader<impl AsyncRead + AsyncWrite + Unpin>,
+    shown: Shown,
+) -> Result<(), ProtocolError> {
+    // A tool that sends no request for this long is gone, or will connect again.
+    while let Ok(frame) = timeout(TOOL_IDLE, frames.next(ADMIN_BYTES_MAX)).await
+        && let Some(frame) = frame?
+    {
+        let mut request: AdminRequest = frame::decode("admin request", frame)?;
+        request.asked_by = shown.asked_by(&request.asked_by);
+        make_printable(&mut request);
+        let reply = match shown.refuse(&request) {
+            None => port.gateway.ask(request).await,
+            Some(message) => {
+                info!(port.log, "refused a request for lack of permission"; "asked_by" => request.asked_by, "why" => &message);
+                let (id, outcome) = (request.id, Outcome::Refused.into());
+                AdminReply { id, outcome, message, ..AdminReply::default() }
+            }
+        };
+        send(frames.stream(), &reply).await?;
+    }
+    Ok(())
+}
+
+/// A reason goes into the history and the logs, where control characters could forge lines or command a terminal.
+fn make_printable(request: &mut AdminRequest) {
+    let reason = match &mut request.verb {
+        Some(Verb::Promote(it)) => &mut it.reason,
+        Some(Verb::AddMember(it)) => &mut it.reason,
+        Some(Verb::RemoveMember(it)) => &mut it.reason,
+        Some(Verb::SetMember(it)) => &mut it.reason,
+        Some(Verb::ReplaceDisk(it)) => &mut it.reason,
+        _ => return,
+    };
+    *reason = printable(reason);
+}
+
+pub(in crate::node) async fn send(
+    to: &mut (impl AsyncWrite + Unpin),
+    message: &impl prost::Message,
+) -> Result<(), ProtocolError> {
+    let mut out = BytesMut::new();
+    frame::encode(message, &mut out);
+    to.write_all(&out).await.map_err(FrameError::Io)?;
+    // TLS may have encrypted the message without sending all of it.
+    Ok(to.flush().await.map_err(FrameError::Io)?)
+}
+
+#[cfg(test)]
+mod tests;

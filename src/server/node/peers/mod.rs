@@ -1,0 +1,12 @@
+//! The peer port. `links` connects to the other nodes, and `listener` accepts their connections and those of
+//! administrators; `host_socket` is the same for `ctl` on this host. `hello` and `tokens` check who connects, `agreed`
+//! compares configurations, `book` has the members' addresses, and `join` asks a cluster for them.
+
+pub(crate) mod agreed;
+pub mod book;
+pub mod hello;
+pub(crate) mod host_socket;
+pub(crate) mod join;
+pub mod links;
+pub mod listener;
+pub(crate) mod tokens;

@@ -1,0 +1,204 @@
+//! Address validation between members: a process may send in a member's name only if it receives what is sent to that
+//! member's address.
+//!
+//! Each process creates a random token for every other member and sends it in the hello of its own connections, which
+//! go to the address in its configuration. A connection in a member's name is accepted only if it returns the token
+//! that was sent to that address. So a copy of a node's directory on another host, a node of another cluster with the
+//! same name, or any other process that can only connect to this port, cannot send in a member's name or displace it.
+//! (A process that can read the traffic between the nodes can; only encryption helps against that.)
+//!
+//! A process that has just started knows no tokens. Its first connections are refused, but they deliver its own token.
+//! The other side needs that one, connects at once, and delivers the missing one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use packmaster_core::types::NodeId;
+use packmaster_proto::control::Hello;
+
+/// Length of a token in bytes.
+const LEN: usize = 16;
+/// Number of tokens kept for a member besides the proved one, since anyone can send some.
+const CLAIMED_MAX: usize = 3;
+/// A process whose connections are refused for longer than this has not just started...
+const START: Duration = Duration::from_secs(1);
+/// ...if no pause between the refusals is longer than this.
+const QUIET: Duration = Duration::from_secs(5);
+/// How long a member's host name may still lead elsewhere, or nowhere. Kubernetes gives a pod a new address at every start,
+/// and its name servers cache for 30 s.
+const NAME_LAGS: Duration = Duration::from_secs(45);
+
+#[derive(Clone, Default)]
+pub struct Tokens(Arc<Mutex<BTreeMap<NodeId, Peer>>>);
+
+/// Random.
+fn new_token() -> Result<Bytes, getrandom::Error> {
+    let mut token = [0; LEN];
+    getrandom::fill(&mut token)?;
+    Ok(Bytes::copy_from_slice(&token))
+}
+
+#[derive(Default)]
+struct Peer {
+    /// The token that was sent to its address, and nowhere else.
+    ours: Bytes,
+    /// The token from a connection that has returned ours.
+    proved: Option<Bytes>,
+    /// Tokens from other connections, oldest first.
+    claimed: VecDeque<Bytes>,
+    /// When connections in its name were first refused, and the last time.
+    turned_away: Option<(Instant, Instant)>,
+}
+
+/// The judgement about a hello.
+#[derive(Debug, PartialEq)]
+pub struct Judged {
+    /// It comes from the member's address.
+    pub proved: bool,
+    /// It has brought a new token, so connections to this member may be accepted now.
+    pub news: bool,
+    /// Connections in this member's name, which are not its own, come again and again.
+    pub stranger: bool,
+}
+
+impl Tokens {
+    pub fn new(peers: impl Iterator<Item = NodeId>) -> Result<Tokens, getrandom::Error> {
+        let mut all = BTreeMap::new();
+        for peer in peers {
+            let ours = new_token()?;
+            all.insert(peer, Peer { ours, ..Peer::default() });
+        }
+        Ok(Tokens(Arc::new(Mutex::new(all))))
+    }
+
+    /// Creates the token for a member that has joined.
+    pub fn add(&self, peer: NodeId) {
+        let new =
+            || Peer { ours: new_token().expect("there was one at the start"), ..Peer::default() };
+        self.all().entry(peer).or_insert_with(new);
+    }
+
+    /// The member has moved: its new address gets a new token.
+    pub fn renew(&self, peer: NodeId) {
+        if let Some(peer) = self.all().get_mut(&peer) {
+            peer.ours = new_token().expect("there was one at the start");
+        }
+    }
+
+    /// Adds our token to the hello of a connection to `peer`'s address.
+    pub fn put(&self, peer: NodeId, hello: &mut Hello) {
+        if let Some(peer) = self.all().get(&peer) {
+            hello.token = peer.ours.clone();
+            hello.shown = peer.proved.iter().chain(&peer.claimed).cloned().collect();
+        }
+    }
+
+    /// Judges the hello of a connection in `peer`'s name.
+    pub fn judge(&self, peer: NodeId, hello: &Hello, now: Instant) -> Judged {
+        let mut all = self.all();
+        let Some(peer) = all.get_mut(&peer) else {
+            return Judged { proved: false, news: false, stranger: true };
+        };
+        let token = Some(&hello.token).filter(|token| token.len() == LEN);
+        let known =
+            |token: &&Bytes| peer.proved.as_ref() == Some(*token) || peer.claimed.contains(*token);
+        let news = token.filter(|token| !known(token)).is_some();
+        let proved = hello.shown.contains(&peer.ours);
+        if proved {
+            peer.turned_away = None;
+            peer.claimed.retain(|claimed| *claimed != hello.token);
+            peer.proved = token.cloned().or(peer.proved.take());
+            return Judged { proved, news, stranger: false };
+        }
+        if let Some(token) = token.filter(|_| news) {
+            peer.claimed.push_back(token.clone());
+            if peer.claimed.len() > CLAIMED_MAX {
+                peer.claimed.pop_front();
+            }
+        }
+        let again = peer.turned_away.filter(|(_, last)| now.duration_since(*last) < QUIET);
+        let since = again.map_or(now, |(since, _)| since);
+        peer.turned_away = Some((since, now));
+        Judged { proved, news, stranger: now.duration_since(since) >= START }
+    }
+
+    /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to date.
+    pub fn may_wait_for_dns(&self, peer: NodeId, address: &str) -> bool {
+        let turned_away = self.all().get(&peer).and_then(|peer| peer.turned_away);
+        address.parse::<SocketAddr>().is_err()
+            && turned_away.is_some_and(|(since, last)| last.duration_since(since) < NAME_LAGS)
+    }
+
+    fn all(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Peer>> {
+        self.0.lock().expect("a thread panicked while it held the tokens")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ONE: NodeId = NodeId(1);
+    const TWO: NodeId = NodeId(2);
+
+    fn tokens(peer: NodeId) -> Tokens {
+        Tokens::new([peer].into_iter()).unwrap()
+    }
+
+    fn greeting(of: &Tokens, to: NodeId) -> Hello {
+        let mut hello = Hello::default();
+        of.put(to, &mut hello);
+        hello
+    }
+
+    #[test]
+    fn two_nodes_that_connect_to_each_other_are_accepted() {
+        let (one, two, now) = (tokens(TWO), tokens(ONE), Instant::now());
+        let judged = |proved, news| Judged { proved, news, stranger: false };
+        assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(false, true));
+        assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(false, false), "known now");
+        assert_eq!(one.judge(TWO, &greeting(&two, ONE), now), judged(true, true));
+        assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(true, false));
+        // The second process of node 2 knows nothing, and node 1 has the token of the first one.
+        let two = tokens(ONE);
+        assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(false, true));
+        assert_eq!(one.judge(TWO, &greeting(&two, ONE), now), judged(true, true));
+        assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(true, false));
+    }
+
+    #[test]
+    fn only_a_host_name_excuses_refusals_and_not_for_long() {
+        let (one, two, start) = (tokens(TWO), tokens(ONE), Instant::now());
+        for second in 0..60 {
+            one.judge(TWO, &greeting(&two, ONE), start + Duration::from_secs(second));
+            assert_eq!(one.may_wait_for_dns(TWO, "db2:3972"), second < 45, "after {second} s");
+            assert!(!one.may_wait_for_dns(TWO, "10.0.0.2:3972"));
+            assert!(!one.may_wait_for_dns(TWO, "[fd00::2]:3972"));
+        }
+    }
+
+    #[test]
+    fn a_process_that_only_reaches_the_port_is_refused_and_reported() {
+        let (one, two, start) = (tokens(TWO), tokens(ONE), Instant::now());
+        let copy = tokens(ONE);
+        one.judge(TWO, &greeting(&two, ONE), start);
+        two.judge(ONE, &greeting(&one, TWO), start);
+        let judge = |ms| one.judge(TWO, &greeting(&copy, ONE), start + Duration::from_millis(ms));
+        for (ms, stranger) in
+            [(0, false), (900, false), (1100, true), (5000, true), (11_000, false)]
+        {
+            let judged = judge(ms);
+            assert_eq!((judged.proved, judged.stranger), (false, stranger), "after {ms} ms");
+        }
+        // However many tokens other processes send, the member's own one is used.
+        for _ in 0..10 {
+            one.judge(TWO, &greeting(&tokens(ONE), ONE), start);
+        }
+        assert!(one.judge(TWO, &greeting(&two, ONE), start).proved);
+        assert!(two.judge(ONE, &greeting(&one, TWO), start).proved);
+        assert_eq!(greeting(&one, TWO).shown.len(), 1 + CLAIMED_MAX);
+    }
+}

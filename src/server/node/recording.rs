@@ -1,0 +1,281 @@
+//! The core with its flight recorder: gives recordings to `ctl`, and saves one when the core panics, fails or logs an error.
+//!
+//! They are saved in the data directory as `recordings/REASON.rec`, so a later one replaces an earlier one for the same reason.
+
+use std::cell::Cell;
+use std::fs::DirBuilder;
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use packmaster_core::admin::{data_reply, done_reply, refusal};
+use packmaster_core::node::{Action, Core, Input, Poll};
+use packmaster_core::recorder;
+use packmaster_core::recorder::{Head, Recorder};
+use packmaster_core::types::Now;
+use packmaster_core::work::Work;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest, Record};
+use packmaster_proto::control::Process;
+use slog::{Drain, Level, Logger, crit, info, o, warn};
+
+use crate::config::Config;
+use crate::config::redact::redacted;
+use crate::node::peers::agreed::timing;
+use crate::node::server::STOP_WITHIN;
+use crate::runtime::run_loop::Machine;
+
+/// The first error of a series is the one that explains it, so later ones do not replace its recording.
+const ALARM_EVERY_US: u64 = 3_600_000_000;
+/// A recording must not be what fills the disk.
+const FREE_BYTES_MIN: u64 = 2 << 30;
+const PART_BYTES: usize = 1 << 20;
+/// How long a panic's message has to reach the log.
+const LAST_WORDS: Duration = Duration::from_millis(50);
+
+thread_local! {
+    static IN_STEP: Cell<bool> = const { Cell::new(false) };
+    static HAS_LOGGED_ERROR: Cell<bool> = const { Cell::new(false) };
+}
+
+pub struct RecordedCore {
+    pub core: Core,
+    recorder: Recorder,
+    is_on: bool,
+    node: String,
+    data: PathBuf,
+    /// The answer to `NodeConfig`.
+    config: AdminReply,
+    /// The recording that `ctl` is fetching, with its id.
+    fetched: (String, Vec<Bytes>),
+    next_alarm_us: u64,
+    log: Logger,
+}
+
+/// The log for the core, whose errors are alarms.
+pub fn watched(log: &Logger) -> Logger {
+    let noting = log.clone().filter(|record| {
+        HAS_LOGGED_ERROR.set(
+            HAS_LOGGED_ERROR.get() || (IN_STEP.get() && record.level().is_at_least(Level::Error)),
+        );
+        true
+    });
+    Logger::root(noting.ignore_res(), o!())
+}
+
+/// A panic on any thread is a bug. The process ends at once, which the other nodes notice immediately, instead of
+/// continuing without that thread. After a panic in a step, the recording is saved first.
+pub fn end_on_panic(log: Logger) {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        crit!(log, "panic: this node stops; please report this bug"; "what" => %panic);
+        if !IN_STEP.get() {
+            abort();
+        }
+    }));
+}
+
+fn abort() -> ! {
+    std::thread::sleep(LAST_WORDS);
+    std::process::abort()
+}
+
+impl RecordedCore {
+    pub fn new(core: Core, config: &Config, process: &Process, log: Logger) -> RecordedCore {
+        let text = std::fs::read_to_string(&process.config).unwrap_or_default();
+        let data = redacted(&text, &process.overrides).into();
+        RecordedCore {
+            core,
+            recorder: Recorder::new(config.limits.recording_bytes_max),
+            is_on: config.limits.recording_bytes_max > 0,
+            node: config.me().name.clone(),
+            data: config.data.clone(),
+            config: AdminReply { data, ..data_reply(0, &timing(&config.timing)) },
+            fetched: Default::default(),
+            next_alarm_us: 0,
+            log,
+        }
+    }
+
+    /// Saves the recording on another thread, and waits for that for at most `patience`: the disk may be what hangs.
+    pub fn save(&mut self, reason: &str, patience: Duration) {
+        if !self.is_on {
+            return;
+        }
+        let (parts, data, log) = (self.recording(reason), self.data.clone(), self.log.clone());
+        let (name, (running, ended)) = (format!("{reason}.rec"), std::sync::mpsc::channel::<()>());
+        // Without a thread there is no recording, and nothing else is lost.
+        let _ = std::thread::Builder::new().name("recording".into()).spawn(move || {
+            match write(&data, &name, &parts) {
+                Ok(file) => info!(log, "saved a flight recording for `packmaster replay`"; "file" => file.display()),
+                Err(error) => warn!(log, "cannot save the flight recording"; "why" => %error),
+            }
+            drop(running);
+        });
+        let _ = ended.recv_timeout(patience);
+    }
+
+    fn recording(&mut self, reason: &str) -> Vec<Bytes> {
+        let version = env!("CARGO_PKG_VERSION").into();
+        self.recorder.recording(&Head { version, node: self.node.clone(), reason: reason.into() })
+    }
+
+    /// None if the request is for the core.
+    fn answer(&mut self, request: &AdminRequest, now: Now) -> Option<AdminReply> {
+        let reply = match request.verb.as_ref()? {
+            Verb::NodeConfig(_) => self.config.clone(),
+            Verb::Record(_) if !self.is_on => refusal(
+                0,
+                "this node records nothing: remove limits.recording_bytes_max from its configuration, and restart it",
+            ),
+            Verb::Record(record) => self.part(record, now),
+            _ => return None,
+        };
+        Some(AdminReply { id: request.id, ..reply })
+    }
+
+    fn part(&mut self, asked: &Record, now: Now) -> AdminReply {
+        if asked.recording.is_empty() {
+            self.fetched = (now.wall_us.to_string(), self.recording("request"));
+        } else if asked.recording != self.fetched.0 {
+            return refusal(
+                0,
+                "the node has restarted, or another recording was requested meanwhile: repeat the command",
+            );
+        }
+        let mut offset = asked.offset as usize;
+        for part in &self.fetched.1 {
+            if offset < part.len() {
+                let data = part.slice(offset..part.len().min(offset + PART_BYTES));
+                return AdminReply { data, ..done_reply(0, self.fetched.0.clone(), Vec::new()) };
+            }
+            offset -= part.len();
+        }
+        done_reply(0, std::mem::take(&mut self.fetched).0, Vec::new())
+    }
+
+    /// Returns false if the core has panicked.
+    fn try_step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) -> bool {
+        IN_STEP.set(true);
+        let ran = catch_unwind(AssertUnwindSafe(|| {
+            self.recorder.step(&mut self.core, now, input, poll, out)
+        }));
+        IN_STEP.set(false);
+        if ran.is_err() {
+            self.save("panic", STOP_WITHIN / 4);
+        } else if HAS_LOGGED_ERROR.take() && now.mono_us >= self.next_alarm_us {
+            self.next_alarm_us = now.mono_us + ALARM_EVERY_US;
+            self.save("alarm", Duration::ZERO);
+        }
+        ran.is_ok()
+    }
+}
+
+impl Machine for RecordedCore {
+    fn step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) {
+        if let Input::Admin { request, message } = &input
+            && let Some(reply) = self.answer(message, now)
+        {
+            return out.push(Action::AdminReply { request: *request, reply });
+        }
+        if !self.try_step(now, input, poll, out) {
+            abort();
+        }
+    }
+
+    fn deadline(&self) -> u64 {
+        self.core.deadline()
+    }
+
+    fn on_flushed(&mut self) {
+        self.recorder.prepare();
+    }
+
+    fn work(&self) -> Work {
+        self.core.work()
+    }
+}
+
+fn write(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<PathBuf> {
+    let space = rustix::fs::statvfs(data)?;
+    if space.f_bavail * space.f_frsize < FREE_BYTES_MIN {
+        return Err(io::Error::other(
+            "less than 2 GiB are free; `packmaster ctl record` fetches it from a running node",
+        ));
+    }
+    let dir = data.join("recordings");
+    DirBuilder::new()
+        .mode(0o700)
+        .create(&dir)
+        .or_else(|error| if dir.is_dir() { Ok(()) } else { Err(error) })?;
+    // The name is fixed, so that processes that end meanwhile leave only one such file.
+    let _ = std::fs::remove_file(dir.join(format!("{name}.new")));
+    let mut file =
+        tempfile::Builder::new().prefix(name).rand_bytes(0).suffix(".new").tempfile_in(&dir)?;
+    file.write_all(&recorder::file(parts))?;
+    file.persist(dir.join(name))?;
+    Ok(dir.join(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::recorder::{Outcome, Recording};
+
+    use super::*;
+    use crate::config::EXAMPLE;
+    use crate::node::command::{Forming, begin};
+    use crate::runtime::run_loop::Clock;
+
+    #[test]
+    fn a_replay_panics_where_the_core_did() {
+        let (dir, log) = (tempfile::tempdir().unwrap(), Logger::root(slog::Discard, o!()));
+        let config =
+            Config { data: dir.path().into(), ..Config::parse(EXAMPLE, "example", &[]).unwrap() };
+        let (process, clock) = (Process::default(), Clock::start());
+        let begun = begin(&config, &process, (Forming::Never, [1; 16]), None, clock, &log).unwrap();
+        let mut core = RecordedCore::new(begun.core, &config, &process, log.clone());
+        assert!(core.try_step(clock.now(), Input::Tick, Poll::Now, &mut Vec::new()));
+        assert!(!core.try_step(
+            clock.now(),
+            Input::RaftDone { number: 77, result: Ok(()) },
+            Poll::Now,
+            &mut Vec::new()
+        ));
+        let file = recorder::file(&core.recording("test"));
+        let replay =
+            |file: &[u8]| Recording::parse(file.to_vec().into())?.replay(&log, &mut |_| {});
+        let done = replay(&file).unwrap();
+        assert!(
+            matches!(&done.outcome, Outcome::Panicked(why) if why.contains("record 77") && done.last == 2),
+            "{done:?}"
+        );
+        assert!(replay(&file[..file.len() - 1]).is_err() && replay(b"SHELF-1\n").is_err());
+    }
+
+    #[test]
+    fn a_flood_leaves_a_gap_and_what_was_recorded_replays() {
+        let (dir, log) = (tempfile::tempdir().unwrap(), Logger::root(slog::Discard, o!()));
+        let config =
+            Config { data: dir.path().into(), ..Config::parse(EXAMPLE, "example", &[]).unwrap() };
+        let (process, clock) = (Process::default(), Clock::start());
+        let mut begun =
+            begin(&config, &process, (Forming::Never, [1; 16]), None, clock, &log).unwrap();
+        let (mut recorder, start) = (Recorder::new(1 << 20), clock.now());
+        for ms in [0, 0, 0, 110] {
+            let now = Now { mono_us: start.mono_us + ms * 1000, ..start };
+            let input = Input::ClientData {
+                conn: packmaster_core::types::ConnId(1),
+                bytes: vec![0; 100_000].into(),
+            };
+            recorder.step(&mut begun.core, now, input, Poll::Now, &mut Vec::new());
+            recorder.prepare();
+        }
+        let file = recorder::file(&recorder.recording(&Head::default()));
+        let done = Recording::parse(file.into()).unwrap().replay(&log, &mut |_| {}).unwrap();
+        assert_eq!((done.steps, done.outcome), (2, Outcome::Same));
+    }
+}

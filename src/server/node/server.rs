@@ -1,0 +1,502 @@
+//! Connects the parts of a node: sockets, disks, and the core between them.
+//!
+//! The core runs on the thread that calls `serve`. Its actions go to queues that never block it, for a socket's task or
+//! a thread of `threads`. The order at the end is: stop the core, accept no new connections, send all messages,
+//! complete all writes. Each has a time limit.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use packmaster_core::node::io::Action;
+use packmaster_core::storage::task::DiskTask;
+use packmaster_core::storage::{Disk, DiskError};
+use packmaster_proto::control::RaftRecord;
+use slog::{Logger, error, info, warn};
+use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::admin::admin_gateway::AdminGateway;
+use super::admin::http_port::HttpPort;
+use super::clients::connections::{Closing, DurusPort, Replies};
+use super::clients::durus_listener;
+use super::clients::durus_listener::Rules;
+use super::clients::limits::Limits;
+use super::clients::proxy_link::{Outbox, ProxyLinks};
+use super::peers::book::{Book, has_moved};
+use super::peers::hello::Me;
+use super::peers::host_socket::HostListener;
+use super::peers::links::{Links, Wiring};
+use super::peers::listener::{Current, PeerPort};
+use super::peers::{host_socket, listener};
+use crate::config::Config;
+use crate::disk::release::drop_behind;
+use crate::net::activation::Passed;
+use crate::net::admission::Admission;
+use crate::net::bind;
+use crate::net::bind::{BindError, Bound};
+use crate::net::sockets::{Stop, StopSeen};
+use crate::runtime::reactor::{InputSender, Reactor};
+use crate::runtime::readers::Readers;
+use crate::runtime::run_loop::{Clock, Machine, Outlet};
+use crate::runtime::systemd::Watchdog;
+use crate::runtime::threads::{Jobs, RaftWork, Worker};
+use crate::runtime::{readers, run_loop, systemd, threads};
+use crate::security::{Guard, SecurityError};
+use crate::telemetry::Reopen;
+use crate::telemetry::observer::Observer;
+
+/// Sockets need little time, and everything slow has its own thread.
+const SOCKET_THREADS: usize = 2;
+/// Time limit for sending messages, and again for completing writes. A disk that hangs does not keep the process alive.
+pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(2);
+
+/// About as long as two sleeping threads need to wake each other on a small machine. `timing.busy_poll_us` overrides
+/// it.
+pub(crate) const BUSY_POLL_US: u64 = 100;
+
+/// How long a node may take to hand over when the program that started it is gone.
+const ORPHAN_STOPS_WITHIN: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    #[error("tls: {0}")]
+    Security(#[from] SecurityError),
+    #[error("cannot start {what}: {source}")]
+    Start { what: &'static str, source: io::Error },
+}
+
+/// Why the node stopped.
+#[derive(Debug, PartialEq)]
+pub struct Exit {
+    pub reason: String,
+    pub failed: bool,
+    /// The node must be started again.
+    pub again: bool,
+    /// All data that was to be written is durable.
+    pub is_durable: bool,
+}
+
+/// The Raft log as its thread uses it.
+pub trait RaftStore: Send {
+    /// Makes a record durable.
+    fn append(&mut self, record: &RaftRecord) -> Result<(), DiskError>;
+    /// Restores the log's files if they have lost their names. Returns true if they had.
+    fn keep_names(&mut self) -> Result<bool, DiskError>;
+}
+
+/// The pages of the HTTP port.
+pub type Pages = Box<dyn FnOnce(AdminGateway) -> axum::Router + Send>;
+
+/// The parts of a node.
+pub struct Parts {
+    pub config: Arc<Config>,
+    pub limits: Arc<Limits>,
+    pub admission: Arc<Admission>,
+    /// Sockets for Durus clients that replace those of the configuration.
+    pub passed: Vec<Passed>,
+    pub me: Me,
+    pub guard: Guard,
+    pub disk: Arc<dyn Disk>,
+    pub raft_log: Box<dyn RaftStore>,
+    pub pages: Pages,
+    pub clock: Clock,
+    pub observer: Observer,
+    pub log: Logger,
+}
+
+/// The input of a running node, for signals and tests.
+pub struct Inlet {
+    pub to_core: InputSender,
+    pub(crate) reactor: Reactor,
+}
+
+impl Inlet {
+    pub fn new() -> Result<Inlet, ServeError> {
+        let what = "to wait for sockets (epoll)";
+        let (to_core, reactor) =
+            InputSender::channel().map_err(|source| ServeError::Start { what, source })?;
+        Ok(Inlet { to_core, reactor })
+    }
+}
+
+/// Runs the node until the core returns the action `Exit`.
+pub fn serve<M: Machine>(
+    mut parts: Parts,
+    machine: &mut M,
+    inlet: Inlet,
+    runtime: &Runtime,
+) -> Result<Exit, ServeError> {
+    let Inlet { to_core, mut reactor } = inlet;
+    let (clock, log) = (parts.clock, parts.log.clone());
+    let mut observer = std::mem::take(&mut parts.observer);
+    let busy_poll_us = parts.config.timing.busy_poll_us.unwrap_or(BUSY_POLL_US);
+    reactor.set_busy_poll(Duration::from_micros(busy_poll_us));
+    let (stop, seen) = Stop::pair();
+    let mut tasks = JoinSet::new();
+    let mut outlets = {
+        let _inside = runtime.enter();
+        Outlets::open(parts, to_core, runtime, &seen, &mut tasks)?
+    };
+    info!(log, "node is up");
+    let mut watchdog = Watchdog::start("running; `packmaster ctl status` shows the cluster")
+        .map_err(|source| ServeError::Start { what: "a thread", source })?;
+    let exit = run_loop::run(
+        machine,
+        clock,
+        &mut reactor,
+        &mut observer,
+        &mut watchdog,
+        &log,
+        &mut outlets,
+    );
+    let exit = exit.expect("the outlets hold a sender, so the loop ends only by an exit");
+    match exit.failed {
+        true => error!(log, "node has failed and stops"; "why" => &exit.reason),
+        false => info!(log, "node stops"; "why" => &exit.reason),
+    }
+    match exit.again {
+        true => systemd::waiting(&format!("starting again: {}", exit.reason)),
+        false => systemd::stopping(&exit.reason),
+    }
+    stop.give();
+    let (is_durable, mut links) = outlets.close(!exit.failed);
+    let ended = async {
+        while tasks.join_next().await.is_some() {}
+        while links.join_next().await.is_some() {}
+    };
+    if runtime.block_on(async { timeout(STOP_WITHIN, ended).await }).is_err() {
+        warn!(log, "some connections could not be closed in time and are dropped");
+    }
+    Ok(Exit { is_durable, ..exit })
+}
+
+/// The runtime with the threads for the sockets.
+pub fn runtime() -> Result<Runtime, ServeError> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(SOCKET_THREADS)
+        .thread_name("sockets")
+        .enable_all()
+        .build()
+        .map_err(|source| ServeError::Start { what: "the sockets' threads", source })
+}
+
+/// SIGTERM and SIGINT give `stop`. The second signal ends the process at once.
+pub fn stop_on_signals(runtime: &Runtime, stop: Arc<Stop>, log: Logger) -> Result<(), ServeError> {
+    let failed = |source| ServeError::Start { what: "to listen for signals", source };
+    let _inside = runtime.enter();
+    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+    runtime.spawn(async move {
+        for first in [true, false] {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+            if first {
+                info!(log, "asked to stop; a second signal ends this process at once");
+                stop.give();
+            }
+        }
+        std::process::exit(1);
+    });
+    Ok(())
+}
+
+/// SIGHUP opens the log file again and notifies `hung_up`. SIGUSR1 and SIGUSR2 do nothing, instead of ending the process.
+pub fn mind_signals(
+    runtime: &Runtime,
+    reopen: Reopen,
+    hung_up: Arc<Notify>,
+    log: Logger,
+) -> Result<(), ServeError> {
+    let failed = |source| ServeError::Start { what: "to listen for signals", source };
+    let _inside = runtime.enter();
+    let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
+    for unused in [SignalKind::user_defined1(), SignalKind::user_defined2()] {
+        let _ = signal(unused).map_err(failed)?;
+    }
+    runtime.spawn(async move {
+        while hangup.recv().await.is_some() {
+            reopen.ask();
+            info!(log, "SIGHUP: opening the log file again, and reading the files of the certificate; the configuration \
+                        is read only at the start");
+            hung_up.notify_one();
+        }
+    });
+    Ok(())
+}
+
+/// The end of standard input gives `stop`, and ends the process if the node does not stop: the program that started this
+/// node is gone and can no longer do that. A process that `is_starting` ends at once.
+pub fn stop_with_stdin(
+    stop: Arc<Stop>,
+    is_starting: impl Fn() -> bool + Send + 'static,
+    log: Logger,
+) -> Result<(), ServeError> {
+    let wait = move || {
+        // An error counts as the end.
+        let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
+        info!(
+            log,
+            "standard input has ended: stopping together with the program that started this node"
+        );
+        if !is_starting() {
+            stop.give();
+            std::thread::sleep(ORPHAN_STOPS_WITHIN);
+        }
+        std::process::exit(1);
+    };
+    let spawned = std::thread::Builder::new().name("stdin".into()).spawn(wait);
+    spawned
+        .map(|_| ())
+        .map_err(|source| ServeError::Start { what: "to watch standard input", source })
+}
+
+/// Receives the core's actions.
+struct Outlets {
+    config: Arc<Config>,
+    book: Book,
+    links: Links,
+    clients: Replies,
+    proxies: Outbox,
+    gateway: AdminGateway,
+    disk: Worker<Vec<(u64, DiskTask)>>,
+    /// The tasks of this round. The disk's thread gets them together, so that they share a sync.
+    disk_tasks: Vec<(u64, DiskTask)>,
+    raft: Worker<RaftWork>,
+    readers: Readers,
+    jobs: Jobs,
+    log: Logger,
+}
+
+impl Outlets {
+    fn open(
+        parts: Parts,
+        to_core: InputSender,
+        runtime: &Runtime,
+        stop: &StopSeen,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<Outlets, ServeError> {
+        let Parts {
+            config, limits, admission, passed, me, guard, disk, raft_log, pages, log, ..
+        } = parts;
+        let Bindings { durus, peer, http, host } =
+            runtime.block_on(bind_all(&config, passed, &admission, &log))?;
+        let threads = |source| ServeError::Start { what: "a thread", source };
+        let syncs = Default::default();
+        let readers = readers::start(&to_core, &syncs).map_err(threads)?;
+        let disk_worker = threads::disk(disk.clone(), to_core.clone(), syncs).map_err(threads)?;
+        let raft = threads::raft(raft_log, to_core.clone()).map_err(threads)?;
+        let gateway = AdminGateway::new(to_core.clone());
+        let pages = pages(gateway.clone());
+        let book = Book::new(&config);
+        let wiring = Wiring {
+            me: me.clone(),
+            guard: guard.clone(),
+            to_core: to_core.clone(),
+            limits: limits.clone(),
+            queued_bytes_max: config.limits.peer_queue_bytes_max,
+            stop: stop.clone(),
+            log: log.clone(),
+            runtime: runtime.handle().clone(),
+        };
+        let links = Links::new(wiring);
+
+        let taken = &config.limits.clients;
+        let durus_port = DurusPort::new(
+            taken,
+            gateway.client_names(),
+            limits,
+            admission.clone(),
+            &to_core,
+            stop,
+            &log,
+        );
+        let proxies = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
+        for (bound, rules) in durus {
+            tasks.spawn(durus_listener::accept(
+                durus_port.clone(),
+                bound.into(),
+                rules,
+                Vec::new(),
+                stop.clone(),
+            ));
+        }
+        let peer_port = PeerPort {
+            book: book.clone(),
+            me,
+            guard,
+            to_core: to_core.clone(),
+            gateway: gateway.clone(),
+            bells: links.bells(),
+            log: log.clone(),
+            stop: stop.clone(),
+            current: Current::default(),
+            refusals: Default::default(),
+            handshakes: Default::default(),
+            proxies: proxies.clone(),
+            quota: durus_port.quota.clone(),
+            admission: admission.clone(),
+        };
+        let peer_port = Arc::new(peer_port);
+        if let Some(host) = host {
+            tasks.spawn(host_socket::accept(peer_port.clone(), host));
+        }
+        tasks.spawn(listener::accept(peer_port, peer));
+        tasks.spawn(serve_pages(pages, http, stop.clone(), log.clone()));
+        let clients = Replies::new(durus_port.clients.clone(), to_core.clone());
+        super::admin::hooks::start(&config.hooks, &gateway, stop, &log, tasks);
+        let jobs = Jobs::new(disk, to_core, log.clone());
+        let disk = disk_worker;
+        Ok(Outlets {
+            config,
+            book,
+            links,
+            clients,
+            proxies: Outbox::new(proxies),
+            gateway,
+            disk,
+            disk_tasks: Vec::new(),
+            raft,
+            readers,
+            jobs,
+            log,
+        })
+    }
+
+    /// With `finish` it waits for the disks; after a failure there is nothing to wait for. Returns whether all data that was to be
+    /// written is durable, and the tasks that still send what waits.
+    fn close(mut self, finish: bool) -> (bool, JoinSet<()>) {
+        self.jobs.cancel_all();
+        self.clients.close_all();
+        self.gateway.close();
+        let links = self.links.close();
+        if !finish {
+            return (false, links);
+        }
+        let ended = [self.disk.finish(STOP_WITHIN), self.raft.finish(STOP_WITHIN)];
+        if ended.contains(&None) {
+            warn!(self.log, "the disk did not finish in time");
+        }
+        (ended == [Some(true); 2], links)
+    }
+}
+
+impl Outlet<Exit> for Outlets {
+    fn dispatch(&mut self, action: Action) -> ControlFlow<Exit> {
+        match action {
+            Action::Send { to, message } => self.links.send(to, message, &self.log),
+            Action::Connect { members, origin, last_node } => {
+                self.links.set_origin(origin);
+                let moved = has_moved(&members, &self.config);
+                self.book.update(members, &self.config);
+                self.links.connect(&self.book);
+                // After the members: a new one must not be told that it was removed.
+                self.links.set_hello_fields(last_node, moved);
+            }
+            Action::ClientSend { conn, bytes } => self.clients.send(conn, bytes),
+            Action::ClientRead { conn, on } => self.clients.read(conn, on),
+            Action::ClientDrain { conn } => self.clients.drain(conn),
+            Action::ClientClose { conn, reason, limit } => {
+                self.clients.close(conn, Closing { reason, limit });
+            }
+            Action::Prefetch { conn, read } => {
+                self.readers
+                    .send((conn, read))
+                    .expect("readers end only when their queue is closed");
+            }
+            Action::LinkSend { link, message } => self.proxies.send(link, &message),
+            Action::LinkClose { link, reason } => self.proxies.close(link, reason),
+            Action::AdminReply { request, reply } => self.gateway.answer(request, reply),
+            Action::Disk { task, work } => self.disk_tasks.push((task, work)),
+            Action::RaftPersist { number, record } => {
+                self.raft.give(RaftWork::Append(number, record));
+            }
+            Action::RaftLook => self.raft.give(RaftWork::CheckFiles),
+            Action::Job { job, work } => {
+                if let Err(error) = self.jobs.start(job, work) {
+                    let reason = format!("cannot start a thread for a job: {error}");
+                    return ends(reason, true, false);
+                }
+            }
+            Action::CancelJob { job } => self.jobs.cancel(job),
+            Action::JobRates(rates) => self.jobs.set_rates(rates),
+            Action::Free(large) => drop_behind(large),
+            Action::Exit { reason, failed } => return ends(reason, failed, false),
+            Action::StartAgain { reason } => return ends(reason, false, true),
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn flush(&mut self) {
+        if !self.disk_tasks.is_empty() {
+            self.disk.give(std::mem::take(&mut self.disk_tasks));
+        }
+        self.links.flush();
+        self.proxies.flush();
+        self.clients.flush();
+    }
+}
+
+fn ends(reason: String, failed: bool, again: bool) -> ControlFlow<Exit> {
+    ControlFlow::Break(Exit { reason, failed, again, is_durable: false })
+}
+
+/// All listening sockets of this node.
+struct Bindings {
+    durus: Vec<(Bound, Rules)>,
+    peer: TcpListener,
+    http: HttpPort,
+    host: Option<HostListener>,
+}
+
+async fn bind_all(
+    config: &Config,
+    passed: Vec<Passed>,
+    admission: &Arc<Admission>,
+    log: &Logger,
+) -> Result<Bindings, ServeError> {
+    let listen = &config.listen;
+    let peer = bind::tcp("listen.peer", &listen.peer).await?;
+    let http =
+        HttpPort::bind(&listen.http, &config.http, &config.cluster, admission.clone(), log).await?;
+    let host = host_socket::bind(config, log)?;
+    let durus = durus_listener::bind_all(
+        (&listen.durus, &config.listeners),
+        passed,
+        &listen.unix,
+        &config.cluster,
+        log,
+    )
+    .await?;
+    info!(log, "listening for nodes and ctl"; "listener" => &listen.peer);
+    info!(log, "listening for HTTP"; "listener" => &listen.http);
+    Ok(Bindings { durus, peer, http, host })
+}
+
+pub(crate) async fn serve_pages(
+    pages: axum::Router,
+    readers: HttpPort,
+    stop: StopSeen,
+    log: Logger,
+) {
+    let stopped = stop.clone();
+    let serving = readers.serve(pages, async move { stopped.seen().await });
+    // A reader that does not read its page must not keep the node running, so serving ends a moment after the node was
+    // told to stop.
+    let result = tokio::select! {
+        result = serving => result,
+        () = async { stop.seen().await; tokio::time::sleep(STOP_WITHIN / 4).await } => Ok(()),
+    };
+    if let Err(error) = result {
+        warn!(log, "the HTTP port no longer works"; "why" => %error);
+    }
+}

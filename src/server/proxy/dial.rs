@@ -1,0 +1,178 @@
+//! Keeps a link to a node for as long as the proxy runs.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use packmaster_core::admin::shell::printable;
+use packmaster_proto::control::{Hello, Lane};
+use slog::{Logger, info, warn};
+use tokio::io::AsyncWriteExt;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader};
+use crate::net::route::{Failure, Route};
+use crate::net::sockets::tune;
+use crate::net::{frame, versions};
+use crate::node::clients::proxy_link::ProxyLinks;
+use crate::node::peers::listener::HELLO_WITHIN;
+use crate::security::{Guard, Role, Socket, explain};
+
+/// The pause between two attempts doubles from the first to the second.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
+const NO_NODE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer has this host";
+
+/// Why there is no link, for people.
+#[derive(Clone, PartialEq, thiserror::Error, Debug)]
+pub enum NoLink {
+    /// Nothing accepts the connection or answers in time, or the link has ended.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The node's cluster has another name.
+    #[error("{0}")]
+    OtherCluster(String),
+    #[error("{0}")]
+    Refused(String),
+}
+
+pub struct Dialer {
+    guard: Guard,
+    cluster: String,
+    /// Why there is no link, by address.
+    errors: Mutex<HashMap<String, NoLink>>,
+    log: Logger,
+}
+
+impl Dialer {
+    pub fn new(guard: Guard, cluster: String, log: Logger) -> Arc<Dialer> {
+        Arc::new(Dialer { guard, cluster, errors: Mutex::default(), log })
+    }
+
+    pub fn errors(&self) -> MutexGuard<'_, HashMap<String, NoLink>> {
+        self.errors.lock().expect("a thread panicked while it held the errors")
+    }
+
+    pub fn is_refused_by_other_cluster(&self) -> bool {
+        self.errors().values().any(|why| matches!(why, NoLink::OtherCluster(_)))
+    }
+
+    /// None without TLS.
+    pub fn certificate_days_left(&self) -> Option<i64> {
+        let Guard::Tls { keys, .. } = &self.guard else { return None };
+        Some(keys.get().days_left())
+    }
+
+    pub async fn keep_link(self: Arc<Self>, address: String, links: ProxyLinks) {
+        let (route, mut pause) = (Route::new(&address), PAUSES.0);
+        loop {
+            let began = Instant::now();
+            let why = match self.connect(&route).await {
+                Ok((mut frames, _)) => {
+                    route.is_right();
+                    self.errors().remove(&address);
+                    info!(self.log, "connected to a node"; "address" => &address);
+                    let shown = frames.stream().peer_certificate();
+                    NoLink::Unreachable(tokio::select! {
+                        why = links.converse(frames, &address) => why,
+                        why = self.guard.until_refused(&shown, true) => why,
+                    })
+                }
+                Err(why) => {
+                    route.is_mute();
+                    why
+                }
+            };
+            if self.errors().insert(address.clone(), why.clone()).is_none_or(|before| before != why)
+            {
+                warn!(self.log, "no connection to a node"; "address" => &address, "why" => %why);
+            }
+            pause = if began.elapsed() > PAUSES.1 { PAUSES.0 } else { (2 * pause).min(PAUSES.1) };
+            sleep(pause).await;
+        }
+    }
+
+    /// Fails unless one of these nodes accepts this proxy, and belongs to the cluster with this origin, in hexadecimal. With
+    /// `may_be_down` it also succeeds if none of them answers at all.
+    pub async fn reach_any(
+        self: Arc<Self>,
+        addresses: &[String],
+        origin: &str,
+        may_be_down: bool,
+    ) -> Result<(), String> {
+        let mut attempts = JoinSet::from_iter(addresses.iter().map(|address| {
+            let (dialer, address) = (self.clone(), address.clone());
+            async move { (dialer.connect(&Route::new(&address)).await, address) }
+        }));
+        let (mut reasons, mut is_down) = (Vec::new(), true);
+        while let Some(Ok((outcome, address))) = attempts.join_next().await {
+            is_down &= matches!(outcome, Err(NoLink::Unreachable(_)));
+            reasons.push(match outcome {
+                Ok((_, hello)) if origin.is_empty() || format!("{:x}", hello.origin) == origin => {
+                    return Ok(());
+                }
+                Ok(_) => format!("{address} is in another cluster, which needs a restart"),
+                Err(why) => format!("{address}: {why}"),
+            });
+        }
+        if is_down && may_be_down { Ok(()) } else { Err(reasons.join("; ")) }
+    }
+
+    async fn connect(&self, route: &Route) -> Result<(FrameReader<Socket>, Hello), NoLink> {
+        let opened = timeout(HELLO_WITHIN, self.open(route)).await;
+        opened.unwrap_or_else(|_| Err(NoLink::Unreachable("no answer".into())))
+    }
+
+    async fn open(&self, route: &Route) -> Result<(FrameReader<Socket>, Hello), NoLink> {
+        let stream = route.connect().await.map_err(|failure| match failure {
+            Failure::Refused => NoLink::Unreachable("connection refused".to_owned()),
+            Failure::Other(why) => NoLink::Unreachable(why),
+            Failure::Reset(why) | Failure::TurnedAway(why) | Failure::Unusable(why) => {
+                NoLink::Refused(why)
+            }
+        })?;
+        tune(&stream).map_err(|error| NoLink::Unreachable(error.to_string()))?;
+        let socket =
+            self.guard.connect(stream).await.map_err(|error| NoLink::Refused(error.to_string()))?;
+        let shown = socket.identity().map_err(|error| NoLink::Refused(error.to_string()))?;
+        if let Some(it) = shown.filter(|it| it.role != Role::Node || it.cluster != self.cluster) {
+            let why = format!(
+                "its certificate is that of {it}, not of a node of cluster {}",
+                self.cluster
+            );
+            return Err(if it.role == Role::Node {
+                NoLink::OtherCluster(why)
+            } else {
+                NoLink::Refused(why)
+            });
+        }
+        let mut frames = FrameReader::new(socket);
+        let answer = self.greet(&mut frames).await;
+        let is_other = |hello: &Hello| !self.cluster.is_empty() && hello.cluster != self.cluster;
+        let cause = match &answer {
+            Ok(Some(hello)) if is_other(hello) => NoLink::OtherCluster,
+            _ => NoLink::Refused,
+        };
+        let opened = match answer {
+            Ok(Some(it)) if let Err(why) = versions::negotiate(&it) => Err(format!("it {why}")),
+            Ok(Some(it)) if it.needs_tls => Err("it requires TLS: make a certificate with `packmaster cert proxy NAME`, and name its \
+                directory with --tls".into()),
+            Ok(Some(it)) if !it.refused.is_empty() => Err(format!("it refuses this proxy: {}", printable(&it.refused))),
+            Ok(Some(it)) if !it.proxy => Err("its version knows no proxies: upgrade all nodes first".into()),
+            Ok(Some(it)) => Ok((frames, it)),
+            Err(FrameError::Io(error)) => Err(explain(&error).unwrap_or_else(|| NO_NODE.into())),
+            Ok(None) | Err(_) => Err(NO_NODE.into()),
+        };
+        opened.map_err(cause)
+    }
+
+    async fn greet(&self, frames: &mut FrameReader<Socket>) -> Result<Option<Hello>, FrameError> {
+        let (cluster, lane, mut out) =
+            (self.cluster.clone(), Lane::Requests.into(), BytesMut::new());
+        frame::encode(&Hello { cluster, lane, proxy: true, ..versions::hello() }, &mut out);
+        frames.stream().write_all(&out).await?;
+        frames.stream().flush().await?;
+        frames.next(ADMIN_BYTES_MAX).await?.map(|frame| frame::decode("hello", frame)).transpose()
+    }
+}

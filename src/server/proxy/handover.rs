@@ -1,0 +1,336 @@
+//! `packmaster proxy reload`: the proxy becomes the program that is installed now, and keeps its process id, sockets and sessions.
+//!
+//! 1. The new program is tried in a child process. It reads its configuration, reaches a node unless they are all down,
+//!    and prints what must stay the same.
+//! 2. The listeners pause, and the core brings its sessions to rest, as far as the cluster answers (`core::Proxy::save`).
+//! 3. The sessions and all sockets are sent into a Unix socket, where they outlive `exec`. Its other end becomes standard output: a
+//!    proxy does not use that, and it can be taken without unsafe code.
+//!
+//! After a failure before `exec`, the old program continues, and no client has lost anything.
+
+use std::convert::Infallible;
+use std::ffi::{CString, OsStr, OsString};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut, Read, Seek, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::net::UnixStream;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use nix::unistd::{dup2_stdout, execvpe};
+use packmaster_core::delays::HANDOVER_PATIENCE_MS;
+use packmaster_core::node::Input;
+use packmaster_core::proxy::{HandoverError, Proxy, SAVED_FORMAT, Status};
+use packmaster_core::types::ConnId;
+use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, mpsc};
+use tokio::time::{sleep, timeout};
+
+use super::signals::Signals;
+use crate::config::ProxyConfig;
+use crate::net::bind::Bound;
+use crate::node::clients::connections::DurusPort;
+use crate::node::clients::durus_listener::InheritedClient;
+
+/// In the environment of the new program: `TRY` followed by the cluster's origin, or `TAKE`.
+const VARIABLE: &str = "PACKMASTER_HANDOVER";
+const TRY: &str = "try";
+const TAKE: &str = "take";
+/// In the environment of a trial: `Trial` as JSON. A program that reads it ends its terms with `TAKES_WAITS`; 0.2.0 does neither.
+const TRIAL_VARIABLE: &str = "PACKMASTER_TRIAL";
+const TAKES_WAITS: &str = "; takes waiting clients";
+const TRIED_WITHIN: Duration = Duration::from_secs(10);
+/// Linux's SCM_MAX_FD.
+const SOCKETS_AT_ONCE: usize = 253;
+
+/// One line of JSON, before the core's state. The sockets follow in the same order.
+#[derive(Serialize, Deserialize)]
+struct Manifest {
+    accepted: u64,
+    listeners: Vec<String>,
+    /// Number, listener and origin.
+    clients: Vec<(ConnId, String, String)>,
+    /// Sessions whose connections have just ended.
+    gone: Vec<ConnId>,
+}
+
+/// What the previous process has left.
+#[derive(Default)]
+pub struct Inherited {
+    pub sessions: Vec<u8>,
+    pub accepted: u64,
+    pub listeners: Vec<(String, OwnedFd)>,
+    /// With the names of their listeners.
+    pub clients: Vec<(String, InheritedClient)>,
+    pub gone: Vec<ConnId>,
+}
+
+/// What the running proxy tells the program that it tries.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Trial {
+    /// Of its cluster, in hexadecimal.
+    #[serde(skip)]
+    pub origin: String,
+    /// The addresses of nodes that it has learned.
+    pub learned: Vec<String>,
+    /// It is not ready either, so it is no reason to refuse if no node answers.
+    pub may_be_down: bool,
+    asks_for_waits: bool,
+}
+
+impl Trial {
+    /// What the trial prints if it succeeds.
+    pub fn answer(&self, config: &ProxyConfig) -> String {
+        terms(config) + if self.asks_for_waits { TAKES_WAITS } else { "" }
+    }
+}
+
+/// Some if this process must only check its configuration, and print its answer.
+pub fn trial() -> Option<Trial> {
+    let origin = std::env::var(VARIABLE).ok()?.strip_prefix(TRY)?.to_owned();
+    let told = std::env::var(TRIAL_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
+    Some(Trial { origin, ..told.unwrap_or_default() })
+}
+
+/// What both programs must agree on. A new address could turn out to be in use when there is no way back.
+fn terms(config: &ProxyConfig) -> String {
+    let ruled = config.listeners.iter().map(|it| {
+        format!("listener {}{}", it.address, if it.tls.is_some() { " with TLS" } else { "" })
+    });
+    let all = config
+        .durus
+        .iter()
+        .map(ToString::to_string)
+        .chain(ruled)
+        .chain(config.http.iter().map(|it| format!("HTTP {}", it.0)));
+    let unix = &config.unix;
+    format!(
+        "sessions of format {SAVED_FORMAT}; {}; Unix sockets {:?}",
+        Vec::from_iter(all).join(", "),
+        (&unix.owner, &unix.group, unix.umask)
+    )
+}
+
+/// None unless this process has replaced another proxy.
+pub fn inherit() -> io::Result<Option<Inherited>> {
+    if !std::env::var(VARIABLE).is_ok_and(|it| it == TAKE) {
+        return Ok(None);
+    }
+    let mut sockets = receive(io::stdout().as_fd())?.into_iter();
+    let mut next = || sockets.next().ok_or_else(|| io::Error::other("a socket is missing"));
+    let (mut file, mut line, mut sessions) =
+        (BufReader::new(File::from(next()?)), String::new(), Vec::new());
+    file.read_line(&mut line)?;
+    file.read_to_end(&mut sessions)?;
+    let Manifest { accepted, listeners, clients, gone } = serde_json::from_str(&line)?;
+    let listeners =
+        listeners.into_iter().map(|name| Ok((name, next()?))).collect::<io::Result<_>>()?;
+    let clients = clients.into_iter().map(|(conn, listener, from)| {
+        Ok((listener, InheritedClient { conn, from, socket: next()? }))
+    });
+    Ok(Some(Inherited {
+        sessions,
+        accepted,
+        listeners,
+        clients: clients.collect::<io::Result<_>>()?,
+        gone,
+    }))
+}
+
+/// The old program's side.
+pub struct Handover {
+    port: Arc<DurusPort>,
+    /// They must close when the proxy drains.
+    listeners: Vec<Weak<Bound>>,
+    /// None: TLS connections of clients cannot be handed over.
+    terms: Option<String>,
+    /// The program of the last trial continues commands that wait.
+    takes_waits: AtomicBool,
+    failed: mpsc::UnboundedSender<String>,
+    /// Locked during a whole attempt.
+    failures: Mutex<mpsc::UnboundedReceiver<String>>,
+}
+
+impl Handover {
+    pub fn new(
+        config: &ProxyConfig,
+        port: Arc<DurusPort>,
+        listeners: Vec<Weak<Bound>>,
+    ) -> Arc<Handover> {
+        let terms = config.listeners.iter().all(|it| it.tls.is_none()).then(|| terms(config));
+        let (failed, failures) = mpsc::unbounded_channel();
+        let (takes_waits, failures) = (AtomicBool::new(false), Mutex::new(failures));
+        Arc::new(Handover { port, listeners, terms, takes_waits, failed, failures })
+    }
+
+    /// Returns only if the handover has failed, with the reason. Must not be cancelled.
+    pub async fn ask(&self, status: &Status) -> String {
+        let Ok(mut failures) = self.failures.try_lock() else {
+            return "another reload is in progress".into();
+        };
+        if let Err(why) = self.try_program(status).await {
+            return why;
+        }
+        // Nobody has to wait for a client that does not read its answer.
+        let mut behind = self.port.clients.unflushed();
+        let flushed = async {
+            while !behind.is_empty() {
+                sleep(Duration::from_millis(1)).await;
+                behind = &behind & &self.port.clients.unflushed();
+            }
+        };
+        if timeout(Duration::from_millis(HANDOVER_PATIENCE_MS), flushed).await.is_err() {
+            return HandoverError::Busy.to_string();
+        }
+        let _paused = self.port.pause().await;
+        self.port.to_core.put(Input::Hold(true));
+        let why = failures.recv().await.expect("this has a sender");
+        self.port.to_core.put(Input::Hold(false));
+        why
+    }
+
+    async fn try_program(&self, status: &Status) -> Result<(), String> {
+        let ours = self.terms.as_ref().ok_or("a listener uses TLS, whose connections cannot be handed over: restart the proxy instead")?;
+        let args = Vec::from_iter(std::env::args_os());
+        let mut trial = tokio::process::Command::new(&args[0]);
+        let learned =
+            status.nodes.iter().filter(|node| node.learned).map(|node| node.address.clone());
+        let told = Trial {
+            learned: learned.collect(),
+            may_be_down: !status.ready,
+            asks_for_waits: true,
+            ..Trial::default()
+        };
+        trial.args(&args[1..]).env(VARIABLE, format!("{TRY}{}", status.origin));
+        trial
+            .env(TRIAL_VARIABLE, serde_json::to_string(&told).expect("it is always representable"));
+        let tried =
+            timeout(TRIED_WITHIN, trial.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+        let tried = tried
+            .unwrap_or_else(|late| Err(late.into()))
+            .map_err(|error| format!("cannot run the new program: {error}"))?;
+        let [theirs, why] =
+            [&tried.stdout, &tried.stderr].map(|it| String::from_utf8_lossy(it).trim().to_owned());
+        if !tried.status.success() {
+            return Err(format!("the new program would not start ({}): {why}", tried.status));
+        }
+        self.takes_waits.store(theirs.ends_with(TAKES_WAITS), Ordering::Relaxed);
+        let theirs = theirs.trim_end_matches(TAKES_WAITS);
+        if theirs != ours {
+            return Err(format!("this change needs a restart.\n  now: {ours}\n  new: {theirs}"));
+        }
+        Ok(())
+    }
+
+    /// For the core's thread, after `Action::StartAgain`. Returns only if the handover has failed.
+    pub fn carry_out(&self, proxy: &mut Proxy, signals: &Signals) {
+        let Err(error) = match signals.have_asked_to_stop() {
+            true => Err(io::Error::other(HandoverError::NotServing)),
+            false => self.pack(proxy).and_then(exec),
+        };
+        self.failed.send(error.to_string()).expect("this has the receiver");
+    }
+
+    fn pack(&self, proxy: &mut Proxy) -> io::Result<OwnedFd> {
+        if !self.takes_waits.load(Ordering::Relaxed) {
+            proxy.check_at_rest().map_err(io::Error::other)?;
+        }
+        let (sessions, conns) = proxy.save().map_err(io::Error::other)?;
+        let (port, began) = (&self.port, Instant::now());
+        while !port.clients.unflushed().is_empty() {
+            if began.elapsed() > Duration::from_millis(HANDOVER_PATIENCE_MS) {
+                return Err(io::Error::other(HandoverError::Busy));
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let listeners: Option<Vec<_>> = self.listeners.iter().map(Weak::upgrade).collect();
+        let listeners = listeners.ok_or_else(|| io::Error::other(HandoverError::NotServing))?;
+        let (mut streams, mut clients, mut gone) = (Vec::new(), Vec::new(), Vec::new());
+        for conn in conns {
+            match port.clients.socket(conn) {
+                Some((stream, listener)) => {
+                    streams.push(stream);
+                    clients.push((
+                        conn,
+                        listener.to_string(),
+                        port.names.of(conn).unwrap_or_default(),
+                    ));
+                }
+                None => gone.push(conn),
+            }
+        }
+        let (accepted, names) =
+            (port.accepted.load(Ordering::Relaxed), listeners.iter().map(|it| it.name.clone()));
+        let manifest = serde_json::to_string(&Manifest {
+            accepted,
+            listeners: names.collect(),
+            clients,
+            gone,
+        })?;
+        let mut file = File::from(memfd_create("sessions", MemfdFlags::CLOEXEC)?);
+        writeln!(file, "{manifest}")?;
+        file.write_all(&sessions)?;
+        file.rewind()?;
+        let sockets = listeners.iter().map(AsFd::as_fd).chain(streams.iter().map(AsFd::as_fd));
+        send(&Vec::from_iter([file.as_fd()].into_iter().chain(sockets)))
+    }
+}
+
+/// Finds the program by the name with which it was started, since the running file may have been replaced. `Command::exec` would
+/// leave SIGPIPE deadly after a failure.
+fn exec(packed: OwnedFd) -> io::Result<Infallible> {
+    let others = std::env::vars_os().filter(|(name, _)| name != VARIABLE);
+    let variables = others
+        .chain([(VARIABLE.into(), TAKE.into())])
+        .map(|(name, value)| [name, value].join(OsStr::new("=")));
+    let text = |it: OsString| CString::new(it.into_vec()).expect("it has come from a C string");
+    let (args, variables) =
+        (Vec::from_iter(std::env::args_os().map(text)), Vec::from_iter(variables.map(text)));
+    let before = io::stdout().as_fd().try_clone_to_owned()?;
+    dup2_stdout(packed)?;
+    let failed = execvpe(&args[0], &args, &variables);
+    // The sockets in there would keep connections open.
+    dup2_stdout(before)?;
+    Ok(failed?)
+}
+
+/// Returns the socket from which they can be received.
+fn send(all: &[BorrowedFd<'_>]) -> io::Result<OwnedFd> {
+    let (entrance, exit) = UnixStream::pair()?;
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_AT_ONCE))];
+    for some in all.chunks(SOCKETS_AT_ONCE) {
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        assert!(control.push(SendAncillaryMessage::ScmRights(some)), "the space is for this many");
+        sendmsg(&entrance, &[IoSlice::new(&[0])], &mut control, SendFlags::DONTWAIT)?;
+    }
+    Ok(exit.into())
+}
+
+fn receive(from: BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
+    let (mut all, mut space) =
+        (Vec::new(), [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_AT_ONCE))]);
+    loop {
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        if recvmsg(from, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?
+            .bytes
+            == 0
+        {
+            return Ok(all);
+        }
+        for message in control.drain() {
+            if let RecvAncillaryMessage::ScmRights(some) = message {
+                all.extend(some);
+            }
+        }
+    }
+}

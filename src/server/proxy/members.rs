@@ -1,0 +1,145 @@
+//! The nodes that a proxy has learned from its cluster: it keeps links to them, and remembers them in a file for its next start.
+//!
+//! The file counts only with the list of nodes with which it was written. Whoever edits the list may mean another cluster.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rustix::fs::OFlags;
+use serde::{Deserialize, Serialize};
+use slog::{Logger, warn};
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use super::dial::Dialer;
+use crate::config::{DurusAddress, ProxyConfig};
+use crate::node::clients::proxy_link::ProxyLinks;
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Learned {
+    /// Of their cluster.
+    pub origin: Bytes,
+    /// The peer addresses that the list lacks.
+    pub addresses: Vec<String>,
+}
+
+/// The content of the file, as JSON.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    listed: Vec<String>,
+    learned: Learned,
+}
+
+#[derive(Clone)]
+pub struct MembersFile {
+    path: PathBuf,
+    listed: Vec<String>,
+}
+
+pub async fn keep_links(
+    mut news: watch::Receiver<Learned>,
+    dialer: Arc<Dialer>,
+    links: ProxyLinks,
+) {
+    let mut tasks: HashMap<String, JoinHandle<()>> = HashMap::new();
+    while news.changed().await.is_ok() {
+        let wanted = news.borrow_and_update().addresses.clone();
+        let gone: Vec<_> = tasks.extract_if(|address, _| !wanted.contains(address)).collect();
+        for (address, task) in gone {
+            task.abort();
+            // It never ends in another way.
+            let _ = task.await;
+            dialer.errors().remove(&address);
+        }
+        for address in wanted {
+            tasks.entry(address).or_insert_with_key(|address| {
+                tokio::spawn(dialer.clone().keep_link(address.clone(), links.clone()))
+            });
+        }
+    }
+}
+
+impl MembersFile {
+    /// None if the proxy has no place for it.
+    pub fn of(config: &ProxyConfig) -> Option<MembersFile> {
+        let of_systemd = || {
+            let directory = std::env::split_paths(&std::env::var_os("STATE_DIRECTORY")?).next()?;
+            Some(directory.join("proxy.members"))
+        };
+        let beside_socket = || {
+            let ruled = config.listeners.iter().map(|listener| &listener.address);
+            config.durus.iter().chain(ruled).find_map(|address| match address {
+                DurusAddress::Path(socket) => Some(with_suffix(socket, ".members")),
+                _ => None,
+            })
+        };
+        let path = config.members_file.clone().or_else(of_systemd).or_else(beside_socket)?;
+        let mut listed = config.nodes.clone();
+        listed.sort();
+        Some(MembersFile { path, listed })
+    }
+
+    /// What an earlier process with the same list has learned.
+    pub fn read(&self, log: &Logger) -> Option<Learned> {
+        match self.read_stored() {
+            Ok(stored) => (stored.listed == self.listed).then_some(stored.learned),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(error) => {
+                warn!(log, "cannot read the remembered members: using only the list of nodes";
+                    "file" => %self.path.display(), "why" => %error);
+                None
+            }
+        }
+    }
+
+    fn read_stored(&self) -> io::Result<Stored> {
+        // In a directory such as /tmp, another user could lead the proxy to other nodes, or let it wait for a pipe.
+        let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
+        let file = File::options().read(true).custom_flags(flags).open(&self.path)?;
+        if file.metadata()?.uid() != rustix::process::geteuid().as_raw() {
+            return Err(io::Error::other("it belongs to another user"));
+        }
+        let mut json = Vec::new();
+        file.take(FILE_BYTES_MAX).read_to_end(&mut json)?;
+        Ok(serde_json::from_slice(&json)?)
+    }
+
+    /// Writes the file after each change. A failure costs only the memory of the next process.
+    pub async fn keep(self, mut news: watch::Receiver<Learned>, log: Logger) {
+        while news.changed().await.is_ok() {
+            let (file, learned) = (self.clone(), news.borrow_and_update().clone());
+            if let Ok(Err(error)) = spawn_blocking(move || file.write(learned)).await {
+                warn!(log, "cannot remember the members for the next start: add them to `nodes`, or set members_file to a \
+                    path that this user can write"; "file" => %self.path.display(), "why" => %error);
+            }
+        }
+    }
+
+    fn write(self, learned: Learned) -> io::Result<()> {
+        if self.read_stored().is_err_and(|error| error.kind() == ErrorKind::InvalidData) {
+            return Err(io::Error::other(
+                "the file has other content: remove it if nobody needs it",
+            ));
+        }
+        let new = with_suffix(&self.path, &format!(".{}.new", std::process::id()));
+        // A reload keeps the process id, and may have interrupted this. Any other error shows below.
+        let _ = fs::remove_file(&new);
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
+        file.write_all(&serde_json::to_vec(&Stored { listed: self.listed, learned })?)?;
+        file.sync_all()?;
+        fs::rename(new, self.path)
+    }
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}

@@ -1,0 +1,103 @@
+//! `packmaster proxy`: the process around a proxy's `core`. `deploy/guides/applications.md` describes it for operators.
+//!
+//! Listeners, clients' connections and the run loop are those of `node`. `server` connects the parts, `dial` keeps a link to each node,
+//! `monitor` answers questions about the proxy, and `status` asks them. `handover` replaces the running program.
+//! Nothing here writes a file, except the log and the list of `members` that the proxy has learned.
+
+mod dial;
+mod handover;
+mod members;
+mod monitor;
+mod server;
+mod signals;
+mod status;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use crate::config::{ConfigError, OneOrMore, Output, ProxyConfig, RawProxy, RawTls};
+use crate::security::Files;
+
+/// Exit status: 0 stopped as requested; 1 could not start, with the reason.
+#[derive(Debug, clap::Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
+Example: packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972
+
+SIGTERM and SIGINT close the listeners at once, so that another proxy can take the addresses. Clients may stay for
+the time `drain`, and are then disconnected between two commands. SIGHUP opens the log and reads the certificate again."
+)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: Option<Verb>,
+    /// Where Durus clients connect: /PATH, @NAME or HOST:PORT; can be repeated
+    #[arg(long, value_name = "ADDRESS", num_args = 1..)]
+    listen: Vec<String>,
+    /// The peer addresses of the nodes, as for ctl
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
+    nodes: Vec<String>,
+    /// Directory with ca.pem, cert.pem and key.pem, for nodes with TLS; `packmaster cert proxy` makes one
+    #[arg(long, value_name = "DIR")]
+    tls: Option<PathBuf>,
+    /// Configuration file; deploy/proxy.toml shows the keys. The options above override it
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Set a key of the configuration, such as cache=256MiB, drain=10min or listen.http=127.0.0.1:2990
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    overrides: Vec<String>,
+    /// Stop when standard input ends, for programs that start proxies and must not leave any running
+    #[arg(long, hide = true)]
+    exit_with_stdin: bool,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Show the proxies of this host
+    #[command(after_help = "Exit status: 0 all are ready; 1 one is not, or there is none.")]
+    Status {
+        /// Only the proxy that listens here
+        address: Option<String>,
+        /// Format of the output
+        #[arg(long, value_enum, default_value = "table")]
+        output: Output,
+    },
+    /// Let the proxies of this host run the installed program with the present configuration, and keep their clients
+    #[command(
+        after_help = "Exit status: 0 all are reloaded; 1 one continues unchanged, with the reason, or was ready and is not any more."
+    )]
+    Reload {
+        /// Only the proxy that listens here
+        address: Option<String>,
+    },
+}
+
+pub fn run(args: Args) -> ExitCode {
+    match &args.verb {
+        Some(Verb::Status { address, output }) => return status::run(address.as_deref(), *output),
+        Some(Verb::Reload { address }) => return status::reload(address.as_deref()),
+        None => {}
+    }
+    let exit_with_stdin = args.exit_with_stdin;
+    match config(args).map_err(Into::into).and_then(|config| server::run(config, exit_with_stdin)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("packmaster proxy: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn config(args: Args) -> Result<ProxyConfig, ConfigError> {
+    let mut raw = RawProxy::load(args.config.as_deref(), &args.overrides)?;
+    if !args.listen.is_empty() {
+        raw.listen.durus = Some(OneOrMore(args.listen));
+    }
+    if !args.nodes.is_empty() {
+        raw.nodes = args.nodes;
+    }
+    if let Some(Files { ca, cert, key }) = args.tls.as_deref().map(Files::of_directory) {
+        raw.tls = RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) };
+    }
+    raw.check()
+}

@@ -1,0 +1,171 @@
+//! Answers questions about a running proxy: on an abstract Unix socket for `proxy status`, and on the HTTP port if there is one.
+
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener};
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use packmaster_core::proxy::Status;
+use packmaster_core::types::BootId;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+
+use super::dial::Dialer;
+use super::handover::Handover;
+use crate::net::bind;
+use crate::node::admin::admin_gateway::AdminGateway;
+use crate::node::clients::connections::DurusPort;
+use crate::node::peers::listener::ACCEPT_PAUSE;
+use crate::runtime::run_loop::Clock;
+use crate::telemetry::metrics::{Exposition, process};
+
+/// The name of each proxy's socket begins with this. It needs no configuration, and vanishes with its process.
+pub const SOCKET_PREFIX: &str = "packmaster-proxy-status.";
+/// The request for a reload. The answer is the reason of a failure, or nothing.
+pub const RELOAD: u8 = b'R';
+
+/// The core's status with what only the process knows.
+#[derive(Serialize, Deserialize)]
+pub struct Report {
+    pub pid: u32,
+    pub version: String,
+    pub listeners: Vec<String>,
+    pub certificate_days_left: Option<i64>,
+    #[serde(flatten)]
+    pub status: Status,
+}
+
+pub struct Monitor {
+    gateway: AdminGateway,
+    dialer: Arc<Dialer>,
+    port: Arc<DurusPort>,
+    listeners: Vec<String>,
+    started_wall_us: u64,
+}
+
+impl Monitor {
+    pub fn new(
+        gateway: AdminGateway,
+        dialer: Arc<Dialer>,
+        port: Arc<DurusPort>,
+        listeners: Vec<String>,
+    ) -> Arc<Monitor> {
+        Arc::new(Monitor {
+            gateway,
+            dialer,
+            port,
+            listeners,
+            started_wall_us: Clock::start().now().wall_us,
+        })
+    }
+
+    /// Fails if the core does not answer.
+    async fn report(&self) -> Result<Report, StatusCode> {
+        let reply = self.gateway.ask(Default::default()).await;
+        let mut status: Status =
+            serde_json::from_slice(&reply.json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+        for node in &mut status.nodes {
+            node.error = self.dialer.errors().get(&node.address).map(ToString::to_string);
+        }
+        Ok(Report {
+            pid: std::process::id(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            listeners: self.listeners.clone(),
+            certificate_days_left: self.dialer.certificate_days_left(),
+            status,
+        })
+    }
+
+    async fn json(&self) -> Result<Vec<u8>, StatusCode> {
+        Ok(serde_json::to_vec(&self.report().await?).expect("a report is always representable"))
+    }
+
+    /// Root and the proxy's own user get the report as one line for connecting, and may then ask for a reload. Others get nothing.
+    pub fn listen(self: &Arc<Self>, id: BootId, handover: Arc<Handover>) -> io::Result<()> {
+        let name = SocketAddr::from_abstract_name(format!("{SOCKET_PREFIX}{:016x}", id.0))?;
+        let (listener, monitor) = (bind::unix(UnixListener::bind_addr(&name)?)?, self.clone());
+        let allowed = [0, rustix::process::geteuid().as_raw()];
+        tokio::spawn(async move {
+            loop {
+                match listener.accept().await {
+                    Ok((stream, _))
+                        if stream.peer_cred().is_ok_and(|it| allowed.contains(&it.uid())) =>
+                    {
+                        tokio::spawn(monitor.clone().converse(stream, handover.clone()));
+                    }
+                    Ok(_) => {}
+                    Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                }
+            }
+        });
+        Ok(())
+    }
+
+    async fn converse(
+        self: Arc<Self>,
+        mut stream: UnixStream,
+        handover: Arc<Handover>,
+    ) -> io::Result<()> {
+        stream.write_all(&[&self.json().await.unwrap_or_default()[..], b"\n"].concat()).await?;
+        if stream.read_u8().await? == RELOAD {
+            let why = match self.report().await {
+                Ok(report) => handover.ask(&report.status).await,
+                Err(_) => "it is too busy; try again".into(),
+            };
+            slog::warn!(self.port.log, "not reloaded"; "why" => &why);
+            stream.write_all(why.as_bytes()).await?;
+        }
+        Ok(())
+    }
+
+    pub fn pages(self: Arc<Self>) -> Router {
+        Router::new()
+            .route("/ready", get(ready))
+            .route("/status", get(status))
+            .route("/metrics", get(metrics))
+            .with_state(self)
+    }
+}
+
+async fn ready(State(monitor): State<Arc<Monitor>>) -> Result<&'static str, StatusCode> {
+    monitor.report().await?.status.ready.then_some("ready\n").ok_or(StatusCode::SERVICE_UNAVAILABLE)
+}
+
+async fn status(State(monitor): State<Arc<Monitor>>) -> Result<impl IntoResponse, StatusCode> {
+    Ok(([(CONTENT_TYPE, "application/json")], monitor.json().await?))
+}
+
+async fn metrics(State(monitor): State<Arc<Monitor>>) -> Result<impl IntoResponse, StatusCode> {
+    let (Report { status, certificate_days_left, .. }, mut out) =
+        (monitor.report().await?, Exposition::default());
+    let usable = status.nodes.iter().filter(|it| it.state == "ready").count();
+    out.single("proxy_ready", "1 if the proxy reaches the master.", u8::from(status.ready));
+    out.single("proxy_nodes_ready", "Nodes that the proxy could follow.", usable);
+    out.single(
+        "proxy_node_changes_total",
+        "How often the proxy has chosen a node.",
+        status.node_changes,
+    );
+    out.single("proxy_clients", "Connected Durus clients.", status.clients);
+    out.single("proxy_cache_hits_total", "Objects loaded from the cache.", status.cache.hits);
+    out.single("proxy_cache_misses_total", "Objects loaded from a node.", status.cache.misses);
+    out.single("proxy_cache_bytes", "Memory of the cache.", status.cache.bytes);
+    if let Some(days) = certificate_days_left {
+        out.single(
+            "proxy_certificate_left_seconds",
+            "Time until the certificate expires, rounded down to days.",
+            days as f64 * 86_400.0,
+        );
+    }
+    process::limits(&monitor.port.limits.told(), &mut out);
+    process::denied(&monitor.port.admission.denied(), &mut out);
+    process::put(monitor.started_wall_us, &mut out);
+    Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], out.text(None)))
+}

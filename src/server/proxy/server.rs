@@ -1,0 +1,399 @@
+//! Connects the parts of a proxy. Its core runs on the calling thread.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use packmaster_core::durus::BLOCK_OIDS_MAX;
+use packmaster_core::node::io::{Action, Input, Poll, SMALL_COMMIT_BYTES_MAX};
+use packmaster_core::proxy::{HandoverError, Proxy, Setup};
+use packmaster_core::types::Now;
+use slog::{Logger, info, warn};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::dial::Dialer;
+use super::handover::{self, Handover, Inherited, Trial};
+use super::members::{self, Learned, MembersFile};
+use super::monitor::Monitor;
+use super::signals::Signals;
+use crate::config::{ConfigError, Finding, Host, ProxyConfig};
+use crate::net::activation::{ActivationError, Passed};
+use crate::net::admission::Admission;
+use crate::net::bind::Bound;
+use crate::net::certificate::CertificateWatch;
+use crate::net::sockets::{Stop, StopSeen};
+use crate::net::{activation, bind};
+use crate::node::admin::admin_gateway::AdminGateway;
+use crate::node::admin::http_port::HttpPort;
+use crate::node::clients::connections::{Closing, DurusPort, Replies};
+use crate::node::clients::durus_listener;
+use crate::node::clients::durus_listener::Rules;
+use crate::node::clients::limits::{Limits, provide_files};
+use crate::node::clients::proxy_link::{Outbox, ProxyLinks};
+use crate::node::datadir::identity::{IdentityError, new_boot};
+use crate::node::peers::hello::HelloError;
+use crate::node::recording::end_on_panic;
+use crate::node::server::{self, BUSY_POLL_US, Inlet, STOP_WITHIN, ServeError};
+use crate::runtime::reactor::InputSender;
+use crate::runtime::run_loop::{Clock, Machine, Outlet};
+use crate::runtime::systemd::Watchdog;
+use crate::runtime::{run_loop, systemd};
+use crate::security::{Callers, Guard, PortTls, Role, SecurityError};
+use crate::telemetry::{self, TelemetryError};
+
+#[derive(Debug, thiserror::Error)]
+pub enum ProxyError {
+    #[error("there is no address for clients: name one, such as --listen /tmp/proxy.sock")]
+    NoListener,
+    #[error(
+        "cluster: is missing, but a port checks certificates: name the cluster that they are for"
+    )]
+    NoCluster,
+    #[error("it would reach no node: {0}")]
+    NoNode(String),
+    #[error("cannot take over from the previous process: {0}")]
+    Inherit(#[from] std::io::Error),
+    #[error(transparent)]
+    Handover(#[from] HandoverError),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("tls: {0}")]
+    Security(#[from] SecurityError),
+    #[error("tls: {0}")]
+    Certificate(Box<HelloError>),
+    #[error(transparent)]
+    Activation(#[from] ActivationError),
+    #[error(transparent)]
+    Telemetry(#[from] TelemetryError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Serve(#[from] ServeError),
+}
+
+/// The core, which also needs to know why some links are not made.
+struct Driven {
+    proxy: Proxy,
+    dialer: Arc<Dialer>,
+}
+
+impl Machine for Driven {
+    fn step(&mut self, now: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
+        if matches!(input, Input::Tick) {
+            self.proxy.set_refused_by_other_cluster(self.dialer.is_refused_by_other_cluster());
+        }
+        self.proxy.step(now, input, out);
+    }
+
+    fn deadline(&self) -> u64 {
+        self.proxy.deadline()
+    }
+}
+
+pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyError> {
+    let signals = Signals::block();
+    let (passed, inherited) = (activation::passed()?, handover::inherit()?);
+    let name = config.name.clone().unwrap_or_else(Host::name);
+    let logging = telemetry::start(&config.log, &name)?;
+    let (guard, cluster, watch) = guard(&config)?;
+    if let Some(trial) = handover::trial() {
+        return try_out(&config, guard, cluster, &trial, &logging.log);
+    }
+    let log = &logging.log;
+    end_on_panic(log.clone());
+    let (runtime, Inlet { to_core, mut reactor }) = (server::runtime()?, Inlet::new()?);
+    let ((drain, draining), (stop, stopped)) = (Stop::pair(), Stop::pair());
+    let (drain, hung_up) = (Arc::new(drain), Arc::new(Notify::new()));
+    server::mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
+    server::stop_on_signals(&runtime, drain.clone(), log.clone())?;
+    if exit_with_stdin {
+        server::stop_with_stdin(drain.clone(), || false, log.clone())?;
+    }
+    if let Some(watch) = watch {
+        runtime.spawn(watch.run(hung_up, to_core.clone(), log.clone()));
+    }
+    reactor.set_busy_poll(Duration::from_micros(config.busy_poll_us.unwrap_or(BUSY_POLL_US)));
+    let mut proxy = core(&mut config, name, inherited.as_ref(), log)?;
+    let members_file = MembersFile::of(&config);
+    if let Some(Learned { origin, addresses }) =
+        members_file.as_ref().and_then(|file| file.read(log))
+    {
+        proxy.remember(origin, addresses);
+    }
+    let dialer = Dialer::new(guard, cluster.clone(), log.clone());
+    let mut driven = Driven { proxy, dialer: dialer.clone() };
+    let wiring = Wiring {
+        config,
+        dialer,
+        members_file,
+        cluster,
+        to_core,
+        draining,
+        stopped,
+        log: log.clone(),
+    };
+    let mut outlets = runtime.block_on(wiring.open(passed, inherited.unwrap_or_default()))?;
+    let (clock, mut observer) = (Clock::start(), Default::default());
+    let mut watchdog = Watchdog::start("running; `packmaster proxy status` shows its nodes")
+        .map_err(|source| ServeError::Start { what: "a thread", source })?;
+    while let Some(Pause::Handover) = signals.receive_during(|| {
+        run_loop::run(
+            &mut driven,
+            clock,
+            &mut reactor,
+            &mut observer,
+            &mut watchdog,
+            log,
+            &mut outlets,
+        )
+    }) {
+        outlets.handover.carry_out(&mut driven.proxy, &signals);
+    }
+    systemd::stopping("closing the last connections");
+    drain.give();
+    stop.give();
+    // Answers that a client does not take in time are lost, like its connection.
+    let flushed = async { timeout(STOP_WITHIN, outlets.listeners.join_all()).await };
+    let _ = signals.receive_during(|| runtime.block_on(flushed));
+    runtime.shutdown_background();
+    Ok(())
+}
+
+/// The first step of a reload: fails if this program could not serve the clients of the running proxy.
+fn try_out(
+    config: &ProxyConfig,
+    guard: Guard,
+    cluster: String,
+    trial: &Trial,
+    log: &Logger,
+) -> Result<(), ProxyError> {
+    for files in config.http.iter().flat_map(|it| &it.1.tls) {
+        PortTls::open(files, Callers::Administrators, &cluster)?;
+    }
+    let (runtime, dialer) = (server::runtime()?, Dialer::new(guard, cluster, log.clone()));
+    let mut nodes = config.nodes.clone();
+    nodes.extend(trial.learned.iter().filter(|address| !config.nodes.contains(address)).cloned());
+    let reached = runtime.block_on(dialer.reach_any(&nodes, &trial.origin, trial.may_be_down));
+    runtime.shutdown_background();
+    reached.map_err(ProxyError::NoNode)?;
+    println!("{}", trial.answer(config));
+    Ok(())
+}
+
+/// Lowers the number of clients in the configuration if the process cannot open as many files.
+fn core(
+    config: &mut ProxyConfig,
+    name: String,
+    inherited: Option<&Inherited>,
+    log: &Logger,
+) -> Result<Proxy, ProxyError> {
+    info!(log, "packmaster proxy"; "version" => env!("CARGO_PKG_VERSION"), "name" => &name);
+    for Finding::Odd(text) | Finding::Wrong(text) in config.findings(&Host::this()) {
+        warn!(log, "{}", text);
+    }
+    let tls_listeners = config.listeners.iter().filter(|it| it.tls.is_some()).count();
+    config.limits.clients.clients_max =
+        provide_files(config.limits.clients.clients_max, tls_listeners, log);
+    let setup = Setup {
+        id: new_boot()?,
+        name,
+        nodes: config.nodes.clone(),
+        limits: config.limits.clients.clone(),
+        cache_bytes_max: config.cache_bytes_max,
+        block_oids: BLOCK_OIDS_MAX,
+        sent_again_bytes_max: SMALL_COMMIT_BYTES_MAX,
+        drain_ms: u64::try_from(config.drain.as_millis()).unwrap_or(u64::MAX),
+        log: log.clone(),
+    };
+    let Some(inherited) = inherited else { return Ok(Proxy::new(setup)) };
+    info!(log, "reloaded: continuing the sessions of the previous program"; "clients" => inherited.clients.len());
+    Ok(Proxy::restore(setup, &inherited.sessions)?)
+}
+
+/// Returns the name of the cluster as well, which is empty if any is accepted.
+fn guard(config: &ProxyConfig) -> Result<(Guard, String, Option<CertificateWatch>), ProxyError> {
+    let ProxyConfig { cluster, listeners, http, tls, .. } = config;
+    let Some(files) = tls else {
+        let mut ports =
+            listeners.iter().flat_map(|it| &it.tls).chain(http.iter().flat_map(|it| &it.1.tls));
+        if cluster.is_none() && ports.any(|it| it.ca.is_some()) {
+            return Err(ProxyError::NoCluster);
+        }
+        return Ok((Guard::Plain, cluster.clone().unwrap_or_default(), None));
+    };
+    let (keys, watch) = CertificateWatch::open(files)?;
+    let own = keys.get().identity.clone();
+    if own.role != Role::Proxy {
+        return Err(ProxyError::Certificate(HelloError::NotProxy(own).into()));
+    }
+    Ok((
+        Guard::Tls { keys, also_plain: false },
+        cluster.clone().unwrap_or(own.cluster),
+        Some(watch),
+    ))
+}
+
+struct Wiring {
+    config: ProxyConfig,
+    dialer: Arc<Dialer>,
+    members_file: Option<MembersFile>,
+    cluster: String,
+    to_core: InputSender,
+    draining: StopSeen,
+    stopped: StopSeen,
+    log: Logger,
+}
+
+impl Wiring {
+    async fn bind(
+        &self,
+        passed: Vec<Passed>,
+        inherited: &mut Inherited,
+    ) -> Result<Vec<(Arc<Bound>, Rules)>, ProxyError> {
+        let Wiring { config, cluster, log, .. } = self;
+        let mut all = Vec::new();
+        for (name, socket) in inherited.listeners.drain(..) {
+            let own = config.listeners.iter().find(|it| it.address.to_string() == name);
+            let rules = own.map(|it| Rules::of(it, cluster, log)).transpose()?;
+            all.push((bind::inherited(name, socket)?, rules.unwrap_or_default()));
+        }
+        if all.is_empty() {
+            all = durus_listener::bind_all(
+                (&config.durus, &config.listeners),
+                passed,
+                &config.unix,
+                cluster,
+                log,
+            )
+            .await?;
+        }
+        match all.is_empty() {
+            true => Err(ProxyError::NoListener),
+            false => Ok(all.into_iter().map(|(bound, rules)| (Arc::new(bound), rules)).collect()),
+        }
+    }
+
+    async fn open(
+        self,
+        passed: Vec<Passed>,
+        mut inherited: Inherited,
+    ) -> Result<Outlets, ProxyError> {
+        let bound = self.bind(passed, &mut inherited).await?;
+        let Wiring { config, dialer, members_file, cluster, to_core, draining, stopped, log } =
+            self;
+        let limits = Limits::new(&config.limits, log.clone());
+        let admission = Arc::new(Admission::new(&config.allow, log.clone()));
+        let gateway = AdminGateway::new(to_core.clone());
+        let port = DurusPort::new(
+            &config.limits.clients,
+            gateway.client_names(),
+            limits,
+            admission.clone(),
+            &to_core,
+            &stopped,
+            &log,
+        );
+        port.accepted.store(inherited.accepted, Ordering::Relaxed);
+        inherited.gone.into_iter().for_each(|conn| to_core.put(Input::ClientClosed { conn }));
+        let links = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
+        let (names, sockets) =
+            bound.iter().map(|(it, _)| (it.name.clone(), Arc::downgrade(it))).unzip();
+        let handover = Handover::new(&config, port.clone(), sockets);
+        let monitor = Monitor::new(gateway.clone(), dialer.clone(), port.clone(), names);
+        monitor
+            .listen(new_boot()?, handover.clone())
+            .map_err(|source| ServeError::Start { what: "to listen for `proxy status`", source })?;
+        if let Some((address, rules)) = &config.http {
+            let http = HttpPort::bind(address, rules, &cluster, admission, &log).await?;
+            tokio::spawn(server::serve_pages(monitor.pages(), http, draining.clone(), log.clone()));
+        }
+        for address in config.nodes {
+            tokio::spawn(dialer.clone().keep_link(address, links.clone()));
+        }
+        let (learned, news) = watch::channel(Learned::default());
+        if let Some(file) = members_file {
+            tokio::spawn(file.keep(news.clone(), log.clone()));
+        }
+        tokio::spawn(members::keep_links(news, dialer, links.clone()));
+        let mut listeners = JoinSet::new();
+        for (bound, rules) in bound {
+            let its = inherited
+                .clients
+                .extract_if(.., |(listener, _)| *listener == bound.name)
+                .map(|(_, it)| it)
+                .collect();
+            listeners.spawn(durus_listener::accept(
+                port.clone(),
+                bound,
+                rules,
+                its,
+                draining.clone(),
+            ));
+        }
+        let clients = Replies::new(port.clients.clone(), to_core.clone());
+        tokio::spawn(async move {
+            draining.seen().await;
+            to_core.put(Input::Stop);
+        });
+        Ok(Outlets {
+            clients,
+            links: Outbox::new(links),
+            learned,
+            gateway,
+            listeners,
+            handover,
+            log,
+        })
+    }
+}
+
+/// Why the run loop returns.
+enum Pause {
+    Handover,
+    End,
+}
+
+struct Outlets {
+    clients: Replies,
+    links: Outbox,
+    learned: watch::Sender<Learned>,
+    gateway: AdminGateway,
+    listeners: JoinSet<()>,
+    handover: Arc<Handover>,
+    log: Logger,
+}
+
+impl Outlet<Pause> for Outlets {
+    fn dispatch(&mut self, action: Action) -> ControlFlow<Pause> {
+        match action {
+            Action::ClientSend { conn, bytes } => self.clients.send(conn, bytes),
+            Action::ClientRead { conn, on } => self.clients.read(conn, on),
+            Action::ClientDrain { conn } => self.clients.drain(conn),
+            Action::ClientClose { conn, reason, limit } => {
+                self.clients.close(conn, Closing { reason, limit })
+            }
+            Action::LinkSend { link, message } => self.links.send(link, &message),
+            Action::LinkClose { link, reason } => self.links.close(link, reason),
+            Action::Connect { members, origin, .. } => {
+                let addresses = members.into_iter().map(|member| member.peer).collect();
+                self.learned.send_replace(Learned { origin, addresses });
+            }
+            Action::AdminReply { request, reply } => self.gateway.answer(request, reply),
+            Action::Exit { reason, .. } => {
+                info!(self.log, "proxy stops"; "why" => reason);
+                return ControlFlow::Break(Pause::End);
+            }
+            Action::StartAgain { .. } => return ControlFlow::Break(Pause::Handover),
+            _ => unreachable!("a proxy has neither peers nor a disk"),
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn flush(&mut self) {
+        self.links.flush();
+        self.clients.flush();
+    }
+}

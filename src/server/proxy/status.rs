@@ -1,0 +1,201 @@
+//! `packmaster proxy status` and `reload`. They find the proxies of this host by their sockets.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixStream};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::proxies::clients;
+use packmaster_core::admin::render::bytes;
+use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::wrap;
+use packmaster_core::proxy::{CacheStatus, NodeStatus};
+
+use super::monitor::{RELOAD, Report, SOCKET_PREFIX};
+use crate::config::Output;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const RELOADED_WITHIN: Duration = Duration::from_secs(20);
+/// How long a reloaded proxy gets to become ready if it was not before.
+const READY_WITHIN: Duration = Duration::from_secs(2);
+const ANSWER_BYTES_MAX: u64 = 1 << 20;
+
+pub fn run(address: Option<&str>, output: Output) -> ExitCode {
+    let (found, errors) = find(address);
+    let reports = Vec::from_iter(found.into_iter().map(|(report, _)| report));
+    let text = match output {
+        Output::Json => {
+            serde_json::to_string_pretty(&reports).expect("reports are always representable") + "\n"
+        }
+        Output::Table => Vec::from_iter(reports.iter().map(text)).join("\n"),
+    };
+    // The reader may have closed the pipe.
+    let _ = io::stdout().write_all(text.as_bytes());
+    errors.iter().for_each(|why| eprintln!("packmaster proxy status: {why}"));
+    ExitCode::from(u8::from(!errors.is_empty() || reports.iter().any(|it| !it.status.ready)))
+}
+
+pub fn reload(address: Option<&str>) -> ExitCode {
+    let (found, mut errors) = find(address);
+    for (Report { pid, status, .. }, stream) in found {
+        if status.draining {
+            eprintln!("process {pid} is draining, and stays as it is");
+            continue;
+        }
+        match reload_one(pid, status.ready, stream) {
+            Ok(it) => eprintln!(
+                "process {pid} is reloaded: version {}, {}{}",
+                printable(&it.version),
+                clients(it.status.clients),
+                if it.status.ready {
+                    ""
+                } else {
+                    ". It is still not ready: see `packmaster proxy status`"
+                }
+            ),
+            Err(why) => errors.push(format!("process {pid} {why}")),
+        }
+    }
+    errors.iter().for_each(|why| eprintln!("packmaster proxy reload: {why}"));
+    ExitCode::from(u8::from(!errors.is_empty()))
+}
+
+fn reload_one(pid: u32, was_ready: bool, mut stream: UnixStream) -> Result<Report, String> {
+    let mut why = String::new();
+    let asked =
+        stream.set_read_timeout(Some(RELOADED_WITHIN)).and_then(|()| stream.write_all(&[RELOAD]));
+    asked
+        .and_then(|()| stream.take(ANSWER_BYTES_MAX).read_to_string(&mut why))
+        .map_err(|error| format!("does not answer: {error}"))?;
+    if !why.is_empty() {
+        return Err(format!(
+            "continues unchanged: {}",
+            Vec::from_iter(why.lines().map(printable)).join("\n")
+        ));
+    }
+    let began = Instant::now();
+    while began.elapsed() < RELOADED_WITHIN {
+        std::thread::sleep(Duration::from_millis(20));
+        let is_done = |report: &Report| {
+            report.pid == pid
+                && (report.status.ready || !was_ready && began.elapsed() >= READY_WITHIN)
+        };
+        if let Some(report) = sockets().flat_map(|socket| ask(&socket)).find(is_done) {
+            return Ok(report);
+        }
+    }
+    Err("has started the new program, but is not ready: see `packmaster proxy status` and its log"
+        .into())
+}
+
+fn sockets() -> impl Iterator<Item = UnixStream> {
+    let all = std::fs::read("/proc/self/net/unix").unwrap_or_default();
+    let all = String::from_utf8_lossy(&all);
+    let names = all
+        .lines()
+        .filter_map(|line| Some(line.rsplit_once(" @")?.1))
+        .filter(|it| it.starts_with(SOCKET_PREFIX));
+    // A proxy may have ended since the list was read.
+    BTreeSet::from_iter(names.map(str::to_owned))
+        .into_iter()
+        .flat_map(|name| UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?))
+}
+
+/// The proxies that listen on this address or on any, and why others may be missing.
+fn find(address: Option<&str>) -> (Vec<(Report, UnixStream)>, Vec<String>) {
+    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    for stream in sockets() {
+        match ask(&stream) {
+            Ok(report) => found.push((report, stream)),
+            Err(why) => errors.push(why),
+        }
+    }
+    if let Some(address) = address {
+        found.retain(|(it, _)| {
+            it.listeners.iter().any(|own| own == address || own.ends_with(&format!("({address})")))
+        });
+        errors.retain(|_| found.is_empty());
+    }
+    if found.is_empty() && errors.is_empty() {
+        let place = address
+            .map_or("runs on this host".to_owned(), |it| format!("of this host listens on {it}"));
+        errors.push(format!("no proxy {place}. One with a socket of systemd starts with its first client. To start one, see: packmaster proxy --help"));
+    }
+    found.sort_by_key(|(it, _)| it.pid);
+    (found, errors)
+}
+
+fn ask(stream: &UnixStream) -> Result<Report, String> {
+    let (mut json, mut lines) = (String::new(), BufReader::new(stream.take(ANSWER_BYTES_MAX)));
+    match stream.set_read_timeout(Some(ANSWER_WITHIN)).and_then(|()| lines.read_line(&mut json)) {
+        Ok(0) => Err("a proxy of another user runs here: use sudo".into()),
+        Ok(_) => serde_json::from_str(&json)
+            .map_err(|error| format!("a proxy's answer is invalid: {error}")),
+        Err(_) => {
+            Err("a proxy does not answer. To find its process: ss -lxp | grep packmaster-proxy"
+                .into())
+        }
+    }
+}
+
+fn text(Report { pid, version, listeners, certificate_days_left, status }: &Report) -> String {
+    let followed = status.nodes.iter().find(|it| it.followed);
+    let spare = status.nodes.iter().filter(|it| !it.followed && it.state == "ready").count();
+    let clients = clients(status.clients);
+    let mut lines = vec![match followed.and_then(|it| it.name.as_ref()) {
+        _ if status.draining => {
+            format!("Draining: accepts no new clients, and still has {clients}.")
+        }
+        _ if status.other_cluster => {
+            "Not ready: the proxy reaches only another cluster, so it disconnects its clients."
+                .to_owned()
+        }
+        Some(node) if status.ready => {
+            format!("Ready: {clients} through {node}. Other nodes that could take over: {spare}.")
+        }
+        Some(_) => "Not ready: the proxy reaches no master, so its clients wait.".to_owned(),
+        None => "Not ready: the proxy reaches no node, so its clients wait.".to_owned(),
+    }];
+    if let Some(node) = followed.filter(|_| !status.ready) {
+        lines.push(format!("next    packmaster ctl status --node {}", quoted(&node.address)));
+    }
+    if status.other_cluster || status.nodes.iter().any(|it| it.state == "in another cluster") {
+        lines.push(
+            "next    correct the list of nodes, or restart the proxy if the cluster was replaced"
+                .to_owned(),
+        );
+    }
+    lines.push(format!("proxy   {}, process {pid}, version {version}", status.name));
+    lines.push(format!("listens {}", listeners.join(", ")));
+    lines.extend(status.nodes.iter().map(node));
+    lines.push(cache(&status.cache));
+    lines.extend(
+        certificate_days_left
+            .map(|days| format!("tls     days until the certificate expires: {days}")),
+    );
+    // Any user of this host can open such a socket.
+    wrap::labelled(&lines.iter().map(|line| printable(line) + "\n").collect::<String>(), 80)
+}
+
+fn node(it: &NodeStatus) -> String {
+    let name = it.name.as_ref().map_or(String::new(), |name| format!("{name} at "));
+    let mut facts = vec![it.error.clone().unwrap_or_else(|| it.state.clone())];
+    facts.extend(it.master.then(|| "master".to_owned()));
+    facts.extend(it.round_trip_us.map(|us| format!("round trip {:.2} ms", us as f64 / 1000.0)));
+    facts.extend(it.learned.then(|| "learned".to_owned()));
+    facts.extend(it.followed.then(|| "followed".to_owned()));
+    format!("node    {name}{}: {}", it.address, facts.join(", "))
+}
+
+fn cache(it: &CacheStatus) -> String {
+    let loads = it.hits.saturating_add(it.misses);
+    let percent = 100.0 * it.hits as f64 / loads.max(1) as f64;
+    format!(
+        "cache   objects: {}; {} of {}; {percent:.0} % of {loads} loads",
+        it.objects,
+        bytes(it.bytes),
+        bytes(it.bytes_max)
+    )
+}

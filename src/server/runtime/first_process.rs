@@ -1,0 +1,39 @@
+//! Signals for a node that is the first process of a container.
+//!
+//! Until its core is ready, a node has nothing to hand over, and relies on SIGTERM and SIGINT to end it. That time can be long: it may
+//! verify a large file, or wait to be added. But the kernel drops a signal for process 1 that has no handler.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag::register_conditional_shutdown;
+
+#[derive(Clone)]
+pub(crate) struct EarlySignals {
+    are_fatal: Arc<AtomicBool>,
+}
+
+impl EarlySignals {
+    /// The exit status is the one that a shell reports for a process that the signal has ended.
+    pub(crate) fn end_the_process() -> EarlySignals {
+        let are_fatal = Arc::new(AtomicBool::new(true));
+        if std::process::id() == 1 {
+            for signal in [SIGINT, SIGTERM] {
+                register_conditional_shutdown(signal, 128 + signal, are_fatal.clone())
+                    .expect("it can be handled");
+            }
+        }
+        EarlySignals { are_fatal }
+    }
+
+    /// Whether the node is still starting, and has nothing to hand over.
+    pub(crate) fn are_fatal(&self) -> bool {
+        self.are_fatal.load(Ordering::SeqCst)
+    }
+
+    /// Must be called after other handlers are installed, so that no signal is lost in between.
+    pub(crate) fn are_handled_now(&self) {
+        self.are_fatal.store(false, Ordering::SeqCst);
+    }
+}

@@ -1,0 +1,32 @@
+//! Signals for a node that is about to replace its process by a new one.
+//!
+//! The core has ended by then, so nobody would act on SIGTERM or SIGINT, and the new process would run on.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
+
+#[derive(Default)]
+pub(crate) struct LastSignals {
+    have_arrived: Arc<AtomicBool>,
+    are_fatal: Arc<AtomicBool>,
+}
+
+impl LastSignals {
+    /// Must be called when other handlers are installed: it takes the default action of the signals away.
+    pub(crate) fn watch(&self) {
+        for signal in [SIGINT, SIGTERM] {
+            flag::register(signal, self.have_arrived.clone()).expect("it can be handled");
+            flag::register_conditional_shutdown(signal, 0, self.are_fatal.clone())
+                .expect("it can be handled");
+        }
+    }
+
+    /// Returns whether a signal has asked the node to stop. A later one ends the process at once.
+    pub(crate) fn close(&self) -> bool {
+        self.are_fatal.store(true, Ordering::SeqCst);
+        self.have_arrived.load(Ordering::SeqCst)
+    }
+}

@@ -1,0 +1,12 @@
+//! What runs a state machine as a process. `run_loop` drives it on one thread, which reads the sockets too
+//! (`reactor`). `threads` does what blocks (data disk, Raft log, jobs), and `readers` reads objects that are not in
+//! memory. `systemd` reports to the supervisor.
+
+pub(crate) mod first_process;
+pub(crate) mod last_signals;
+pub mod reactor;
+pub(crate) mod readers;
+pub mod run_loop;
+pub mod systemd;
+pub mod threads;
+pub mod whereabouts;

@@ -1,0 +1,509 @@
+//! The input of the core: events from threads and tasks, and the sockets that the core's own thread reads.
+//!
+//! Each thread that a message passes through must be woken, and on a mostly idle machine this takes most of the time of
+//! an answer. So the core's thread waits for its queue and its sockets at the same time, and reads what has arrived. It
+//! also writes short answers itself (`clients`, `links`). Tasks accept and open connections, and write what a socket
+//! does not accept at once.
+
+use std::collections::{HashMap, VecDeque};
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+use std::sync::mpsc::{self, Receiver, Sender, TryRecvError};
+use std::time::{Duration, Instant};
+
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Token, Waker};
+use packmaster_core::node::io::Input;
+
+/// A round takes no further inputs when it has this many.
+const ROUND_MAX: usize = 256;
+/// Bytes that are read from one socket before it is the next one's turn.
+const READ_BYTES: usize = 128 << 10;
+const EVENTS_MAX: usize = 256;
+const WAKER: Token = Token(usize::MAX);
+
+/// A socket that the core's thread reads.
+pub trait Source: Send {
+    fn fd(&self) -> BorrowedFd<'_>;
+
+    /// Reads once, into `scratch`. `ending` says that the other side has closed; only reading until the end confirms
+    /// it.
+    fn read_inputs(&mut self, scratch: &mut [u8], ending: bool, out: &mut Vec<Input>)
+    -> ReadStatus;
+}
+
+/// What to do next with a source.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ReadStatus {
+    /// There may be more data.
+    More,
+    /// Everything has been read for now, or the source must wait for `InputSender::resume`.
+    Enough,
+    /// The source is finished, and its owner knows.
+    Ended,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct SourceId(u64);
+
+enum Queued {
+    Input(Input),
+    Inputs(Vec<Input>),
+    Attach(SourceId, Box<dyn Source>),
+    Detach(SourceId),
+    Resume(SourceId),
+}
+
+/// Sends inputs to the core, from any thread or task. Never waits. After the core has ended, inputs are dropped.
+#[derive(Clone)]
+pub struct InputSender {
+    queue: Sender<Queued>,
+    asleep: Arc<AtomicBool>,
+    waker: Arc<Waker>,
+    sources: Arc<AtomicU64>,
+}
+
+impl InputSender {
+    pub fn channel() -> io::Result<(InputSender, Reactor)> {
+        let (queue, queued) = mpsc::channel();
+        let poll = Poll::new()?;
+        let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
+        let asleep = Arc::new(AtomicBool::new(false));
+        let to_core = InputSender { queue, asleep: asleep.clone(), waker, sources: Arc::default() };
+        let reactor = Reactor {
+            poll,
+            events: Events::with_capacity(EVENTS_MAX),
+            queued,
+            asleep,
+            sources: HashMap::new(),
+            ready: VecDeque::new(),
+            scratch: vec![0; READ_BYTES],
+            busy_poll: Duration::ZERO,
+            rests: Rests::default(),
+        };
+        Ok((to_core, reactor))
+    }
+
+    pub fn put(&self, input: Input) {
+        self.send(Queued::Input(input));
+    }
+
+    /// The core gets these inputs in the same round.
+    pub fn put_all(&self, inputs: impl Iterator<Item = Input>) {
+        self.send(Queued::Inputs(inputs.collect()));
+    }
+
+    /// Starts to read a source, after all inputs that were sent before.
+    pub fn attach(&self, source: Box<dyn Source>) -> Attached {
+        let id = self.number();
+        self.attach_as(id, source)
+    }
+
+    /// A number for a source, if it must be known before the source is read.
+    pub fn number(&self) -> SourceId {
+        SourceId(self.sources.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub fn attach_as(&self, id: SourceId, source: Box<dyn Source>) -> Attached {
+        self.send(Queued::Attach(id, source));
+        Attached { id, to_core: self.clone() }
+    }
+
+    /// There may be more data after `ReadStatus::Enough`.
+    pub fn resume(&self, id: SourceId) {
+        self.send(Queued::Resume(id));
+    }
+
+    fn send(&self, queued: Queued) {
+        // Fails only if the core has ended, when it no longer matters.
+        let _ = self.queue.send(queued);
+        // Pairs with the fence in `Reactor::sleep`: either this thread sees that the core sleeps, or the core sees this
+        // input.
+        fence(Ordering::SeqCst);
+        if self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::Relaxed) {
+            // Fails only if the core has ended.
+            let _ = self.waker.wake();
+        }
+    }
+}
+
+/// The owner's side of a source. Dropping it stops the reading, before any input that is sent later.
+pub struct Attached {
+    id: SourceId,
+    to_core: InputSender,
+}
+
+impl Drop for Attached {
+    fn drop(&mut self) {
+        self.to_core.send(Queued::Detach(self.id));
+    }
+}
+
+pub struct Reactor {
+    poll: Poll,
+    events: Events,
+    queued: Receiver<Queued>,
+    asleep: Arc<AtomicBool>,
+    sources: HashMap<SourceId, Attendance>,
+    /// Each source at most once, in turn.
+    ready: VecDeque<SourceId>,
+    scratch: Vec<u8>,
+    /// How long to poll before sleeping; zero: never poll.
+    busy_poll: Duration,
+    rests: Rests,
+}
+
+/// How long the core had nothing to do recently.
+#[derive(Default)]
+struct Rests {
+    /// A moving average in microseconds, in which the last pause counts for an eighth.
+    usual_us: u64,
+}
+
+impl Rests {
+    /// The average covers about this many pauses.
+    const COUNTS: u64 = 8;
+    /// Longer pauses count as this one, so that a single one among short ones changes little.
+    const MAX_US: u64 = 1000;
+
+    fn note(&mut self, rest: Duration) {
+        let rest_us = (rest.as_micros() as u64).min(Rests::MAX_US);
+        self.usual_us = ((Rests::COUNTS - 1) * self.usual_us + rest_us) / Rests::COUNTS;
+    }
+
+    /// Whether polling for that long will probably find something. The length of a pause in which the thread slept
+    /// includes the time to wake it, hence the factor.
+    fn end_within(&self, busy_poll: Duration) -> bool {
+        u128::from(self.usual_us) < 2 * busy_poll.as_micros()
+    }
+}
+
+struct Attendance {
+    source: Box<dyn Source>,
+    /// It is in `ready`.
+    ready: bool,
+    ending: bool,
+}
+
+impl Reactor {
+    /// Sets how long to poll before sleeping, while pauses are short.
+    pub fn set_busy_poll(&mut self, longest: Duration) {
+        self.busy_poll = longest;
+    }
+
+    /// Waits for inputs, but not longer than `wait`, and appends them to `out`. Returns false if no sender is left.
+    pub fn poll_inputs(&mut self, wait: Duration, out: &mut Vec<Input>) -> bool {
+        let took_some = self.take_queued(out);
+        let idle = out.is_empty() && self.ready.is_empty();
+        if idle && !took_some {
+            return false;
+        }
+        if idle {
+            self.rest(wait, out)
+        } else {
+            self.sleep(Duration::ZERO, out)
+        }
+        for event in &self.events {
+            let id = SourceId(event.token().0 as u64);
+            if let Some(attendance) = self.sources.get_mut(&id) {
+                attendance.ending |= event.is_read_closed() || event.is_error();
+                if !std::mem::replace(&mut attendance.ready, true) {
+                    self.ready.push_back(id);
+                }
+            }
+        }
+        self.read(out);
+        true
+    }
+
+    /// There is nothing to do. Polls first, if that will probably be enough, and then sleeps.
+    fn rest(&mut self, wait: Duration, out: &mut Vec<Input>) {
+        let began = Instant::now();
+        let looks = wait > self.busy_poll && self.rests.end_within(self.busy_poll);
+        if !(looks && self.look(began, out)) {
+            self.sleep(wait, out);
+        }
+        self.rests.note(began.elapsed());
+    }
+
+    /// Polls repeatedly for a short time. Returns false if nothing has arrived.
+    fn look(&mut self, began: Instant, out: &mut Vec<Input>) -> bool {
+        while began.elapsed() < self.busy_poll {
+            self.poll(Duration::ZERO);
+            self.take_queued(out);
+            if !self.events.is_empty() || !out.is_empty() || !self.ready.is_empty() {
+                return true;
+            }
+            // On a machine with few processors, the thread that sends the next input may need this one.
+            std::thread::yield_now();
+        }
+        false
+    }
+
+    fn poll(&mut self, wait: Duration) {
+        if let Err(error) = self.poll.poll(&mut self.events, Some(wait))
+            && error.kind() != io::ErrorKind::Interrupted
+        {
+            panic!("epoll of the core's own sockets: {error}");
+        }
+    }
+
+    /// The event that woke the thread may be in the queue. Queued inputs come before those of sockets.
+    fn sleep(&mut self, wait: Duration, out: &mut Vec<Input>) {
+        let mut wait = wait;
+        if !wait.is_zero() {
+            self.asleep.store(true, Ordering::Relaxed);
+            fence(Ordering::SeqCst);
+            self.take_queued(out);
+            if !out.is_empty() || !self.ready.is_empty() {
+                wait = Duration::ZERO;
+            }
+        }
+        self.poll(wait);
+        if self.asleep.swap(false, Ordering::Relaxed) || !self.events.is_empty() {
+            self.take_queued(out);
+        }
+    }
+
+    /// Returns false if no sender is left.
+    fn take_queued(&mut self, out: &mut Vec<Input>) -> bool {
+        while out.len() < ROUND_MAX {
+            match self.queued.try_recv() {
+                Ok(Queued::Input(input)) => out.push(input),
+                Ok(Queued::Inputs(inputs)) => out.extend(inputs),
+                Ok(Queued::Attach(id, source)) => self.attach(id, source),
+                Ok(Queued::Detach(id)) => self.detach(id),
+                Ok(Queued::Resume(id)) => {
+                    if let Some(attendance) = self.sources.get_mut(&id)
+                        && !std::mem::replace(&mut attendance.ready, true)
+                    {
+                        self.ready.push_back(id);
+                    }
+                }
+                Err(TryRecvError::Empty) => return true,
+                Err(TryRecvError::Disconnected) => return false,
+            }
+        }
+        true
+    }
+
+    fn attach(&mut self, id: SourceId, source: Box<dyn Source>) {
+        let fd = source.fd().as_raw_fd();
+        let registered = self.poll.registry().register(
+            &mut SourceFd(&fd),
+            Token(id.0 as usize),
+            Interest::READABLE,
+        );
+        // The system is out of memory or watches. Without this watch a client would wait forever.
+        registered.unwrap_or_else(|error| panic!("watch a socket: {error}"));
+        self.sources.insert(id, Attendance { source, ready: true, ending: false });
+        // Data may have arrived before the socket was watched.
+        self.ready.push_back(id);
+    }
+
+    fn detach(&mut self, id: SourceId) {
+        if let Some(attendance) = self.sources.remove(&id) {
+            // Fails only if the socket is no longer watched, which is the purpose.
+            let fd = attendance.source.fd().as_raw_fd();
+            let _ = self.poll.registry().deregister(&mut SourceFd(&fd));
+        }
+    }
+
+    /// Reads each ready source once.
+    fn read(&mut self, out: &mut Vec<Input>) {
+        for _ in 0..self.ready.len() {
+            if out.len() >= ROUND_MAX {
+                return;
+            }
+            let id = self.ready.pop_front().expect("counted");
+            let Some(attendance) = self.sources.get_mut(&id) else { continue };
+            match attendance.source.read_inputs(&mut self.scratch, attendance.ending, out) {
+                ReadStatus::More => self.ready.push_back(id),
+                ReadStatus::Enough => attendance.ready = false,
+                ReadStatus::Ended => self.detach(id),
+            }
+        }
+    }
+}
+
+/// Reads once from a socket. `Some(0)` is the end; None means that there is no data now.
+pub fn read(fd: BorrowedFd<'_>, scratch: &mut [u8]) -> io::Result<Option<usize>> {
+    match rustix::io::retry_on_intr(|| rustix::io::read(fd, &mut *scratch)) {
+        Ok(len) => Ok(Some(len)),
+        Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::fd::AsFd;
+    use std::os::unix::net::UnixStream;
+
+    use bytes::Bytes;
+    use packmaster_core::types::ConnId;
+
+    use super::*;
+
+    const SHORT: Duration = Duration::from_millis(20);
+    const LONG: Duration = Duration::from_secs(20);
+
+    struct Lines(UnixStream);
+
+    impl Source for Lines {
+        fn fd(&self) -> BorrowedFd<'_> {
+            self.0.as_fd()
+        }
+
+        fn read_inputs(
+            &mut self,
+            scratch: &mut [u8],
+            ending: bool,
+            out: &mut Vec<Input>,
+        ) -> ReadStatus {
+            match read(self.0.as_fd(), &mut scratch[..4]).unwrap() {
+                None => ReadStatus::Enough,
+                Some(0) => ReadStatus::Ended,
+                Some(len) => {
+                    let bytes = Bytes::copy_from_slice(&scratch[..len]);
+                    out.push(Input::ClientData { conn: ConnId(1), bytes });
+                    if len == 4 || ending { ReadStatus::More } else { ReadStatus::Enough }
+                }
+            }
+        }
+    }
+
+    fn pair(to_core: &InputSender) -> (UnixStream, Attached) {
+        let (ours, theirs) = UnixStream::pair().unwrap();
+        ours.set_nonblocking(true).unwrap();
+        (theirs, to_core.attach(Box::new(Lines(ours))))
+    }
+
+    fn received_bytes(inputs: &[Input]) -> Vec<u8> {
+        let bytes = inputs.iter().filter_map(|input| match input {
+            Input::ClientData { bytes, .. } => Some(bytes.to_vec()),
+            _ => None,
+        });
+        bytes.flatten().collect()
+    }
+
+    /// Reads until this many bytes have arrived.
+    fn receive(reactor: &mut Reactor, wanted: usize) -> Vec<u8> {
+        let mut out = Vec::new();
+        let until = Instant::now() + LONG;
+        while received_bytes(&out).len() < wanted {
+            assert!(Instant::now() < until, "heard {:?}", received_bytes(&out));
+            assert!(reactor.poll_inputs(LONG, &mut out));
+        }
+        received_bytes(&out)
+    }
+
+    #[test]
+    fn sockets_and_the_queue_are_waited_for_at_once() {
+        let (to_core, mut reactor) = InputSender::channel().unwrap();
+        let (mut client, attached) = pair(&to_core);
+        client.write_all(b"early").unwrap();
+        assert_eq!(receive(&mut reactor, 5), b"early");
+        // First the socket wakes the thread, then the queue.
+        let late = std::thread::spawn(move || {
+            std::thread::sleep(SHORT);
+            client.write_all(b"0123456789").unwrap();
+            std::thread::sleep(SHORT);
+            to_core.put(Input::Stop);
+            (client, to_core)
+        });
+        assert_eq!(receive(&mut reactor, 10), b"0123456789");
+        let mut out = Vec::new();
+        while out.is_empty() {
+            assert!(reactor.poll_inputs(LONG, &mut out));
+        }
+        assert!(matches!(out[..], [Input::Stop]));
+        let (mut client, to_core) = late.join().unwrap();
+        // After it is detached, the source is not read any more, but later inputs arrive.
+        drop(attached);
+        client.write_all(b"lost").unwrap();
+        to_core.put(Input::Stop);
+        let mut out = Vec::new();
+        reactor.poll_inputs(SHORT, &mut out);
+        reactor.poll_inputs(SHORT, &mut out);
+        assert!(matches!(out[..], [Input::Stop]));
+        drop(to_core);
+        assert!(!reactor.poll_inputs(SHORT, &mut Vec::new()) && reactor.sources.is_empty());
+    }
+
+    /// While the thread polls, nothing needs to wake it.
+    #[test]
+    fn polling_finds_inputs_that_come_soon() {
+        let (to_core, mut reactor) = InputSender::channel().unwrap();
+        let (mut client, _attached) = pair(&to_core);
+        reactor.set_busy_poll(LONG);
+        let late = std::thread::spawn(move || {
+            for _ in 0..3 {
+                std::thread::sleep(SHORT);
+                client.write_all(b"0123456789").unwrap();
+                std::thread::sleep(SHORT);
+                to_core.put(Input::Stop);
+            }
+            assert!(!to_core.asleep.load(Ordering::Relaxed));
+            client
+        });
+        let (mut heard, mut stops) = (Vec::new(), 0);
+        while stops < 3 {
+            let mut out = Vec::new();
+            assert!(reactor.poll_inputs(2 * LONG, &mut out));
+            heard.extend(received_bytes(&out));
+            stops += out.iter().filter(|input| matches!(input, Input::Stop)).count();
+        }
+        assert_eq!(heard, b"0123456789".repeat(3));
+        late.join().unwrap();
+    }
+
+    #[test]
+    fn after_long_pauses_the_thread_sleeps_at_once() {
+        let mut rests = Rests::default();
+        let busy_poll = Duration::from_micros(100);
+        let many = |rests: &mut Rests, us| {
+            for _ in 0..20 {
+                rests.note(Duration::from_micros(us));
+            }
+        };
+        assert!(rests.end_within(busy_poll) && !rests.end_within(Duration::ZERO));
+        many(&mut rests, 400);
+        assert!(!rests.end_within(busy_poll));
+        many(&mut rests, 150);
+        assert!(rests.end_within(busy_poll));
+        // A single long pause does not end the polling.
+        rests.note(LONG);
+        rests.note(Duration::from_micros(20));
+        many(&mut rests, 20);
+        assert!(rests.end_within(busy_poll));
+    }
+
+    /// The last bytes arrive together with the end, and both are noticed.
+    #[test]
+    fn the_end_is_noticed_after_the_last_bytes() {
+        let (to_core, mut reactor) = InputSender::channel().unwrap();
+        let (mut client, _attached) = pair(&to_core);
+        client.write_all(b"by").unwrap();
+        drop(client);
+        assert_eq!(receive(&mut reactor, 2), b"by");
+        let mut out = Vec::new();
+        reactor.poll_inputs(SHORT, &mut out);
+        assert!(reactor.sources.is_empty());
+    }
+
+    #[test]
+    fn a_busy_source_does_not_block_others() {
+        let (to_core, mut reactor) = InputSender::channel().unwrap();
+        let (mut loud, _loud) = pair(&to_core);
+        let (mut quiet, _quiet) = pair(&to_core);
+        loud.write_all(&[b'x'; 4000]).unwrap();
+        quiet.write_all(b"hi").unwrap();
+        let mut out = Vec::new();
+        reactor.poll_inputs(LONG, &mut out);
+        assert!(received_bytes(&out).ends_with(b"hi"), "{:?}", received_bytes(&out).len());
+    }
+}

@@ -1,0 +1,143 @@
+//! Threads that read objects for clients from the disk, with lower priority than commits.
+//!
+//! A commit waits for one sync of the data disk, but a load of many cold objects for hundreds of reads. If both use the
+//! same disk and processors, unlimited reads leave only a quarter of the commits (`--bench cold`). So while commits are
+//! being synced, a read waits for the end of the present sync, and only one read runs at a time. Without commits the
+//! reads are almost unlimited.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::Builder;
+use std::time::{Duration, Instant};
+
+use packmaster_core::node::io::Input;
+use packmaster_core::shelf::Prefetch;
+use packmaster_core::types::ConnId;
+
+use super::reactor::InputSender;
+use super::threads::stand_back;
+
+const READERS: usize = 2;
+/// Nice value: such a thread gets a tenth of the processor time of one with normal priority.
+const NICE: i32 = 10;
+/// Number of reads at the same time, for all readers together: beside commits, and without any.
+const READS_BESIDE_COMMITS: usize = 1;
+const READS_ALONE: usize = 32;
+/// A commit that was longer ago no longer counts.
+const QUIET: Duration = Duration::from_millis(20);
+/// How long a read waits for a sync at most, so that a slow disk does not block readers forever.
+const WAIT_MAX: Duration = Duration::from_millis(5);
+/// How often a reader checks whether the sync has ended. So the disk's thread need not wake anyone, and a reader
+/// without a processor cannot delay it.
+const POLL_EVERY: Duration = Duration::from_micros(50);
+
+/// What the data disk's thread tells the readers.
+pub struct Syncs {
+    started: Instant,
+    under_way: AtomicBool,
+    /// When the last sync ended, in microseconds since `started`; 0: there was none.
+    ended_us: AtomicU64,
+    /// Held by the one reader that may work beside commits.
+    reading: Mutex<()>,
+}
+
+impl Default for Syncs {
+    fn default() -> Syncs {
+        Syncs {
+            started: Instant::now(),
+            under_way: AtomicBool::new(false),
+            ended_us: AtomicU64::new(0),
+            reading: Mutex::default(),
+        }
+    }
+}
+
+impl Syncs {
+    pub fn begin(&self) {
+        self.under_way.store(true, Ordering::Relaxed);
+    }
+
+    pub fn end(&self) {
+        self.ended_us.store(self.started.elapsed().as_micros() as u64, Ordering::Relaxed);
+        self.under_way.store(false, Ordering::Relaxed);
+    }
+
+    fn is_quiet(&self) -> bool {
+        let ended_us = self.ended_us.load(Ordering::Relaxed);
+        let since_us = (self.started.elapsed().as_micros() as u64).saturating_sub(ended_us);
+        let is_over = ended_us == 0 || u128::from(since_us) > QUIET.as_micros();
+        is_over && !self.under_way.load(Ordering::Relaxed)
+    }
+
+    /// Beside commits: waits until no other reader has the result of this call.
+    fn take_turn(&self) -> Option<MutexGuard<'_, ()>> {
+        (!self.is_quiet()).then(|| self.reading.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Waits until a read may begin. Returns how many reads may run at the same time.
+    fn wait(&self) -> usize {
+        let began = Instant::now();
+        while self.under_way.load(Ordering::Relaxed) && began.elapsed() < WAIT_MAX {
+            std::thread::sleep(POLL_EVERY);
+        }
+        if self.is_quiet() { READS_ALONE } else { READS_BESIDE_COMMITS }
+    }
+}
+
+/// The queue of the reading threads. They end when it is dropped.
+pub type Readers = Sender<(ConnId, Prefetch)>;
+
+pub fn start(to_core: &InputSender, syncs: &Arc<Syncs>) -> io::Result<Readers> {
+    let (queue, queued) = mpsc::channel::<(ConnId, Prefetch)>();
+    let queued = Arc::new(Mutex::new(queued));
+    let busy = Arc::new(AtomicUsize::new(0));
+    for number in 1..=READERS {
+        let (queued, to_core, busy, syncs) =
+            (queued.clone(), to_core.clone(), busy.clone(), syncs.clone());
+        let next = move || queued.lock().expect("nobody panics while it holds this").recv().ok();
+        Builder::new().name(format!("reader-{number}")).spawn(move || {
+            // If this is not allowed, the first job reports it.
+            let _ = stand_back(NICE);
+            while let Some((conn, read)) = next() {
+                let _turn = syncs.take_turn();
+                busy.fetch_add(1, Ordering::Relaxed);
+                let share = || syncs.wait() / busy.load(Ordering::Relaxed).max(1);
+                to_core.put(Input::Prefetched { conn, read: read.run(share) });
+                busy.fetch_sub(1, Ordering::Relaxed);
+            }
+        })?;
+    }
+    Ok(queue)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_waits_for_the_end_of_a_sync_but_not_forever() {
+        let syncs = Arc::new(Syncs::default());
+        assert_eq!(syncs.wait(), READS_ALONE);
+        syncs.begin();
+        let began = Instant::now();
+        assert_eq!(syncs.wait(), READS_BESIDE_COMMITS);
+        assert!(began.elapsed() >= WAIT_MAX, "it has waited for {:?}", began.elapsed());
+        syncs.end();
+        assert_eq!(syncs.wait(), READS_BESIDE_COMMITS, "the next commit comes in a moment");
+        std::thread::sleep(2 * QUIET);
+        assert_eq!(syncs.wait(), READS_ALONE);
+    }
+
+    #[test]
+    fn readers_take_turns_only_beside_commits() {
+        let syncs = Syncs::default();
+        assert!(syncs.take_turn().is_none());
+        syncs.begin();
+        let turn = syncs.take_turn();
+        assert!(syncs.reading.try_lock().is_err());
+        drop(turn);
+        assert!(syncs.reading.try_lock().is_ok());
+    }
+}

@@ -1,0 +1,301 @@
+//! The core's thread: collects inputs, runs the steps of the core, and passes on the actions.
+//!
+//! All waiting inputs are one *round*, and are processed before any action is passed on. So things that belong together
+//! travel together, for example appends that arrived during the last sync. The loop blocks only while it waits for the
+//! next input.
+
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use packmaster_core::node::io::{Action, Input, Poll};
+use packmaster_core::types::Now;
+use packmaster_core::work::Work;
+use packmaster_proto::control::peer_message::Kind;
+use slog::{Logger, debug, warn};
+
+use super::reactor::Reactor;
+use super::systemd::Watchdog;
+use crate::telemetry::observer::Observer;
+
+/// If the thread wakes this long after its deadline, it was suspended (a stopped process or a sleeping machine). Then
+/// it first reads what has arrived in the meantime, so that no peer counts as silent while its messages are unread.
+const AWAY: Duration = Duration::from_millis(200);
+const CATCH_UP: Duration = Duration::from_millis(10);
+/// No step should take longer, whatever clients and peers send.
+const STEP_MAX: Duration = Duration::from_millis(10);
+/// Longer steps are logged, since nothing else happens on this node in the meantime.
+const SLOW_STEP: Duration = Duration::from_millis(100);
+
+/// What the loop drives: the core, or a substitute in tests.
+pub trait Machine {
+    fn step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>);
+    /// When to run the step for `Tick`, in the time of `Now::mono_us`; `u64::MAX`: never.
+    fn deadline(&self) -> u64;
+    /// All actions have been passed on, so work that is done now delays none of them.
+    fn on_flushed(&mut self) {}
+    /// The work of the last step.
+    fn work(&self) -> Work {
+        Work::default()
+    }
+}
+
+/// Receives the actions.
+pub trait Outlet<E> {
+    fn dispatch(&mut self, action: Action) -> ControlFlow<E>;
+
+    /// No more actions come for now, so everything that was held back must be sent.
+    fn flush(&mut self);
+}
+
+/// Holds nothing back.
+impl<E, F: FnMut(Action) -> ControlFlow<E>> Outlet<E> for F {
+    fn dispatch(&mut self, action: Action) -> ControlFlow<E> {
+        self(action)
+    }
+
+    fn flush(&mut self) {}
+}
+
+/// The clocks of this process.
+#[derive(Clone, Copy)]
+pub struct Clock {
+    start: Instant,
+}
+
+impl Clock {
+    pub fn start() -> Clock {
+        Clock { start: Instant::now() }
+    }
+
+    pub fn now(&self) -> Now {
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Now { mono_us: self.mono_us(), wall_us: wall.as_micros() as u64 }
+    }
+
+    /// The time a moment after `before`, from one read of a clock instead of two.
+    fn after(&self, before: Now) -> Now {
+        let mono_us = self.mono_us();
+        Now { mono_us, wall_us: before.wall_us + (mono_us - before.mono_us) }
+    }
+
+    /// Never 0, which a machine may use for "not yet".
+    fn mono_us(&self) -> u64 {
+        1 + self.start.elapsed().as_micros() as u64
+    }
+}
+
+/// Runs until `outlet` breaks, or until no sender of inputs is left.
+pub fn run<M: Machine, E>(
+    machine: &mut M,
+    clock: Clock,
+    reactor: &mut Reactor,
+    observer: &mut Observer,
+    watchdog: &mut Watchdog,
+    log: &Logger,
+    outlet: &mut impl Outlet<E>,
+) -> Option<E> {
+    packmaster_core::milestones::listen();
+    let (mut inputs, mut out) = (Vec::new(), Vec::new());
+    loop {
+        let deadline = machine.deadline();
+        let wake = deadline.min(watchdog.deadline());
+        let wait = Duration::from_micros(wake.saturating_sub(clock.mono_us()));
+        if !reactor.poll_inputs(wait, &mut inputs) {
+            return None;
+        }
+        let mut now = clock.now();
+        if Duration::from_micros(now.mono_us.saturating_sub(deadline)) > AWAY {
+            std::thread::sleep(CATCH_UP);
+            reactor.poll_inputs(Duration::ZERO, &mut inputs);
+            now = clock.now();
+        }
+        // Each step begins when the one before has ended.
+        let mut step = |machine: &mut M, now, input: Input, poll| {
+            let kind = kind(&input);
+            machine.step(now, input, poll, &mut out);
+            let ended = clock.after(now);
+            observer.on_step(kind, now, ended);
+            log_if_long(machine, kind, Duration::from_micros(ended.mono_us - now.mono_us), log);
+            ended
+        };
+        let mut round = inputs.drain(..);
+        while let Some(input) = round.next() {
+            let poll = input.poll_before(round.as_slice().first());
+            now = step(machine, now, input, poll);
+        }
+        if now.mono_us >= machine.deadline() {
+            step(machine, now, Input::Tick, Poll::Now);
+        }
+        for action in out.drain(..) {
+            if let ControlFlow::Break(end) = outlet.dispatch(action) {
+                outlet.flush();
+                return Some(end);
+            }
+        }
+        outlet.flush();
+        machine.on_flushed();
+        watchdog.on_round(now.mono_us);
+    }
+}
+
+fn log_if_long(machine: &impl Machine, kind: &str, took: Duration, log: &Logger) {
+    if took <= STEP_MAX {
+        return;
+    }
+    let (took_ms, work) = (took.as_millis() as u64, machine.work());
+    if took > SLOW_STEP {
+        warn!(log, "the core was busy with one input"; "input" => kind, "took_ms" => took_ms, "work" => ?work);
+    } else {
+        debug!(log, "the core was busy with one input"; "input" => kind, "took_ms" => took_ms, "work" => ?work);
+    }
+}
+
+fn kind(input: &Input) -> &'static str {
+    match input {
+        Input::Tick => "tick",
+        Input::Peer { message, .. } => match &message.kind {
+            Some(Kind::Append(_)) => "append",
+            Some(Kind::AppendReply(_)) => "append reply",
+            Some(Kind::CommonPoint(_)) => "common point",
+            Some(Kind::ClientRequest(_)) => "client request",
+            Some(Kind::ClientReply(_)) => "client reply",
+            _ => "peer message",
+        },
+        Input::PeerUp { .. } => "peer up",
+        Input::PeerDown { .. } | Input::PeerUnusable { .. } => "peer down",
+        Input::PeerOdd { .. } => "odd peer",
+        Input::Certificate(_) => "certificate",
+        Input::Newcomer { .. } => "newcomer",
+        Input::Moved { .. } => "moved member",
+        Input::MembersTold { .. } => "members told",
+        Input::ClientOpened { .. } => "client opened",
+        Input::ClientData { .. } => "client data",
+        Input::ClientDrained { .. } => "client drained",
+        Input::ClientFinished { .. } => "client finished",
+        Input::ClientClosed { .. } => "client closed",
+        Input::Prefetched { .. } => "prefetched",
+        Input::Admin { .. } => "admin request",
+        Input::DiskDone { .. } => "disk done",
+        Input::RaftDone { .. } => "raft done",
+        Input::RaftLooked { .. } => "raft looked",
+        Input::JobProgress { .. } => "job progress",
+        Input::JobDone { .. } => "job done",
+        Input::LinkOpened { .. } | Input::Link { .. } | Input::LinkClosed { .. } => "link",
+        Input::Stop | Input::Hold(_) => "stop",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::types::{ConnId, NodeId};
+
+    use super::super::reactor::InputSender;
+    use super::*;
+
+    /// Records its inputs, and ends with `Stop`.
+    #[derive(Default)]
+    struct Notes {
+        seen: Vec<&'static str>,
+        tick_at: Option<u64>,
+        tick_was_due: bool,
+    }
+
+    impl Machine for Notes {
+        fn step(&mut self, now: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
+            self.seen.push(kind(&input));
+            match input {
+                Input::Tick => {
+                    let due = self.tick_at.take().expect("no tick was wanted");
+                    self.tick_was_due = now.mono_us >= due;
+                    out.push(Action::Exit { reason: "tick".into(), failed: false });
+                }
+                Input::Stop => out.push(Action::Exit { reason: "stop".into(), failed: false }),
+                Input::ClientOpened { conn, .. } => {
+                    let reason = String::new();
+                    out.push(Action::ClientClose { conn, reason, limit: None });
+                }
+                _ => {}
+            }
+        }
+
+        fn deadline(&self) -> u64 {
+            self.tick_at.unwrap_or(u64::MAX)
+        }
+    }
+
+    fn log() -> Logger {
+        Logger::root(slog::Discard, slog::o!())
+    }
+
+    fn until_exit(machine: &mut Notes, inputs: &mut Reactor) -> Option<String> {
+        watched(machine, inputs, Watchdog::default())
+    }
+
+    fn watched(machine: &mut Notes, inputs: &mut Reactor, mut dog: Watchdog) -> Option<String> {
+        let mut outlet = |action| match action {
+            Action::Exit { reason, .. } => ControlFlow::Break(reason),
+            _ => ControlFlow::Continue(()),
+        };
+        run(
+            machine,
+            Clock::start(),
+            inputs,
+            &mut Observer::default(),
+            &mut dog,
+            &log(),
+            &mut outlet,
+        )
+    }
+
+    #[test]
+    fn a_tick_comes_at_the_deadline_and_not_before() {
+        let (_feed, mut inputs) = InputSender::channel().unwrap();
+        let mut machine = Notes { tick_at: Some(20_000), ..Notes::default() };
+        assert_eq!(until_exit(&mut machine, &mut inputs).as_deref(), Some("tick"));
+        assert!(machine.tick_was_due);
+    }
+
+    #[test]
+    fn waiting_inputs_come_before_a_deadline() {
+        let (to_core, mut inputs) = InputSender::channel().unwrap();
+        to_core.put(Input::PeerUp { peer: NodeId(2) });
+        to_core.put(Input::PeerUp { peer: NodeId(3) });
+        let mut machine = Notes { tick_at: Some(0), ..Notes::default() };
+        until_exit(&mut machine, &mut inputs);
+        assert_eq!(machine.seen, ["peer up", "peer up", "tick"]);
+    }
+
+    #[test]
+    fn the_actions_of_a_batch_are_passed_on_together() {
+        let (to_core, mut inputs) = InputSender::channel().unwrap();
+        let conn = ConnId(1);
+        to_core.put(Input::ClientOpened { conn, access: Default::default() });
+        to_core.put(Input::ClientClosed { conn });
+        to_core.put(Input::Stop);
+        let mut machine = Notes::default();
+        assert_eq!(until_exit(&mut machine, &mut inputs).as_deref(), Some("stop"));
+        assert_eq!(machine.seen, ["client opened", "client closed", "stop"]);
+    }
+
+    #[test]
+    fn an_idle_loop_feeds_the_watchdog_without_a_tick() {
+        let (to_core, mut inputs) = InputSender::channel().unwrap();
+        let feeds = std::cell::Cell::new(0);
+        let feed = move || {
+            if feeds.replace(feeds.get() + 1) == 3 {
+                to_core.put(Input::Stop);
+            }
+        };
+        let watchdog = Watchdog::calling(Duration::from_millis(5), feed).unwrap();
+        let mut machine = Notes { tick_at: Some(60_000_000), ..Notes::default() };
+        watched(&mut machine, &mut inputs, watchdog);
+        assert_eq!(machine.seen, ["stop"]);
+    }
+
+    #[test]
+    fn the_loop_ends_when_no_sender_is_left() {
+        let (to_core, mut inputs) = InputSender::channel().unwrap();
+        drop(to_core);
+        assert_eq!(until_exit(&mut Notes::default(), &mut inputs), None);
+    }
+}

@@ -1,0 +1,133 @@
+//! What a node or proxy tells systemd (sd_notify(3)). Without systemd nothing here has an effect.
+//!
+//! *Ready* means that the process has done all that it can do alone: its file is verified and its ports are open, or it waits for
+//! something that only others can provide. It does not mean that the cluster works. If it did, `systemctl start` would not return
+//! on the first host before the others had started, nor on a new host before `ctl member add`.
+//!
+//! Whether the node serves clients is in the status text, which `show_readiness` keeps current.
+//!
+//! The watchdog runs only while the run loop does, and only that loop feeds it. So reading a large file may take any time.
+
+use std::io;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use packmaster_core::admin::readiness::{Unavailable, is_ready};
+use packmaster_core::delays::CUT_OFF_MS;
+use packmaster_proto::admin::{AdminReply, AdminRequest};
+use sd_notify::NotifyState::{self, Custom, Ready, Status, Stopping, WatchdogUsec};
+use tokio::sync::oneshot;
+
+use crate::telemetry::http;
+
+/// So often the watchdog is fed within its time limit.
+const FEEDS: u32 = 4;
+/// So often a node's readiness is read. With `CUT_OFF_MS`, that stays below two seconds.
+const READINESS_EVERY: Duration = Duration::from_millis(400);
+const _: () = assert!(READINESS_EVERY.as_millis() + (CUT_OFF_MS as u128) < 2000);
+
+/// The status text while the run loop runs. None before and after, when readiness must not replace it.
+static RUNNING: Mutex<Option<String>> = Mutex::new(None);
+
+fn running() -> MutexGuard<'static, Option<String>> {
+    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Shows the answer of the page `/ready` in the status text, until the sender of `ends` is dropped. `ask` sends a request to the core.
+pub(crate) async fn show_readiness<F: Future<Output = AdminReply>>(
+    ask: impl Fn(AdminRequest) -> F,
+    mut ends: oneshot::Receiver<()>,
+) {
+    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+        return;
+    }
+    while tokio::time::timeout(READINESS_EVERY, &mut ends).await.is_err() {
+        let state = match http::for_balancers(&ask, is_ready).await {
+            Ok(Ok(_)) => "running, serves clients".to_owned(),
+            Ok(Err(Unavailable::Witness)) => "running as a witness".to_owned(),
+            Ok(Err(why)) => format!("not ready: {why}"),
+            Err(why) => format!("not ready: {why}"),
+        };
+        let text = format!("{state}; `packmaster ctl status` shows the cluster").replace('\n', " ");
+        // This blocks while systemd does not read. It fails only when the runtime ends.
+        let _ = tokio::task::spawn_blocking(move || {
+            if let Some(shown) = running().as_mut().filter(|shown| **shown != text) {
+                tell(&[Status(&text)]);
+                *shown = text;
+            }
+        })
+        .await;
+    }
+}
+
+/// Sets the line that `systemctl status` shows while the run loop does not run.
+pub fn status(text: &str) {
+    *running() = None;
+    // Each line would be a message of its own.
+    tell(&[Status(&text.replace('\n', " "))]);
+}
+
+/// The process is ready, but its run loop does not run, for a time without limit.
+pub fn waiting(text: &str) {
+    status(text);
+    tell(&[Ready, WatchdogUsec(0)]);
+}
+
+/// The process ends. From now on the unit's `TimeoutStopSec` counts, in place of the watchdog.
+pub fn stopping(why: &str) {
+    tell(&[Stopping]);
+    status(&format!("stopping: {why}"));
+}
+
+fn tell(states: &[NotifyState<'_>]) {
+    // A node goes on without its supervisor.
+    let _ = sd_notify::notify(states);
+}
+
+/// The run loop's end of systemd's watchdog. The default is never due.
+#[derive(Default)]
+pub struct Watchdog(Option<Feeder>);
+
+struct Feeder {
+    /// To a thread that tells systemd, since that blocks while systemd does not read.
+    fed: SyncSender<()>,
+    every_us: u64,
+    due_us: u64,
+}
+
+impl Watchdog {
+    /// The process is ready, and its run loop begins. Starts the watchdog if the unit has one.
+    pub fn start(text: &str) -> io::Result<Watchdog> {
+        let mut watchdog = Watchdog::default();
+        if let Some(limit) = sd_notify::watchdog_enabled() {
+            let feed = || tell(&[NotifyState::Watchdog]);
+            watchdog = Watchdog::calling(limit / FEEDS, feed)?;
+            // `WatchdogUsec` cannot hold more than 71 minutes.
+            tell(&[Custom(&format!("WATCHDOG_USEC={}", limit.as_micros()))]);
+        }
+        tell(&[Ready, Status(text)]);
+        *running() = Some(text.to_owned());
+        Ok(watchdog)
+    }
+
+    pub(crate) fn calling(every: Duration, feed: impl Fn() + Send + 'static) -> io::Result<Self> {
+        let (fed, feeds) = sync_channel(1);
+        let pass_on = move || feeds.iter().for_each(|()| feed());
+        std::thread::Builder::new().name("watchdog".into()).spawn(pass_on)?;
+        Ok(Watchdog(Some(Feeder { fed, every_us: every.as_micros() as u64, due_us: 0 })))
+    }
+
+    /// When an idle loop must wake, in the time of `Now::mono_us`.
+    pub(crate) fn deadline(&self) -> u64 {
+        self.0.as_ref().map_or(u64::MAX, |feeder| feeder.due_us)
+    }
+
+    /// The loop has completed a round.
+    pub(crate) fn on_round(&mut self, mono_us: u64) {
+        if let Some(feeder) = self.0.as_mut().filter(|feeder| mono_us >= feeder.due_us) {
+            feeder.due_us = mono_us.saturating_add(feeder.every_us);
+            let _ = feeder.fed.try_send(());
+        }
+    }
+}

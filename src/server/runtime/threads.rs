@@ -1,0 +1,477 @@
+//! Threads for blocking work: the data disk, the Raft log, and one for each job. (`readers` has those that read for
+//! clients.)
+//!
+//! Each thread takes its work from a channel, does it in order, and sends the results to the core. It ends when its
+//! channel is closed and all queued work is done. After a failure it tries nothing more: what the disk contains is
+//! unknown until the process restarts and reads it.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, RwLock};
+use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
+
+use packmaster_core::node::io::Input;
+use packmaster_core::pack::{Job, Pace, Rates, Step};
+use packmaster_core::storage::Disk;
+use packmaster_core::storage::checked::CheckedDisk;
+use packmaster_core::storage::task::{DiskTask, Performer};
+use packmaster_proto::control::RaftRecord;
+use slog::{Logger, info, warn};
+
+use super::reactor::InputSender;
+use super::readers::Syncs;
+use crate::node::server::RaftStore;
+
+const PROGRESS_EVERY: Duration = Duration::from_millis(100);
+/// How often the thread yields before a batch. If a processor is idle this costs no time. If none is, a separate sync
+/// for each commit would use most of one.
+const YIELDS: usize = 4;
+const SAVE_TABLES_EVERY: Duration = Duration::from_secs(5);
+/// Nice value of a job's thread.
+const JOB_NICE: i32 = 15;
+
+/// A thread with its queue of work.
+pub struct Worker<T> {
+    queue: Sender<T>,
+    /// Receives whether all work succeeded, when the thread has ended.
+    ended: Receiver<bool>,
+}
+
+impl<T> Worker<T> {
+    pub fn give(&self, work: T) {
+        self.queue.send(work).expect("a worker ends only when its queue is closed");
+    }
+
+    /// Waits until all queued work is done. Returns whether all work ever given has succeeded; None if this takes
+    /// longer than `within`.
+    pub fn finish(self, within: Duration) -> Option<bool> {
+        drop(self.queue);
+        self.ended.recv_timeout(within).ok()
+    }
+
+    /// `work` gets the receiving end of the queue, and returns whether everything succeeded.
+    fn start(
+        name: &str,
+        work: impl FnOnce(Receiver<T>) -> bool + Send + 'static,
+    ) -> io::Result<Worker<T>>
+    where
+        T: Send + 'static,
+    {
+        let (queue, queued) = mpsc::channel();
+        let (ending, ended) = mpsc::channel();
+        Builder::new().name(name.into()).spawn(move || {
+            let well = work(queued);
+            // Fails if nothing waits for the result.
+            let _ = ending.send(well);
+        })?;
+        Ok(Worker { queue, ended })
+    }
+}
+
+/// Performs disk tasks. All tasks that wait share their syncs. If several came together recently, the thread first
+/// yields to others, since their tasks may share the sync as well.
+pub fn disk(
+    disk: Arc<dyn Disk>,
+    to_core: InputSender,
+    syncs: Arc<Syncs>,
+) -> io::Result<Worker<Vec<(u64, DiskTask)>>> {
+    let mut performer = Performer::default();
+    let work = move |tasks: Receiver<Vec<(u64, DiskTask)>>| {
+        let mut several = false;
+        while let Ok(mut batch) = tasks.recv() {
+            batch.extend(tasks.try_iter().flatten());
+            several |= batch.len() > 1;
+            let yields = if several { YIELDS } else { 0 };
+            for _ in 0..yields {
+                std::thread::yield_now();
+                batch.extend(tasks.try_iter().flatten());
+            }
+            several = batch.len() > 1;
+            syncs.begin();
+            let done = performer.perform(&*disk, batch);
+            syncs.end();
+            to_core
+                .put_all(done.into_iter().map(|(task, result)| Input::DiskDone { task, result }));
+        }
+        !performer.is_broken()
+    };
+    Worker::start("disk", work)
+}
+
+/// Work for the Raft log's thread.
+pub enum RaftWork {
+    /// Append a record with this number.
+    Append(u64, RaftRecord),
+    /// Check that the log's files still exist under their names.
+    CheckFiles,
+}
+
+/// Appends records to the log durably. After a failure the log refuses further records.
+pub fn raft(mut log: Box<dyn RaftStore>, to_core: InputSender) -> io::Result<Worker<RaftWork>> {
+    let work = move |asked: Receiver<RaftWork>| {
+        let mut well = true;
+        while let Ok(work) = asked.recv() {
+            match work {
+                RaftWork::Append(number, record) => {
+                    let result = log.append(&record);
+                    well &= result.is_ok();
+                    to_core.put(Input::RaftDone { number, result });
+                }
+                RaftWork::CheckFiles => {
+                    let result = log.keep_names();
+                    well &= result.is_ok();
+                    to_core.put(Input::RaftLooked { result });
+                }
+            }
+        }
+        well
+    };
+    Worker::start("raft-log", work)
+}
+
+/// Saves the tables of block checksums: regularly those with enough changes, and all when asked to. If a table cannot
+/// be saved, only a later start that looks for damaged blocks misses it.
+pub fn tables(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
+    let work = move |wanted: Receiver<()>| {
+        let mut well = true;
+        loop {
+            let all = match wanted.recv_timeout(SAVE_TABLES_EVERY) {
+                Ok(()) => true,
+                Err(RecvTimeoutError::Timeout) => false,
+                Err(RecvTimeoutError::Disconnected) => return well,
+            };
+            if let Err(error) = disk.save_tables(all) {
+                well = false;
+                warn!(log, "cannot save the block checksums of a data file: if the file is damaged at the next start, \
+                            this node cannot tell which blocks are affected"; "why" => %error);
+            }
+        }
+    };
+    Worker::start("tables", work)
+}
+
+/// The running jobs.
+pub struct Jobs {
+    disk: Arc<dyn Disk>,
+    to_core: InputSender,
+    rates: Arc<RwLock<Rates>>,
+    running: HashMap<u64, (Arc<AtomicBool>, JoinHandle<()>)>,
+    nice_policy: Arc<NicePolicy>,
+}
+
+impl Jobs {
+    pub fn new(disk: Arc<dyn Disk>, to_core: InputSender, log: Logger) -> Jobs {
+        let nice_policy = Arc::new(NicePolicy { log, said: AtomicBool::new(false) });
+        Jobs { disk, to_core, rates: Arc::default(), running: HashMap::new(), nice_policy }
+    }
+
+    pub fn start(&mut self, number: u64, job: Job) -> io::Result<()> {
+        self.running.retain(|_, (_, thread)| !thread.is_finished());
+        let cancelled = Arc::new(AtomicBool::new(false));
+        let (disk, to_core, cancel) = (self.disk.clone(), self.to_core.clone(), cancelled.clone());
+        let rates = self.rates.clone();
+        let nice_policy = self.nice_policy.clone();
+        let work = move || {
+            nice_policy.note(stand_back(JOB_NICE));
+            run_job(number, job, &*disk, &to_core, &rates, &cancel);
+        };
+        let thread = Builder::new().name(format!("job-{number}")).spawn(work)?;
+        self.running.insert(number, (cancelled, thread));
+        Ok(())
+    }
+
+    pub fn set_rates(&self, rates: Rates) {
+        *self.rates.write().expect("nobody panics while it holds this") = rates;
+    }
+
+    /// The job stops after its present step and reports nothing more.
+    pub fn cancel(&mut self, number: u64) {
+        if let Some((cancelled, _)) = self.running.get(&number) {
+            cancelled.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Does not wait for the jobs. They leave the same partial files as a crash would.
+    pub fn cancel_all(&self) {
+        for (cancelled, _) in self.running.values() {
+            cancelled.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Lowers the priority of this thread. On Linux each thread has its own nice value.
+pub(crate) fn stand_back(nice: i32) -> rustix::io::Result<()> {
+    rustix::process::setpriority_process(None, nice)
+}
+
+/// Reports if jobs cannot run with a lower priority.
+struct NicePolicy {
+    log: Logger,
+    said: AtomicBool,
+}
+
+impl NicePolicy {
+    /// Some sandboxes do not allow it. Then jobs run with normal priority, which is logged once.
+    fn note(&self, stood_back: rustix::io::Result<()>) {
+        if let Err(error) = stood_back
+            && !self.said.swap(true, Ordering::Relaxed)
+        {
+            info!(self.log, "packs and other jobs run with the same priority as clients: this process may not lower \
+                             it. Allow the system call setpriority"; "nice" => JOB_NICE, "why" => %error);
+        }
+    }
+}
+
+fn run_job(
+    number: u64,
+    mut job: Job,
+    disk: &dyn Disk,
+    to_core: &InputSender,
+    rates: &RwLock<Rates>,
+    cancelled: &AtomicBool,
+) {
+    let mut told = Instant::now();
+    let mut pace = Pace::default();
+    let began = Instant::now();
+    let result = loop {
+        if cancelled.load(Ordering::Relaxed) {
+            return job.abandon(disk);
+        }
+        let now_us = began.elapsed().as_micros() as u64;
+        let rate = job.rate(&rates.read().expect("nobody panics while it holds this"));
+        let wait_us = pace.wait_us(now_us, job.moved(), rate);
+        if wait_us > 0 {
+            // Sleeps in short intervals, since the job may be cancelled or its rate changed.
+            std::thread::sleep(Duration::from_micros(wait_us).min(PROGRESS_EVERY));
+            continue;
+        }
+        match job.step(disk) {
+            Ok(Step::More { permille }) => {
+                // Even a thread of low priority keeps its processor for milliseconds once it has it.
+                std::thread::yield_now();
+                if told.elapsed() >= PROGRESS_EVERY {
+                    told = Instant::now();
+                    let moved = job.moved();
+                    to_core.put(Input::JobProgress { job: number, permille, moved });
+                }
+            }
+            Ok(Step::Done(outcome)) => break Ok(outcome),
+            Err(error) => {
+                job.abandon(disk);
+                break Err(error);
+            }
+        }
+    };
+    to_core.put(Input::JobDone { job: number, result });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::ControlFlow;
+    use std::sync::atomic::AtomicUsize;
+
+    use bytes::Bytes;
+    use packmaster_core::node::io::{Action, Poll};
+    use packmaster_core::pack::Mark;
+    use packmaster_core::storage::{DiskError, DiskFile};
+    use packmaster_core::types::{Now, Seq};
+
+    use super::*;
+    use crate::disk::posix::PosixDisk;
+    use crate::runtime::run_loop::{Clock, Machine, run};
+    use crate::telemetry::testing::Lines;
+
+    /// Collects results of the disk and the Raft log until there are `wanted`.
+    struct Collect {
+        done: Vec<(u64, bool)>,
+        wanted: usize,
+    }
+
+    impl Machine for Collect {
+        fn step(&mut self, _: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
+            match input {
+                Input::DiskDone { task, result } => self.done.push((task, result.is_ok())),
+                Input::RaftDone { number, result } => self.done.push((number, result.is_ok())),
+                Input::JobDone { job, result } => self.done.push((job, result.is_ok())),
+                _ => {}
+            }
+            if self.done.len() == self.wanted {
+                out.push(Action::Exit { reason: String::new(), failed: false });
+            }
+        }
+
+        fn deadline(&self) -> u64 {
+            u64::MAX
+        }
+    }
+
+    fn collect(inputs: &mut crate::runtime::reactor::Reactor, wanted: usize) -> Vec<(u64, bool)> {
+        let mut machine = Collect { done: Vec::new(), wanted };
+        let log = Logger::root(slog::Discard, slog::o!());
+        let observer = &mut Default::default();
+        let watchdog = &mut Default::default();
+        run(&mut machine, Clock::start(), inputs, observer, watchdog, &log, &mut |_| {
+            ControlFlow::Break(())
+        });
+        machine.done
+    }
+
+    #[test]
+    fn disk_tasks_are_done_in_order_and_none_after_a_failure() {
+        let dir = tempfile::tempdir().unwrap();
+        let posix: Arc<dyn Disk> = Arc::new(PosixDisk::new(dir.path()));
+        let (to_core, mut inputs) = InputSender::channel().unwrap();
+        let worker = disk(posix.clone(), to_core, Default::default()).unwrap();
+        let file = posix.create("g").unwrap();
+        for n in 0..100u64 {
+            let bytes = Bytes::copy_from_slice(&n.to_be_bytes());
+            worker.give(vec![(n, DiskTask::Append { file: file.clone(), offset: 8 * n, bytes })]);
+        }
+        let done = collect(&mut inputs, 100);
+        assert!(done.iter().enumerate().all(|(n, done)| *done == (n as u64, true)), "{done:?}");
+        let mut bytes = vec![0; 800];
+        file.read_at(0, &mut bytes).unwrap();
+        assert_eq!(bytes[792..], 99u64.to_be_bytes());
+
+        worker.give(vec![(100, DiskTask::Create { name: "../x".into() })]);
+        assert_eq!(collect(&mut inputs, 1), [(100, false)]);
+        worker.give(vec![(101, DiskTask::Create { name: "fine".into() })]);
+        assert_eq!(collect(&mut inputs, 1), [(101, false)]);
+        assert_eq!(worker.finish(Duration::from_secs(5)), Some(false));
+        assert!(!posix.exists("fine").unwrap());
+    }
+
+    /// A file with slow syncs, which it counts.
+    struct SlowFile {
+        syncs: AtomicUsize,
+        written: AtomicUsize,
+    }
+
+    impl DiskFile for SlowFile {
+        fn name(&self) -> &str {
+            "slow"
+        }
+
+        fn is_named(&self, _: &str) -> Result<bool, DiskError> {
+            Ok(true)
+        }
+
+        fn lead_to(&self, _: &str) -> Result<(), DiskError> {
+            unreachable!("it keeps its name")
+        }
+
+        fn len(&self) -> Result<u64, DiskError> {
+            Ok(self.written.load(Ordering::SeqCst) as u64)
+        }
+
+        fn read_at(&self, _: u64, _: &mut [u8]) -> Result<(), DiskError> {
+            Ok(())
+        }
+
+        fn write_at(&self, _: u64, data: &[u8]) -> Result<(), DiskError> {
+            self.written.fetch_add(data.len(), Ordering::SeqCst);
+            Ok(())
+        }
+
+        fn truncate(&self, _: u64) -> Result<(), DiskError> {
+            Ok(())
+        }
+
+        fn sync(&self) -> Result<(), DiskError> {
+            std::thread::sleep(Duration::from_millis(100));
+            self.syncs.fetch_add(1, Ordering::SeqCst);
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn appends_that_wait_for_a_sync_share_the_next() {
+        let dir = tempfile::tempdir().unwrap();
+        let (to_core, mut inputs) = InputSender::channel().unwrap();
+        let posix = Arc::new(PosixDisk::new(dir.path()));
+        let worker = disk(posix, to_core, Default::default()).unwrap();
+        let file = Arc::new(SlowFile { syncs: Default::default(), written: Default::default() });
+        for n in 0..50 {
+            let bytes = Bytes::from_static(b"x");
+            worker.give(vec![(n, DiskTask::Append { file: file.clone(), offset: n, bytes })]);
+        }
+        assert!(collect(&mut inputs, 50).iter().all(|(_, fine)| *fine));
+        assert_eq!(file.len().unwrap(), 50);
+        let syncs = file.syncs.load(Ordering::SeqCst);
+        assert!(syncs <= 3, "{syncs} syncs for 50 appends");
+    }
+
+    fn no_space() -> DiskError {
+        let source = io::Error::from(io::ErrorKind::StorageFull);
+        DiskError::Io { verb: "append to", name: "the Raft log".into(), source }
+    }
+
+    /// A log without space for entries.
+    struct Noted(Sender<usize>);
+
+    impl RaftStore for Noted {
+        fn append(&mut self, record: &RaftRecord) -> Result<(), DiskError> {
+            self.0.send(record.entries.len()).unwrap();
+            if record.entries.is_empty() { Ok(()) } else { Err(no_space()) }
+        }
+
+        fn keep_names(&mut self) -> Result<bool, DiskError> {
+            Ok(false)
+        }
+    }
+
+    #[test]
+    fn raft_records_are_appended_in_order_and_each_is_answered() {
+        let (to_core, mut inputs) = InputSender::channel().unwrap();
+        let (wrote, written) = mpsc::channel();
+        let worker = raft(Box::new(Noted(wrote)), to_core).unwrap();
+        let bad = RaftRecord { entries: vec![Default::default()], ..Default::default() };
+        worker.give(RaftWork::Append(1, RaftRecord::default()));
+        worker.give(RaftWork::Append(2, bad));
+        assert_eq!(worker.finish(Duration::from_secs(5)), Some(false));
+        assert_eq!(collect(&mut inputs, 2), [(1, true), (2, false)]);
+        assert_eq!(written.iter().collect::<Vec<_>>(), [0, 1]);
+    }
+
+    /// On Linux each thread has its own nice value, and the one of the calling thread is returned.
+    #[test]
+    fn only_the_threads_of_jobs_have_a_lower_priority() {
+        let nice = || rustix::process::getpriority_process(None).unwrap();
+        let before = nice();
+        let inside = std::thread::spawn(move || {
+            stand_back(JOB_NICE).unwrap();
+            nice()
+        });
+        assert_eq!(inside.join().unwrap(), JOB_NICE.max(before));
+        assert_eq!(nice(), before);
+    }
+
+    #[test]
+    fn missing_permission_to_lower_the_priority_is_logged_once() {
+        let lines = Lines::default();
+        let nice_policy = NicePolicy { log: lines.logger(), said: AtomicBool::new(false) };
+        nice_policy.note(Ok(()));
+        assert_eq!(lines.text(), "");
+        nice_policy.note(Err(rustix::io::Errno::PERM));
+        nice_policy.note(Err(rustix::io::Errno::PERM));
+        let text = lines.text();
+        assert_eq!(text.lines().count(), 1, "{text}");
+        assert!(text.contains("setpriority") && text.contains("not permitted"), "{text}");
+    }
+
+    #[test]
+    fn a_job_is_answered_unless_cancelled() {
+        let dir = tempfile::tempdir().unwrap();
+        let (to_core, mut inputs) = InputSender::channel().unwrap();
+        let log = Logger::root(slog::Discard, slog::o!());
+        let mut jobs = Jobs::new(Arc::new(PosixDisk::new(dir.path())), to_core, log);
+        let job = || Job::Mark(Mark::new("no such file".into(), Seq(1)));
+        jobs.start(7, job()).unwrap();
+        assert_eq!(collect(&mut inputs, 1), [(7, false)]);
+        jobs.cancel(7);
+        jobs.cancel_all();
+    }
+}

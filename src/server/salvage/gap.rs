@@ -1,0 +1,186 @@
+//! Reads the bytes that no chain proves, up to the next transaction that one does.
+//!
+//! Records are found by their heads. One that agrees with itself is passed over whole, so that an object which contains a Durus file
+//! is not taken for a part of this one.
+
+use std::ops::Range;
+
+use packmaster_core::shelf::{MapShape, TxMeta, parse_chain_record};
+use packmaster_core::storage::DiskError;
+use packmaster_core::types::Oid;
+
+use super::proof::{BASE_START, Proved, Prover};
+use super::record::{HEAD_BYTES, Head, is_readable, number};
+
+/// Bytes that are searched at a time.
+const PIECE: u64 = 64 << 10;
+
+/// What was found between two proved transactions.
+#[derive(Default)]
+pub struct Gap {
+    pub range: Range<u64>,
+    pub items: Vec<Item>,
+    /// Only if the gap begins with the file.
+    pub map: Option<MapShape>,
+    /// The number of chain records, their bytes that nothing proves, and what the last well-formed one says.
+    pub chain_records: u64,
+    pub chain_bytes: u64,
+    pub claimed: Option<TxMeta>,
+    /// The transaction after it; None at the end of the file.
+    pub next: Option<Proved>,
+}
+
+pub enum Item {
+    Record(Record),
+    /// Bytes that are no record, and enough to hide one. They begin like a record of one of the objects in `guesses`.
+    Junk {
+        range: Range<u64>,
+        guesses: Vec<Oid>,
+    },
+}
+
+pub struct Record {
+    pub oid: Oid,
+    pub range: Range<u64>,
+    /// Saved checksums prove its head; or all of it.
+    pub is_head_proved: bool,
+    pub is_proved: bool,
+    /// See `is_readable`. It is not tried for a proved record.
+    pub is_readable: bool,
+    /// The length of a transaction stands before it.
+    pub is_first: bool,
+}
+
+enum Found {
+    Record(Head),
+    Map(MapShape),
+}
+
+impl Gap {
+    /// Reads from `start` up to a proved transaction for which `follows` holds.
+    pub fn read(
+        prover: &mut Prover<'_>,
+        start: u64,
+        follows: &dyn Fn(&Proved) -> bool,
+    ) -> Result<Gap, DiskError> {
+        let mut gap = Gap { range: start..prover.source.len(), ..Gap::default() };
+        // Everything before `at` is accounted for. The search is ahead of it inside a record whose length is doubtful.
+        let mut at = start.max(BASE_START);
+        let (mut search, mut after_chain) = (at, None);
+        while let Some((place, found)) = gap.find(prover, search)? {
+            let tx = place - 8;
+            let may_begin = tx >= at && tx > start && matches!(found, Found::Record(_));
+            if may_begin
+                && (after_chain == Some(tx) || prover.announced_chained(tx)?.is_some())
+                && let Some(next) = prover.transaction(tx, None)?.filter(follows)
+            {
+                (gap.range.end, gap.next) = (tx, Some(next));
+                break;
+            }
+            gap.pass(prover, at..place)?;
+            let end = match found {
+                Found::Map(shape) => gap.map.insert(shape).end(),
+                Found::Record(head) if head.oid == Oid::CHAIN => {
+                    gap.add_chain_record(prover, place..place + head.len)?;
+                    *after_chain.insert(place + head.len)
+                }
+                Found::Record(head) => {
+                    let record = Record::read(prover, place, head, place - at == 8)?;
+                    if !record.is_head_proved && !record.is_readable {
+                        (at, search) = (place, place + HEAD_BYTES);
+                        continue;
+                    }
+                    gap.items.push(Item::Record(record));
+                    place + head.len
+                }
+            };
+            (at, search) = (end, end);
+        }
+        gap.pass(prover, at..gap.range.end)?;
+        Ok(gap)
+    }
+
+    /// The first head of a record or of the offset map from `from` on.
+    fn find(&self, prover: &mut Prover<'_>, from: u64) -> Result<Option<(u64, Found)>, DiskError> {
+        let len = prover.source.len();
+        let lacks_map = self.range.start == 0 && self.map.is_none() && self.chain_records == 0;
+        for start in (from..len).step_by(PIECE as usize) {
+            let bytes = prover.bytes(start, PIECE + HEAD_BYTES)?;
+            for at in start..len.min(start + PIECE) {
+                let bytes = &bytes[(at - start) as usize..];
+                if number(bytes, 0).is_none_or(|field| field == 0 || field > len - at) {
+                    continue;
+                }
+                if lacks_map && let Some(shape) = map_at(at, bytes).filter(|map| map.end() <= len) {
+                    return Ok(Some((at, Found::Map(shape))));
+                }
+                if let Some(head) = Head::parse(bytes, len - at).filter(Head::has_data) {
+                    return Ok(Some((at, Found::Record(head))));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn add_chain_record(
+        &mut self,
+        prover: &mut Prover<'_>,
+        range: Range<u64>,
+    ) -> Result<(), DiskError> {
+        let parsed = parse_chain_record(prover.bytes(range.start, range.end - range.start)?);
+        self.claimed = parsed.ok().map(|(meta, _)| meta).or(self.claimed);
+        self.chain_records += 1;
+        self.chain_bytes += prover.source.unproved_bytes(range)?;
+        Ok(())
+    }
+
+    /// Notes bytes in which no record was found.
+    fn pass(&mut self, prover: &mut Prover<'_>, mut range: Range<u64>) -> Result<(), DiskError> {
+        if range.end.saturating_sub(range.start) < HEAD_BYTES {
+            return Ok(());
+        }
+        let mut guesses = Vec::new();
+        // The length of a transaction may come first.
+        for at in [range.start, range.start + 8] {
+            let room = prover.room(at);
+            if guesses.is_empty()
+                && let Some(head) = Head::read(prover.bytes(at, HEAD_BYTES)?)
+            {
+                guesses = head.guesses(room);
+            }
+        }
+        // A true record is followed by another one. If proved bytes say otherwise, the records since the last junk were the content
+        // of an object whose head is damaged.
+        let next_head = range.start..range.end.min(range.start + 8 + HEAD_BYTES);
+        if prover.source.unproved_bytes(next_head)? == 0
+            && let Some(nth) = self.items.iter().rposition(|item| matches!(item, Item::Junk { .. }))
+            && let Some(Item::Junk { range: earlier, guesses: theirs }) =
+                self.items.drain(nth..).next()
+        {
+            (range.start, guesses) = (earlier.start, theirs);
+        }
+        self.items.push(Item::Junk { range, guesses });
+        Ok(())
+    }
+}
+
+impl Record {
+    fn read(
+        prover: &mut Prover<'_>,
+        at: u64,
+        head: Head,
+        is_first: bool,
+    ) -> Result<Record, DiskError> {
+        let range = at..at + head.len;
+        let is_head_proved = prover.source.unproved_bytes(at..at + HEAD_BYTES)? == 0;
+        let is_proved = is_head_proved && prover.source.unproved_bytes(range.clone())? == 0;
+        let is_readable = !is_proved && is_readable(prover.bytes(at + 16, head.len - 16)?);
+        Ok(Record { oid: head.oid, range, is_head_proved, is_proved, is_readable, is_first })
+    }
+}
+
+/// The offset map at `at`, if it has the shape that a pack would give it there.
+fn map_at(at: u64, head: &[u8]) -> Option<MapShape> {
+    let shape = MapShape::parse(at, head)?;
+    (MapShape::new(at, shape.slots.checked_sub(2).map(Oid)) == Some(shape)).then_some(shape)
+}

@@ -1,0 +1,246 @@
+//! Proves a transaction, or everything before the first seal, although bytes around it or in it are damaged.
+//!
+//! A chain covers neither the length of its transaction nor itself, and the offset map follows from the records. So such bytes are
+//! computed, and a hash decides.
+
+use std::ops::Range;
+
+use packmaster_core::shelf;
+use packmaster_core::shelf::{
+    CHAIN_RECORD_LEN, ChainSoFar, Kind, MapShape, OidMap, PREFIX, ParsedTx, Reader,
+    SEAL_RECORD_LEN, SealInfo, Stitch, TxMeta,
+};
+use packmaster_core::storage::DiskError;
+use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
+use sha1::{Digest, Sha1};
+
+use super::record::{HEAD_BYTES, Head, number};
+use super::source::Source;
+
+/// Length of the shortest chained transaction.
+pub const SHORTEST: u64 = 8 + CHAIN_RECORD_LEN as u64;
+const SEAL_BYTES: u64 = 8 + SEAL_RECORD_LEN as u64;
+/// All seals begin with the same bytes, up to their kind.
+const SEAL_CONSTANT_BYTES: usize = 79;
+/// Offset of the first record of the base.
+pub const BASE_START: u64 = 16;
+/// A damaged chain still proves its transaction if this many of its bytes are right. Chance does that once in 2^47 tries.
+const EQUAL_BYTES_MIN: usize = 8;
+/// The search for a flipped bit can take a second. It is made in this many transactions, of at most this length.
+const SEARCHES_MAX: u32 = 16;
+const SEARCHED_BYTES_MAX: u64 = 16 << 10;
+/// Bytes that are hashed at a time.
+const PIECE: u64 = 1 << 20;
+
+/// A transaction whose bytes are proved.
+pub struct Proved {
+    pub at: u64,
+    pub tx: ParsedTx,
+    /// Some of its bytes are wrong in the file.
+    pub is_restored: bool,
+}
+
+/// Reads a source from front to back.
+pub struct Prover<'a> {
+    pub source: &'a Source,
+    reader: Reader,
+    searches: u32,
+}
+
+impl<'a> Prover<'a> {
+    pub fn new(source: &'a std::sync::Arc<Source>) -> Prover<'a> {
+        Prover { source, reader: Reader::new(source.as_file(), source.len()), searches: 0 }
+    }
+
+    /// Up to `len` bytes; fewer at the end of the file.
+    pub fn bytes(&mut self, at: u64, len: u64) -> Result<&[u8], DiskError> {
+        let at = at.min(self.source.len());
+        self.reader.bytes(at, len.min(self.room(at)) as usize)
+    }
+
+    pub fn room(&self, at: u64) -> u64 {
+        self.source.len().saturating_sub(at)
+    }
+
+    pub fn head(&mut self, at: u64) -> Result<Option<Head>, DiskError> {
+        let room = self.room(at);
+        Ok(Head::parse(self.bytes(at, HEAD_BYTES)?, room))
+    }
+
+    /// The length of the transaction at `at` according to its length field, if the file has room for it.
+    pub fn announced(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
+        let room = self.room(at);
+        Ok(shelf::announced_len(self.bytes(at, 8)?).filter(|len| *len <= room))
+    }
+
+    /// The same if a chain record ends there.
+    pub fn announced_chained(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
+        let Some(len) = self.announced(at)?.filter(|len| *len >= SHORTEST) else { return Ok(None) };
+        let end = at + len;
+        let record = self.source.read(end - CHAIN_RECORD_LEN as u64..end)?;
+        let head = Head::parse(&record, CHAIN_RECORD_LEN as u64);
+        Ok(head.filter(|head| head.oid == Oid::CHAIN).map(|_| len))
+    }
+
+    /// The length of the transaction at `at` according to its records.
+    fn walked(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
+        let mut end = at + 8;
+        while let Some(head) = self.head(end)? {
+            end += head.len;
+            if head.oid == Oid::CHAIN {
+                return Ok(Some(end - at));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Proves the transaction at `at`. `before` is the chain before it, if that is known better than from the file.
+    pub fn transaction(
+        &mut self,
+        at: u64,
+        before: Option<Chain>,
+    ) -> Result<Option<Proved>, DiskError> {
+        let Some(chain_at) = at.checked_sub(Chain::LEN as u64) else { return Ok(None) };
+        let stored = Chain::from_slice(self.bytes(chain_at, Chain::LEN as u64)?);
+        let Some(before) = before.or(stored) else { return Ok(None) };
+        let announced = self.announced(at)?.filter(|len| *len >= SHORTEST);
+        for len in [self.walked(at)?, announced.filter(|len| *len <= SEARCHED_BYTES_MAX)]
+            .into_iter()
+            .flatten()
+        {
+            let stored = self.bytes(at, len)?.to_vec();
+            let mut bytes = stored.clone();
+            bytes[..8].copy_from_slice(&(len - 8).to_be_bytes());
+            let is_proved = self.restore_chain(&before, &mut bytes, at + len)?
+                || (Some(len) == announced && self.restore_bit(at, &before, &mut bytes));
+            if let Some(tx) = shelf::parse(&bytes).ok().filter(|_| is_proved) {
+                return Ok(Some(Proved { at, tx, is_restored: bytes != stored }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the stored chain, or the transaction that begins at `end`, proves `tx`. It then has its right chain.
+    fn restore_chain(
+        &mut self,
+        before: &Chain,
+        tx: &mut [u8],
+        end: u64,
+    ) -> Result<bool, DiskError> {
+        let made = chain_of(before, tx);
+        let mut is_proved = resembles(&made, tx);
+        if !is_proved && let Some(len) = self.announced_chained(end)? {
+            let next = self.bytes(end, len)?;
+            is_proved = resembles(&chain_of(&made, next), next);
+        }
+        if is_proved {
+            let chain_at = tx.len() - Chain::LEN;
+            tx[chain_at..].copy_from_slice(&made.0);
+        }
+        Ok(is_proved)
+    }
+
+    /// Whether the chain proves `tx` with one bit flipped. From then on the source reads so.
+    fn restore_bit(&mut self, at: u64, before: &Chain, tx: &mut [u8]) -> bool {
+        if self.searches == SEARCHES_MAX || tx.len() as u64 > SEARCHED_BYTES_MAX {
+            return false;
+        }
+        self.searches += 1;
+        let Some((place, bit)) = shelf::turned_bit(before, tx) else { return false };
+        tx[place] ^= bit;
+        self.source.patch(at + place as u64, vec![tx[place]]);
+        true
+    }
+
+    /// Tries to restore the beginning of the file, the offset map and the first seal. Returns the end of the seal if that proves all
+    /// records before it. From then on the source reads so.
+    pub fn restore_base(&mut self) -> Result<Option<u64>, DiskError> {
+        let (map_start, base) = self.base_records()?;
+        let Some(shape) = MapShape::new(map_start, base.last()) else { return Ok(None) };
+        let mut seal_at = shape.end();
+        while let Some(len) = self.announced(seal_at)?
+            && self.head(seal_at + 8)?.is_some_and(|head| head.oid != Oid::CHAIN && head.has_data())
+        {
+            seal_at += len;
+        }
+        if self.room(seal_at) < SEAL_BYTES {
+            return Ok(None);
+        }
+        let start = [&PREFIX[..], &(map_start - BASE_START).to_be_bytes()].concat();
+        let (mut map, mut stitch) = (shape.head().to_vec(), Stitch::new(shape));
+        (0..shape.slots).for_each(|slot| stitch.push(slot, base.get(Oid(slot)), &mut map));
+        let mut hash = Sha1::new_with_prefix(&start);
+        self.hash(BASE_START..map_start, &mut hash)?;
+        hash.update(&map);
+        self.hash(shape.end()..seal_at, &mut hash)?;
+        let Some(seal) = self.restore_seal(seal_at, &Chain(hash.finalize().into()))? else {
+            return Ok(None);
+        };
+        for (offset, bytes) in [(0, start), (map_start, map), (seal_at, seal)] {
+            self.source.patch(offset, bytes);
+        }
+        Ok(Some(seal_at + SEAL_BYTES))
+    }
+
+    /// The records that follow each other from the beginning of the base, and their end.
+    pub fn base_records(&mut self) -> Result<(u64, OidMap), DiskError> {
+        let announced = number(self.bytes(8, 8)?, 0).and_then(|len| len.checked_add(BASE_START));
+        let (mut at, mut base) = (BASE_START, OidMap::new());
+        // The offset map has a slot for each oid.
+        let oid_limit = self.source.len();
+        while let Some(head) = self.head(at)?.filter(|head| head.oid.0 < oid_limit) {
+            if Some(at) == announced && MapShape::parse(at, self.bytes(at, HEAD_BYTES)?).is_some() {
+                break;
+            }
+            base.insert(head.oid, at);
+            at += head.len;
+        }
+        Ok((at, base))
+    }
+
+    /// The seal at `at`, if the bytes before it are proved to have this hash.
+    fn restore_seal(&mut self, at: u64, before: &Chain) -> Result<Option<Vec<u8>>, DiskError> {
+        let first = shelf::build(before, &first_seal(), &[]).bytes.to_vec();
+        let mut stored = self.bytes(at, SEAL_BYTES)?.to_vec();
+        stored[..SEAL_CONSTANT_BYTES].copy_from_slice(&first[..SEAL_CONSTANT_BYTES]);
+        let chain_at = stored.len() - Chain::LEN;
+        let as_first = [&first[..chain_at], &stored[chain_at..]].concat();
+        for mut seal in [stored.clone(), as_first] {
+            if self.restore_chain(before, &mut seal, at + SEAL_BYTES)? {
+                return Ok(Some(seal));
+            }
+        }
+        Ok(self.restore_bit(at, before, &mut stored).then_some(stored))
+    }
+
+    fn hash(&mut self, range: Range<u64>, hash: &mut Sha1) -> Result<(), DiskError> {
+        for at in range.clone().step_by(PIECE as usize) {
+            hash.update(self.bytes(at, PIECE.min(range.end - at))?);
+        }
+        Ok(())
+    }
+}
+
+/// The seal of a file without history.
+fn first_seal() -> TxMeta {
+    let info = SealInfo { generation: Generation(1), cut: Seq(0), previous_chain: Chain::ZERO };
+    TxMeta {
+        kind: Kind::Seal(info),
+        epoch: Epoch(0),
+        seq: Seq(0),
+        time_us: 0,
+        commit_id: CommitId::NONE,
+    }
+}
+
+fn chain_of(before: &Chain, tx: &[u8]) -> Chain {
+    let mut chain = ChainSoFar::new(before, tx.len() as u64);
+    chain.go_on(tx);
+    chain.finish()
+}
+
+/// Whether `tx` ends in this chain, or in what is left of it.
+fn resembles(chain: &Chain, tx: &[u8]) -> bool {
+    let stored = &tx[tx.len() - Chain::LEN..];
+    chain.0.iter().zip(stored).filter(|(made, stored)| made == stored).count() >= EQUAL_BYTES_MIN
+}

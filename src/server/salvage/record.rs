@@ -1,0 +1,111 @@
+//! What the bytes of a record say about themselves.
+
+use packmaster_core::shelf::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN, refs};
+use packmaster_core::types::Oid;
+
+use crate::pickle;
+
+/// Length of the fixed part of a record in the file: its length, its oid twice, and the length of its data.
+pub const HEAD_BYTES: u64 = 28;
+/// A state that unpacks to more bytes counts as damaged.
+const STATE_BYTES_MAX: usize = 1 << 31;
+
+/// The fixed part of a record.
+#[derive(Clone, Copy)]
+pub struct Head {
+    pub oid: Oid,
+    inner_oid: Oid,
+    /// Of the whole record, with its length field.
+    pub len: u64,
+    data_len: u64,
+}
+
+impl Head {
+    /// Believes any bytes. None if there are too few.
+    pub fn read(bytes: &[u8]) -> Option<Head> {
+        Some(Head {
+            len: number(bytes, 0)?.saturating_add(8),
+            oid: Oid(number(bytes, 8)?),
+            inner_oid: Oid(number(bytes, 16)?),
+            data_len: number(bytes, 20)? & u64::from(u32::MAX),
+        })
+    }
+
+    /// None if the head contradicts itself, or if the record is longer than `room`.
+    pub fn parse(bytes: &[u8], room: u64) -> Option<Head> {
+        let head =
+            Head::read(bytes).filter(|head| head.oid == head.inner_oid && head.fits(room))?;
+        let is_chain_record = [CHAIN_RECORD_LEN, SEAL_RECORD_LEN].contains(&(head.len as usize));
+        (head.oid != Oid::CHAIN || is_chain_record).then_some(head)
+    }
+
+    fn fits(&self, room: u64) -> bool {
+        let refs = self.len.checked_sub(HEAD_BYTES + self.data_len);
+        self.len <= room && refs.is_some_and(|bytes| bytes.is_multiple_of(8))
+    }
+
+    /// A number before zeros looks like the head of a root without data.
+    pub fn has_data(&self) -> bool {
+        self.data_len > 0
+    }
+
+    /// The objects that a damaged head may be of, if a part of it is still right.
+    pub fn guesses(&self, room: u64) -> Vec<Oid> {
+        let is_head = self.has_data() && (self.fits(room) || self.oid == self.inner_oid);
+        if is_head { vec![self.oid, self.inner_oid] } else { Vec::new() }
+    }
+}
+
+/// The big-endian number at this place.
+pub fn number(bytes: &[u8], at: usize) -> Option<u64> {
+    bytes.get(at..)?.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
+}
+
+/// The two pickles of a pack-record. None if they are malformed, or if compressed data does not match its checksum.
+fn pickles(record: &[u8]) -> Option<pickle::Reader> {
+    let data_len = number(record, 4)? & u64::from(u32::MAX);
+    let mut reader = pickle::Reader::default();
+    let (_, state) = reader.read(record.get(12..12 + data_len as usize)?)?;
+    // The first byte of zlib data; no pickle begins with it.
+    let state = if state.first() == Some(&b'x') {
+        miniz_oxide::inflate::decompress_to_vec_zlib_with_limit(state, STATE_BYTES_MAX).ok()?
+    } else {
+        state.to_vec()
+    };
+    let (_, rest) = reader.read(&state)?;
+    (rest.is_empty() && !reader.has_bad_text()).then_some(reader)
+}
+
+/// Whether a pack-record has well-formed pickles, which refer to exactly the objects that it lists.
+pub fn is_readable(record: &[u8]) -> bool {
+    let (Some(reader), Ok(listed)) = (pickles(record), refs(record)) else { return false };
+    let mut listed: Vec<u64> = listed.map(|oid| oid.0).collect();
+    let mut pickled: Vec<u64> = reader.references().map(|(oid, _)| oid).collect();
+    for oids in [&mut listed, &mut pickled] {
+        oids.sort_unstable();
+        oids.dedup();
+    }
+    listed == pickled
+}
+
+/// The objects to which a pack-record refers, with the classes that it gives them.
+pub fn classes_of_references(record: &[u8]) -> Vec<(Oid, String)> {
+    let Some(reader) = pickles(record) else { return Vec::new() };
+    reader.references().map(|(oid, class)| (Oid(oid), reader.text(class))).collect()
+}
+
+/// A pack-record of an object of this class without any content. Durus loads it, and it keeps the oid from being given out again.
+pub fn empty(oid: Oid, class: Option<&str>) -> Vec<u8> {
+    let named =
+        class.filter(|class| !class.contains('\n')).and_then(|class| class.rsplit_once('.'));
+    let (module, name) = named.unwrap_or(("durus.persistent_dict", "PersistentDict"));
+    let state: &[u8] = match (module, name) {
+        ("durus.persistent_dict", "PersistentDict") => b"}X\x04\0\0\0data}s",
+        ("durus.persistent_list", "PersistentList") => b"}X\x04\0\0\0data]s",
+        ("durus.persistent_set", "PersistentSet") => b"}X\x01\0\0\0sc__builtin__\nset\n)Rs",
+        _ => b"}",
+    };
+    let class = format!("c{module}\n{name}\n.");
+    let data = [b"\x80\x02", class.as_bytes(), b"\x80\x02", state, b"."].concat();
+    [&oid.0.to_be_bytes()[..], &(data.len() as u32).to_be_bytes(), &data].concat()
+}

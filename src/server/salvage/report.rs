@@ -1,0 +1,203 @@
+//! What a salvage gives up, for people and for scripts.
+
+use std::fmt::{self, Write};
+
+use packmaster_core::admin::shell::printable;
+use serde::{Deserialize, Serialize};
+
+/// People are shown this many damaged places, affected objects, and objects that may be affected.
+const PLACES_SHOWN: usize = 10;
+const AFFECTED_SHOWN: usize = 100;
+const DOUBTED_SHOWN: usize = 20;
+
+/// The result of reading a damaged file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Report {
+    pub file: String,
+    pub bytes: u64,
+    /// 0 if it is not known.
+    pub generation: u64,
+    /// The last transaction, also if it is damaged.
+    pub epoch: u64,
+    pub seq: u64,
+    /// It is a file of stock Durus, without hashes.
+    pub is_plain: bool,
+    /// Its node has put it into `orphans/`.
+    pub is_aside: bool,
+    pub damage: Vec<Damage>,
+    /// What has to be typed; "0" if nothing is lost.
+    pub accept_loss: String,
+    /// Numbers of objects. `objects` may have only the first of them.
+    pub affected: u64,
+    pub may_be_affected: u64,
+    pub objects: Vec<Affected>,
+    pub kept_objects: u64,
+    /// The root does not reach this many of the kept objects.
+    pub unreachable_objects: u64,
+}
+
+/// Bytes `from..to` do not match their hash chain.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Damage {
+    pub from: u64,
+    pub to: u64,
+    /// All records in them are sound nevertheless.
+    pub is_restored: bool,
+}
+
+/// An object that may differ from what was committed last.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Affected {
+    pub oid: u64,
+    pub class: Option<String>,
+    pub fate: Fate,
+    pub last_sound: Option<Version>,
+    /// Some of the kept objects that refer to it.
+    pub referrers: Vec<u64>,
+    /// The root reaches it in the new file.
+    pub is_reachable: bool,
+}
+
+/// What the new file has of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fate {
+    /// Its last sound version. A later record names it.
+    Older,
+    /// Its last sound version. The damage may hide a later one.
+    MayBeOlder,
+    /// It has no sound version. A record that nothing proves, and that shows no sign of damage.
+    Unverified,
+    /// It has no usable version. An object of its class without content.
+    Emptied,
+}
+
+/// A record, and the transaction that has stored it. For one of the base, that is the last transaction before the pack.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Version {
+    pub offset: u64,
+    pub seq: Option<u64>,
+    pub time: Option<String>,
+}
+
+/// As text, the figure that an administrator types.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loss {
+    /// Objects whose newest version is damaged or unproved.
+    pub objects: u64,
+    /// The damage may hide versions of others.
+    pub may_be_more: bool,
+}
+
+impl Loss {
+    pub const NONE: Loss = Loss { objects: 0, may_be_more: false };
+
+    pub fn parse(figure: &str) -> Option<Loss> {
+        let figure = if figure == "unknown" { "0-or-more" } else { figure };
+        let least = figure.strip_suffix("-or-more");
+        Some(Loss { objects: least.unwrap_or(figure).parse().ok()?, may_be_more: least.is_some() })
+    }
+
+    pub fn is_within(self, accepted: Loss) -> bool {
+        self.objects <= accepted.objects && self.may_be_more <= accepted.may_be_more
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.objects, self.may_be_more) {
+            (0, true) => write!(out, "unknown"),
+            (objects, true) => write!(out, "{objects}-or-more"),
+            (objects, false) => write!(out, "{objects}"),
+        }
+    }
+}
+
+impl Report {
+    pub fn has_loss(&self) -> bool {
+        self.accept_loss != Loss::NONE.to_string()
+    }
+
+    /// `subject` names the file.
+    pub fn text(&self, subject: &str) -> String {
+        let mut text = if self.damage.is_empty() {
+            format!("{subject} has no damage.")
+        } else {
+            format!("{subject} is damaged:")
+        };
+        for Damage { from, to, is_restored } in self.damage.iter().take(PLACES_SHOWN) {
+            let harm = if *is_restored { ", where every record is sound nevertheless" } else { "" };
+            let _ = write!(text, "\n  between byte {from} and byte {to}{harm}");
+        }
+        if self.damage.len() > PLACES_SHOWN {
+            let _ = write!(text, "\n  and in {} more places", self.damage.len() - PLACES_SHOWN);
+        }
+        if self.is_plain {
+            text += "\nA file of stock Durus has no hashes: damage is found only where a record contradicts itself.";
+        }
+        if self.has_loss() {
+            text += &self.losses();
+        } else if !self.damage.is_empty() {
+            text += "\nNothing is lost: every object that the root reaches has its newest version in sound bytes.";
+        }
+        text
+    }
+
+    fn losses(&self) -> String {
+        let mut text = format!(
+            "\nObjects whose newest version is damaged or cannot be verified: {}\nObjects of which the damage may hide a newer version: {}\n",
+            self.affected, self.may_be_affected
+        );
+        let mut table = comfy_table::Table::new();
+        table.load_preset(comfy_table::presets::NOTHING);
+        table.set_header(["OID", "CLASS", "REFERRED TO BY", "NEWEST VERSION", "A SALVAGE KEEPS"]);
+        let (doubted, affected): (Vec<_>, Vec<_>) =
+            self.objects.iter().partition(|object| object.fate == Fate::MayBeOlder);
+        let shown = affected.iter().take(AFFECTED_SHOWN).chain(doubted.iter().take(DOUBTED_SHOWN));
+        let rows: Vec<[String; 5]> = shown.map(|object| object.row()).collect();
+        let hidden = (self.affected + self.may_be_affected).saturating_sub(rows.len() as u64);
+        table.add_rows(rows);
+        text +=
+            &table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n");
+        if hidden > 0 {
+            let _ = write!(text, "\n and {hidden} more: see --output json");
+        }
+        text += "\nAll other objects keep their newest versions, also those that were stored after the damage.";
+        if self.unreachable_objects > 0 {
+            let _ = write!(
+                text,
+                "\nThe root does not reach {} of the kept objects, perhaps because a lost version referred to them. The next pack removes them.",
+                self.unreachable_objects
+            );
+        }
+        text
+    }
+}
+
+impl Affected {
+    fn row(&self) -> [String; 5] {
+        let referrers: Vec<String> = self.referrers.iter().map(u64::to_string).collect();
+        let referrers = match (self.oid, referrers.is_empty()) {
+            (0, _) => "(the root)".to_owned(),
+            (_, true) => "nothing".to_owned(),
+            (_, false) => referrers.join(" "),
+        };
+        let sound = || match &self.last_sound {
+            Some(Version { seq: Some(seq), time: Some(time), .. }) => {
+                format!("its last sound version, of seq {seq} at {}", printable(time))
+            }
+            Some(Version { offset, .. }) => format!("its last sound version, at byte {offset}"),
+            None => String::new(),
+        };
+        let (newest, kept) = match self.fate {
+            Fate::Older => ("damaged", sound()),
+            Fate::MayBeOlder => ("may be hidden", sound()),
+            Fate::Unverified => {
+                ("may be damaged", "it unverified: there is no sound version".to_owned())
+            }
+            Fate::Emptied => ("damaged", "an empty object: there is no sound version".to_owned()),
+        };
+        let class = self.class.as_deref().map_or_else(|| "?".to_owned(), printable);
+        [self.oid.to_string(), class, referrers, newest.to_owned(), kept]
+    }
+}

@@ -1,0 +1,274 @@
+//! The bytes of a damaged file, and which of its blocks match their saved checksums.
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use packmaster_core::shelf::{PREFIX, SEAL_RECORD_LEN};
+use packmaster_core::storage::task::{CURRENT, RECOVERING, REJOINING, generation_of};
+use packmaster_core::storage::view::{ReadOnly, View};
+use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, synced, table_file};
+
+/// Length of a file without objects and transactions: an empty base, an empty offset map and the seal.
+const BLANK_BYTES: u64 = (PREFIX.len() + 8 + 24 + 8 + SEAL_RECORD_LEN) as u64;
+/// After a failed read, pieces of this length are tried.
+const SECTOR: usize = 512;
+
+/// A damaged file. Unreadable sectors read as zeros. A block must read the same each time, so that what was proved is what is copied.
+pub struct Source {
+    name: String,
+    /// In ascending order. Each one counts from the end of the one before.
+    pieces: Vec<Piece>,
+    len: u64,
+    /// By block: the checksum from the table beside the file, and that of the first read.
+    saved: Vec<Option<u32>>,
+    seen: Mutex<Vec<Option<u32>>>,
+    /// Bytes that a hash has proved, which are read in place of those in the file.
+    patches: Mutex<Vec<(u64, Vec<u8>)>>,
+    /// Only for the file of a node: an incomplete transaction from this offset on was never acknowledged.
+    pub(super) synced: Option<u64>,
+    /// The node has put the whole file aside, and gives none of it to other nodes.
+    pub(super) is_aside: bool,
+}
+
+/// A file with the bytes of this range.
+struct Piece {
+    file: Arc<dyn DiskFile>,
+    range: Range<u64>,
+}
+
+impl Source {
+    /// Any Durus file. A table of checksums beside it is used.
+    pub fn file(disk: &dyn Disk, name: &str) -> Result<Source, DiskError> {
+        let file = disk.open(name)?;
+        let len = file.len()?;
+        let target = disk.read_link(name)?.filter(|target| !target.contains('/'));
+        Ok(Source {
+            name: name.to_owned(),
+            pieces: vec![Piece { file, range: 0..len }],
+            len,
+            saved: table_file::sums(disk, target.as_deref().unwrap_or(name))?,
+            seen: Mutex::default(),
+            patches: Mutex::default(),
+            synced: None,
+            is_aside: false,
+        })
+    }
+
+    /// The data of a node. A start that has found damage may have put the file, or the rest of it, into `orphans/`, with the
+    /// checksums from before.
+    pub fn of_node(disk: &dyn Disk) -> Result<Source, DiskError> {
+        let current = disk.read_link(CURRENT)?.unwrap_or_else(|| CURRENT.to_owned());
+        let names = disk.list()?;
+        let is_recovering = disk.exists(RECOVERING)?;
+        let is_blank = Source::is_blank(disk, &current)?;
+        let aside = if is_blank && (is_recovering || disk.exists(REJOINING)?) {
+            names.iter().filter_map(|name| kept_whole(name)).max()
+        } else {
+            None
+        };
+        let (name, own_name) =
+            aside.map_or((current.as_str(), current.as_str()), |(_, name, own)| (name, own));
+        let mut source = Source::file(disk, name)?;
+        source.is_aside = aside.is_some();
+        let mut synced = match generation_of(own_name) {
+            Some(generation) => synced::noted(disk, generation)?,
+            None => 0,
+        };
+        if is_recovering || source.is_aside {
+            source.add_cut_off(disk, &names, own_name, is_recovering)?;
+            let before = table_file::sums(disk, &format!("orphans/{own_name}"))?;
+            if before.len() > source.saved.len() {
+                source.saved = before;
+            }
+            // The start has lowered the note to where it has cut.
+            synced = synced.max(source.len);
+        }
+        source.synced = Some(synced);
+        Ok(source)
+    }
+
+    /// Whether the file is missing, or too short for an object.
+    pub fn is_blank(disk: &dyn Disk, name: &str) -> Result<bool, DiskError> {
+        Ok(!disk.exists(name)? || disk.open(name)?.len()? <= BLANK_BYTES)
+    }
+
+    /// Continues with the ends that were cut off the file `name`, the newest one first. A node that `is_recovering` may have fetched
+    /// a part of that one again. Older ones that begin earlier are of crashes, and were replaced.
+    fn add_cut_off(
+        &mut self,
+        disk: &dyn Disk,
+        names: &[String],
+        name: &str,
+        is_recovering: bool,
+    ) -> Result<(), DiskError> {
+        let prefix = format!("orphans/{name}-");
+        let parse = |kept: &String| {
+            let rest = kept.strip_prefix(&prefix)?;
+            let (start, time) = rest
+                .strip_prefix("damaged-at-")
+                .or(rest.strip_prefix("torn-at-"))?
+                .split_once('-')?;
+            Some((time.parse::<u64>().ok()?, start.parse::<u64>().ok()?, kept.clone()))
+        };
+        let mut ends: Vec<_> = names.iter().filter_map(parse).collect();
+        ends.sort();
+        for (nth, (_, start, kept)) in ends.into_iter().rev().enumerate() {
+            let file = disk.open(&kept)?;
+            let range = start..start.saturating_add(file.len()?);
+            if start == self.len || (is_recovering && nth == 0 && range.contains(&self.len)) {
+                self.len = range.end;
+                self.pieces.push(Piece { file, range });
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// Whether packmaster has written this file, as far as its surroundings show.
+    pub(super) fn is_of_node(&self) -> bool {
+        self.synced.is_some() || !self.saved.is_empty()
+    }
+
+    /// The same bytes as a file, for the readers of `shelf`.
+    pub(super) fn as_file(self: &Arc<Source>) -> Arc<dyn DiskFile> {
+        Arc::new(ReadOnly(Shared(self.clone())))
+    }
+
+    pub(super) fn patch(&self, offset: u64, bytes: Vec<u8>) {
+        lock(&self.patches).push((offset, bytes));
+    }
+
+    pub(super) fn read(&self, range: Range<u64>) -> Result<Vec<u8>, DiskError> {
+        let Range { start, end } = range;
+        if end > self.len {
+            let (name, wanted) = (self.name.clone(), end - start);
+            return Err(DiskError::Short { name, offset: start, wanted });
+        }
+        let first = start - start % CHECK_BLOCK;
+        let mut bytes = self.read_blocks(first..end.next_multiple_of(CHECK_BLOCK).min(self.len))?;
+        bytes.truncate((end - first) as usize);
+        bytes.drain(..(start - first) as usize);
+        for (offset, patch) in lock(&self.patches).iter() {
+            let (from, to) = (start.max(*offset), end.min(offset + patch.len() as u64));
+            if from < to {
+                bytes[(from - start) as usize..(to - start) as usize]
+                    .copy_from_slice(&patch[(from - offset) as usize..(to - offset) as usize]);
+            }
+        }
+        Ok(bytes)
+    }
+
+    fn read_blocks(&self, range: Range<u64>) -> Result<Vec<u8>, DiskError> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        let mut at = range.start;
+        for piece in &self.pieces {
+            let to = piece.range.end.min(range.end);
+            if at < to {
+                let part = &mut bytes[(at - range.start) as usize..(to - range.start) as usize];
+                piece.read(at - piece.range.start, part)?;
+                at = to;
+            }
+        }
+        let mut seen = lock(&self.seen);
+        let blocks = seen.len().max(range.end.div_ceil(CHECK_BLOCK) as usize);
+        seen.resize(blocks, None);
+        for (nth, block) in (range.start / CHECK_BLOCK..).zip(bytes.chunks(CHECK_BLOCK as usize)) {
+            let sum = crc32c::crc32c(block);
+            if *seen[nth as usize].get_or_insert(sum) != sum {
+                return Err(DiskError::Changed {
+                    name: self.name.clone(),
+                    offset: nth * CHECK_BLOCK,
+                });
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Whether the block matches its saved checksum; None if it has none.
+    fn matches(&self, block: u64) -> Result<Option<bool>, DiskError> {
+        let Some(saved) = self.saved.get(block as usize).copied().flatten() else {
+            return Ok(None);
+        };
+        let seen = || lock(&self.seen).get(block as usize).copied().flatten();
+        let start = block * CHECK_BLOCK;
+        if seen().is_none() && start < self.len {
+            self.read_blocks(start..self.len.min(start + CHECK_BLOCK))?;
+        }
+        Ok(Some(seen() == Some(saved)))
+    }
+
+    /// How many of these bytes no saved checksum proves.
+    pub(super) fn unproved_bytes(&self, range: Range<u64>) -> Result<u64, DiskError> {
+        let mut bytes = 0;
+        for block in range.start / CHECK_BLOCK..range.end.div_ceil(CHECK_BLOCK) {
+            if self.matches(block)? != Some(true) {
+                let start = block * CHECK_BLOCK;
+                bytes += range.end.min(start + CHECK_BLOCK) - range.start.max(start);
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Whether a whole block among these bytes contradicts its saved checksum.
+    pub(super) fn has_bad_block(&self, range: Range<u64>) -> Result<bool, DiskError> {
+        for block in range.start.div_ceil(CHECK_BLOCK)..range.end / CHECK_BLOCK {
+            if self.matches(block)? == Some(false) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Piece {
+    fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), DiskError> {
+        if self.file.read_unchecked(offset, bytes).is_ok() {
+            return Ok(());
+        }
+        for (at, sector) in (offset..).step_by(SECTOR).zip(bytes.chunks_mut(SECTOR)) {
+            match self.file.read_unchecked(at, sector) {
+                Err(DiskError::Io { source, .. })
+                    if source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) =>
+                {
+                    sector.fill(0);
+                }
+                read => read?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// For the name of a file that was put aside whole: when that was, this name, and the name that it had before.
+fn kept_whole(name: &str) -> Option<(u64, &str, &str)> {
+    let (own, time) = name.strip_prefix("orphans/")?.split_once("-damaged-")?;
+    Some((time.parse().ok()?, name, own))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+struct Shared(Arc<Source>);
+
+impl View for Shared {
+    fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    fn size(&self) -> Result<u64, DiskError> {
+        Ok(self.0.len)
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        buf.copy_from_slice(&self.0.read(offset..offset.saturating_add(buf.len() as u64))?);
+        Ok(())
+    }
+}

@@ -1,0 +1,286 @@
+//! One pass over a damaged file: the newest sound version of each object, and what may have come after it.
+
+use std::sync::Arc;
+
+use packmaster_core::shelf::{
+    End, Found, Kind, OffsetMap, OidMap, RecordAt, Scan, ShelfError, TxMeta,
+};
+use packmaster_core::storage::DiskError;
+use packmaster_core::types::{Chain, Epoch, Generation, Oid, Seq};
+use roaring::RoaringTreemap;
+
+use super::gap::{Gap, Item, Record};
+use super::proof::{Proved, Prover, SHORTEST};
+use super::record::Head;
+use super::report::Damage;
+use super::source::Source;
+
+/// Greater numbers in a chain record that nothing proves count as damaged.
+const CLAIMED_MAX: u64 = 1 << 40;
+
+/// What a file has. Versions are named by the offsets of their records.
+#[derive(Default)]
+pub struct Survey {
+    /// The newest sound version of each object.
+    pub sound: OidMap,
+    /// Objects of which a later record is damaged or unproved.
+    pub named: RoaringTreemap,
+    /// The newest of those records that shows no sign of damage.
+    pub unproved: OidMap,
+    /// Bytes that end here may hide a newer version of any object; 0 if there are none.
+    pub hidden_to: u64,
+    /// Some bytes that may have been a record are not proved.
+    pub has_doubts: bool,
+    pub damage: Vec<Damage>,
+    /// The proved transactions, in the order of the file.
+    pub stamps: Vec<Stamp>,
+    /// The chain of the last of them.
+    chain: Chain,
+    /// How far the file went, as far as its chain records say.
+    pub end: (Epoch, Seq),
+    /// As its last proved seal says; 0 without one.
+    pub generation: Generation,
+    /// It has no trace of a chain.
+    pub is_plain: bool,
+}
+
+/// A proved transaction.
+#[derive(Clone, Copy)]
+pub struct Stamp {
+    /// The offset after it.
+    pub end: u64,
+    pub epoch: Epoch,
+    pub seq: Seq,
+    pub time_us: u64,
+}
+
+impl Survey {
+    pub fn of(source: &Arc<Source>) -> Result<Survey, ShelfError> {
+        let (mut survey, mut end) = Survey::scan(source)?;
+        if survey.stamps.is_empty()
+            && let Some(to) = Prover::new(source).restore_base()?
+        {
+            (survey, end) = Survey::scan(source)?;
+            survey.damage.push(Damage { from: 0, to, is_restored: true });
+        }
+        let torn = end.as_ref().and_then(|end| end.torn.as_ref()).map(|torn| torn.offset);
+        let mut at = match (survey.stamps.last(), &end) {
+            (None, _) => 0,
+            (Some(_), Some(End { foreign: Some(_), .. })) => torn.unwrap_or(source.len()),
+            (Some(last), _) => last.end,
+        };
+        let mut prover = Prover::new(source);
+        while at < source.len() {
+            let is_next = survey.stamps.last().is_some_and(|last| last.end == at);
+            let next = if is_next { prover.transaction(at, Some(survey.chain))? } else { None };
+            at = match next.filter(|next| survey.follows(next)) {
+                Some(next) => survey.add_proved(&next),
+                None => {
+                    let gap = Gap::read(&mut prover, at, &|next| survey.follows(next))?;
+                    survey.add_gap(&gap, &mut prover, torn)?;
+                    gap.next.map_or(source.len(), |next| survey.add_proved(&next))
+                }
+            };
+        }
+        let is_whole = end.is_some() && torn.is_none();
+        if survey.is_plain && !survey.has_doubts && !(is_whole && has_right_map(source)?) {
+            survey.damage.push(Damage { from: 0, to: source.len(), is_restored: true });
+        }
+        if source.synced.is_some_and(|synced| synced > source.len()) {
+            let (from, to) = (source.len(), source.synced.unwrap_or_default());
+            survey.damage.push(Damage { from, to, is_restored: false });
+            (survey.hidden_to, survey.has_doubts) = (to, true);
+        }
+        Ok(survey)
+    }
+
+    /// Takes what an ordinary scan proves. Also returns how the file ends, unless it is corrupt.
+    fn scan(source: &Arc<Source>) -> Result<(Survey, Option<End>), ShelfError> {
+        let mut survey = Survey::default();
+        // Transactions of stock Durus after a seal count only if no damage follows.
+        let mut foreign: Vec<(u64, Vec<RecordAt>)> = Vec::new();
+        let scanned = Scan::new(source.as_file(), None)?.finish(&mut |found| match found {
+            Found::Base { oid, offset } => survey.add_sound(oid, offset),
+            Found::Plain { offset, records, .. } if survey.stamps.is_empty() => {
+                survey.add_records(offset, records);
+            }
+            Found::Plain { records: [], .. } => {}
+            Found::Plain { offset, records, .. } => foreign.push((offset, records.to_vec())),
+            Found::Seal { meta, tip, .. } => {
+                foreign
+                    .drain(..)
+                    .for_each(|(offset, records)| survey.add_records(offset, &records));
+                survey.add_stamp(&meta, tip.offset, tip.chain);
+            }
+            Found::Chained { offset, records, meta, tip, .. } => {
+                survey.add_records(offset, records);
+                survey.add_stamp(&meta, tip.offset, tip.chain);
+            }
+        });
+        let end = match scanned {
+            Ok(end) => Some(end),
+            Err(ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. }) => None,
+            Err(error) => return Err(error),
+        };
+        if survey.stamps.is_empty() {
+            return Ok((Survey::default(), end));
+        }
+        if end.as_ref().is_some_and(|end| end.foreign.is_some()) {
+            foreign.iter().for_each(|(offset, records)| survey.add_records(*offset, records));
+        }
+        Ok((survey, end))
+    }
+
+    /// Whether a proved transaction belongs at its place. A disk may have written it to the wrong one, or it may be the content of an
+    /// object.
+    fn follows(&self, next: &Proved) -> bool {
+        let meta = &next.tx.meta;
+        self.stamps.last().is_none_or(|last| {
+            let between = meta.seq.0.checked_sub(last.seq.0.saturating_add(1));
+            between.is_some_and(|count| count <= (next.at - last.end) / SHORTEST)
+                && meta.epoch >= last.epoch
+                && meta.time_us >= last.time_us
+        })
+    }
+
+    /// Returns its end.
+    fn add_proved(&mut self, Proved { at, tx, is_restored }: &Proved) -> u64 {
+        let end = at + tx.len;
+        self.add_records(*at, &tx.records);
+        self.add_stamp(&tx.meta, end, tx.chain);
+        if *is_restored {
+            self.damage.push(Damage { from: *at, to: end, is_restored: true });
+        }
+        end
+    }
+
+    fn add_stamp(&mut self, meta: &TxMeta, end: u64, chain: Chain) {
+        if let Kind::Seal(seal) = meta.kind {
+            self.generation = seal.generation;
+        }
+        self.stamps.push(Stamp { end, epoch: meta.epoch, seq: meta.seq, time_us: meta.time_us });
+        (self.chain, self.end) = (chain, (meta.epoch, meta.seq));
+    }
+
+    fn add_records(&mut self, tx: u64, records: &[RecordAt]) {
+        records.iter().for_each(|record| self.add_sound(record.oid, tx + record.offset));
+    }
+
+    fn add_sound(&mut self, oid: Oid, offset: u64) {
+        self.sound.insert(oid, offset);
+        if self.named.remove(oid.0) {
+            self.unproved.remove(oid);
+        }
+    }
+
+    /// `torn`: where an ordinary scan finds an incomplete transaction.
+    fn add_gap(
+        &mut self,
+        gap: &Gap,
+        prover: &mut Prover<'_>,
+        torn: Option<u64>,
+    ) -> Result<(), DiskError> {
+        let (source, start) = (prover.source, gap.range.start);
+        let is_unchained_end = gap.next.is_none() && gap.chain_records == 0;
+        let is_short = prover.announced(start)?.is_none();
+        if is_unchained_end && is_short && start > 0 && source.synced.is_some_and(|to| to <= start)
+        {
+            return Ok(());
+        }
+        self.is_plain = is_unchained_end && start == 0 && !source.is_of_node();
+        let is_foreign = is_unchained_end
+            && start > 0
+            && !is_short
+            && !gap.items.is_empty()
+            && gap
+                .items
+                .iter()
+                .all(|item| matches!(item, Item::Record(record) if record.is_readable));
+        let believed_to = if self.is_plain || is_foreign { complete_to(gap, torn) } else { 0 };
+        // The base has each object once, so nothing in it hides a newer version of another of its records.
+        let base_end = gap.map.map_or(0, |map| map.start);
+        let suspect_bytes = source.unproved_bytes(gap.range.clone())? - gap.chain_bytes;
+        let mut has_doubts = false;
+        for item in &gap.items {
+            let (range, hides) = match item {
+                Item::Record(record) if record.is_proved || record.range.end <= believed_to => {
+                    self.add_sound(record.oid, record.range.start);
+                    continue;
+                }
+                Item::Record(record) => {
+                    self.named.insert(record.oid.0);
+                    if record.is_readable && !is_culprit(record, suspect_bytes, source)? {
+                        self.unproved.insert(record.oid, record.range.start);
+                    }
+                    (&record.range, !record.is_head_proved)
+                }
+                Item::Junk { range, guesses } => {
+                    self.named
+                        .extend(guesses.iter().filter(|oid| **oid != Oid::CHAIN).map(|oid| oid.0));
+                    (range, !(self.is_plain && is_one_record(range, prover)?))
+                }
+            };
+            has_doubts = true;
+            if hides && range.end > base_end {
+                self.hidden_to = range.end;
+            }
+        }
+        // The rest of a transaction is missing, or a hole in the disk has taken the end of the last one.
+        let is_cut_short = if self.is_plain {
+            gap.map.is_none() || believed_to < gap.range.end
+        } else {
+            believed_to == 0 && (is_unchained_end || ends_in_record(gap))
+        };
+        if gap.next.is_none() && is_cut_short {
+            (self.hidden_to, has_doubts) = (gap.range.end, true);
+        }
+        self.has_doubts |= has_doubts;
+        if has_doubts || believed_to == 0 {
+            self.damage.push(Damage { from: start, to: gap.range.end, is_restored: !has_doubts });
+        }
+        if gap.next.is_none() {
+            let is_plausible = |meta: &TxMeta| meta.epoch.0.max(meta.seq.0) < CLAIMED_MAX;
+            let claimed = gap.claimed.filter(|meta| self.stamps.is_empty() && is_plausible(meta));
+            let counted = (self.end.0, Seq(self.end.1.0 + gap.chain_records.max(1)));
+            self.end = claimed.map_or(counted, |meta| (meta.epoch, meta.seq));
+        }
+        Ok(())
+    }
+}
+
+/// Up to where the transactions of stock Durus in a gap are complete. One that looks torn is not if others follow: its length is wrong.
+fn complete_to(gap: &Gap, torn: Option<u64>) -> u64 {
+    let is_last = |torn: &u64| {
+        !gap.items.iter().any(|item| {
+            matches!(item, Item::Record(record) if record.is_first && record.range.start > torn + 8)
+        })
+    };
+    torn.filter(is_last).unwrap_or(gap.range.end)
+}
+
+/// Whether the gap ends with an object's record, where a chain record should follow.
+fn ends_in_record(gap: &Gap) -> bool {
+    let is_last = |record: &Record| gap.range.end - record.range.end < SHORTEST - 8;
+    matches!(gap.items.last(), Some(Item::Record(record)) if is_last(record))
+}
+
+/// Whether the damage is in this record for certain, or more likely than not.
+fn is_culprit(record: &Record, suspect_bytes: u64, source: &Source) -> Result<bool, DiskError> {
+    Ok(2 * source.unproved_bytes(record.range.clone())? > suspect_bytes
+        || source.has_bad_block(record.range.clone())?)
+}
+
+/// Whether junk is a record with a right head, perhaps before the length of the next transaction.
+fn is_one_record(range: &std::ops::Range<u64>, prover: &mut Prover<'_>) -> Result<bool, DiskError> {
+    let fills = |head: Head| [0, 8].map(|more| range.start + head.len + more).contains(&range.end);
+    Ok(prover.head(range.start)?.is_some_and(fills))
+}
+
+/// Whether the offset map names exactly the records of the base.
+fn has_right_map(source: &Arc<Source>) -> Result<bool, DiskError> {
+    let (start, base) = Prover::new(source).base_records()?;
+    let Some(map) = OffsetMap::open(&source.as_file(), start)? else { return Ok(false) };
+    let places = map.places()?;
+    Ok(places.len() as u64 == base.len()
+        && places.iter().all(|(at, oid)| base.get(*oid) == Some(*at)))
+}

@@ -1,0 +1,138 @@
+//! Writes the salvaged objects as the base of a new file.
+
+use std::sync::Arc;
+
+use packmaster_core::shelf;
+use packmaster_core::shelf::{Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, Stitch, TxMeta};
+use packmaster_core::storage::{Disk, DiskError, DiskFile};
+use packmaster_core::types::{Chain, CommitId, Generation, Oid, Seq};
+use sha1::{Digest, Sha1};
+
+use super::plan::Plan;
+use super::proof::{BASE_START, SHORTEST};
+use super::record;
+
+/// Bytes that are written or hashed at a time.
+const PIECE: usize = 1 << 20;
+/// Greatest number of slots in an offset map, as for a pack.
+const MAP_SLOTS_MAX: u64 = 1 << 32;
+
+impl Plan {
+    /// Writes the file `name` durably, and returns its base hash. It is a plain file if the source is one.
+    pub fn write(
+        &self,
+        disk: &dyn Disk,
+        name: &str,
+        generation: Generation,
+    ) -> Result<Chain, DiskError> {
+        let written = self.write_to(disk.create(name)?, generation);
+        if written.is_err() {
+            // An incomplete file would only take space.
+            let _ = disk.remove(name);
+        }
+        written
+    }
+
+    /// The greatest oid of the new file.
+    pub fn last_oid(&self) -> Option<Oid> {
+        self.kept.last().max(self.emptied.keys().next_back().copied())
+    }
+
+    fn write_to(
+        &self,
+        file: Arc<dyn DiskFile>,
+        generation: Generation,
+    ) -> Result<Chain, DiskError> {
+        let mut out = Output { file, at: 0, bytes: [&PREFIX[..], &[0; 8]].concat() };
+        let mut places = OidMap::new();
+        let kept = self.kept.iter().map(|(oid, offset)| (oid, self.record(offset)));
+        let emptied = self
+            .emptied
+            .iter()
+            .map(|(oid, class)| (*oid, Ok(record::empty(*oid, class.as_deref()))));
+        for (oid, record) in kept.chain(emptied) {
+            let record = record?;
+            places.insert(oid, out.end());
+            let bytes = out.room()?;
+            bytes.extend((8 + record.len() as u64).to_be_bytes());
+            bytes.extend(oid.0.to_be_bytes());
+            bytes.extend(record);
+        }
+        let shape =
+            MapShape::new(out.end(), self.last_oid()).filter(|shape| shape.slots <= MAP_SLOTS_MAX);
+        let shape = shape.ok_or_else(|| DiskError::Io {
+            verb: "write",
+            name: out.file.name().to_owned(),
+            source: std::io::Error::other("an oid is too great for an offset map"),
+        })?;
+        out.room()?.extend(shape.head());
+        let mut stitch = Stitch::new(shape);
+        for slot in 0..shape.slots {
+            stitch.push(slot, places.get(Oid(slot)), out.room()?);
+        }
+        out.flush()?;
+        out.file.write_at(8, &(shape.start - BASE_START).to_be_bytes())?;
+        let mut chain = out.hash()?;
+        if !self.survey.is_plain {
+            let seal = shelf::build(&chain, &self.seal(generation), &[]);
+            out.file.write_at(out.at, &seal.bytes)?;
+            chain = seal.chain;
+        }
+        out.file.sync()?;
+        Ok(chain)
+    }
+
+    /// The new file does not continue the old one as after a pack. So its cut is a seq that the old one never had, and it names no
+    /// chain: whoever has a position in the old file, as a proxy with its cache does, cannot go on from there.
+    fn seal(&self, generation: Generation) -> TxMeta {
+        let (epoch, seq) = self.survey.end;
+        let last = self.survey.stamps.last();
+        let proved_to = last.map_or(0, |last| last.end);
+        let unproved_bytes = self.source.len().max(self.survey.hidden_to) - proved_to;
+        let cut = Seq(seq.0 + unproved_bytes / SHORTEST + 1);
+        TxMeta {
+            kind: Kind::Seal(SealInfo { generation, cut, previous_chain: Chain::ZERO }),
+            epoch,
+            seq: cut,
+            time_us: last.map_or(0, |last| last.time_us),
+            commit_id: CommitId::NONE,
+        }
+    }
+}
+
+/// A file that is written from its beginning to its end.
+struct Output {
+    file: Arc<dyn DiskFile>,
+    /// The offset of the first of `bytes`.
+    at: u64,
+    bytes: Vec<u8>,
+}
+
+impl Output {
+    fn end(&self) -> u64 {
+        self.at + self.bytes.len() as u64
+    }
+
+    fn room(&mut self) -> Result<&mut Vec<u8>, DiskError> {
+        if self.bytes.len() >= PIECE {
+            self.flush()?;
+        }
+        Ok(&mut self.bytes)
+    }
+
+    fn flush(&mut self) -> Result<(), DiskError> {
+        self.file.write_at(self.at, &self.bytes)?;
+        self.at = self.end();
+        self.bytes.clear();
+        Ok(())
+    }
+
+    /// Of all that is written.
+    fn hash(&self) -> Result<Chain, DiskError> {
+        let (mut reader, mut hash) = (Reader::new(self.file.clone(), self.at), Sha1::new());
+        for at in (0..self.at).step_by(PIECE) {
+            hash.update(reader.bytes(at, (self.at - at).min(PIECE as u64) as usize)?);
+        }
+        Ok(Chain(hash.finalize().into()))
+    }
+}

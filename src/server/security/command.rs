@@ -1,0 +1,225 @@
+//! `packmaster cert`: makes and shows certificates.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use packmaster_core::admin::shell::quoted;
+use time::OffsetDateTime;
+
+use super::files::LISTS;
+use super::revoke::{Owner, made};
+use super::{Authority, DAY, Files, Made, Role, SecurityError, certificate_of};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example, for a cluster \"shop\": packmaster cert init shop; packmaster cert node n1; packmaster cert admin ann --role operator
+Certificates of any other authority work as well: guides/security.md says what they must contain.")]
+pub struct Args {
+    /// Directory of the authority. Keep it on a safe machine: whoever reads it can enter the cluster
+    #[arg(long, global = true, default_value = "certs", value_name = "DIR")]
+    dir: PathBuf,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Make an authority for a cluster
+    Init {
+        /// `cluster` in the nodes' configuration
+        cluster: String,
+    },
+    /// Make the certificate of a member, or renew it
+    Node {
+        /// Its `name` in the configuration
+        name: String,
+        /// A name or address by which Durus clients and browsers reach the node with TLS; can be repeated
+        #[arg(long = "host", value_name = "HOST")]
+        hosts: Vec<String>,
+        /// Validity in days
+        #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=3650))]
+        days: u32,
+    },
+    /// Make the certificate of an administrator, or renew it
+    Admin {
+        /// The person, as the history will show it
+        name: String,
+        #[arg(long, value_enum)]
+        role: Role,
+        /// Validity in days
+        #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+        days: u32,
+    },
+    /// Make the certificate of a Durus client, or renew it
+    Client {
+        /// The application, as the log will show it
+        name: String,
+        /// Validity in days
+        #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+        days: u32,
+    },
+    /// Make the certificate of a proxy, or renew it
+    Proxy {
+        /// Its host or application, as the status will show it
+        name: String,
+        /// Validity in days
+        #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+        days: u32,
+    },
+    /// Make a new certificate with a new key for the owner of an old one
+    Renew {
+        /// The name of a member, administrator, proxy or client, or a file with the old certificate
+        #[arg(value_name = "NAME|FILE")]
+        of: String,
+        /// Validity in days; default: as long as the old one
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
+        days: Option<u32>,
+    },
+    /// Revoke all certificates of a member, administrator, proxy or client, or a single one
+    Revoke {
+        /// The name of a member, administrator, proxy or client, or a file with a single certificate
+        #[arg(value_name = "NAME|FILE")]
+        of: String,
+    },
+    /// Show whom certificates are for, and until when they are valid
+    Show {
+        /// A directory with ca.pem, cert.pem and key.pem; default: all that the authority has made
+        path: Option<PathBuf>,
+    },
+}
+
+/// Exit status: 0, or 1 if something is wrong.
+pub fn run(args: Args) -> ExitCode {
+    let done = match &args.verb {
+        Verb::Init { cluster } => init(&args.dir, cluster),
+        Verb::Node { name, hosts, days } => certify(&args.dir, Role::Node, name, hosts, *days),
+        Verb::Client { name, days } => certify(&args.dir, Role::Client, name, &[], *days),
+        Verb::Proxy { name, days } => certify(&args.dir, Role::Proxy, name, &[], *days),
+        Verb::Admin { name, role, days } => certify(&args.dir, *role, name, &[], *days),
+        Verb::Renew { of, days } => renew(&args.dir, of, *days),
+        Verb::Revoke { of } => revoke(&args.dir, of),
+        Verb::Show { path: Some(path) } => show(path),
+        Verb::Show { path: None } => show_all(&args.dir),
+    };
+    match done {
+        Ok(text) => {
+            // The reader may have closed the pipe.
+            let _ = writeln!(std::io::stdout(), "{text}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("packmaster cert: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The option for another directory than the default one.
+fn option(dir: &Path) -> String {
+    match dir == Path::new("certs") {
+        true => String::new(),
+        false => format!(" --dir {}", quoted(&dir.to_string_lossy())),
+    }
+}
+
+fn init(dir: &Path, cluster: &str) -> Result<String, SecurityError> {
+    Authority::create(dir, cluster)?;
+    let (name, option) = (dir.display(), option(dir));
+    Ok(format!(
+        "{name} has the authority of cluster {cluster}. Whoever reads {name}/ca.key can enter the cluster: keep it on a \
+         safe machine.\nNext, for each member and administrator:\n  packmaster cert{option} node NAME\n  packmaster \
+         cert{option} admin NAME --role viewer|operator|admin"
+    ))
+}
+
+fn certify(
+    dir: &Path,
+    role: Role,
+    name: &str,
+    hosts: &[String],
+    days: u32,
+) -> Result<String, SecurityError> {
+    let is_first = !certificate_of(dir, role, name).cert.exists();
+    let made = Authority::open(dir)?.certify_at(role, name, hosts, DAY * days)?;
+    Ok(told(&made, days, is_first))
+}
+
+fn told(Made { identity, directory }: &Made, days: u32, is_first: bool) -> String {
+    let (shown, name) = (quoted(&directory.to_string_lossy()), &identity.name);
+    let next = match identity.role {
+        Role::Node if is_first => {
+            format!(
+                "Copy it to the host of {name}, and give it to the node's user:\n  scp -r {shown}/. root@HOST:/etc/packmaster/tls\n  \
+                 ssh root@HOST chown -R packmaster: /etc/packmaster/tls"
+            )
+        }
+        Role::Node => format!(
+            "Copy the files to the host of {name}, which uses them within seconds: scp {shown}/* HOST:/etc/packmaster/tls/"
+        ),
+        Role::Proxy => {
+            format!("Copy it to the host of the proxy, and start that with --tls {shown}")
+        }
+        Role::Client => {
+            "Copy it to the host of the application. guides/security.md shows how Python uses it."
+                .to_owned()
+        }
+        _ => format!("To use it: export PACKMASTER_TLS={shown}"),
+    };
+    format!("{} has the certificate of {identity}, for {days} days.\n{next}", directory.display())
+}
+
+fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityError> {
+    let (authority, owner) = (Authority::open(dir)?, Owner::find(dir, of)?);
+    let identity = &owner.identity;
+    if identity.cluster != authority.cluster() {
+        return Err(SecurityError::Name(format!(
+            "this is the certificate of {identity}, but {} has the authority of cluster {}: name the right one with --dir",
+            dir.display(),
+            authority.cluster()
+        )));
+    }
+    // Certificates begin a day before they are made.
+    let old = u32::try_from(owner.valid_s / 86_400 - 1).unwrap_or(1).clamp(1, 3650);
+    let days = days.unwrap_or(old);
+    let made = authority.certify_at(identity.role, &identity.name, &owner.hosts, DAY * days)?;
+    Ok(told(&made, days, false))
+}
+
+fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
+    let owner = Owner::find(dir, of)?;
+    let count = Authority::open(dir)?.revoke(&owner)?;
+    let (identity, option, list) = (&owner.identity, option(dir), dir.join(LISTS));
+    let all = match count {
+        0 => "All of them were revoked before.".to_owned(),
+        1 => "1 certificate is revoked.".to_owned(),
+        _ => format!("{count} certificates are revoked."),
+    };
+    Ok(format!(
+        "{identity}: {all}\nNow copy the list to every node, which then ends open connections within a minute:\n  scp {} \
+         HOST:/etc/packmaster/tls/\nFor a new certificate: packmaster cert{option} renew {}",
+        quoted(&list.to_string_lossy()),
+        quoted(of)
+    ))
+}
+
+fn show(path: &Path) -> Result<String, SecurityError> {
+    let keys = Files::of_directory(path).load()?;
+    let until = OffsetDateTime::from_unix_timestamp(keys.expires).map_or_else(
+        |_| "for ever".to_owned(),
+        |until| format!("until {} ({} days)", until.date(), keys.days_left()),
+    );
+    Ok(format!("{}: {}, valid {until}", path.display(), keys.identity))
+}
+
+fn show_all(dir: &Path) -> Result<String, SecurityError> {
+    let all = made(dir)?;
+    let lines = all.iter().map(|path| {
+        show(path).unwrap_or_else(|error| format!("{}: not valid: {error}", path.display()))
+    });
+    let lines: Vec<String> = lines.collect();
+    match lines.is_empty() {
+        true => Ok(format!("{} has no certificates yet: packmaster cert node NAME", dir.display())),
+        false => Ok(lines.join("\n")),
+    }
+}

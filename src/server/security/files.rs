@@ -1,0 +1,237 @@
+//! The PEM files of a member or an administrator, and what is in them.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use packmaster_core::admin::certificate::days_left;
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+
+use super::identity::{Identity, Role, expires};
+use super::verify::{self, Trust};
+use super::{SecurityError, words};
+
+/// The name of the file with revocation lists, in the directory of the authorities' certificates.
+pub const LISTS: &str = "crl.pem";
+
+/// Where the files are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Files {
+    /// The certificates of all authorities that are trusted.
+    pub ca: PathBuf,
+    /// The owner's certificate, followed by intermediate ones if there are any.
+    pub cert: PathBuf,
+    pub key: PathBuf,
+}
+
+/// Everything needed for a connection.
+#[derive(Clone, Debug)]
+pub struct Keys {
+    pub identity: Identity,
+    /// In seconds since 1970.
+    pub expires: i64,
+    /// Its authority has revoked the certificate while it was in use.
+    pub is_revoked: bool,
+    pub trust: Trust,
+    certificate: CertificateDer<'static>,
+    pub client: Arc<ClientConfig>,
+    /// Only for nodes.
+    pub server: Option<Arc<ServerConfig>>,
+}
+
+impl Files {
+    /// The files as `packmaster cert` names them.
+    pub fn of_directory(directory: &Path) -> Files {
+        let file = |name| directory.join(name);
+        Files { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") }
+    }
+
+    /// The revocation lists of the trusted authorities, beside their certificates. Most clusters have none.
+    pub fn lists(&self) -> PathBuf {
+        self.ca.with_file_name(LISTS)
+    }
+
+    /// Reads and checks the files. Other sides would refuse whatever this refuses.
+    pub fn load(&self) -> Result<Keys, SecurityError> {
+        self.load_after(None)
+    }
+
+    /// The same while `present` is in use. If its certificate has expired or was revoked and there is no other one yet,
+    /// the other files count nevertheless, since they say whom to trust.
+    pub fn load_after(&self, present: Option<&Keys>) -> Result<Keys, SecurityError> {
+        let chain = certificates(&self.cert)?;
+        let key = private_key(&self.key)?;
+        let in_cert = |why: String| SecurityError::Invalid { path: self.cert.clone(), why };
+        let identity = Identity::of(&chain[0]).map_err(|why| in_cert(why.to_string()))?;
+
+        let (trust, is_node) = (trust(&self.ca)?, identity.role == Role::Node);
+        let is_present = present.is_some_and(|present| present.certificate == chain[0]);
+        let mut is_revoked = false;
+        match trust.check_own(&chain, is_node) {
+            Ok(()) => {}
+            Err(Error::InvalidCertificate(CertificateError::Revoked)) if is_present => {
+                is_revoked = true;
+            }
+            Err(Error::InvalidCertificate(CertificateError::ExpiredContext { .. }))
+                if is_present => {}
+            Err(error @ Error::InvalidCertRevocationList(_)) => {
+                return Err(SecurityError::Invalid {
+                    path: self.lists(),
+                    why: words::of_own(&error),
+                });
+            }
+            Err(error) => {
+                let (why, ca) = (words::of_own(&error), self.ca.display());
+                return Err(in_cert(format!("{why} (authorities: {ca})")));
+            }
+        }
+        let client = verify::client(&trust, &identity.cluster, chain.clone(), key.clone_key());
+        let invalid_key = |error: Error| SecurityError::Invalid {
+            path: self.key.clone(),
+            why: words::of_own(&error),
+        };
+        let server = match is_node {
+            true => Some(
+                verify::server(trust.clients.clone(), chain.clone(), key).map_err(invalid_key)?,
+            ),
+            false => None,
+        };
+        let (client, expires) = (client.map_err(invalid_key)?, expires(&chain[0])?);
+        let certificate = chain[0].clone();
+        Ok(Keys { identity, expires, is_revoked, trust, certificate, client, server })
+    }
+}
+
+impl Keys {
+    /// Full days until the certificate expires; negative afterwards.
+    pub fn days_left(&self) -> i64 {
+        days_until(self.expires)
+    }
+}
+
+/// Full days until this time in seconds since 1970; negative afterwards.
+pub fn days_until(expires: i64) -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    days_left(expires, i64::try_from(now).unwrap_or(i64::MAX))
+}
+
+/// The authorities in this file, with the revocation lists beside it.
+pub fn trust(ca: &Path) -> Result<Trust, SecurityError> {
+    let mut roots = RootCertStore::empty();
+    for authority in certificates(ca)? {
+        roots.add(authority).map_err(|error| SecurityError::Invalid {
+            path: ca.to_owned(),
+            why: words::of_tls(&error),
+        })?;
+    }
+    let path = ca.with_file_name(LISTS);
+    let lists = revocation_lists(&path)?;
+    Trust::new(roots, lists)
+        .map_err(|error| SecurityError::Invalid { path, why: words::of_own(&error) })
+}
+
+pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, SecurityError> {
+    refuse_exposed(path)?;
+    forbid_core_dumps();
+    PrivateKeyDer::from_pem_file(path).map_err(|why| match why {
+        pem::Error::Io(_) => unread(path, &why),
+        _ => no_key(path),
+    })
+}
+
+/// In place of a parser's error, which may quote the file.
+pub fn no_key(path: &Path) -> SecurityError {
+    let why =
+        "there is no valid private key in it: it must be in PEM format, without a password".into();
+    SecurityError::Invalid { path: path.to_owned(), why }
+}
+
+/// Called before a key is in memory. It also keeps debuggers of the same user out of this process.
+pub fn forbid_core_dumps() {
+    // Fails only in a sandbox without prctl, which is no reason not to work.
+    let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
+}
+
+/// Empty if the file does not exist.
+pub fn revocation_lists(
+    path: &Path,
+) -> Result<Vec<CertificateRevocationListDer<'static>>, SecurityError> {
+    let all: Result<Vec<_>, _> =
+        CertificateRevocationListDer::pem_file_iter(path).and_then(|lists| lists.collect());
+    match all {
+        Err(pem::Error::Io(error)) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Ok(none) if none.is_empty() => Err(SecurityError::Invalid {
+            path: path.to_owned(),
+            why: "there is no revocation list in PEM format in it".into(),
+        }),
+        all => all.map_err(|why| unread(path, &why)),
+    }
+}
+
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
+    let all: Result<Vec<_>, _> =
+        CertificateDer::pem_file_iter(path).and_then(|certificates| certificates.collect());
+    let all = all.map_err(|why| unread(path, &why))?;
+    match all.is_empty() {
+        true => Err(SecurityError::Invalid {
+            path: path.to_owned(),
+            why: "there is no certificate in it".into(),
+        }),
+        false => Ok(all),
+    }
+}
+
+fn unread(path: &Path, why: &pem::Error) -> SecurityError {
+    let why = match why {
+        pem::Error::Io(error) => error.to_string(),
+        pem::Error::NoItemsFound => "there is no PEM block in it".to_owned(),
+        // Its text may quote the file, which may contain a key as well.
+        _ => "it is not in PEM format".to_owned(),
+    };
+    SecurityError::Read { path: path.to_owned(), why }
+}
+
+/// As with PostgreSQL: a key is readable for its owner only, or if that is root, for a group as well.
+pub fn refuse_exposed(key: &Path) -> Result<(), SecurityError> {
+    let read = fs::metadata(key)
+        .map_err(|error| SecurityError::Read { path: key.to_owned(), why: error.to_string() })?;
+    let of_root = read.uid() == 0 && !rustix::process::getuid().is_root();
+    let (forbidden, mode) = if of_root { (0o027, 0o640) } else { (0o077, 0o600) };
+    match read.mode() & forbidden {
+        0 => Ok(()),
+        _ => Err(SecurityError::Exposed { path: key.to_owned(), mode }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+    use crate::security::{Authority, DAY};
+
+    #[test]
+    fn keys_stay_out_of_errors_and_core_dumps() {
+        let home = tempfile::tempdir().unwrap();
+        Authority::create(home.path(), "shop").unwrap();
+        let made = Authority::open(home.path()).unwrap().certify(Role::Node, "n1", DAY).unwrap();
+        let files = Files::of_directory(&made.directory);
+        set_dumpable_behavior(DumpableBehavior::Dumpable).unwrap();
+        files.load().unwrap();
+        assert_eq!(rustix::process::dumpable_behavior(), Ok(DumpableBehavior::NotDumpable));
+
+        // The parser's error for a key without line ends has the whole key.
+        let one_line = fs::read_to_string(&files.key).unwrap().replace('\n', "");
+        fs::write(&files.key, one_line).unwrap();
+        assert_eq!(files.load().unwrap_err().to_string(), no_key(&files.key).to_string());
+
+        fs::set_permissions(home.path().join("ca.key"), fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(matches!(Authority::open(home.path()), Err(SecurityError::Exposed { .. })));
+    }
+}

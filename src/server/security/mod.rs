@@ -1,0 +1,60 @@
+//! Who may speak on the peer port: TLS 1.3 with certificates on both sides.
+//!
+//! A certificate names a cluster, a role and a member or person (`identity`). One authority has signed all certificates
+//! of a cluster, and everybody has the PEM files of [`Files`]. `guard` does the handshakes of a node, `records` then
+//! encrypts and decrypts between sockets and the core's thread, and `tool` is the side of `ctl`. `in_use` replaces the
+//! certificate of a running node, and checks open connections again. `permissions` says which role a request needs.
+//! `authority` makes and `revoke` revokes certificates, for `packmaster cert` and the playground. `port` is
+//! TLS for Durus listeners and the HTTP port.
+//!
+//! Nothing here decides who is a member: the caller compares the names. No certificate is accepted for a name that it
+//! does not have, and nothing falls back to plain TCP unless the configuration says so.
+
+mod authority;
+mod command;
+mod files;
+mod guard;
+mod identity;
+mod in_use;
+mod permissions;
+mod playground;
+mod port;
+mod records;
+mod revoke;
+mod tool;
+mod verify;
+mod words;
+
+use std::path::PathBuf;
+
+pub use authority::{Authority, DAY, Made, certificate_of};
+pub use command::{Args, run};
+pub use files::{Files, Keys};
+pub use guard::{Guard, HandshakeError, PeerCertificate, Socket};
+pub use identity::{Identity, Role};
+pub use in_use::{KeysInUse, Stamp};
+pub use permissions::Shown;
+pub use playground::{Published, published};
+pub use port::{Callers, PortFiles, PortTls};
+pub use records::Records;
+pub use tool::{Credentials, Stream, TlsOption};
+pub use words::explain;
+
+/// What is wrong with a certificate, a key or their files. The text says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum SecurityError {
+    #[error("it has shown no certificate")]
+    NoCertificateShown,
+    #[error("cannot read {}: {why}", path.display())]
+    Read { path: PathBuf, why: String },
+    #[error("cannot write {}: {source}", path.display())]
+    Write { path: PathBuf, source: std::io::Error },
+    #[error("{} can be read by other users: chmod {mode:o} {}", path.display(), path.display())]
+    Exposed { path: PathBuf, mode: u32 },
+    #[error("{}: {why}", path.display())]
+    Invalid { path: PathBuf, why: String },
+    #[error("{0}")]
+    Name(String),
+    #[error("cannot make a certificate: {0}")]
+    Make(#[from] rcgen::Error),
+}

@@ -1,0 +1,115 @@
+//! Which role a request of an administrator needs.
+
+use std::net::IpAddr;
+
+use packmaster_core::admin::shell::printable;
+use packmaster_proto::admin::AdminRequest;
+use packmaster_proto::admin::admin_request::Verb;
+
+use super::{Identity, Role};
+
+/// How much of a name that nothing proves is kept, in characters.
+const CLAIM_MAX: usize = 64;
+
+fn needed(verb: &Verb) -> (Role, &'static str) {
+    match verb {
+        Verb::Status(_) => (Role::Viewer, "status"),
+        Verb::Top(_) => (Role::Viewer, "top"),
+        Verb::History(_) => (Role::Viewer, "history"),
+        Verb::ConfigShow(_) => (Role::Viewer, "config show"),
+        Verb::Generations(_) => (Role::Viewer, "generations"),
+        Verb::Promote(it) if it.accept_loss => (Role::Admin, "promote --accept-loss"),
+        Verb::Promote(_) => (Role::Operator, "promote"),
+        Verb::SchedulePromote(_) => (Role::Operator, "promote"),
+        Verb::Drain(_) => (Role::Operator, "drain"),
+        Verb::Pack(_) => (Role::Operator, "pack"),
+        Verb::SetPause(_) => (Role::Operator, "pause and resume"),
+        Verb::ConfigSet(_) => (Role::Operator, "config set"),
+        Verb::Metrics(_) => (Role::Viewer, "metrics"),
+        Verb::ReadLog(_) | Verb::SetLogLevel(_) => (Role::Operator, "log"),
+        Verb::Record(_) => (Role::Operator, "record"),
+        Verb::NodeConfig(_) => (Role::Operator, "support and what-if"),
+        Verb::Verify(_) => (Role::Operator, "verify"),
+        Verb::Salvage(salvage) if salvage.decision.is_some() => (Role::Admin, "salvage"),
+        Verb::Salvage(_) => (Role::Operator, "the list of salvage"),
+        Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
+            (Role::Operator, "copying the database")
+        }
+        Verb::ReplaceDisk(_) => (Role::Admin, "member replace"),
+        Verb::NoteHook(_) => (Role::Admin, "writing to the history"),
+        Verb::AddMember(_) => (Role::Admin, "member add"),
+        Verb::RemoveMember(_) => (Role::Admin, "member remove"),
+        Verb::SetMember(_) => (Role::Admin, "member set"),
+    }
+}
+
+/// What shows who an administrator is.
+pub enum Shown {
+    Certificate(Identity, IpAddr),
+    /// The kernel names the user of this host, who has this uid.
+    User(Identity, u32),
+    /// Nothing but the address, on a peer port without TLS. Everything is allowed.
+    Address(IpAddr),
+}
+
+impl Shown {
+    /// Who has asked, for the history and the log. `claimed` is what the request says.
+    pub fn asked_by(&self, claimed: &str) -> String {
+        match self {
+            Shown::Certificate(identity, from) => format!("{} from {from}", identity.name),
+            Shown::User(identity, uid) => format!("{} (uid {uid})", identity.name),
+            Shown::Address(from) => {
+                let claimed: String = claimed.chars().take(CLAIM_MAX).collect();
+                format!("{from} (claims {})", printable(&claimed))
+            }
+        }
+    }
+
+    /// Why this administrator may not send this request; None if it is allowed.
+    pub fn refuse(&self, request: &AdminRequest) -> Option<String> {
+        let (role, what) = needed(request.verb.as_ref()?);
+        let (Shown::Certificate(identity, _) | Shown::User(identity, _)) = self else {
+            return None;
+        };
+        let Identity { name, role: has, .. } = identity;
+        if *has >= role {
+            return None;
+        }
+        let (has, role) = (has.name(), role.name());
+        let remedy = match self {
+            Shown::Certificate(..) => {
+                format!("make another certificate: packmaster cert admin {name} --role {role}")
+            }
+            _ => format!(
+                "use sudo, or name one of the user's groups in [ctl] {role}s in the node's configuration"
+            ),
+        };
+        Some(format!(
+            "{name} has the role {has}, but {what} needs the role {role}. To allow it, {remedy}"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_proto::admin::{AddMember, Promote, Status};
+
+    use super::*;
+
+    #[test]
+    fn each_role_may_do_what_the_lower_ones_may() {
+        let verbs = [
+            Verb::Status(Status::default()),
+            Verb::Promote(Promote::default()),
+            Verb::AddMember(AddMember::default()),
+        ];
+        for (role, allowed) in [(Role::Viewer, 1), (Role::Operator, 2), (Role::Admin, 3)] {
+            let ann = Identity { cluster: "shop".into(), role, name: "ann".into() };
+            let ann = Shown::Certificate(ann, [10, 0, 0, 7].into());
+            let refused = verbs.clone().map(|verb| {
+                ann.refuse(&AdminRequest { verb: Some(verb), ..AdminRequest::default() })
+            });
+            assert_eq!(refused.iter().filter(|it| it.is_none()).count(), allowed, "{refused:?}");
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The rules for certificates, as rustls applies them: TLS 1.3 only, and a valid certificate of a trusted authority on
+//! both sides.
+//!
+//! Nodes are reached by many addresses, so a certificate does not name any. A client accepts the certificate of every
+//! node of its own cluster, and compares the name of the node afterwards.
+//!
+//! Certificates in the revocation lists of trusted authorities are refused. An authority without a list has revoked
+//! nothing. A list counts after its date for the next one as well: nobody publishes a list regularly for a few nodes.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring};
+use rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
+};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore,
+    ServerConfig, SignatureScheme, version,
+};
+
+use super::identity::{Identity, Role};
+
+/// The fastest algorithms come first, because the nodes of a starting cluster connect to each other many times.
+///
+/// rustls marks its provider for ring as deprecated, since ring has no key exchange that resists quantum computers. The
+/// library that has one, aws-lc, would be a second library of ciphers in this program.
+#[expect(deprecated)]
+fn provider() -> Arc<CryptoProvider> {
+    use ring::cipher_suite::{
+        TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
+    };
+    Arc::new(CryptoProvider {
+        cipher_suites: vec![
+            TLS13_AES_128_GCM_SHA256,
+            TLS13_AES_256_GCM_SHA384,
+            TLS13_CHACHA20_POLY1305_SHA256,
+        ],
+        kx_groups: vec![ring::kx_group::X25519, ring::kx_group::SECP256R1],
+        ..ring::default_provider()
+    })
+}
+
+/// The authorities whose certificates are accepted, and what they have revoked.
+#[derive(Clone, Debug)]
+pub struct Trust {
+    roots: Arc<RootCertStore>,
+    /// Refuses a connection without a certificate.
+    pub clients: Arc<dyn ClientCertVerifier>,
+    /// Accepts a connection without a certificate, but none with an invalid one.
+    pub clients_or_anonymous: Arc<dyn ClientCertVerifier>,
+    has_lists: bool,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Trust {
+    pub fn new(
+        roots: RootCertStore,
+        lists: Vec<CertificateRevocationListDer<'static>>,
+    ) -> Result<Trust, Error> {
+        let (roots, has_lists) = (Arc::new(roots), !lists.is_empty());
+        let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
+            .with_crls(lists)
+            .allow_unknown_revocation_status();
+        let invalid = |error| match error {
+            VerifierBuilderError::InvalidCrl(why) => Error::InvalidCertRevocationList(why),
+            other => Error::General(other.to_string()),
+        };
+        let clients = builder.clone().build().map_err(invalid)?;
+        let clients_or_anonymous = builder.allow_unauthenticated().build().map_err(invalid)?;
+        let algorithms = provider().signature_verification_algorithms;
+        Ok(Trust { roots, clients, clients_or_anonymous, has_lists, algorithms })
+    }
+
+    /// Checks a certificate, followed by intermediate ones, as that of a connecting side.
+    pub fn check(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+        let (own, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        self.clients.verify_client_cert(own, intermediates, now).map(|_| ())
+    }
+
+    /// Checks it as that of a node that accepts connections.
+    fn check_node(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+        let (own, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        let (parsed, algorithms) = (ParsedCertificate::try_from(own)?, self.algorithms.all);
+        verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &self.roots,
+            intermediates,
+            now,
+            algorithms,
+        )
+    }
+
+    /// Checks one's own certificate as others will do.
+    pub fn check_own(&self, chain: &[CertificateDer<'_>], is_node: bool) -> Result<(), Error> {
+        let now = UnixTime::now();
+        self.check(chain, now)?;
+        if is_node { self.check_node(chain, now) } else { Ok(()) }
+    }
+}
+
+pub fn server(
+    clients: Arc<dyn ClientCertVerifier>,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<ServerConfig>, Error> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&version::TLS13])?
+        .with_client_cert_verifier(clients)
+        .with_single_cert(chain, key)?;
+    // A connection between nodes carries data in one direction only, and nobody reads the other one. Besides, a resumed
+    // session would skip the check of its certificate.
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}
+
+pub fn client(
+    trust: &Trust,
+    cluster: &str,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<ClientConfig>, Error> {
+    let nodes = NodesOf { cluster: cluster.to_owned(), trust: trust.clone() };
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&version::TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(nodes))
+        .with_client_auth_cert(chain, key)?;
+    config.resumption = Resumption::disabled();
+    config.enable_sni = false;
+    Ok(Arc::new(config))
+}
+
+/// Accepts the nodes of one cluster.
+#[derive(Debug)]
+struct NodesOf {
+    cluster: String,
+    trust: Trust,
+}
+
+/// A valid certificate with a wrong name.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct WrongName(pub String);
+
+impl ServerCertVerifier for NodesOf {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let mut chain = vec![certificate.clone()];
+        chain.extend_from_slice(intermediates);
+        self.trust.check_node(&chain, now)?;
+        // rustls checks revocation lists for a server only together with its host's name. A node also connects to others,
+        // so its certificate passes the check of a client.
+        if self.trust.has_lists {
+            self.trust.check(&chain, now)?;
+        }
+        let wrong = |why: String| {
+            Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(WrongName(why)))))
+        };
+        let identity = Identity::of(certificate).map_err(|error| wrong(error.to_string()))?;
+        if (identity.role, &identity.cluster) != (Role::Node, &self.cluster) {
+            let cluster = &self.cluster;
+            return Err(wrong(format!(
+                "its certificate is that of {identity}, not of a node of cluster {cluster}"
+            )));
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(Error::General("TLS 1.2 is not used".into()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        rustls::crypto::verify_tls13_signature(
+            message,
+            certificate,
+            signature,
+            &self.trust.algorithms,
+        )
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.trust.algorithms.supported_schemes()
+    }
+}

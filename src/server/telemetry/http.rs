@@ -1,0 +1,230 @@
+//! The HTTP pages of a node: for load balancers (`/master`, `/slave`, `/ready`), supervisors (`/health`), monitoring
+//! (`/metrics`), scripts (`/status`) and people (`/`).
+//!
+//! All pages are made from the node's status, which is requested in the same way as by ctl, so they always agree. If a
+//! node does not provide its status in time, all pages report that. No page changes anything.
+
+use std::fmt::Display;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::http::{StatusCode, header};
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::MethodRouter;
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::readiness::{Judgement, is_master, is_ready, is_slave, is_sound};
+use packmaster_core::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};
+use packmaster_proto::admin;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::monitor::Monitor;
+use super::page::{self as html, Page};
+
+/// Load balancers ask often and give up early, so a core that needs longer counts as failed.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// The pause between two requests for the status while a switch of generations is waited for.
+pub const ASK_AGAIN: Duration = Duration::from_millis(20);
+/// Not inside the page, so that browsers can be told to run nothing that is inside it.
+const SCRIPT: &str = include_str!("page.js");
+const STYLE: &str = include_str!("page.css");
+const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// The pages. `ask` sends a request to this node's core.
+///
+/// The caller limits how long a slow reader can delay a shutdown.
+pub fn router<A, F>(ask: A, monitor: Arc<Monitor>) -> Router
+where
+    A: Fn(AdminRequest) -> F + Clone + Send + Sync + 'static,
+    F: Future<Output = AdminReply> + Send + 'static,
+{
+    let measured = monitor.clone();
+    let metrics = move |State(ask): State<A>| metrics_page(ask, measured);
+    let front = move |State(ask): State<A>, Query(shown): Query<Shown>| {
+        front_page(ask, monitor, shown.minutes)
+    };
+    Router::new()
+        .route("/", page(front))
+        .route(
+            "/page.js",
+            page(async || ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], SCRIPT)),
+        )
+        .route("/page.css", page(async || ([(header::CONTENT_TYPE, "text/css")], STYLE)))
+        .route("/status", page(async |State(ask): State<A>| raw_status(ask).await))
+        .route("/metrics", page(metrics))
+        .route(
+            "/master",
+            page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_master).await)),
+        )
+        .route(
+            "/ready",
+            page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_ready).await)),
+        )
+        .route("/health", page(async |State(ask): State<A>| judge(ask, is_sound).await))
+        .route(
+            "/slave",
+            page(async |State(ask): State<A>, Query(wanted): Query<Wanted>| {
+                judge(ask, move |status| is_slave(status, wanted.lag_bytes)).await
+            }),
+        )
+        .with_state(ask)
+}
+
+/// Accepts GET and HEAD, and OPTIONS, which some old load balancers use.
+fn page<H, T, S>(handler: H) -> MethodRouter<S>
+where
+    H: axum::handler::Handler<T, S>,
+    T: 'static,
+    S: Clone + Send + Sync + 'static,
+{
+    axum::routing::get(handler.clone()).options(handler)
+}
+
+#[derive(Deserialize)]
+struct Wanted {
+    /// A slave that is further behind does not count.
+    lag_bytes: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct Shown {
+    /// The length of the time axis.
+    minutes: Option<u64>,
+}
+
+/// Why there is no status. Then every page has status 503.
+#[derive(Debug, thiserror::Error)]
+pub enum NoStatus {
+    #[error("the core of this node does not answer")]
+    NoAnswer,
+    /// The core has sent this message instead of a status.
+    #[error("{0}")]
+    Refused(String),
+    #[error("cannot read the status: {0}")]
+    Unreadable(serde_json::Error),
+}
+
+/// The answer to a question that sends clients to this node or away from it. It takes `CUT_OFF_MS` at most.
+pub(crate) async fn for_balancers<A, F>(
+    ask: A,
+    question: fn(&Status) -> Judgement,
+) -> Result<Judgement, NoStatus>
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    let began = Instant::now();
+    loop {
+        let in_time = timeout_at(began + Duration::from_millis(CUT_OFF_MS), status(&ask)).await;
+        let status = in_time.map_err(|_| NoStatus::NoAnswer)??;
+        let may_wait = began.elapsed() < Duration::from_millis(SWITCH_PATIENCE_MS);
+        match question(&status) {
+            Err(why) if may_wait && why.is_passing(&status) => sleep(ASK_AGAIN).await,
+            judgement => return Ok(judgement),
+        }
+    }
+}
+
+async fn judge<A, F>(ask: A, judge: impl FnOnce(&Status) -> Judgement) -> Response
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    yes_or_no(status(ask).await.map(|status| judge(&status)))
+}
+
+fn yes_or_no(answer: Result<Judgement, NoStatus>) -> Response {
+    match answer {
+        Ok(Ok(word)) => (StatusCode::OK, format!("{word}\n")).into_response(),
+        Ok(Err(why)) => unavailable(why),
+        Err(why) => unavailable(why),
+    }
+}
+
+fn unavailable(why: impl Display) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response()
+}
+
+async fn raw_status<A, F>(ask: A) -> Response
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    match reply(ask, Verb::Status(admin::Status {})).await {
+        Ok(reply) => ([(header::CONTENT_TYPE, "application/json")], reply.json).into_response(),
+        Err(why) => unavailable(why),
+    }
+}
+
+async fn metrics_page<A, F>(ask: A, monitor: Arc<Monitor>) -> Response
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    match status(ask).await {
+        Ok(status) => {
+            let text = monitor.metrics(Some(&status));
+            ([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response()
+        }
+        Err(why) => unavailable(why),
+    }
+}
+
+async fn front_page<A, F>(ask: A, monitor: Arc<Monitor>, minutes: Option<u64>) -> Response
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    let history = read(&ask, Verb::History(admin::History::default()));
+    let settings = read(&ask, Verb::ConfigShow(admin::ConfigShow {}));
+    match tokio::try_join!(status(&ask), history, settings) {
+        Ok((status, history, settings)) => {
+            let (samples, wall_us) = (super::lock(&monitor.timeline).samples(), super::wall_us());
+            Html(Page { status, history, settings, samples, wall_us, minutes }.html())
+                .into_response()
+        }
+        Err(why) => {
+            (StatusCode::SERVICE_UNAVAILABLE, Html(html::failure(&why.to_string()))).into_response()
+        }
+    }
+}
+
+pub(super) async fn status<A, F>(ask: A) -> Result<Status, NoStatus>
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    read(ask, Verb::Status(admin::Status {})).await
+}
+
+async fn read<T: DeserializeOwned, A, F>(ask: A, verb: Verb) -> Result<T, NoStatus>
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    let json = reply(ask, verb).await?.json;
+    serde_json::from_slice(&json).map_err(NoStatus::Unreadable)
+}
+
+async fn reply<A, F>(ask: A, verb: Verb) -> Result<AdminReply, NoStatus>
+where
+    A: Fn(AdminRequest) -> F,
+    F: Future<Output = AdminReply>,
+{
+    let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb: Some(verb) };
+    let in_time = tokio::time::timeout(ANSWER_MAX, ask(request)).await;
+    let reply = in_time.map_err(|_| NoStatus::NoAnswer)?;
+    match reply.json.is_empty() {
+        true => Err(NoStatus::Refused(reply.message)),
+        false => Ok(reply),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,342 @@
+//! The log.
+//!
+//! Records are filtered before they are queued: by the level of their room (`rooms`), and by a rate limit for each kind (`rate`). A
+//! separate thread writes them, and keeps the newest ones for `ctl log` (`tail`). If the queue is full, the caller waits. Libraries log
+//! through `log`, which slog's global scope brings into the same place.
+
+mod line;
+mod rate;
+pub mod rooms;
+mod tail;
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+pub use line::Line;
+use packmaster_core::admin::{data_reply, done_reply, refusal};
+use packmaster_proto::admin::{AdminReply, ReadLog, SetLogLevel};
+use rate::Rates;
+use rooms::{Levels, level_name, parse_level, parse_room};
+use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
+pub use tail::Excerpt;
+use tail::Tail;
+
+use super::lock;
+use crate::config::{Log, LogFormat};
+
+/// Number of records that can wait to be written.
+const QUEUE_MAX: usize = 8192;
+
+#[derive(Debug, thiserror::Error)]
+pub enum TelemetryError {
+    #[error("cannot open the log file {}: {source}", path.display())]
+    File { path: PathBuf, source: io::Error },
+    #[error("another logger is already set up")]
+    Twice,
+    #[error("log.otlp_endpoint: {0}. For https, install the system's root certificates")]
+    Otlp(reqwest::Error),
+}
+
+/// The log. Dropping it writes all queued records.
+pub struct Logging {
+    pub log: Logger,
+    pub reopen: Reopen,
+    pub control: Arc<Control>,
+    _writer: slog_async::AsyncGuard,
+}
+
+/// What can be read and changed while the node runs.
+pub struct Control {
+    node: String,
+    levels: Levels,
+    rates: Mutex<Rates>,
+    tail: Mutex<Tail>,
+}
+
+impl Control {
+    pub fn new(node: &str, level: Level) -> Arc<Control> {
+        let (levels, tail) = (Levels::new(level), Mutex::new(Tail::new(super::wall_us())));
+        Arc::new(Control { node: node.to_owned(), levels, rates: Mutex::default(), tail })
+    }
+
+    /// Whether any room may log details. Takes no lock.
+    pub(super) fn may_debug(&self) -> bool {
+        self.levels.may_pass(Level::Debug)
+    }
+
+    /// How many lines the rate limits have dropped.
+    pub(super) fn suppressed(&self) -> u64 {
+        lock(&self.rates).suppressed
+    }
+
+    pub(super) fn read(&self, id: u64, wanted: &ReadLog) -> AdminReply {
+        let excerpt = lock(&self.tail).read(wanted);
+        data_reply(id, &Excerpt { raised: self.levels.raised(Instant::now()), ..excerpt })
+    }
+
+    pub(super) fn set_level(&self, id: u64, wanted: &SetLogLevel) -> AdminReply {
+        let room = Some(wanted.room.as_str()).filter(|room| !room.is_empty());
+        match (room.map(parse_room).transpose(), parse_level(&wanted.level)) {
+            (Ok(room), Ok(level)) => {
+                let time = Duration::from_secs(wanted.for_seconds.into());
+                self.levels.set(room, level, Instant::now() + time);
+                done_reply(id, level_name(level).to_owned(), Vec::new())
+            }
+            (Err(why), _) | (_, Err(why)) => refusal(id, why.to_string()),
+        }
+    }
+}
+
+/// Opens the log file again by its name, after logrotate or a person has renamed it. Does nothing without a log file.
+#[derive(Clone, Default)]
+pub struct Reopen(Arc<AtomicBool>);
+
+impl Reopen {
+    /// The next record goes to the new file.
+    pub fn ask(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A log file. One thread writes it, one record at a time.
+struct LogFile {
+    path: PathBuf,
+    file: File,
+    reopen: Reopen,
+}
+
+fn open_file(path: &Path) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
+}
+
+impl Write for LogFile {
+    fn write(&mut self, record: &[u8]) -> io::Result<usize> {
+        if self.reopen.0.swap(false, Ordering::Relaxed) {
+            match open_file(&self.path) {
+                Ok(file) => self.file = file,
+                // Continues with the old file.
+                Err(error) => {
+                    let path = self.path.display();
+                    writeln!(self.file, "cannot open the log file {path} again: {error}")?;
+                }
+            }
+        }
+        self.file.write(record)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+/// Opens the log and connects the libraries' records to it. Must be called only once in a process.
+pub fn start(config: &Log, node: &str) -> Result<Logging, TelemetryError> {
+    let reopen = Reopen::default();
+    let control = Control::new(node, config.level);
+    let (log, writer) = open(config, &reopen, &control)?;
+    // After a reset, a library that logs while the process ends would panic.
+    slog_scope::set_global_logger(log.new(slog::o!("from" => "library"))).cancel_reset();
+    slog_stdlog::init().map_err(|_| TelemetryError::Twice)?;
+    Ok(Logging { log, reopen, control, _writer: writer })
+}
+
+fn open(
+    config: &Log,
+    reopen: &Reopen,
+    control: &Arc<Control>,
+) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
+    let plain = config.file.is_some();
+    let out: Box<dyn Write + Send> = match &config.file {
+        None => Box::new(std::io::stderr()),
+        Some(path) => {
+            let failed = |source| TelemetryError::File { path: path.clone(), source };
+            let file = open_file(path).map_err(failed)?;
+            Box::new(LogFile { path: path.clone(), file, reopen: reopen.clone() })
+        }
+    };
+    let format = match (config.format, plain) {
+        (LogFormat::Json, _) => Format::Json(Mutex::new(out)),
+        (LogFormat::Text, true) => text(slog_term::PlainSyncDecorator::new(out)),
+        (LogFormat::Text, false) => text(slog_term::TermDecorator::new().stderr().build()),
+    };
+    let (queue, guard) = slog_async::Async::new(Writer { format, control: control.clone() })
+        .chan_size(QUEUE_MAX)
+        .overflow_strategy(slog_async::OverflowStrategy::Block)
+        .thread_name("log".into())
+        .build_with_guard();
+    let filter = Filter { queue: queue.ignore_res(), control: control.clone() };
+    Ok((Logger::root(filter, slog::o!()), guard))
+}
+
+enum Format {
+    Text(Box<dyn Drain<Ok = (), Err = io::Error> + Send>),
+    Json(Mutex<Box<dyn Write + Send>>),
+}
+
+fn text(decorator: impl slog_term::Decorator + Send + 'static) -> Format {
+    let format = slog_term::FullFormat::new(decorator).use_utc_timestamp();
+    Format::Text(Box::new(format.use_original_order().build()))
+}
+
+/// Runs on the thread that logs.
+struct Filter {
+    queue: slog::IgnoreResult<slog_async::Async>,
+    control: Arc<Control>,
+}
+
+impl Drain for Filter {
+    type Ok = ();
+    type Err = Never;
+
+    fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
+        let (Control { levels, rates, .. }, level) = (&*self.control, record.level());
+        if !levels.may_pass(level) {
+            return Ok(());
+        }
+        let (room, now) = (rooms::of(record.module()), Instant::now());
+        if !levels.passes(room, level, now) {
+            return Ok(());
+        }
+        let suppressed = match level == Level::Critical || room == rooms::DECISIONS {
+            true => Some(0),
+            false => lock(rates).admit((record.file(), record.line()), level, now),
+        };
+        match suppressed {
+            None => Ok(()),
+            Some(0) => self.queue.log(record, values),
+            Some(suppressed) => {
+                let fixed =
+                    slog::RecordStatic { location: record.location(), tag: record.tag(), level };
+                let pairs = (slog::SingleKV::from(("suppressed", suppressed)), record.kv());
+                self.queue.log(&Record::new(&fixed, record.msg(), slog::BorrowedKV(&pairs)), values)
+            }
+        }
+    }
+}
+
+/// Runs on the thread of the log.
+struct Writer {
+    format: Format,
+    control: Arc<Control>,
+}
+
+impl Drain for Writer {
+    type Ok = ();
+    type Err = Never;
+
+    fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
+        let line = Line::new(&self.control.node, record, values);
+        let json = line.json() + "\n";
+        // A line that cannot be written, as on a full disk, is still there for `ctl log`.
+        let _ = match &self.format {
+            Format::Text(text) => text.log(record, values),
+            Format::Json(out) => lock(out).write_all(json.as_bytes()),
+        };
+        lock(&self.control.tail).push(line, json.len());
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(
+        config: &Log,
+        reopen: &Reopen,
+    ) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
+        super::open(config, reopen, &Control::new("n7", config.level))
+    }
+
+    #[test]
+    fn a_flood_hides_neither_other_lines_nor_critical_ones() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let config = Log {
+            level: Level::Info,
+            format: LogFormat::Json,
+            file: Some(file.path().into()),
+            otlp: None,
+        };
+        let control = Control::new("n1", config.level);
+        let (log, guard) = super::open(&config, &Reopen::default(), &control).unwrap();
+        let mut sent = 0;
+        while control.suppressed() < 50 {
+            slog::warn!(log, "flood");
+            slog::crit!(log, "grave");
+            sent += 1;
+            assert!(sent < 100_000, "nothing is limited");
+        }
+        slog::info!(log, "another kind");
+        drop((log, guard));
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        let counts = ["flood", "grave", "another kind"].map(|what| text.matches(what).count());
+        assert_eq!(counts, [sent - 50, sent, 1]);
+    }
+
+    fn logged(format: LogFormat, level: Level) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let config = Log { level, format, file: Some(path.clone()), otlp: None };
+        let (log, guard) = open(&config, &Reopen::default()).unwrap();
+        slog::info!(log, "node starts"; "node" => "n1");
+        slog::debug!(log, "a detail");
+        drop(log);
+        drop(guard);
+        std::fs::read_to_string(path).unwrap()
+    }
+
+    #[test]
+    fn the_level_filters_and_dropping_writes_everything() {
+        let text = logged(LogFormat::Text, Level::Info);
+        assert!(text.contains("INFO node starts, node: n1"), "{text}");
+        assert!(!text.contains("a detail"), "{text}");
+        assert!(logged(LogFormat::Text, Level::Debug).contains("a detail"));
+        assert_eq!(logged(LogFormat::Text, Level::Error), "");
+    }
+
+    #[test]
+    fn json_is_one_object_a_line() {
+        let text = logged(LogFormat::Json, Level::Debug);
+        let lines: Vec<serde_json::Value> =
+            text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert_eq!(lines.len(), 2);
+        assert_eq!(lines[0]["msg"], "node starts");
+        assert_eq!(lines[0]["node"], "n7");
+        assert_eq!(lines[0]["fields"]["node"], "n1");
+    }
+
+    #[test]
+    fn a_log_file_that_was_renamed_is_opened_again_when_asked() {
+        for format in [LogFormat::Text, LogFormat::Json] {
+            let dir = tempfile::tempdir().unwrap();
+            let (path, old) = (dir.path().join("log"), dir.path().join("log.1"));
+            let config = Log { level: Level::Info, format, file: Some(path.clone()), otlp: None };
+            let reopen = Reopen::default();
+            let (log, guard) = open(&config, &reopen).unwrap();
+            slog::info!(log, "first");
+            while !std::fs::read_to_string(&path).unwrap().contains("first") {
+                std::thread::yield_now();
+            }
+            std::fs::rename(&path, &old).unwrap();
+            reopen.ask();
+            slog::info!(log, "second");
+            drop((log, guard));
+            let text = |path| std::fs::read_to_string(path).unwrap();
+            assert!(!text(&old).contains("second") && !text(&path).contains("first"));
+            assert!(text(&path).contains("second"), "{}", text(&path));
+        }
+    }
+
+    #[test]
+    fn a_log_file_that_cannot_be_opened_is_named() {
+        let file = Some("/no/such/place".into());
+        let config = Log { level: Level::Info, format: LogFormat::Text, file, otlp: None };
+        let error = open(&config, &Reopen::default()).err().unwrap();
+        assert!(error.to_string().contains("/no/such/place"), "{error}");
+    }
+}

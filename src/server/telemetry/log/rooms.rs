@@ -1,0 +1,165 @@
+//! A room is a part of the program that has its own level in the log.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use slog::Level;
+
+use crate::telemetry::lock;
+
+/// The most important first.
+pub const LEVELS: [&str; 6] = ["critical", "error", "warning", "info", "debug", "trace"];
+pub(super) const DECISIONS: &str = "decisions";
+/// All other modules of packmaster.
+const NODE: &str = "node";
+/// Administrators do not need a library's INFO records, so only warnings and errors pass by default.
+const LIBRARIES: &str = "libraries";
+
+/// Each room with its modules. Of the names in a module's path, the last one that is listed counts.
+const ROOMS: [(&str, &[&str]); 11] = [
+    ("clients", &["clients", "durus_listener", "limits", "admission", "proxies"]),
+    ("commits", &["commits", "serve", "held", "large_commits"]),
+    (DECISIONS, &["decisions"]),
+    ("elections", &["leading", "voter", "promise", "members"]),
+    (LIBRARIES, &[]),
+    (NODE, &[]),
+    ("pack", &["generations", "handover"]),
+    ("peers", &["dial", "listener", "join", "certificate", "context", "beats"]),
+    ("raft", &["consensus", "raft"]),
+    ("replication", &["role", "cut_back", "tail_fetch"]),
+    ("storage", &["start", "prepare", "damage", "mend", "scrub", "names", "disk_space"]),
+];
+
+#[derive(Debug, thiserror::Error)]
+pub enum Unknown {
+    #[error("there is no room {0:?}; the rooms are {all}", all = Vec::from_iter(names()).join(", "))]
+    Room(String),
+    #[error("there is no level {0:?}; the levels are {all}", all = LEVELS.join(", "))]
+    Level(String),
+}
+
+pub fn names() -> impl Iterator<Item = &'static str> {
+    ROOMS.iter().map(|(name, _)| *name)
+}
+
+pub(super) fn of(module: &str) -> &'static str {
+    if !module.starts_with("packmaster") {
+        return LIBRARIES;
+    }
+    let room = |name| ROOMS.iter().find(|(_, modules)| modules.contains(&name));
+    module.rsplit("::").find_map(room).map_or(NODE, |(room, _)| room)
+}
+
+pub(super) fn parse_room(text: &str) -> Result<&'static str, Unknown> {
+    names().find(|name| *name == text).ok_or_else(|| Unknown::Room(text.to_owned()))
+}
+
+pub(super) fn parse_level(text: &str) -> Result<Level, Unknown> {
+    let at = LEVELS.iter().position(|name| *name == text);
+    at.and_then(|at| Level::from_usize(at + 1)).ok_or_else(|| Unknown::Level(text.to_owned()))
+}
+
+pub(super) fn level_name(level: Level) -> &'static str {
+    LEVELS[level.as_usize() - 1]
+}
+
+/// A room that logs more than is configured.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Raised {
+    pub room: String,
+    pub level: String,
+    pub seconds_left: u64,
+}
+
+/// No room ever logs less than is configured, so that nobody can hide something from the log.
+pub(super) struct Levels {
+    configured: Level,
+    /// By room: the level, and when it ends.
+    raised: Mutex<BTreeMap<&'static str, (Level, Instant)>>,
+    /// The least important level that any room logs. Other records cost only a look at this.
+    widest: AtomicUsize,
+}
+
+impl Levels {
+    pub fn new(configured: Level) -> Levels {
+        Levels { configured, raised: Mutex::default(), widest: configured.as_usize().into() }
+    }
+
+    pub fn may_pass(&self, level: Level) -> bool {
+        level.as_usize() <= self.widest.load(Ordering::Relaxed)
+    }
+
+    pub fn passes(&self, room: &str, level: Level, now: Instant) -> bool {
+        if self.is_configured(room, level) {
+            return true;
+        }
+        let mut raised = lock(&self.raised);
+        raised.retain(|_, (_, until)| now < *until);
+        let levels = raised.values().map(|(level, _)| level.as_usize());
+        self.widest.store(levels.fold(self.configured.as_usize(), usize::max), Ordering::Relaxed);
+        raised.get(room).is_some_and(|(least, _)| level.is_at_least(*least))
+    }
+
+    fn is_configured(&self, room: &str, level: Level) -> bool {
+        level.is_at_least(self.configured)
+            && (room != LIBRARIES || level.is_at_least(Level::Warning))
+    }
+
+    /// Without a `room`, this is for all but the libraries.
+    pub fn set(&self, room: Option<&str>, level: Level, until: Instant) {
+        let mut raised = lock(&self.raised);
+        for name in names().filter(|name| room.map_or(*name != LIBRARIES, |room| room == *name)) {
+            match self.is_configured(name, level) {
+                true => raised.remove(name),
+                false => raised.insert(name, (level, until)),
+            };
+        }
+        self.widest.fetch_max(level.as_usize(), Ordering::Relaxed);
+    }
+
+    pub fn raised(&self, now: Instant) -> Vec<Raised> {
+        let raised = lock(&self.raised);
+        let lasting = raised.iter().filter(|(_, (_, until))| now < *until);
+        let told = lasting.map(|(room, (level, until))| Raised {
+            room: (*room).to_owned(),
+            level: level_name(*level).to_owned(),
+            seconds_left: (*until - now).as_secs() + 1,
+        });
+        told.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_innermost_listed_module_decides() {
+        assert_eq!(of("packmaster_core::node::machines::role::serve"), "commits");
+        assert_eq!(of("packmaster_core::node::machines::role::slave"), "replication");
+        assert_eq!(of("packmaster_server::node::server"), NODE);
+        assert_eq!(of("raft::raft"), LIBRARIES);
+    }
+
+    #[test]
+    fn a_level_is_raised_for_one_room_and_ends_by_itself() {
+        let (levels, now) = (Levels::new(Level::Info), Instant::now());
+        let until = now + Duration::from_secs(60);
+        levels.set(Some("pack"), Level::Debug, until);
+        assert!(levels.passes("pack", Level::Debug, now) && levels.may_pass(Level::Debug));
+        assert!(!levels.passes("raft", Level::Debug, now));
+        assert!(!levels.passes("pack", Level::Debug, until) && !levels.may_pass(Level::Debug));
+
+        levels.set(None, Level::Debug, until);
+        assert!(
+            levels.passes("raft", Level::Debug, now) && !levels.passes(LIBRARIES, Level::Info, now)
+        );
+        levels.set(None, Level::Error, until);
+        assert!(levels.passes("raft", Level::Info, now) && levels.raised(now).is_empty());
+    }
+}

@@ -1,0 +1,111 @@
+//! The newest lines of the log, in memory, for `ctl log`.
+
+use std::collections::VecDeque;
+
+use packmaster_proto::admin::ReadLog;
+use serde::{Deserialize, Serialize};
+use slog::Level;
+
+use super::Line;
+use super::rooms::{Raised, parse_level};
+use crate::net::frame::ADMIN_BYTES_MAX;
+
+/// Of each ring, as JSON. Both together fit into one answer.
+const BYTES_MAX: usize = ADMIN_BYTES_MAX as usize / 2 - (8 << 10);
+
+/// The answer to `ReadLog`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Excerpt {
+    /// Oldest first.
+    pub lines: Vec<Line>,
+    /// These two are for the request for the following lines.
+    pub process: u64,
+    pub next: u64,
+    /// How many lines since the previous request are no longer kept, whether or not they were wanted.
+    pub missed: u64,
+    pub raised: Vec<Raised>,
+}
+
+struct Kept {
+    number: u64,
+    bytes: usize,
+    level: Level,
+    line: Line,
+}
+
+#[derive(Default)]
+struct Ring {
+    kept: VecDeque<Kept>,
+    bytes: usize,
+}
+
+pub(super) struct Tail {
+    process: u64,
+    next: u64,
+    /// Details have a ring of their own, so that they do not displace the lines that made somebody ask for them.
+    rings: [Ring; 2],
+}
+
+impl Tail {
+    pub fn new(process: u64) -> Tail {
+        Tail { process, next: 0, rings: Default::default() }
+    }
+
+    pub fn push(&mut self, line: Line, bytes: usize) {
+        let level = parse_level(&line.level).unwrap_or(Level::Info);
+        let ring = &mut self.rings[usize::from(level.is_at_least(Level::Info))];
+        ring.kept.push_back(Kept { number: self.next, bytes, level, line });
+        ring.bytes += bytes;
+        self.next += 1;
+        while ring.bytes > BYTES_MAX
+            && let Some(oldest) = ring.kept.pop_front()
+        {
+            ring.bytes -= oldest.bytes;
+        }
+    }
+
+    pub fn read(&self, wanted: &ReadLog) -> Excerpt {
+        let continues = wanted.process == self.process;
+        let from = if continues { wanted.next.min(self.next) } else { 0 };
+        let all = self.rings.iter().flat_map(|ring| &ring.kept);
+        let mut found: Vec<&Kept> = all.filter(|kept| kept.number >= from).collect();
+        let missed = if continues { self.next - from - found.len() as u64 } else { 0 };
+        let least = parse_level(&wanted.level).unwrap_or(Level::Trace);
+        found.retain(|Kept { level, line, .. }| {
+            level.is_at_least(least)
+                && (wanted.room.is_empty() || wanted.room == line.room)
+                && (wanted.trace.is_empty() || Some(&wanted.trace) == line.trace.as_ref())
+        });
+        found.sort_by_key(|kept| kept.number);
+        let newest = &found[found.len().saturating_sub(wanted.lines as usize)..];
+        let lines = newest.iter().map(|kept| kept.line.clone()).collect();
+        Excerpt { lines, process: self.process, next: self.next, missed, raised: Vec::new() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn details_displace_only_details_and_a_follower_learns_of_it() {
+        let mut tail = Tail::new(7);
+        for (level, msg) in
+            [("debug", "a"), ("error", "b"), ("debug", "c"), ("debug", "d"), ("debug", "e")]
+        {
+            tail.push(
+                Line { level: level.into(), msg: msg.into(), ..Line::default() },
+                BYTES_MAX / 2,
+            );
+        }
+        let read = |process, next, lines| {
+            let found = tail.read(&ReadLog { process, next, lines, ..ReadLog::default() });
+            (String::from_iter(found.lines.into_iter().map(|line| line.msg)), found.missed)
+        };
+        assert_eq!(read(0, 0, 9), ("bde".into(), 0));
+        assert_eq!(read(0, 0, 1), ("e".into(), 0));
+        assert_eq!(read(7, 2, 9), ("de".into(), 1));
+        assert_eq!(read(7, 99, 9), ("".into(), 0));
+        assert_eq!(read(6, 99, 9), ("bde".into(), 0), "the node was restarted");
+    }
+}

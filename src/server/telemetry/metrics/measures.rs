@@ -1,0 +1,173 @@
+//! The histograms and counters of events.
+
+use std::sync::{LazyLock, Mutex};
+use std::time::Duration;
+
+use packmaster_core::control::Reason;
+use packmaster_core::milestones::Conflict;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::Registry;
+
+use crate::telemetry::timeline::Latency;
+use crate::telemetry::{lock, wall_us};
+
+/// Upper bounds of buckets, in seconds.
+const BOUNDS: [f64; 19] = [
+    0.00001, 0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25,
+    0.5, 1.0, 2.5, 5.0, 10.0, 60.0,
+];
+/// Few, since there are many kinds of input.
+const STEP_BOUNDS: [f64; 6] = [0.00001, 0.0001, 0.001, 0.01, 0.1, 1.0];
+
+type By<M> = Family<[(&'static str, &'static str); 1], M>;
+
+/// Belongs to the process, since files are opened in many places.
+static FSYNC: LazyLock<By<Histogram>> = LazyLock::new(|| By::new_with_constructor(durations));
+
+/// The file with this name was synced.
+pub(crate) fn note_fsync(name: &str, took: Duration) {
+    let file = match name {
+        _ if name.ends_with(".durus") => "data",
+        _ if name.starts_with("raft") => "raft",
+        _ => "other",
+    };
+    FSYNC.get_or_create(&[("file", file)]).observe(took.as_secs_f64());
+}
+
+fn durations() -> Histogram {
+    Histogram::new(BOUNDS)
+}
+
+pub fn reason_name(reason: Reason) -> String {
+    match reason {
+        Reason::None => "unknown".to_owned(),
+        known => known.as_str_name().to_ascii_lowercase(),
+    }
+}
+
+/// `register` says what each one means.
+pub struct Measures {
+    pub started_wall_us: u64,
+    pub commit: Histogram,
+    /// The members of `by_part`, in the order in which a commit passes them.
+    pub parts: [(&'static str, Histogram); 3],
+    pub load: Histogram,
+    pub sync: Histogram,
+    pub failover: Histogram,
+    pub commits: Counter,
+    pub loads: Counter,
+    pub spans_dropped: Counter,
+    by_part: By<Histogram>,
+    steps: By<Histogram>,
+    conflicts: By<Counter>,
+    packs: By<Counter>,
+    elections: Family<[(&'static str, String); 1], Counter>,
+    /// Since the last sample of the timeline.
+    latency: Mutex<Latency>,
+}
+
+impl Default for Measures {
+    fn default() -> Measures {
+        let by_part = By::new_with_constructor(durations);
+        let part = |name| (name, by_part.get_or_create_owned(&[("part", name)]));
+        let measures = Measures {
+            started_wall_us: wall_us(),
+            commit: durations(),
+            parts: ["queue", "disk", "quorum"].map(part),
+            load: durations(),
+            sync: durations(),
+            failover: Histogram::new(BOUNDS.into_iter().filter(|bound| *bound >= 0.01)),
+            commits: Counter::default(),
+            loads: Counter::default(),
+            spans_dropped: Counter::default(),
+            by_part,
+            steps: By::new_with_constructor(|| Histogram::new(STEP_BOUNDS)),
+            conflicts: Family::default(),
+            packs: Family::default(),
+            elections: Family::default(),
+            latency: Mutex::default(),
+        };
+        // Prometheus sees no increase in a counter that appears with its first event.
+        use Conflict::*;
+        for why in [Write, Read, Packed, TooOld, Aborted, StaleLoad] {
+            measures.conflict(why);
+        }
+        for outcome in ["done", "cancelled", "interrupted"] {
+            measures.pack(outcome);
+        }
+        for reason in (0..100).filter_map(|number| Reason::try_from(number).ok()) {
+            measures.election(reason);
+        }
+        measures
+    }
+}
+
+impl Measures {
+    pub fn step(&self, input: &'static str) -> Histogram {
+        self.steps.get_or_create_owned(&[("input", input)])
+    }
+
+    pub fn conflict(&self, why: Conflict) -> Counter {
+        let reason = match why {
+            Conflict::Write => "write",
+            Conflict::Read => "read",
+            Conflict::Packed => "packed",
+            Conflict::TooOld => "too_old",
+            Conflict::Aborted => "aborted",
+            Conflict::StaleLoad => "stale_load",
+        };
+        self.conflicts.get_or_create_owned(&[("reason", reason)])
+    }
+
+    pub fn pack(&self, outcome: &'static str) -> Counter {
+        self.packs.get_or_create_owned(&[("outcome", outcome)])
+    }
+
+    pub fn election(&self, reason: Reason) -> Counter {
+        self.elections.get_or_create_owned(&[("reason", reason_name(reason))])
+    }
+
+    pub fn note_latency(&self, us: u64) {
+        lock(&self.latency).add(Latency { commits: 1, sum_us: us, slowest_us: us });
+    }
+
+    pub fn note_slowest(&self, us: u64) {
+        lock(&self.latency).add(Latency { slowest_us: us, ..Latency::default() });
+    }
+
+    pub(in crate::telemetry) fn take_latency(&self) -> Latency {
+        std::mem::take(&mut lock(&self.latency))
+    }
+
+    /// The registry adds a full stop to each text, and `_total` to the names of counters.
+    pub(super) fn register(&self, to: &mut Registry) {
+        let help = "Stored commits of this node's clients, from their data to the answer";
+        to.register("commit_duration_seconds", help, self.commit.clone());
+        let help = "Commits on the master, in three parts: queue, disk and quorum";
+        to.register("commit_part_duration_seconds", help, self.by_part.clone());
+        let help = "Loads of one or many objects, from the command to the last answer";
+        to.register("load_duration_seconds", help, self.load.clone());
+        let help = "Syncs of clients, with which their transactions begin";
+        to.register("sync_duration_seconds", help, self.sync.clone());
+        let help = "Calls of fdatasync, by file: data, raft or other";
+        to.register("fsync_duration_seconds", help, FSYNC.clone());
+        let help = "Steps of the core, during which a node does nothing else";
+        to.register("step_duration_seconds", help, self.steps.clone());
+        let help = "How long clients waited for a new master, planned or not";
+        to.register("failover_duration_seconds", help, self.failover.clone());
+        let help = "Stored commits of this node's clients";
+        to.register("commits", help, self.commits.clone());
+        let help = "Objects that this node's clients have asked for";
+        to.register("loads", help, self.loads.clone());
+        let help = "Conflicts that this node has found";
+        to.register("conflicts", help, self.conflicts.clone());
+        let help = "Elections that began in the cluster";
+        to.register("elections", help, self.elections.clone());
+        let help = "Packs of the cluster: done, cancelled, or interrupted by an election";
+        to.register("packs", help, self.packs.clone());
+        let help = "Spans that did not reach the OpenTelemetry collector";
+        to.register("spans_dropped", help, self.spans_dropped.clone());
+    }
+}

@@ -1,0 +1,32 @@
+//! What a node tells people and programs about itself; `deploy/guides/monitor.md` describes it for operators.
+//!
+//! [`observer`] runs on the core's thread. It turns the core's milestones into measures for [`metrics`], lines for the [`log`] and spans
+//! for [`otlp`]. [`monitor`] has what readers need beside the status, for the pages of [`http`] and for `ctl`.
+//!
+//! Nothing here decides anything for the cluster.
+
+pub mod access;
+pub mod http;
+pub mod log;
+pub mod metrics;
+pub mod monitor;
+pub mod observer;
+pub mod otlp;
+mod page;
+#[cfg(test)]
+pub(crate) mod testing;
+mod timeline;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub use log::{Logging, Reopen, TelemetryError, start};
+
+/// The log must still work after a panic.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn wall_us() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
+}

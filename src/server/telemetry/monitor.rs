@@ -1,0 +1,115 @@
+//! What readers of a node need beside its status: measures, the last hour, and the log.
+
+use std::sync::{Arc, Mutex};
+
+use packmaster_core::admin::done_reply;
+use packmaster_core::admin::model::Status;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest};
+use slog::{Logger, info};
+use tokio::sync::oneshot;
+
+use super::log::{Control, Logging, TelemetryError};
+use super::metrics::{self, Exposition, Measures};
+use super::observer::{Observer, Outputs};
+use super::otlp::Exporter;
+use super::timeline::{SAMPLE_EVERY, Timeline};
+use super::{http, lock, wall_us};
+use crate::config::Config;
+
+/// Adds the metrics of other parts of the process.
+type More = Box<dyn Fn(&mut Exposition) + Send + Sync>;
+
+pub struct Monitor {
+    pub(super) measures: Arc<Measures>,
+    pub(super) timeline: Mutex<Timeline>,
+    control: Arc<Control>,
+    log: Logger,
+    more: More,
+}
+
+impl Monitor {
+    /// Returns both ends: the observer is for the core's thread. Needs a runtime.
+    pub fn start(
+        config: &Config,
+        logging: &Logging,
+        more: More,
+    ) -> Result<(Arc<Monitor>, Observer), TelemetryError> {
+        let (control, log, node) =
+            (logging.control.clone(), logging.log.clone(), &config.me().name);
+        let monitor = Monitor::new(control.clone(), log.clone(), more);
+        let measures = monitor.measures.clone();
+        let export = |otlp| {
+            Exporter::start(
+                otlp,
+                &config.cluster,
+                node,
+                measures.spans_dropped.clone(),
+                log.clone(),
+            )
+        };
+        let traces = config.log.otlp.as_ref().map(export).transpose()?;
+        Ok((monitor, Observer::new(node, Outputs { measures, log, control, traces })))
+    }
+
+    pub(super) fn new(control: Arc<Control>, log: Logger, more: More) -> Arc<Monitor> {
+        Arc::new(Monitor {
+            measures: Arc::default(),
+            timeline: Mutex::default(),
+            control,
+            log,
+            more,
+        })
+    }
+
+    /// Fills the timeline until the sender of `ends` is dropped. `ask` sends a request to the core; while that does not answer, there is a gap.
+    pub async fn sample<F: Future<Output = AdminReply>>(
+        self: Arc<Self>,
+        ask: impl Fn(AdminRequest) -> F,
+        mut ends: oneshot::Receiver<()>,
+    ) {
+        while tokio::time::timeout(SAMPLE_EVERY, &mut ends).await.is_err() {
+            if let Ok(status) = http::status(&ask).await {
+                lock(&self.timeline).push(wall_us(), &status, self.measures.take_latency());
+            }
+        }
+    }
+
+    /// Answers a request if it is not one for the core. This works even if the core hangs.
+    pub async fn answer<F: Future<Output = AdminReply>>(
+        &self,
+        request: &AdminRequest,
+        ask: impl Fn(AdminRequest) -> F,
+    ) -> Option<AdminReply> {
+        let id = request.id;
+        match request.verb.as_ref()? {
+            Verb::ReadLog(wanted) => Some(self.control.read(id, wanted)),
+            Verb::SetLogLevel(wanted) => {
+                let room = if wanted.room.is_empty() { "all" } else { &wanted.room };
+                info!(self.log, "a log level was requested"; "room" => room, "level" => &wanted.level,
+                    "seconds" => wanted.for_seconds, "asked_by" => &request.asked_by);
+                Some(self.control.set_level(id, wanted))
+            }
+            Verb::Metrics(_) => {
+                let text = self.metrics(http::status(ask).await.ok().as_ref());
+                Some(AdminReply { data: text.into(), ..done_reply(id, String::new(), Vec::new()) })
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn metrics(&self, status: Option<&Status>) -> String {
+        let mut out = Exposition::default();
+        if let Some(status) = status {
+            metrics::status::put(status, &mut out);
+        }
+        (self.more)(&mut out);
+        out.single(
+            "log_suppressed_total",
+            "Log lines that a rate limit has dropped.",
+            self.control.suppressed(),
+        );
+        metrics::process::put(self.measures.started_wall_us, &mut out);
+        out.text(&*self.measures)
+    }
+}

@@ -1,0 +1,170 @@
+//! Gives the core's milestones their time, and turns them into measures, log lines and spans.
+//!
+//! This runs on the core's thread after every step. It reads no clock of its own, and formats nothing for a commit unless somebody has
+//! asked for details or traces.
+
+mod commits;
+mod decisions;
+
+use std::sync::Arc;
+
+use commits::Commits;
+use decisions::Decisions;
+use packmaster_core::milestones;
+use packmaster_core::milestones::{Command, Milestone};
+use packmaster_core::types::Now;
+use prometheus_client::metrics::histogram::Histogram;
+use slog::{Level, Logger};
+
+use super::log::Control;
+use super::metrics::Measures;
+use super::otlp::Exporter;
+
+pub struct Observer {
+    to: Outputs,
+    /// By the kind of input, so that a step need not look into the shared family.
+    steps: Vec<(&'static str, Histogram)>,
+    commits: Commits,
+    decisions: Decisions,
+}
+
+/// Where observations go.
+pub(super) struct Outputs {
+    pub measures: Arc<Measures>,
+    pub log: Logger,
+    pub control: Arc<Control>,
+    pub traces: Option<Exporter>,
+}
+
+/// One whose results nobody reads.
+impl Default for Observer {
+    fn default() -> Observer {
+        let (log, control) =
+            (Logger::root(slog::Discard, slog::o!()), Control::new("", Level::Info));
+        Observer::new("", Outputs { measures: Arc::default(), log, control, traces: None })
+    }
+}
+
+impl Observer {
+    pub(super) fn new(node: &str, to: Outputs) -> Observer {
+        let decisions = Decisions::new(node, to.measures.started_wall_us);
+        Observer { to, steps: Vec::new(), commits: Commits::default(), decisions }
+    }
+
+    /// The core has handled an input of this kind.
+    pub fn on_step(&mut self, input: &'static str, began: Now, ended: Now) {
+        let at = self.steps.iter().position(|(kind, _)| *kind == input).unwrap_or_else(|| {
+            self.steps.push((input, self.to.measures.step(input)));
+            self.steps.len() - 1
+        });
+        self.steps[at].1.observe(seconds(began, ended));
+        milestones::take(|milestone| self.on_milestone(milestone, began, ended));
+    }
+
+    /// What the input has brought counts from the beginning of the step, and what the step has done from its end.
+    fn on_milestone(&mut self, milestone: Milestone, began: Now, ended: Now) {
+        let Observer { to, commits, decisions, .. } = self;
+        match milestone {
+            Milestone::Answered(Command::Load(objects), since) => {
+                to.measures.load.observe(seconds(since, ended));
+                to.measures.loads.inc_by(objects as u64);
+            }
+            Milestone::Answered(Command::Sync, since) => {
+                to.measures.sync.observe(seconds(since, ended))
+            }
+            Milestone::Answered(Command::Commit(id, seq), since) => {
+                commits.on_answered(id, seq, (since, ended), to)
+            }
+            Milestone::Arrived(id) => commits.on_arrived(id, began),
+            Milestone::Appended(id, seq) => commits.on_appended(id, seq, ended, to),
+            Milestone::Durable(seq) => commits.on_durable(seq, began, to),
+            Milestone::Acknowledged(seq) => commits.on_acknowledged(seq, began, to),
+            Milestone::Conflict(id, why) => commits.on_conflict(id, why, to),
+            Milestone::Decided(decided) => {
+                if decided.what == "fence" {
+                    commits.on_fenced();
+                }
+                decisions.on_decided(&decided, began, to);
+            }
+        }
+    }
+}
+
+fn micros(from: Now, to: Now) -> u64 {
+    to.mono_us.saturating_sub(from.mono_us)
+}
+
+fn seconds(from: Now, to: Now) -> f64 {
+    micros(from, to) as f64 / 1e6
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::control::Reason;
+    use packmaster_core::milestones::Decided;
+    use packmaster_core::types::{BootId, CommitId, Seq};
+
+    use super::*;
+    use crate::telemetry::metrics::Exposition;
+
+    /// The metrics after milestones at these seconds must have these lines.
+    #[track_caller]
+    fn check(milestones: Vec<(u64, Milestone)>, expected: &[&str]) {
+        let mut observer = Observer::default();
+        for (second, milestone) in milestones {
+            let now = Now { mono_us: second * 1_000_000, wall_us: 0 };
+            observer.on_milestone(milestone, now, now);
+        }
+        let text = Exposition::default().text(&*observer.to.measures);
+        for line in expected {
+            assert!(
+                text.contains(&format!("\npackmaster_{line}\n")),
+                "{line} is missing in\n{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_parts_of_a_commit_add_up() {
+        use Milestone::*;
+        let [a, b] = [1, 2].map(|nth| CommitId::new(BootId(1), nth));
+        let repeated = [
+            (0, Arrived(a)),
+            (1, Arrived(a)),
+            (2, Appended(a, Seq(5))),
+            (5, Durable(Seq(5))),
+            (12, Acknowledged(Seq(5))),
+        ];
+        let slaves_are_faster = [
+            (20, Arrived(b)),
+            (20, Appended(b, Seq(6))),
+            (30, Acknowledged(Seq(6))),
+            (99, Durable(Seq(6))),
+        ];
+        check(
+            [&repeated[..], &slaves_are_faster].concat(),
+            &[
+                "commit_part_duration_seconds_sum{part=\"queue\"} 2.0",
+                "commit_part_duration_seconds_sum{part=\"disk\"} 13.0",
+                "commit_part_duration_seconds_sum{part=\"quorum\"} 7.0",
+            ],
+        );
+    }
+
+    #[test]
+    fn decisions_from_before_the_start_do_not_count_again() {
+        let fence = |wall_us| {
+            let reason = Some(Reason::MasterDead);
+            (
+                0,
+                Milestone::Decided(Box::new(Decided {
+                    what: "fence".into(),
+                    wall_us,
+                    reason,
+                    ..Decided::default()
+                })),
+            )
+        };
+        check(vec![fence(1), fence(u64::MAX)], &["elections_total{reason=\"master_dead\"} 1"]);
+    }
+}

@@ -1,0 +1,147 @@
+//! Follows commits through this node. The commit id is their `trace` on every node.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use packmaster_core::milestones::Conflict;
+use packmaster_core::types::{CommitId, Now, Seq};
+use slog::debug;
+
+use super::{Outputs, micros, seconds};
+use crate::telemetry::otlp::Span;
+
+/// For each list. Some commits never reach their next milestone, for example those that are refused.
+const FOLLOWED_MAX: usize = 16_384;
+
+#[derive(Default)]
+pub(super) struct Commits {
+    /// On the master: not appended yet.
+    arrived: BTreeMap<CommitId, Now>,
+    /// On the master: not acknowledged yet, in the order of the file.
+    open: VecDeque<Open>,
+    /// On a slave: not durable yet. Only those that are logged or traced.
+    copies: VecDeque<(CommitId, Seq, Now)>,
+    is_master: bool,
+}
+
+struct Open {
+    id: CommitId,
+    seq: Seq,
+    arrived: Now,
+    appended: Now,
+    durable: Option<Now>,
+}
+
+impl Commits {
+    pub fn on_fenced(&mut self) {
+        *self = Commits::default();
+    }
+
+    pub fn on_arrived(&mut self, id: CommitId, now: Now) {
+        if self.arrived.len() >= FOLLOWED_MAX {
+            self.arrived.clear();
+        }
+        self.arrived.entry(id).or_insert(now);
+        self.is_master = true;
+    }
+
+    pub fn on_conflict(&mut self, id: CommitId, why: Conflict, to: &Outputs) {
+        self.arrived.remove(&id);
+        to.measures.conflict(why).inc();
+    }
+
+    pub fn on_appended(&mut self, id: CommitId, seq: Seq, now: Now, to: &Outputs) {
+        let is_wanted =
+            || to.control.may_debug() || to.traces.as_ref().is_some_and(|it| it.wants(id));
+        match self.arrived.remove(&id) {
+            Some(arrived) => {
+                push(&mut self.open, Open { id, seq, arrived, appended: now, durable: None })
+            }
+            None if is_wanted() && id != CommitId::NONE => push(&mut self.copies, (id, seq, now)),
+            None => {}
+        }
+    }
+
+    pub fn on_durable(&mut self, upto: Seq, now: Now, to: &Outputs) {
+        let from = self.open.partition_point(|open| open.durable.is_some());
+        for open in self.open.range_mut(from..).take_while(|open| open.seq <= upto) {
+            open.durable = Some(now);
+        }
+        while let Some((id, seq, appended)) = self.copies.pop_front_if(|(_, seq, _)| *seq <= upto) {
+            debug!(to.log, "commit: copied"; "trace" => %id, "seq" => seq.0, "disk_us" => micros(appended, now));
+            span(id, Some(seq), "copy", (appended, now), to);
+        }
+    }
+
+    pub fn on_acknowledged(&mut self, seq: Seq, now: Now, to: &Outputs) {
+        let at = self.open.binary_search_by_key(&seq, |open| open.seq).ok();
+        let Some(Open { id, arrived, appended, durable, .. }) =
+            at.and_then(|at| self.open.remove(at))
+        else {
+            return;
+        };
+        // The slaves can be a majority before the master's own disk is done.
+        let durable = durable.unwrap_or(now);
+        let times = [(arrived, appended), (appended, durable), (durable, now)];
+        for ((part, histogram), (from, until)) in to.measures.parts.iter().zip(times) {
+            histogram.observe(seconds(from, until));
+            span(id, Some(seq), part, (from, until), to);
+        }
+        to.measures.note_latency(micros(arrived, now));
+        if to.control.may_debug() {
+            debug!(to.log, "commit: acknowledged"; "trace" => %id, "seq" => seq.0, "queue_us" => micros(arrived, appended),
+                "disk_us" => micros(appended, durable), "quorum_us" => micros(durable, now));
+        }
+    }
+
+    pub fn on_answered(
+        &self,
+        id: CommitId,
+        seq: Option<Seq>,
+        (since, now): (Now, Now),
+        to: &Outputs,
+    ) {
+        if seq.is_some() {
+            to.measures.commits.inc();
+            to.measures.commit.observe(seconds(since, now));
+            match self.is_master {
+                // It was counted when it was acknowledged, but may have waited for an election before it arrived.
+                true => to.measures.note_slowest(micros(since, now)),
+                false => to.measures.note_latency(micros(since, now)),
+            }
+        }
+        if to.control.may_debug() {
+            debug!(to.log, "commit: answered"; "trace" => %id, "seq" => seq.map(|seq| seq.0), "stored" => seq.is_some(),
+                "took_us" => micros(since, now));
+        }
+        span(id, seq, "commit", (since, now), to);
+    }
+}
+
+fn push<T>(list: &mut VecDeque<T>, item: T) {
+    if list.len() >= FOLLOWED_MAX {
+        list.pop_front();
+    }
+    list.push_back(item);
+}
+
+fn span(
+    id: CommitId,
+    seq: Option<Seq>,
+    name: &'static str,
+    (from, until): (Now, Now),
+    to: &Outputs,
+) {
+    let Some(traces) = to.traces.as_ref().filter(|traces| traces.wants(id)) else { return };
+    let attribute = match seq {
+        Some(seq) => ("packmaster.seq", seq.to_string()),
+        None => ("packmaster.outcome", "conflict".to_owned()),
+    };
+    let (trace, wall_us) = (u128::from_be_bytes(id.0), (from.wall_us, until.wall_us));
+    traces.put(Span {
+        trace,
+        name,
+        is_root: name == "commit",
+        wall_us,
+        attributes: vec![attribute],
+    });
+}

@@ -1,0 +1,109 @@
+//! Logs one line for each decision, and follows elections. The time of the fence and the epoch are their `trace` on every node.
+
+use packmaster_core::control::Reason;
+use packmaster_core::milestones::Decided;
+use packmaster_core::types::Now;
+
+use super::Outputs;
+use crate::telemetry::metrics::reason_name;
+use crate::telemetry::otlp::Span;
+
+pub(super) struct Decisions {
+    node: String,
+    /// A process applies older decisions again, which an earlier one has logged and counted.
+    started_wall_us: u64,
+    election: Option<Election>,
+}
+
+struct Election {
+    trace: u128,
+    reason: Reason,
+    fence: Decided,
+    /// When this node applied the fence and the choice of the master, by its wall clock.
+    fenced_us: u64,
+    elected_us: u64,
+}
+
+impl Decisions {
+    pub fn new(node: &str, started_wall_us: u64) -> Decisions {
+        Decisions { node: node.to_owned(), started_wall_us, election: None }
+    }
+
+    pub fn on_decided(&mut self, decided: &Decided, now: Now, to: &Outputs) {
+        let what = decided.what.as_str();
+        if what == "fence" {
+            self.election = Some(Election {
+                trace: u128::from(decided.wall_us) << 64 | u128::from(decided.epoch.0),
+                reason: decided.reason.unwrap_or_default(),
+                fence: decided.clone(),
+                fenced_us: now.wall_us,
+                elected_us: now.wall_us,
+            });
+        }
+        if decided.wall_us < self.started_wall_us {
+            return;
+        }
+        let election = self.election.as_mut().filter(|it| it.fence.epoch == decided.epoch);
+        log(decided, election.as_deref(), to);
+        match (what, election) {
+            ("fence", Some(election)) => _ = to.measures.election(election.reason).inc(),
+            ("elect", Some(election)) => election.elected_us = now.wall_us,
+            ("opened", Some(election)) => {
+                if election.reason != Reason::Bootstrap {
+                    to.measures.failover.observe(decided.clients_waited_us as f64 / 1e6);
+                }
+                election.export(decided, decided.node.as_ref() == Some(&self.node), now, to);
+                self.election = None;
+            }
+            // The first generation comes from no pack.
+            ("generation", Some(Election { reason: Reason::Bootstrap, .. })) => {}
+            ("generation", _) => _ = to.measures.pack("done").inc(),
+            ("pack cancel", _) => _ = to.measures.pack("cancelled").inc(),
+            ("pack cancelled by election", _) => _ = to.measures.pack("interrupted").inc(),
+            _ => {}
+        }
+    }
+}
+
+fn log(decided: &Decided, election: Option<&Election>, to: &Outputs) {
+    let mut log = to.log.clone();
+    if let Some(Election { trace, reason, .. }) = election {
+        log =
+            log.new(slog::o!("reason" => reason_name(*reason), "trace" => format!("{trace:032x}")));
+    }
+    if let Some(node) = &decided.node {
+        log = log.new(slog::o!("member" => node.clone()));
+    }
+    if decided.clients_waited_us != 0 {
+        log = log.new(slog::o!("clients_waited_us" => decided.clients_waited_us));
+    }
+    slog::info!(log, "decision: {}", decided.what; "number" => decided.number, "epoch" => decided.epoch.0, "why" => &decided.why,
+        "asked_by" => &decided.asked_by);
+}
+
+impl Election {
+    fn export(&self, opened: &Decided, is_master: bool, now: Now, to: &Outputs) {
+        let Some(traces) = &to.traces else { return };
+        let put = |name, wall_us| {
+            let attributes = vec![
+                ("packmaster.epoch", opened.epoch.to_string()),
+                ("packmaster.reason", reason_name(self.reason)),
+                ("packmaster.why", self.fence.why.clone()),
+            ];
+            traces.put(Span {
+                trace: self.trace,
+                name,
+                is_root: name == "failover",
+                wall_us,
+                attributes,
+            });
+        };
+        if is_master {
+            let began_us = now.wall_us.saturating_sub(opened.clients_waited_us).min(self.fenced_us);
+            put("failover", (began_us, now.wall_us));
+            put("detect", (began_us, self.fenced_us));
+        }
+        put("elect", (self.fenced_us, self.elected_us));
+        put("open", (self.elected_us, now.wall_us));
+    }
+}

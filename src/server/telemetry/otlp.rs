@@ -1,0 +1,189 @@
+//! Sends spans to an OpenTelemetry collector, as OTLP/HTTP with JSON.
+//!
+//! Messages between nodes carry nothing for this. Each node derives the trace, the parent of its spans, and whether a commit is traced at
+//! all, from the id that the commit or the election has anyway. So there is no context to propagate, which is what the SDK is for.
+//!
+//! The core's thread never waits: if the queue is full or the collector fails, spans are dropped and counted.
+
+use std::time::Duration;
+
+use packmaster_core::types::CommitId;
+use prometheus_client::metrics::counter::Counter;
+use serde_json::{Value, json};
+use sha1::{Digest, Sha1};
+use slog::{Logger, info, warn};
+use tokio::sync::mpsc;
+
+use super::TelemetryError;
+use crate::config::Otlp;
+
+const QUEUE_MAX: usize = 8192;
+const BATCH_MAX: usize = 256;
+/// The pause after a batch that was not full.
+const COLLECT: Duration = Duration::from_millis(250);
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+pub(super) struct Span {
+    pub trace: u128,
+    pub name: &'static str,
+    /// All other spans of the trace are children of this one.
+    pub is_root: bool,
+    /// Start and end, by the wall clock.
+    pub wall_us: (u64, u64),
+    pub attributes: Vec<(&'static str, String)>,
+}
+
+pub struct Exporter {
+    queue: mpsc::Sender<Span>,
+    commits_one_in: u64,
+    dropped: Counter,
+}
+
+impl Exporter {
+    /// Needs a runtime. The task that sends ends when this is dropped.
+    pub fn start(
+        config: &Otlp,
+        cluster: &str,
+        node: &str,
+        dropped: Counter,
+        log: Logger,
+    ) -> Result<Exporter, TelemetryError> {
+        #[allow(deprecated, reason = "the other library takes minutes to build")]
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let mut client = reqwest::Client::builder().timeout(ANSWER_MAX).no_proxy();
+        if config.endpoint.scheme() == "http" {
+            // The host may have no root certificates.
+            client = client.tls_certs_only([]);
+        }
+        let sender = Sender {
+            client: client.build().map_err(TelemetryError::Otlp)?,
+            endpoint: config.endpoint.clone(),
+            cluster: cluster.to_owned(),
+            node: node.to_owned(),
+        };
+        let (queue, queued) = mpsc::channel(QUEUE_MAX);
+        tokio::spawn(sender.run(queued, dropped.clone(), log));
+        Ok(Exporter { queue, commits_one_in: config.commits_one_in, dropped })
+    }
+
+    /// The same on every node.
+    pub(super) fn wants(&self, commit: CommitId) -> bool {
+        // An id counts syncs as well. Without a hash, a client with a regular pattern would be traced always or never.
+        u64::from(crc32c::crc32c(&commit.0)).checked_rem(self.commits_one_in) == Some(0)
+    }
+
+    pub(super) fn put(&self, span: Span) {
+        if self.queue.try_send(span).is_err() {
+            self.dropped.inc();
+        }
+    }
+}
+
+struct Sender {
+    client: reqwest::Client,
+    endpoint: reqwest::Url,
+    cluster: String,
+    node: String,
+}
+
+impl Sender {
+    async fn run(self, mut queued: mpsc::Receiver<Span>, dropped: Counter, log: Logger) {
+        let (mut batch, mut worked) = (Vec::new(), true);
+        while queued.recv_many(&mut batch, BATCH_MAX).await > 0 {
+            let request =
+                self.client.post(self.endpoint.clone()).header("content-type", "application/json");
+            let answer = request.body(self.body(&batch).to_string()).send().await;
+            let result = answer
+                .and_then(reqwest::Response::error_for_status)
+                .map_err(reqwest::Error::without_url);
+            match &result {
+                Ok(_) if !worked => info!(log, "traces are exported again"),
+                Err(why) if worked => {
+                    warn!(log, "cannot export traces: check the collector and log.otlp_endpoint"; "why" => %why);
+                }
+                _ => {}
+            }
+            worked = result.is_ok();
+            if !worked {
+                dropped.inc_by(batch.len() as u64);
+            }
+            if !worked || batch.len() < BATCH_MAX {
+                tokio::time::sleep(COLLECT).await;
+            }
+            batch.clear();
+        }
+    }
+
+    fn body(&self, batch: &[Span]) -> Value {
+        let resource = attributes(&[
+            ("service.name", "packmaster"),
+            ("service.version", env!("CARGO_PKG_VERSION")),
+            ("service.namespace", self.cluster.as_str()),
+            ("service.instance.id", self.node.as_str()),
+        ]);
+        let spans = Value::from_iter(batch.iter().map(|span| self.span(span)));
+        json!({"resourceSpans": [{
+            "resource": {"attributes": resource},
+            "scopeSpans": [{"scope": {"name": "packmaster"}, "spans": spans}],
+        }]})
+    }
+
+    fn span(&self, span: &Span) -> Value {
+        const INTERNAL: u8 = 1;
+        let Span { trace, name, wall_us: (start, end), .. } = span;
+        let id = |of: &str| {
+            let hash = Sha1::digest(format!("{trace} {of}"));
+            String::from_iter(hash[..8].iter().map(|byte| format!("{byte:02x}")))
+        };
+        let (own, parent) = match span.is_root {
+            true => (id("root"), String::new()),
+            false => (id(&format!("{} {name} {start}", self.node)), id("root")),
+        };
+        json!({
+            "traceId": format!("{trace:032x}"),
+            "spanId": own,
+            "parentSpanId": parent,
+            "name": name,
+            "kind": INTERNAL,
+            "startTimeUnixNano": start.saturating_mul(1000).to_string(),
+            "endTimeUnixNano": end.max(start).saturating_mul(1000).to_string(),
+            "attributes": attributes(&span.attributes),
+        })
+    }
+}
+
+fn attributes(pairs: &[(&str, impl AsRef<str>)]) -> Value {
+    pairs
+        .iter()
+        .map(|(key, value)| json!({"key": key, "value": {"stringValue": value.as_ref()}}))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::types::BootId;
+
+    use super::*;
+
+    #[test]
+    fn a_share_of_the_commits_is_traced_and_a_full_queue_drops() {
+        let (queue, _unread) = mpsc::channel(2);
+        let mut exporter = Exporter { queue, commits_one_in: 0, dropped: Counter::default() };
+        for (one_in, expected) in [(0, 0..1), (1, 10_000..10_001), (100, 70..130)] {
+            exporter.commits_one_in = one_in;
+            let ids = (0..10_000).map(|nth| CommitId::new(BootId(9), 2 * nth + 1));
+            let traced = ids.filter(|id| exporter.wants(*id)).count();
+            assert!(expected.contains(&traced), "one in {one_in}: {traced}");
+        }
+        for trace in 0..5 {
+            exporter.put(Span {
+                trace,
+                name: "",
+                is_root: true,
+                wall_us: (0, 0),
+                attributes: Vec::new(),
+            });
+        }
+        assert_eq!(exporter.dropped.get(), 3);
+    }
+}

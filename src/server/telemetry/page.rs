@@ -1,0 +1,189 @@
+//! The page for people.
+//!
+//! The node renders all of it, so it works without JavaScript; `page.js` only fetches it again. It needs no other server, since nothing
+//! else may be available when somebody looks at it. It has no inline styles or scripts, which the Content-Security-Policy forbids: whatever
+//! has a computed size is SVG. Colour is never the only sign of anything.
+
+mod charts;
+mod events;
+mod nodes;
+mod packs;
+
+use maud::{DOCTYPE, Markup, html};
+use packmaster_core::admin::config::Shown;
+use packmaster_core::admin::history::History;
+use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_core::admin::proxies::clients;
+
+use super::timeline::Sample;
+
+/// Everything that the page shows.
+pub struct Page {
+    pub status: Status,
+    pub history: History,
+    pub settings: Shown,
+    pub samples: Vec<Sample>,
+    pub wall_us: u64,
+    /// The length of the time axis, if the reader has chosen one.
+    pub minutes: Option<u64>,
+}
+
+impl Page {
+    pub fn html(&self) -> String {
+        let status = &self.status;
+        let events = events::of(&self.history);
+        let title =
+            format!("{}: {} ({})", status.cluster, status.verdict.as_str(), status.answered_by);
+        let content = html! {
+            header {
+                h1 { span.brand { "packmaster" } " " (status.cluster) }
+                p { "as " b { (status.answered_by) } " sees it · last answer " time #answered { (clock(self.wall_us)) " UTC" } }
+            }
+            main {
+                div { (verdict(status)) (advice(status)) }
+                (nodes::section(status))
+                div.columns {
+                    (charts::section(self, &events))
+                    div { (proxies(status)) (packs::section(self)) (events::section(&events, self.wall_us)) }
+                }
+            }
+            footer {
+                a href="" { "Reload" } a href="/status" { "Status as JSON" } a href="/metrics" { "Metrics" }
+                span { "packmaster " (env!("CARGO_PKG_VERSION")) }
+            }
+        };
+        document(&title, content)
+    }
+}
+
+/// The page of a node that has no status.
+pub fn failure(why: &str) -> String {
+    let content = html! {
+        main.card.verdict.unavailable {
+            h1 { "No status" }
+            p #failure { (why) }
+            p { "Open the page of another node, or type " code { "packmaster ctl status" } "." }
+        }
+    };
+    document("packmaster: no status", content)
+}
+
+fn document(title: &str, content: Markup) -> String {
+    let document = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) }
+                link rel="stylesheet" href="/page.css";
+                script src="/page.js" defer {}
+            }
+            body { p #stale role="alert" {} div #page { (content) } }
+        }
+    };
+    document.into_string()
+}
+
+fn verdict(status: &Status) -> Markup {
+    let word = match status.verdict {
+        Verdict::Healthy => "Healthy",
+        Verdict::Degraded => "Degraded",
+        Verdict::Unavailable => "Unavailable",
+    };
+    let summary = status.summary.replacen(&format!("{word}: "), "", 1);
+    let fate = &status.if_master_died;
+    html! {
+        section.card.verdict.(status.verdict.as_str()) aria-label="Verdict" {
+            h2 aria-live="polite" { (word) @if status.paused { ", failover paused" } @if status.pack.is_some() { ", packing" } }
+            p { (summary) }
+            dl.facts {
+                (fact("Master", status.master.as_deref().unwrap_or("none")))
+                @if status.master.is_some() && status.nodes.len() > 1 {
+                    (fact("If it fails", fate.winner.as_deref().filter(|_| !status.paused).unwrap_or("nobody").to_owned() + " takes over"))
+                }
+                (fact("Durability", &status.durability))
+                (fact("Epoch", status.epoch))
+                @if let Some(generation) = &status.generation { (fact("Generation", generation.number)) }
+                (fact("Raft leader", status.raft_leader.as_deref().unwrap_or("none")))
+                @if status.durability == "local" { (fact("Transactions at risk", fate.transactions_at_risk)) }
+            }
+            @if status.durability != "majority" { p.note { (status.durability_now.permits) } }
+            @for loss in &status.durability_now.losses {
+                p {
+                    b { "Lost: " } "up to " (loss.transactions) " acknowledged transactions of epoch " (loss.epoch) ", kept on "
+                    (loss.node) " in " code { (loss.kept) }
+                }
+            }
+        }
+    }
+}
+
+fn proxies(status: &Status) -> Markup {
+    html! {
+        @if let Some(summary) = status.proxies.summary() {
+            section.card aria-labelledby="proxies" {
+                div.title { h2 #proxies { "Proxies" } span.note { (summary) } }
+                @for it in &status.proxies.connected {
+                    p.note { b { (it.name) } " follows " (it.node) ", " (clients(it.clients)) }
+                }
+            }
+        }
+    }
+}
+
+fn advice(status: &Status) -> Markup {
+    html! {
+        @if !status.next.is_empty() {
+            section.card.advice aria-labelledby="advice" {
+                h2 #advice { "What to type" }
+                ol {
+                    @for line in &status.next {
+                        @let (command, why) = line.split_once("  # ").unwrap_or((line, ""));
+                        li { p.note { (why) } code { (command) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn fact(name: &str, value: impl maud::Render) -> Markup {
+    html! { div { dt { (name) } dd { (value) } } }
+}
+
+/// A length in SVG.
+fn percent(share: f64) -> String {
+    format!("{:.2}%", 100.0 * share.clamp(0.0, 1.0))
+}
+
+/// The time of day in UTC, as in the log and the history.
+fn clock(wall_us: u64) -> String {
+    let seconds = wall_us / 1_000_000;
+    format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
+}
+
+fn parse_time(rfc3339: Option<&str>) -> Option<u64> {
+    let time = humantime::parse_rfc3339(rfc3339?).ok()?;
+    Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_micros() as u64)
+}
+
+fn span(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds / 60),
+        7200..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// "1,234,567".
+fn count(number: u64) -> String {
+    match number {
+        0..1000 => number.to_string(),
+        _ => format!("{},{:03}", count(number / 1000), number % 1000),
+    }
+}
+
+#[cfg(test)]
+mod tests;

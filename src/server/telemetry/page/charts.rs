@@ -1,0 +1,262 @@
+//! Commit latency, lag, the verdict, elections and packs on one time axis.
+//!
+//! Horizontal positions are percentages, and only the curves are stretched. So text keeps its size on any screen.
+
+use maud::{Markup, html};
+use packmaster_core::admin::model::Verdict;
+use packmaster_core::admin::render::check_code;
+
+use super::events::Event;
+use super::{Page, clock, count, percent};
+use crate::telemetry::timeline::{Latency, SAMPLE_EVERY, Sample};
+
+const MINUTES: [u64; 4] = [1, 5, 15, 60];
+const MINUTE_US: u64 = 60_000_000;
+/// Samples are merged to about this many points.
+const POINTS: u64 = 180;
+/// Of the numbers of events that are closer than this share of the axis, only the newest one is written.
+const LABEL_DISTANCE: f64 = 0.07;
+
+struct Axis<'a> {
+    from_us: u64,
+    length_us: u64,
+    /// The time between two points. If two are much further apart, the node was not sampled in between.
+    step_us: u64,
+    points: Vec<Sample>,
+    events: Vec<&'a Event>,
+}
+
+/// Its class in the style sheet, and its value at a point.
+type Curve = (&'static str, fn(&Sample) -> Option<f64>);
+
+pub fn section(page: &Page, events: &[Event]) -> Markup {
+    let known_us =
+        page.samples.first().map_or(0, |first| page.wall_us.saturating_sub(first.wall_us));
+    let fitting = MINUTES.into_iter().find(|minutes| minutes * MINUTE_US >= known_us);
+    let minutes = page.minutes.filter(|it| MINUTES.contains(it)).or(fitting).unwrap_or(60);
+    let axis = Axis::new(page, events, minutes);
+    let lag = axis.points.iter().map(|point| point.lag).max().unwrap_or(0);
+    html! {
+        section.card.charts aria-labelledby="charts" {
+            div.title {
+                h2 #charts { @match minutes { 1 => { "Last minute" } 60 => { "Last hour" } _ => { "Last " (minutes) " minutes" } } }
+                nav aria-label="Length of the time axis" {
+                    @for choice in MINUTES {
+                        a href={ "?minutes=" (choice) } aria-current=[(choice == minutes).then_some("true")] { (choice) " min" }
+                    }
+                }
+            }
+            (latency(&axis))
+            div.title { h3 { "Lag" } span.note { "transactions that the slowest node lacks, at most " b { (count(lag)) } } }
+            (axis.plot(&format!("Lag over time, at most {lag} transactions"), &[("lag", |it| Some(it.lag as f64))], Scale::count(lag)))
+            (axis.lanes())
+        }
+    }
+}
+
+fn latency(axis: &Axis<'_>) -> Markup {
+    fn mean(of: Latency) -> Option<f64> {
+        (of.commits > 0).then(|| of.sum_us as f64 / of.commits as f64 / 1000.0)
+    }
+    fn slowest(of: Latency) -> Option<f64> {
+        (of.commits > 0).then(|| of.slowest_us as f64 / 1000.0)
+    }
+    let mut all = Latency::default();
+    axis.points.iter().for_each(|point| all.add(point.latency));
+    let least = axis.points.iter().filter_map(|it| mean(it.latency)).reduce(f64::min);
+    let scale = Scale::milliseconds(least.unwrap_or(1.0), slowest(all).unwrap_or(1.0));
+    let curves: [Curve; 2] =
+        [("slowest", |it| slowest(it.latency)), ("mean", |it| mean(it.latency))];
+    html! {
+        div.title {
+            h3 { "Commit latency" }
+            span.note {
+                @if let (Some(mean), Some(slowest)) = (mean(all), slowest(all)) {
+                    span.key.mean { "mean " b { (format!("{mean:.1} ms")) } } " "
+                    span.key.slowest { "slowest " b { (format!("{slowest:.1} ms")) } }
+                } @else { "no commits through this node" }
+            }
+        }
+        (axis.plot(&format!("Latency of {} commits over time, in milliseconds", all.commits), &curves, scale))
+    }
+}
+
+impl<'a> Axis<'a> {
+    fn new(page: &Page, events: &'a [Event], minutes: u64) -> Axis<'a> {
+        let length_us = minutes * MINUTE_US;
+        let from_us = page.wall_us.saturating_sub(length_us);
+        let step_us = (length_us / POINTS).max(SAMPLE_EVERY.as_micros() as u64);
+        let shown = &page.samples[page.samples.partition_point(|it| it.wall_us < from_us)..];
+        let points =
+            shown.chunk_by(|a, b| a.wall_us / step_us == b.wall_us / step_us).map(merge).collect();
+        let events =
+            events.iter().filter(|it| it.ended_us.is_none_or(|end| end >= from_us)).collect();
+        Axis { from_us, length_us, step_us, points, events }
+    }
+
+    /// From 0 to 1.
+    fn x(&self, wall_us: u64) -> f64 {
+        (wall_us.saturating_sub(self.from_us) as f64 / self.length_us as f64).min(1.0)
+    }
+
+    fn are_adjacent(&self, a: &Sample, b: &Sample) -> bool {
+        b.wall_us - a.wall_us <= 2 * self.step_us
+    }
+
+    fn plot(&self, label: &str, curves: &[Curve], scale: Scale) -> Markup {
+        html! {
+            svg.plot role="img" aria-label=(label) {
+                @for (value, text) in scale.ticks() {
+                    @let y = percent(1.0 - scale.share(value));
+                    line.grid x2="100%" y1=(y) y2=(y) {}
+                    text x="-8" y=(y) dy="4" text-anchor="end" { (text) }
+                }
+                @for event in &self.events {
+                    @let (x, width) = self.extent(event);
+                    rect.during.(event.kind) x=(x) width=(width) height="100%" {}
+                    line.begins.(event.kind) x1=(x) x2=(x) y2="100%" {}
+                }
+                svg viewBox="0 0 1000 100" preserveAspectRatio="none" {
+                    @for curve in curves { (self.curve(*curve, scale)) }
+                }
+            }
+        }
+    }
+
+    /// It has gaps where nothing is known.
+    fn curve(&self, (class, value): Curve, scale: Scale) -> Markup {
+        let known =
+            Vec::from_iter(self.points.iter().filter_map(|point| Some((point, value(point)?))));
+        let (mut line, mut area) = (String::new(), String::new());
+        for run in known.chunk_by(|(a, _), (b, _)| self.are_adjacent(a, b)) {
+            let x = |point: &Sample| 1000.0 * self.x(point.wall_us);
+            let pairs = run.iter().map(|(point, value)| {
+                format!("{:.1},{:.1} ", x(point), 100.0 - 100.0 * scale.share(*value))
+            });
+            let pairs = String::from_iter(pairs);
+            // The last step makes a single point visible.
+            line += &format!("M{pairs}h1");
+            area += &format!("M{pairs}V100H{:.1}Z", x(run[0].0));
+        }
+        html! { path.area.(class) d=(area) {} path.line.(class) d=(line) {} }
+    }
+
+    fn extent(&self, event: &Event) -> (String, String) {
+        let x = self.x(event.began_us);
+        (percent(x), percent(event.ended_us.map_or(1.0, |end| self.x(end)) - x))
+    }
+
+    fn lanes(&self) -> Markup {
+        let tick_us = self.length_us / if self.length_us == MINUTE_US { 3 } else { 5 };
+        let ticks = (self.from_us.div_ceil(tick_us)..)
+            .map(|nth| nth * tick_us)
+            .take_while(|at| self.x(*at) < 0.96);
+        let digits = if tick_us < MINUTE_US { 8 } else { 5 };
+        let healthy = self.points.iter().filter(|point| point.verdict == Verdict::Healthy).count();
+        let label = format!(
+            "Healthy at {healthy} of {} points in time. {} elections and packs, which are listed below",
+            self.points.len(),
+            self.events.len()
+        );
+        html! {
+            svg.lanes role="img" aria-label=(label) {
+                (self.lane("election", 10)) (self.lane("pack", 34))
+                text x="-8" y="62" text-anchor="end" { "verdict" }
+                line.grid x2="100%" y1="58" y2="58" {}
+                @for run in self.points.chunk_by(|a, b| a.verdict == b.verdict && self.are_adjacent(a, b)) {
+                    @let (verdict, from_us) = (run[0].verdict, run[0].wall_us.saturating_sub(self.step_us));
+                    @let width = self.x(run[run.len() - 1].wall_us) - self.x(from_us);
+                    @let half = 2 + 3 * check_code(verdict);
+                    rect.(verdict.as_str()) x=(percent(self.x(from_us))) width=(percent(width)) y=(58 - half) height=(2 * half) {
+                        title { (verdict.as_str()) " from about " (clock(from_us)) }
+                    }
+                }
+                @for at in ticks { text x=(percent(self.x(at))) y="84" text-anchor="middle" { (&clock(at)[..digits]) } }
+            }
+        }
+    }
+
+    fn lane(&self, kind: &str, y: u32) -> Markup {
+        let events = Vec::from_iter(self.events.iter().filter(|event| event.kind == kind));
+        html! {
+            text x="-8" y=(y + 4) text-anchor="end" { (kind) }
+            line.grid x2="100%" y1=(y) y2=(y) {}
+            @for (at, event) in events.iter().enumerate() {
+                @let (x, width) = self.extent(event);
+                @let has_room = events.get(at + 1).is_none_or(|next| self.x(next.began_us) - self.x(event.began_us) >= LABEL_DISTANCE);
+                @let half = 6 + 3 * event.number.to_string().len();
+                g.(kind) {
+                    title { (clock(event.began_us)) " " (event.title) ": " (event.cause) }
+                    rect x=(x) width=(width) y=(y - 3) height="6" {}
+                    circle cx=(x) cy=(y) r="4" {}
+                    @if has_room {
+                        rect x=(x) y=(y - 9) width=(2 * half) height="18" rx="9" transform={ "translate(-" (half) ")" } {}
+                        text x=(x) y=(y + 4) text-anchor="middle" { (event.number) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Keeps the worst of everything, so that a short incident stays visible.
+fn merge(samples: &[Sample]) -> Sample {
+    let mut merged = samples[0];
+    for sample in &samples[1..] {
+        merged.wall_us = sample.wall_us;
+        merged.latency.add(sample.latency);
+        merged.lag = merged.lag.max(sample.lag);
+        merged.verdict = std::cmp::max_by_key(merged.verdict, sample.verdict, |it| check_code(*it));
+    }
+    merged
+}
+
+/// A vertical axis.
+#[derive(Clone, Copy)]
+enum Scale {
+    /// From 0 to this number, whose half is round as well.
+    Count(f64),
+    /// Between these powers of ten. On a linear axis, one failover would flatten the whole hour.
+    Milliseconds(i32, i32),
+}
+
+impl Scale {
+    fn count(most: u64) -> Scale {
+        let most = most.max(10) as f64;
+        let unit = 10f64.powf(most.log10().floor());
+        Scale::Count(
+            [1.0, 2.0, 3.0, 4.0, 6.0, 8.0].into_iter().find(|it| it * unit >= most).unwrap_or(10.0)
+                * unit,
+        )
+    }
+
+    fn milliseconds(least: f64, most: f64) -> Scale {
+        let low = (least.log10().floor() as i32).max(-1);
+        Scale::Milliseconds(low, (most.log10().ceil() as i32).max(low + 2))
+    }
+
+    /// From 0 at the bottom to 1.
+    fn share(self, value: f64) -> f64 {
+        match self {
+            Scale::Count(top) => value / top,
+            Scale::Milliseconds(low, high) => {
+                ((value.log10() - f64::from(low)) / f64::from(high - low)).max(0.0)
+            }
+        }
+    }
+
+    fn ticks(self) -> Vec<(f64, String)> {
+        let values = match self {
+            Scale::Count(top) => vec![0.0, top / 2.0, top],
+            Scale::Milliseconds(low, high) => (low..=high).map(|power| 10f64.powi(power)).collect(),
+        };
+        let text = |value: f64| match (self, value) {
+            (Scale::Count(_), 1e6..) => format!("{}M", value / 1e6),
+            (Scale::Count(_), 1e3..) => format!("{}k", value / 1e3),
+            (Scale::Count(_), _) => value.to_string(),
+            (Scale::Milliseconds(..), 1e3..) => format!("{} s", value / 1e3),
+            (Scale::Milliseconds(..), _) => format!("{value} ms"),
+        };
+        values.into_iter().map(|value| (value, text(value))).collect()
+    }
+}

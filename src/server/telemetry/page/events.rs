@@ -1,0 +1,109 @@
+//! Elections and packs, each put together from its decisions in the history.
+
+use maud::{Markup, html};
+use packmaster_core::admin::history::{Decision, History};
+use packmaster_core::admin::render::milliseconds;
+
+use super::{clock, parse_time, span};
+
+/// Older ones are folded away.
+const SHOWN: usize = 4;
+
+#[derive(Debug)]
+pub struct Event {
+    /// Of its first decision.
+    pub number: u64,
+    /// "election" or "pack".
+    pub kind: &'static str,
+    pub began_us: u64,
+    /// None while it is in progress.
+    pub ended_us: Option<u64>,
+    pub title: String,
+    pub cause: String,
+}
+
+/// Oldest first.
+pub fn of(history: &History) -> Vec<Event> {
+    let all = &history.decisions;
+    all.iter().enumerate().filter_map(|(at, first)| event(first, &all[at + 1..])).collect()
+}
+
+fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
+    let next = |kinds: &[&str]| later.iter().find(|it| kinds.contains(&it.what.as_str()));
+    let mut cause = first.why.clone();
+    if first.asked_by != "automatic" && !cause.contains(&first.asked_by) {
+        cause += &format!("; by {}", first.asked_by);
+    }
+    let (kind, end, title) = match first.what.as_str() {
+        "fence" => {
+            let end = next(&["opened", "fence"]);
+            let title = match end {
+                None => "Election in progress".to_owned(),
+                Some(end) if end.is_opened() => {
+                    cause.extend(end.clients_waited_ms.map(|ms| {
+                        format!("; clients waited {}", milliseconds(ms).replace(' ', "\u{a0}"))
+                    }));
+                    format!("{} elected", end.node.as_deref().unwrap_or("A master"))
+                }
+                Some(_) => "Election without result".to_owned(),
+            };
+            ("election", end, title)
+        }
+        "pack start" => {
+            // An automatic pack has its cause in `asked_by`.
+            cause = match first.asked_by.starts_with("automatic") {
+                true => first.asked_by.clone(),
+                false => format!("asked for by {}", first.asked_by),
+            };
+            let end = next(&["generation", "pack cancel", "pack cancelled by election"]);
+            let title = match end {
+                None => "Pack in progress",
+                Some(end) if end.what == "generation" => "Pack done",
+                Some(end) => {
+                    cause += &format!("; {}", end.why);
+                    "Pack not completed"
+                }
+            };
+            ("pack", end, title.to_owned())
+        }
+        _ => return None,
+    };
+    let began_us = parse_time(first.time.as_deref())?;
+    let ended_us = end.and_then(|end| parse_time(end.time.as_deref()));
+    Some(Event { number: first.number, kind, began_us, ended_us, title, cause })
+}
+
+pub fn section(events: &[Event], wall_us: u64) -> Markup {
+    let (older, newest) = events.split_at(events.len().saturating_sub(SHOWN));
+    html! {
+        section.card.events aria-labelledby="events" {
+            h2 #events { "Elections and packs" }
+            (list(newest, wall_us))
+            @if !older.is_empty() { details { summary { (older.len()) " earlier" } (list(older, wall_us)) } }
+            @match events.last() {
+                Some(last) => { p.note { "More: " code { "packmaster ctl history --explain " (last.number) } } }
+                None => { p.note { "None in the history." } }
+            }
+        }
+    }
+}
+
+fn list(events: &[Event], wall_us: u64) -> Markup {
+    html! {
+        ol {
+            @for event in events.iter().rev() {
+                @let age = wall_us.saturating_sub(event.began_us) / 1_000_000;
+                li.(event.kind) {
+                    span.number { span.unseen { "decision " } (event.number) }
+                    div {
+                        p.title {
+                            b { (event.title) }
+                            span.note { @if age < 7200 { (clock(event.began_us)) } @else { (span(age)) " ago" } }
+                        }
+                        p.note { (event.cause) }
+                    }
+                }
+            }
+        }
+    }
+}

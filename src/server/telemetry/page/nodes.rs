@@ -1,0 +1,86 @@
+//! A card for each member, with its position as a picture.
+
+use maud::{Markup, html};
+use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::render::bytes;
+
+use super::{count, fact, percent, span};
+
+/// The share of a bar that stands for the base. The rest is for the transactions since the last pack, to the same scale for all nodes.
+const BASE: f64 = 0.3;
+
+pub fn section(status: &Status) -> Markup {
+    html! {
+        section.nodes aria-labelledby="nodes" {
+            h2 #nodes .unseen { "Nodes" }
+            @for node in &status.nodes { (card(node, status)) }
+        }
+    }
+}
+
+fn card(node: &NodeStatus, status: &Status) -> Markup {
+    let health = match node {
+        NodeStatus { in_step: true, .. } => "healthy",
+        NodeStatus { answering: true, quarantined: None, failing: None, .. } => "degraded",
+        _ => "unavailable",
+    };
+    let is_master = status.master.as_ref() == Some(&node.name);
+    let is_own = node.name == status.answered_by;
+    html! {
+        article.card.(health).master[is_master] {
+            div.title {
+                h3 {
+                    // Without a scheme, the link keeps http or https.
+                    @if is_own { (node.name) } @else { a href={ "//" (node.addresses.http) "/" } { (node.name) } }
+                    " " span.role { (node.role) }
+                }
+                span.note {
+                    @match node.seen_ms_ago {
+                        _ if is_own => { "this node" }
+                        None => { "never heard" }
+                        Some(ms) if ms < 1000 => { "heard just now" }
+                        Some(ms) => { "heard " (span(ms / 1000)) " ago" }
+                    }
+                }
+            }
+            p.state { (node.state) }
+            @if node.role != "witness" && node.seen_ms_ago.is_some() {
+                (position(node, status))
+                dl.facts {
+                    (fact("Clients", count(node.clients)))
+                    (fact("File", bytes(node.disk.file_bytes)))
+                    (fact("Free", bytes(node.disk.free_bytes)))
+                    (fact("Address", &node.addresses.durus))
+                }
+            }
+            @if let Some(certificate) = node.certificate.as_ref().filter(|it| (0..30).contains(&it.days_left)) {
+                p { "Its certificate expires in " (certificate.days_left) " days." }
+            }
+        }
+    }
+}
+
+fn position(node: &NodeStatus, status: &Status) -> Markup {
+    let (current, cut) = status.generation.as_ref().map_or((0, 0), |it| (it.number, it.cut_seq));
+    let has = node.seq.saturating_sub(cut) as f64;
+    // The last heartbeat of the master may be older than what a slave knows.
+    let lacks = if status.master.as_ref() == Some(&node.name) { 0 } else { node.lag.transactions };
+    let share = if lacks == 0 { 1.0 } else { has / (has + lacks as f64) };
+    let is_old = node.generation < current;
+    let label = format!(
+        "generation {} of {current}, at transaction {}, {lacks} behind",
+        node.generation, node.seq
+    );
+    html! {
+        svg.position role="img" aria-label=(label) {
+            rect.base.old[is_old] width=(percent(BASE - 0.01)) height="100%" rx="4" {}
+            text x=(percent(BASE / 2.0 - 0.005)) y="15" text-anchor="middle" { "generation " (node.generation) }
+            rect.track x=(percent(BASE)) width=(percent(1.0 - BASE)) y="7" height="8" rx="4" {}
+            rect.tail x=(percent(BASE)) width=(percent(share * (1.0 - BASE))) y="7" height="8" rx="4" {}
+        }
+        p.title.note {
+            span { "transaction " b { (count(node.seq)) } }
+            span { @if is_old { "older generation, " } @if lacks == 0 { "lacks nothing" } @else { (count(lacks)) " behind" } }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! A log whose lines tests can read, and a node with given answers.
+
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex};
+
+pub use packmaster_core::admin::testing::view;
+use packmaster_core::admin::view::ClusterView;
+use packmaster_core::admin::{config, data_reply, history_reply, status_reply};
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest};
+use slog::{Drain, Logger};
+
+use super::log::Control;
+use super::metrics::{Exposition, process};
+use super::monitor::Monitor;
+
+pub fn answer(request: &AdminRequest, view: &ClusterView) -> AdminReply {
+    match request.verb {
+        Some(Verb::History(_)) => history_reply(request.id, "", &view.state, 0),
+        Some(Verb::ConfigShow(_)) => data_reply(request.id, &config::show("", &view.state, 1)),
+        _ => status_reply(request.id, view),
+    }
+}
+
+pub fn monitor() -> Arc<Monitor> {
+    let more = |out: &mut Exposition| {
+        process::limits(&[("clients_max", 4096.0, 3)], out);
+        process::denied(&[("peer", 0)], out);
+    };
+    Monitor::new(Control::new("n2", slog::Level::Info), Lines::default().logger(), Box::new(more))
+}
+
+/// The lines written so far.
+#[derive(Clone, Default)]
+pub struct Lines(Arc<Mutex<Vec<u8>>>);
+
+impl Lines {
+    pub fn logger(&self) -> Logger {
+        let decorator = slog_term::PlainSyncDecorator::new(self.clone());
+        let format = slog_term::FullFormat::new(decorator).use_original_order().build();
+        Logger::root(format.fuse(), slog::o!())
+    }
+
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.0.lock().unwrap()).into_owned()
+    }
+}
+
+impl Write for Lines {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
