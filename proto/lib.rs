@@ -16,6 +16,8 @@ pub mod control {
 pub mod admin {
     include!(concat!(env!("OUT_DIR"), "/packmaster.admin.rs"));
 
+    /// Greatest length of a request from ctl.
+    pub const ADMIN_BYTES_MAX: u32 = 1 << 20;
     /// The bit in `OfferedFile.id` of a node's files that were listed with `allow_stale`.
     pub const STALE_FILE: u32 = 1 << 31;
 }

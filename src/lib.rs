@@ -13,13 +13,14 @@ pub use packmaster_server::{config, disk, security, telemetry};
 
 /// One node: its state machine (`core`), and the process around it.
 pub mod node {
-    pub use packmaster_core::node as core;
-    pub use packmaster_server::net::{activation, bind, frame, sockets, versions};
+    pub use packmaster_core::datadir::rescue;
+    pub use packmaster_core::{node as core, versions};
+    pub use packmaster_server::net::{activation, bind, frame, sockets};
     pub use packmaster_server::node::admin::admin_gateway;
     pub use packmaster_server::node::clients::{
         client_names, connections as clients, limits, proxy_link,
     };
-    pub use packmaster_server::node::datadir::{identity, prepare, rescue};
+    pub use packmaster_server::node::datadir::{identity, prepare};
     pub use packmaster_server::node::peers::{book, hello, links, listener};
     pub use packmaster_server::node::{Args, init, run, server};
     pub use packmaster_server::runtime::{reactor, run_loop, systemd, threads};

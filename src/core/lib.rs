@@ -7,6 +7,7 @@
 
 pub mod admin;
 pub mod control;
+pub mod datadir;
 pub mod delays;
 pub mod durus;
 mod failover;
@@ -27,4 +28,5 @@ pub mod shelf;
 pub mod storage;
 mod tape;
 pub mod types;
+pub mod versions;
 pub mod work;

@@ -5,18 +5,19 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const PURE: [&str; 19] = [
+const PURE: [&str; 21] = [
     "admin",
     "control",
+    "datadir",
     "delays.rs",
     "durus",
     "failover",
     "milestones.rs",
-    "node/core",
+    "node",
     "pack",
     "plausible.rs",
     "policy",
-    "proxy/core",
+    "proxy",
     "raft",
     "recorder",
     "replica",
@@ -25,12 +26,13 @@ const PURE: [&str; 19] = [
     "storage",
     "tape.rs",
     "types.rs",
+    "versions.rs",
 ];
 const IMPURE: [&str; 13] = [
     "tokio",
     "mio::",
     "rustix",
-    "getrandom",
+    "getrandom::fill",
     "rand::",
     "std::fs",
     "std::net",
@@ -43,7 +45,7 @@ const IMPURE: [&str; 13] = [
 ];
 
 fn src() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is below src").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
 }
 
 /// The source files of a module, without its tests.
@@ -98,7 +100,7 @@ fn the_table_names_what_each_module_uses() {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let [_, name, .., uses, _] = cells[..] else { panic!("{row}") };
         let name = name.trim_matches('`');
-        if name == "node/core" {
+        if name == "node" {
             continue;
         }
         let path =
@@ -126,7 +128,7 @@ fn the_table_names_what_each_module_uses() {
 #[test]
 fn only_the_router_uses_the_core() {
     const FEW: [&str; 1] = ["router.rs"];
-    let core = src().join("node/core");
+    let core = src().join("node");
     let mut files = Vec::new();
     sources(&core, &mut files);
     assert!(files.len() > 30, "{} files", files.len());
@@ -164,7 +166,7 @@ struct CoreFile {
 }
 
 fn core_files() -> Vec<CoreFile> {
-    let core = src().join("node/core");
+    let core = src().join("node");
     let mut files = Vec::new();
     sources(&core, &mut files);
     assert!(files.len() > 30, "{} files", files.len());

@@ -45,7 +45,6 @@ use packmaster_core::node::io::SMALL_COMMIT_BYTES_MAX;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ConfigSet, SetPause, Verify};
 use packmaster_proto::control::PeerMessage;
-use tempfile::NamedTempFile;
 
 use self::events::Event;
 use self::host::{Clocks, Host, Link, Process};
@@ -127,7 +126,7 @@ pub struct World {
     /// Transactions are fetched in short pieces, and repeated commits are sent with their id only, as if all were long.
     short_pieces: bool,
     /// One node that starts with a first file of its own, perhaps without objects. Only one node may do so.
-    brings: Option<(usize, NamedTempFile)>,
+    brings: Option<(usize, Vec<u8>)>,
     /// Commits that were sent to a master and not answered yet, by the asker's boot and the number of the request.
     asked_commits: BTreeMap<(u64, u64), PeerMessage>,
     /// Commits with longer requests are sent on the lane of the appends. The limit is low here, since all commits are
@@ -165,7 +164,7 @@ pub struct World {
 }
 
 /// The first file of the node that brings its own: a plain Durus file, or a copy of another cluster's file.
-fn first_file(seed: u64) -> NamedTempFile {
+fn first_file(seed: u64) -> Vec<u8> {
     match seed / 5 % 3 {
         0 => script::file_of_a_cluster(2, &[1, 6]),
         _ => script::plain_file(2),

@@ -256,6 +256,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
+    use crate::client::accepted;
 
     #[derive(Debug, Parser)]
     struct Cli {

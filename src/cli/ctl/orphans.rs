@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::datadir::orphans::{Cut, FOLDER, HEAD_BYTES};
 use packmaster_core::replica::{Offered, Options, ReplicaError, Source, SourceError};
 use packmaster_core::shelf::{Kind, parse, split_transactions};
 use packmaster_core::types::Chain;
@@ -23,10 +24,6 @@ use crate::client::{Client, Failure};
 use crate::tools::replicate::remote::{READ_BYTES, Remote};
 use crate::tools::shelf::past::class_of;
 
-/// All names begin with this.
-pub(super) const FOLDER: &str = "orphans/";
-/// Greatest length of a header in bytes.
-pub(super) const HEAD_BYTES: u32 = 64 << 10;
 /// Greater numbers in a name are times, in microseconds since 1970.
 const TIMES_FROM: u64 = 1_000_000_000_000_000;
 
@@ -63,18 +60,6 @@ struct Orphan {
     len: u64,
     /// Only for transactions that were cut off.
     cut: Option<Cut>,
-}
-
-/// The header of a file with transactions that were cut off.
-pub(super) struct Cut {
-    /// Length of the header in bytes.
-    header: u64,
-    generation: u64,
-    /// Seq and offset of the last transaction before them, and their last seq.
-    after: (u64, u64),
-    pub(super) to: u64,
-    whose: String,
-    at_wall_us: u64,
 }
 
 pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
@@ -161,28 +146,6 @@ impl Orphan {
             None if kept.contains("-damaged-") => "a damaged file".to_owned(),
             None => "a file that another one has replaced".to_owned(),
         }
-    }
-}
-
-impl Cut {
-    pub(super) fn parse(head: &[u8]) -> Option<Cut> {
-        let end = head.windows(2).position(|two| two == b"\n\n")?;
-        let text = str::from_utf8(&head[..end]).ok()?;
-        let field =
-            |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        let tip = |name: &str, part: &str| {
-            let mut words = field(name)?.split(' ');
-            words.find(|word| *word == part)?;
-            words.next()?.parse::<u64>().ok()
-        };
-        Some(Cut {
-            header: end as u64 + 2,
-            generation: field("generation")?.parse().ok()?,
-            after: (tip("after", "seq")?, tip("after", "offset")?),
-            to: tip("to", "seq")?,
-            whose: field("cut_for")?.to_owned(),
-            at_wall_us: field("cut_at_wall_us")?.parse().ok()?,
-        })
     }
 }
 

@@ -1,25 +1,23 @@
 //! `ctl rescue`: begins a new cluster when a majority of the disks is lost for good.
 //!
 //! `show` compares what is left, and says what may be lost with each choice. `apply` wants that figure typed. It only writes the
-//! decision into the chosen directory; the node's next start carries it out (`node::rescue`).
+//! decision into the chosen directory; the node's next start carries it out (`datadir::rescue`).
 //!
-//! `search` finds the survivors, `survivor` reads one, and `remains` decides. The simulator calls the last two with its own disks.
+//! `search` finds the survivors, and the core's `datadir::remains` decides.
 
-mod remains;
 mod search;
-mod survivor;
 
 use std::fmt::Write;
 
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::datadir::remains::{Consent, MissingData, OIDS_AHEAD, Remains};
+use packmaster_core::datadir::rescue;
+use packmaster_core::datadir::survivor::{Directory, Is, Survivor};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::node::datadir::{identity, rescue};
-pub use remains::{Consent, MissingData, OIDS_AHEAD, Remains};
-pub(super) use remains::{IDS_AHEAD, next_epoch};
-use search::Unread;
+use packmaster_server::node::datadir::identity;
+use search::{Found, Unread};
 use serde_json::json;
-pub use survivor::{Directory, Is, Known, Survivor};
 
 use super::Answer;
 use crate::client::{Client, Failure, refused};
@@ -55,20 +53,21 @@ Example: packmaster ctl rescue apply /var/lib/packmaster --accept-loss unknown")
 
 pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
     match verb {
-        Verb::Show { places } => show(&Remains::read(client, places)?),
+        Verb::Show { places } => show(&Found::read(client, places)?),
         Verb::Apply { dir, others, accept_loss } => {
             let places: Vec<String> = [dir].into_iter().chain(others).cloned().collect();
-            apply(client, &Remains::read(client, &places)?, accept_loss.as_deref())
+            apply(client, &Found::read(client, &places)?.remains, accept_loss.as_deref())
         }
     }
 }
 
-fn show(remains: &Remains) -> Result<Answer, Failure> {
+fn show(found: &Found) -> Result<Answer, Failure> {
+    let remains = &found.remains;
     let mut text = table(remains);
-    if !remains.missing.is_empty() {
-        let _ = write!(text, "\nno answer from {}", remains.missing.join(", "));
+    if !found.missing.is_empty() {
+        let _ = write!(text, "\nno answer from {}", found.missing.join(", "));
     }
-    for Unread { name, why, .. } in &remains.unread {
+    for Unread { name, why, .. } in &found.unread {
         let _ = write!(text, "\n{name} is running, but cannot be asked: {why}");
     }
     let (mut loss, mut next) = (serde_json::Value::Null, None);
@@ -108,7 +107,7 @@ fn show(remains: &Remains) -> Result<Answer, Failure> {
                 best.name,
                 lost.text()
             );
-            if !remains.missing.is_empty() {
+            if !found.missing.is_empty() {
                 text += "\nMake sure that the missing nodes are gone: a node also refuses connections while it verifies its file \
                          at the start.";
             }
@@ -122,7 +121,7 @@ fn show(remains: &Remains) -> Result<Answer, Failure> {
     }
     let survivors: Vec<_> = remains.survivors.iter().map(row).collect();
     let json = json!({
-        "survivors": survivors, "missing": remains.missing, "best": best.map(|it| &it.name), "loss": loss, "next": next
+        "survivors": survivors, "missing": found.missing, "best": best.map(|it| &it.name), "loss": loss, "next": next
     });
     Ok(Answer { text, json, code: 0 })
 }

@@ -11,17 +11,18 @@ use std::path::Path;
 
 use members::{Member, Members};
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::datadir::remains::{IDS_AHEAD, OIDS_AHEAD, next_epoch};
+use packmaster_core::datadir::rescue;
 use packmaster_core::types::Epoch;
 use packmaster_proto::admin::SalvageDecision;
 use packmaster_proto::control::Rescue;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::node::datadir::salvage::Finding;
-use packmaster_server::node::datadir::{identity, rescue, salvage};
+use packmaster_server::node::datadir::{identity, salvage};
 use packmaster_server::salvage::{Damage, Report};
 use serde_json::json;
 
 use super::Answer;
-use super::rescue::{IDS_AHEAD, OIDS_AHEAD, next_epoch};
 use crate::client::{Client, Failure, NoStatus, refused};
 use crate::tools::command_replacing;
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 use packmaster_core::admin::model::{Formats, NodeStatus, Status, Verdict};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::control::COMMAND_LEVEL;
-use packmaster_server::net::versions::{DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, Protocols};
+use packmaster_core::versions::{DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, Protocols};
 use serde::Serialize;
 
 use super::{Answer, POLL};

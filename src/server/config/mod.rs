@@ -205,3 +205,22 @@ pub enum Output {
     /// For scripts
     Json,
 }
+
+impl Member {
+    /// A member as nodes describe it to each other. Each node reports its own disk when it has started.
+    pub fn message(&self) -> packmaster_proto::control::Member {
+        packmaster_proto::control::Member {
+            id: self.id.0,
+            name: self.name.clone(),
+            disk_uuid: Default::default(),
+            durus: self.durus.clone(),
+            peer: self.peer.clone(),
+            http: self.http.clone(),
+            role: self.role.name().into(),
+            priority: self.priority,
+            may_be_master: self.may_be_master,
+            moved: false,
+            configured: None,
+        }
+    }
+}

@@ -30,7 +30,8 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
+use std::time::Duration;
 
 use packmaster_core::storage::{Disk, DiskError, DiskFile};
 use rustix::fs::{Advice, fadvise};
@@ -38,6 +39,9 @@ use rustix::io::{Errno, ReadWriteFlags};
 
 use super::write_behind::WriteBehind;
 use super::{private, release};
+
+/// Is told the name of each file that this process syncs, and how long that took.
+pub(crate) static SYNC_OBSERVER: OnceLock<fn(&str, Duration)> = OnceLock::new();
 
 /// The file whose lock shows that a process uses this directory.
 const LOCK: &str = "lock";
@@ -609,7 +613,7 @@ impl DiskFile for PosixFile {
         self.not_failed("sync")?;
         let began = std::time::Instant::now();
         let synced = self.inner.file().sync_data();
-        crate::telemetry::metrics::note_fsync(&self.name, began.elapsed());
+        SYNC_OBSERVER.get().inspect(|observe| observe(&self.name, began.elapsed()));
         synced.map_err(|error| {
             self.inner.failed.store(true, Ordering::Release);
             failed("sync", &self.name)(error)

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use slog::{Logger, warn};
 
 use crate::config::{Allow, Networks};
-use crate::node::clients::limits::Seldom;
+use crate::telemetry::log::Seldom;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {

@@ -8,14 +8,13 @@ use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use packmaster_core::durus::TRANSACTION_BYTES_MOST;
+pub use packmaster_proto::admin::ADMIN_BYTES_MAX;
 use packmaster_proto::control::Lane;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Greatest length of a hello.
 pub const HELLO_BYTES_MAX: u32 = 4 << 10;
-/// Greatest length of a request from ctl.
-pub const ADMIN_BYTES_MAX: u32 = 1 << 20;
 /// A commit of a client is one message. Half of this length is for its records, the rest for what surrounds them and
 /// the list of objects that the client may have read.
 const LIVE_BYTES_MAX: u32 = 2 * TRANSACTION_BYTES_MOST as u32;

@@ -15,4 +15,24 @@ pub mod sockets;
 pub(crate) mod strangers;
 pub(crate) mod tls_port;
 pub(crate) mod unix_socket;
-pub mod versions;
+
+use std::io;
+use std::time::Duration;
+
+use crate::security::SecurityError;
+
+/// Time limit for the first message of a connection.
+pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
+/// Pause after a failed `accept`, which is most likely caused by a lack of file descriptors.
+pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Why a node or a proxy cannot begin to serve.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    #[error(transparent)]
+    Bind(#[from] bind::BindError),
+    #[error("tls: {0}")]
+    Security(#[from] SecurityError),
+    #[error("cannot start {what}: {source}")]
+    Start { what: &'static str, source: io::Error },
+}

@@ -14,8 +14,7 @@ use tokio::time::timeout;
 use super::admission::{Admission, Port};
 use super::certificate::POLL_EVERY;
 use super::strangers::Place;
-use crate::node::peers::listener::HELLO_WITHIN;
-use crate::node::server::ServeError;
+use crate::net::{HELLO_WITHIN, ServeError};
 use crate::security::{Callers, DAY, HandshakeError, Identity, PortFiles, PortTls, Socket};
 
 /// Reads the files, and watches them as long as the present runtime exists.

@@ -38,8 +38,7 @@ use super::peers::agreed::timing;
 use super::peers::hello::Me;
 use super::peers::{book, join};
 use super::server::{
-    Exit, Inlet, Parts, RaftStore, STOP_WITHIN, ServeError, mind_signals, runtime, serve,
-    stop_on_signals, stop_with_stdin,
+    Exit, Inlet, Parts, mind_signals, runtime, serve, stop_on_signals, stop_with_stdin,
 };
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
 use crate::disk::HashBehind;
@@ -47,13 +46,14 @@ use crate::net::activation::{ActivationError, Passed};
 use crate::net::admission::Admission;
 use crate::net::certificate::CertificateWatch;
 use crate::net::sockets::{Stop, StopSeen};
-use crate::net::{activation, bind};
+use crate::net::{ServeError, activation, bind};
 use crate::node::recording;
 use crate::node::recording::{RecordedCore, end_on_panic};
 use crate::runtime::first_process::EarlySignals;
 use crate::runtime::last_signals::LastSignals;
 use crate::runtime::run_loop::Clock;
-use crate::runtime::{systemd, threads, whereabouts};
+use crate::runtime::threads::RaftStore;
+use crate::runtime::{STOP_WITHIN, systemd, threads, whereabouts};
 use crate::security::{Guard, SecurityError};
 use crate::telemetry::metrics::{self, Exposition};
 use crate::telemetry::monitor::Monitor;

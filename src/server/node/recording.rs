@@ -25,7 +25,7 @@ use slog::{Drain, Level, Logger, crit, info, o, warn};
 use crate::config::Config;
 use crate::config::redact::redacted;
 use crate::node::peers::agreed::timing;
-use crate::node::server::STOP_WITHIN;
+use crate::runtime::STOP_WITHIN;
 use crate::runtime::run_loop::Machine;
 
 /// The first error of a series is the one that explains it, so later ones do not replace its recording.

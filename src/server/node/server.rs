@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use packmaster_core::node::io::Action;
+use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::DiskTask;
-use packmaster_core::storage::{Disk, DiskError};
-use packmaster_proto::control::RaftRecord;
 use slog::{Logger, error, info, warn};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -36,25 +35,25 @@ use super::peers::listener::{Current, PeerPort};
 use super::peers::{host_socket, listener};
 use crate::config::Config;
 use crate::disk::release::drop_behind;
+pub use crate::net::ServeError;
 use crate::net::activation::Passed;
 use crate::net::admission::Admission;
 use crate::net::bind;
-use crate::net::bind::{BindError, Bound};
+use crate::net::bind::Bound;
 use crate::net::sockets::{Stop, StopSeen};
 use crate::runtime::reactor::{InputSender, Reactor};
 use crate::runtime::readers::Readers;
 use crate::runtime::run_loop::{Clock, Machine, Outlet};
 use crate::runtime::systemd::Watchdog;
+pub use crate::runtime::threads::RaftStore;
 use crate::runtime::threads::{Jobs, RaftWork, Worker};
-use crate::runtime::{readers, run_loop, systemd, threads};
-use crate::security::{Guard, SecurityError};
+use crate::runtime::{STOP_WITHIN, readers, run_loop, systemd, threads};
+use crate::security::Guard;
 use crate::telemetry::Reopen;
 use crate::telemetry::observer::Observer;
 
 /// Sockets need little time, and everything slow has its own thread.
 const SOCKET_THREADS: usize = 2;
-/// Time limit for sending messages, and again for completing writes. A disk that hangs does not keep the process alive.
-pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(2);
 
 /// About as long as two sleeping threads need to wake each other on a small machine. `timing.busy_poll_us` overrides
 /// it.
@@ -62,16 +61,6 @@ pub(crate) const BUSY_POLL_US: u64 = 100;
 
 /// How long a node may take to hand over when the program that started it is gone.
 const ORPHAN_STOPS_WITHIN: Duration = Duration::from_secs(10);
-
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    #[error(transparent)]
-    Bind(#[from] BindError),
-    #[error("tls: {0}")]
-    Security(#[from] SecurityError),
-    #[error("cannot start {what}: {source}")]
-    Start { what: &'static str, source: io::Error },
-}
 
 /// Why the node stopped.
 #[derive(Debug, PartialEq)]
@@ -82,14 +71,6 @@ pub struct Exit {
     pub again: bool,
     /// All data that was to be written is durable.
     pub is_durable: bool,
-}
-
-/// The Raft log as its thread uses it.
-pub trait RaftStore: Send {
-    /// Makes a record durable.
-    fn append(&mut self, record: &RaftRecord) -> Result<(), DiskError>;
-    /// Restores the log's files if they have lost their names. Returns true if they had.
-    fn keep_names(&mut self) -> Result<bool, DiskError>;
 }
 
 /// The pages of the HTTP port.

@@ -23,13 +23,14 @@ use super::clients::limits::Limits;
 use super::peers::book;
 use super::peers::hello::Me;
 use super::peers::tokens::Tokens;
-use super::server::{Exit, Inlet, Parts, RaftStore, runtime, serve};
+use super::server::{Exit, Inlet, Parts, runtime, serve};
 use crate::config::{ByteSize, Config, RawConfig, RawLimits, RawMember};
 use crate::disk::posix::PosixDisk;
 use crate::net::admission::Admission;
 use crate::net::frame;
 use crate::runtime::reactor::InputSender;
 use crate::runtime::run_loop::{Clock, Machine};
+use crate::runtime::threads::RaftStore;
 use crate::security::Guard;
 use crate::telemetry::testing::Lines;
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use packmaster_core::admin::shell::printable;
+use packmaster_core::versions;
 use packmaster_proto::control::{Hello, Lane};
 use slog::{Logger, info, warn};
 use tokio::io::AsyncWriteExt;
@@ -15,9 +16,8 @@ use tokio::time::{sleep, timeout};
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader};
 use crate::net::route::{Failure, Route};
 use crate::net::sockets::tune;
-use crate::net::{frame, versions};
+use crate::net::{HELLO_WITHIN, frame};
 use crate::node::clients::proxy_link::ProxyLinks;
-use crate::node::peers::listener::HELLO_WITHIN;
 use crate::security::{Guard, Role, Socket, explain};
 
 /// The pause between two attempts doubles from the first to the second.

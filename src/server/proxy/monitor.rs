@@ -19,10 +19,9 @@ use tokio::net::UnixStream;
 
 use super::dial::Dialer;
 use super::handover::Handover;
-use crate::net::bind;
+use crate::net::{ACCEPT_PAUSE, bind};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::clients::connections::DurusPort;
-use crate::node::peers::listener::ACCEPT_PAUSE;
 use crate::runtime::run_loop::Clock;
 use crate::telemetry::metrics::{Exposition, process};
 

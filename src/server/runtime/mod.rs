@@ -10,3 +10,8 @@ pub mod run_loop;
 pub mod systemd;
 pub mod threads;
 pub mod whereabouts;
+
+use std::time::Duration;
+
+/// Time limit for sending messages, and again for completing writes. A disk that hangs does not keep the process alive.
+pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(2);

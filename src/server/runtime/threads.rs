@@ -15,15 +15,22 @@ use std::time::{Duration, Instant};
 
 use packmaster_core::node::io::Input;
 use packmaster_core::pack::{Job, Pace, Rates, Step};
-use packmaster_core::storage::Disk;
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::task::{DiskTask, Performer};
+use packmaster_core::storage::{Disk, DiskError};
 use packmaster_proto::control::RaftRecord;
 use slog::{Logger, info, warn};
 
 use super::reactor::InputSender;
 use super::readers::Syncs;
-use crate::node::server::RaftStore;
+
+/// The Raft log as its thread uses it.
+pub trait RaftStore: Send {
+    /// Makes a record durable.
+    fn append(&mut self, record: &RaftRecord) -> Result<(), DiskError>;
+    /// Restores the log's files if they have lost their names. Returns true if they had.
+    fn keep_names(&mut self) -> Result<bool, DiskError>;
+}
 
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 /// How often the thread yields before a batch. If a processor is idle this costs no time. If none is, a separate sync

@@ -23,7 +23,7 @@ pub(crate) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> P
         config: absolute(config),
         overrides: overrides.to_vec(),
         data_dir: absolute(data_dir),
-        formats: Some(crate::net::versions::formats()),
+        formats: Some(packmaster_core::versions::formats()),
         playground_restarts: std::env::var_os(PLAYGROUND_RESTARTS).is_some(),
         imported: None,
     }

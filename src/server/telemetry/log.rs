@@ -7,6 +7,7 @@
 mod line;
 mod rate;
 pub mod rooms;
+mod seldom;
 mod tail;
 
 use std::fs::{File, OpenOptions};
@@ -22,6 +23,7 @@ use packmaster_core::admin::{data_reply, done_reply, refusal};
 use packmaster_proto::admin::{AdminReply, ReadLog, SetLogLevel};
 use rate::Rates;
 use rooms::{Levels, level_name, parse_level, parse_room};
+pub use seldom::Seldom;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 pub use tail::Excerpt;
 use tail::Tail;

@@ -9,7 +9,6 @@ pub(super) mod status;
 use std::fmt;
 
 pub use measures::Measures;
-pub(crate) use measures::note_fsync;
 pub(super) use measures::reason_name;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};

@@ -1,9 +1,11 @@
 //! Operations of a node on its own file: identity, import, adoption, appends, promises, cutting back, torn tails.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, ensure};
-use packmaster::node::{identity, prepare};
+use packmaster_core::datadir::identity;
+use packmaster_core::datadir::import::import as import_file;
 use packmaster_core::raft::RaftLog;
 use packmaster_core::storage::task::{CURRENT, DiskTask, RECOVERING, perform};
 use packmaster_core::storage::{Disk, DiskFile, loss, promise};
@@ -55,7 +57,7 @@ fn open(disk: &Arc<dyn Disk>) -> anyhow::Result<Arc<dyn DiskFile>> {
 /// power failure the disk would have had another uuid.)
 fn make_identity() -> Operation {
     let make = |disk: &Arc<dyn Disk>| -> anyhow::Result<u64> {
-        let known = identity::read_or_make(&**disk, "crashed", NodeId(1), identity::new_uuid)?;
+        let known = identity::read_or_make(&**disk, "crashed", NodeId(1), new_uuid)?;
         Ok(u64::from_be_bytes(known.disk_uuid[..8].try_into()?) | 1)
     };
     Operation {
@@ -90,7 +92,7 @@ fn has_identity_twice(disk: &dyn Disk) -> anyhow::Result<bool> {
 fn first_start() -> Operation {
     let start = |disk: &Arc<dyn Disk>, acked: &mut u64| -> anyhow::Result<()> {
         let id = NodeId(1);
-        let known = identity::read_or_make(&**disk, "crashed", id, identity::new_uuid)?;
+        let known = identity::read_or_make(&**disk, "crashed", id, new_uuid)?;
         let doubts = start_born(disk, known.born)?;
         ensure!(doubts.is_empty(), "a first start was taken for a loss: {doubts}");
         identity::mark_born(&**disk, "crashed", id, known)?;
@@ -103,7 +105,7 @@ fn first_start() -> Operation {
         act: Box::new(start),
         check: Box::new(move |disk, crash| {
             ensure!(crash.acked == 0 || has_identity_twice(&**disk)?, "the identity files differ");
-            let known = identity::read_or_make(&**disk, "crashed", NodeId(1), identity::new_uuid)?;
+            let known = identity::read_or_make(&**disk, "crashed", NodeId(1), new_uuid)?;
             ensure!(crash.acked == 0 || known.born, "the note that all files exist is gone");
             start(disk, &mut 0)?;
             Ok(1)
@@ -116,22 +118,20 @@ fn first_start() -> Operation {
 /// node refused to start. And if a process was killed between writing and syncing the seal, the next one made a file
 /// current whose seal was not durable.)
 fn import() -> Operation {
-    let source = Arc::new(tempfile::NamedTempFile::new().expect("create a temporary file"));
     let plain = plain_file();
-    std::fs::write(source.path(), &plain).expect("write a temporary file");
-    let again = source.clone();
+    let source = plain.clone();
     Operation {
         name: "first start: import, adopt",
         before: Box::new(|_| Ok(())),
         act: Box::new(move |disk, acked| {
-            prepare::import(&**disk, source.path())?;
+            import_file(&**disk, &mut &source[..], source.len() as u64)?;
             *acked = 1;
             start_node(disk, 0)?;
             *acked = 2;
             Ok(())
         }),
         check: Box::new(move |disk, crash| {
-            let was_there = prepare::import(&**disk, again.path())?.is_none();
+            let was_there = import_file(&**disk, &mut &plain[..], plain.len() as u64)?.is_none();
             ensure!(was_there || crash.acked == 0, "the imported file is gone");
             let found = started(disk, crash.start)?;
             ensure!(found.bytes.starts_with(&plain), "the imported bytes were changed");
@@ -556,4 +556,10 @@ fn remove() -> Operation {
             Ok(crash.acked)
         }),
     }
+}
+
+/// Each call gives another one, so a start that creates a second identity is noticed.
+fn new_uuid() -> Result<[u8; 16], identity::IdentityError> {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    Ok(u128::from(NEXT.fetch_add(1, Ordering::Relaxed)).to_be_bytes())
 }

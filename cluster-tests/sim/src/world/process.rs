@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use packmaster::node::{identity, rescue};
 use packmaster_core::control::COMMAND_LEVEL;
+use packmaster_core::datadir::{identity, rescue};
 use packmaster_core::delays::FOUND_AFTER_MS;
 use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, Limits};
 use packmaster_core::node::{Setup, Timing, start};

@@ -7,8 +7,9 @@
 //! With `Options::gives_up`, the disk is behind. Then exactly the commits that it lacks may be lost. Earlier sessions are checked against
 //! the old history, and later ones against the new one.
 
-use packmaster::ctl::rescue::{Consent, Remains, Survivor};
-use packmaster::node::{prepare, rescue};
+use packmaster_core::datadir::remains::{Consent, Remains};
+use packmaster_core::datadir::survivor::Survivor;
+use packmaster_core::datadir::{founders, rescue};
 use packmaster_core::types::NodeId;
 use packmaster_proto::admin::Promote;
 use packmaster_proto::admin::admin_request::Verb;
@@ -105,7 +106,7 @@ impl World {
         if self.rng.chance(600) {
             let founders: Vec<NodeId> = (1..=nodes as u64).map(NodeId).collect();
             for host in &self.hosts {
-                prepare::write_founders(&*host.medium.mount(), &founders).expect("a sound disk");
+                founders::write_founders(&*host.medium.mount(), &founders).expect("a sound disk");
             }
         }
         if let Some(has_most) = self.remains(0..nodes).best() {

@@ -26,7 +26,7 @@ pub use forks::{APPEND_AT_CUT, Act, CUT_ID, LATE_CUT, LOADED_ALONE, SHOWN_ALONE}
 pub use held::{Held, LATE_SEAL, LOST_ELSEWHERE};
 pub use lacking::{ELECTED_BEHIND, FILE_IS_LOST, LOG_IS_LOST, POWER_FAILS_IN_RAFT};
 pub use outdated::{OUTDATED, OUTDATED_RESTARTS};
-use packmaster::node::prepare;
+use packmaster_core::datadir::import;
 use packmaster_core::delays::ANNOUNCE_US;
 use packmaster_core::node::FIRST;
 use packmaster_core::shelf;
@@ -40,7 +40,6 @@ pub use removed::{ELECTION_IN_PACK, LINKED_IN_MARK, REFUSED_AGAIN, REMOVED_LINKE
 pub use repeated::{ASKED_UNDER_ALL, PACK_REQUEST_AGAIN, QUESTIONS_PILE_UP};
 pub use restarts::{BAD_BASE, LAST_BUT_ONE_LEAVES, LOG_IS_LATE};
 pub use stopped::STOPPED;
-use tempfile::NamedTempFile;
 
 use super::{Event, World};
 use crate::disk::SimDisk;
@@ -152,7 +151,7 @@ pub(super) struct Run {
     generation: u64,
     sealed: u64,
     paused: bool,
-    import: Option<NamedTempFile>,
+    import: Option<Vec<u8>>,
     lying: bool,
     /// Disks that will lie about syncs once the script is armed.
     liars: Vec<Arc<Watched>>,
@@ -342,14 +341,14 @@ impl World {
 
     // ---- parts of steps ----
 
-    /// Imports a first file as `node::prepare` does before the core starts, if this node has one.
+    /// Imports a first file as a node does before the core starts, if this node has one.
     pub(super) fn import(&mut self, node: usize) {
         let scripted = self.script.as_ref().and_then(|run| run.import.as_ref());
         let brings = self.brings.as_ref().filter(|(by, _)| *by == node && self.script.is_none());
         let brings = brings.filter(|_| !self.hosts[node].damaged).map(|(_, file)| file);
         let Some(source) = scripted.or(brings) else { return };
         let disk = self.hosts[node].disk.clone().expect("a running node has a disk");
-        let imported = prepare::import(&*disk, source.path());
+        let imported = import::import(&*disk, &mut &source[..], source.len() as u64);
         let broken = self.hosts[node].medium.lock().is_broken();
         assert!(broken || imported.is_ok(), "node {} cannot import: {imported:?}", node + 1);
     }
@@ -512,21 +511,18 @@ impl World {
 
 /// A stock file without objects and transactions, so that the checkers know everything in it. `width` is the number of
 /// bytes per slot in its offset map, which has no slots. Different widths give different bases.
-pub(super) fn plain_file(width: u64) -> NamedTempFile {
+pub(super) fn plain_file(width: u64) -> Vec<u8> {
     let mut plain = b"SHELF-1\n".to_vec();
     for number in [0u64, 16, width, 0] {
         plain.extend(number.to_be_bytes());
     }
-    let file = NamedTempFile::new().expect("create a temporary file");
-    std::fs::write(file.path(), plain).expect("write a temporary file");
-    file
+    plain
 }
 
 /// A copy of another cluster's file: a plain file, its seal, and the epoch starts of masters in these epochs.
-pub(super) fn file_of_a_cluster(width: u64, epochs: &[u64]) -> NamedTempFile {
+pub(super) fn file_of_a_cluster(width: u64, epochs: &[u64]) -> Vec<u8> {
     const NAME: &str = "copied.durus";
-    let plain = plain_file(width);
-    let bytes = std::fs::read(plain.path()).expect("read a temporary file");
+    let bytes = plain_file(width);
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::default());
     let file = disk.create(NAME).expect("create a file in memory");
     file.write_at(0, &bytes).expect("write to memory");
@@ -543,6 +539,5 @@ pub(super) fn file_of_a_cluster(width: u64, epochs: &[u64]) -> NamedTempFile {
     }
     let mut all = vec![0; tip.offset as usize];
     file.read_at(0, &mut all).expect("read from memory");
-    std::fs::write(plain.path(), all).expect("write a temporary file");
-    plain
+    all
 }

@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
 
+use packmaster_core::datadir::remains::Remains;
+use packmaster_core::datadir::survivor;
+use packmaster_core::datadir::survivor::{Refusal, Survivor};
 use packmaster_server::config::host_and_port;
+use packmaster_server::disk::posix::{DirLock, PosixDisk};
 
-use super::remains::Remains;
-use super::survivor::{self, Survivor};
 use crate::client::{Client, Failure, NoStatus};
 
 /// Something accepts connections at a node's address, but gives no status.
@@ -21,54 +23,88 @@ pub(super) struct Unread {
     pub why: String,
 }
 
-impl Remains {
+/// What a search has found.
+pub(super) struct Found {
+    pub remains: Remains,
+    /// Members at whose addresses nothing accepts a connection.
+    pub missing: Vec<String>,
+    /// Only if a survivor has a master. Otherwise nothing can be decided without them.
+    pub unread: Vec<Unread>,
+    /// They keep the stopped nodes from starting in the meantime.
+    locks: Vec<DirLock>,
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Failure {
+        Failure::Refused(refusal.0)
+    }
+}
+
+impl Found {
     /// `places` are data directories and peer addresses. Refuses if a node runs that cannot be asked, unless another one shows that
     /// the cluster works.
-    pub fn read(client: &Client, places: &[String]) -> Result<Remains, Failure> {
-        let mut remains = Remains::of(Vec::new());
+    pub fn read(client: &Client, places: &[String]) -> Result<Found, Failure> {
+        let remains = Remains::of(Vec::new());
+        let mut found =
+            Found { remains, missing: Vec::new(), unread: Vec::new(), locks: Vec::new() };
         let mut absent = Vec::new();
         for place in places {
             if Path::new(place).is_dir() {
-                remains.survivors.push(survivor::stopped(place)?);
+                found.read_stopped(place)?;
             } else if host_and_port(place).is_none() {
                 return Err(Failure::Refused(format!(
                     "{place} is neither a data directory on this host nor the peer address HOST:PORT of a running node"
                 )));
             } else {
                 match client.status_of(place) {
-                    Ok(status) => remains.survivors.push(survivor::running(place, &status)),
+                    Ok(status) => found.remains.survivors.push(survivor::running(place, &status)),
                     Err(NoStatus::Absent(why)) => absent.push((place.clone(), why)),
-                    Err(NoStatus::Running(why)) => remains.note_unread(place, place, why),
+                    Err(NoStatus::Running(why)) => found.note_unread(place, place, why),
                 }
             }
         }
         let mut asked: BTreeSet<String> = places.iter().cloned().collect();
-        while let Some((name, peer)) = remains.next_member(&asked) {
-            remains.ask_member(client, &name, &peer);
+        while let Some((name, peer)) = found.next_member(&asked) {
+            found.ask_member(client, &name, &peer);
             asked.insert(peer);
         }
-        if !remains.unread.is_empty() && remains.works().is_none() {
-            return Err(refusal(&remains.unread));
+        if !found.unread.is_empty() && found.remains.works().is_none() {
+            return Err(refusal(&found.unread));
         }
-        if remains.survivors.is_empty() {
+        if found.remains.survivors.is_empty() {
             let troubles: Vec<_> = absent.iter().map(|(at, why)| format!("{at}: {why}")).collect();
             return Err(Failure::Unreachable(format!(
                 "no node could be reached ({})\nGive the peer addresses of running nodes, or the data directories of stopped ones.",
                 troubles.join("; ")
             )));
         }
-        remains.note_missing(absent.into_iter().map(|(place, _)| place));
-        Ok(remains)
+        found.note_missing(absent.into_iter().map(|(place, _)| place));
+        Ok(found)
+    }
+
+    /// Reads a data directory, and keeps its node from starting meanwhile.
+    fn read_stopped(&mut self, place: &str) -> Result<(), Failure> {
+        let dir = Path::new(place);
+        // A lock that is created here would belong to the wrong user. Without one, no node has ever run in the directory.
+        if dir.join("lock").exists() {
+            self.locks.push(PosixDisk::new(dir).lock().map_err(|error| {
+            Failure::Refused(format!(
+                "{place}: {error}. Stop that node, or give its peer address HOST:PORT instead of the directory"
+            ))
+        })?);
+        }
+        self.remains.survivors.push(Survivor::on_disk(place, &PosixDisk::read_only(dir))?);
+        Ok(())
     }
 
     fn has(&self, name: &str) -> bool {
-        self.survivors.iter().any(|node| node.name == name)
+        self.remains.survivors.iter().any(|node| node.name == name)
     }
 
     /// The name and address of a member that was not asked there yet. The lists of all survivors count: a stopped one may not know
     /// the members that have come or moved since.
     fn next_member(&self, asked: &BTreeSet<String>) -> Option<(String, String)> {
-        let lists = self.survivors.iter().filter_map(|node| node.cluster.as_ref());
+        let lists = self.remains.survivors.iter().filter_map(|node| node.cluster.as_ref());
         let mut members = lists.flat_map(|known| &known.members);
         members.find(|(name, peer)| !self.has(name) && !asked.contains(peer)).cloned()
     }
@@ -82,8 +118,10 @@ impl Remains {
                 };
                 let is_read =
                     |node: &Survivor| node.name == status.answered_by && node.directory().is_none();
-                if self.survivors.iter().any(is_ours) && !self.survivors.iter().any(is_read) {
-                    self.survivors.push(survivor::running(peer, &status));
+                if self.remains.survivors.iter().any(is_ours)
+                    && !self.remains.survivors.iter().any(is_read)
+                {
+                    self.remains.survivors.push(survivor::running(peer, &status));
                 }
             }
             Err(NoStatus::Absent(_)) => {}
@@ -97,7 +135,7 @@ impl Remains {
 
     /// `absent` are the given addresses at which nothing runs.
     fn note_missing(&mut self, absent: impl Iterator<Item = String>) {
-        let members = self.known().members;
+        let members = self.remains.known().members;
         let runs = |peer: &str| self.unread.iter().any(|node| node.address == peer);
         let gone = members.iter().filter(|(name, peer)| !self.has(name) && !runs(peer));
         let others = absent.filter(|place| members.iter().all(|(_, peer)| peer != place));

@@ -43,7 +43,7 @@ fn serve(
 ) -> anyhow::Result<()> {
     let _: Hello = client::receive(&mut input)?;
     // The other side compares the versions.
-    client::send(&mut output, &packmaster_server::net::versions::hello())?;
+    client::send(&mut output, &packmaster_core::versions::hello())?;
     output.flush()?;
     while let Some(request) = client::receive_next::<AdminRequest>(&mut input)? {
         let id = request.id;

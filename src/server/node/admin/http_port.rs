@@ -23,9 +23,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::config::Http;
 use crate::net::admission::{Admission, Port};
 use crate::net::strangers::{PLACES, Places};
-use crate::net::{bind, tls_port};
-use crate::node::peers::listener::ACCEPT_PAUSE;
-use crate::node::server::ServeError;
+use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
 use crate::security::{Callers, PortTls, Socket};
 use crate::telemetry::access::{self, Reader};
 

@@ -30,9 +30,7 @@ use crate::net::admission::Port;
 use crate::net::bind::{Accepted, Bound, Stream};
 use crate::net::sockets::StopSeen;
 use crate::net::strangers::{Place, Places};
-use crate::net::{bind, tls_port};
-use crate::node::peers::listener::ACCEPT_PAUSE;
-use crate::node::server::ServeError;
+use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
 use crate::security::{Callers, PortTls, Socket};
 
 /// Unfinished handshakes of one listener. All clients of a failed node may arrive at once.

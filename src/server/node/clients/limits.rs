@@ -2,9 +2,8 @@
 //! open as many files as its limits require.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, setrlimit};
 use slog::{Logger, info, warn};
@@ -13,9 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::durus_listener::{FILES_PER_TLS_CLIENT, HANDSHAKES_MAX};
 use crate::config;
 use crate::net::strangers::PLACES;
+pub use crate::telemetry::log::Seldom;
 
-/// Repeated events are logged at most once in this time. The line says how many were left out.
-const LINE_EVERY: Duration = Duration::from_secs(1);
 /// Files that a process opens besides its clients' connections: data files, connections of peers, and the places on the
 /// peer port and the HTTP port.
 const OTHER_FILES: u64 = 256 + 2 * PLACES as u64;
@@ -36,30 +34,6 @@ struct Limit {
     value: f64,
     hits: AtomicU64,
     lines: Seldom,
-}
-
-/// Allows one line in the log per second, however often something happens.
-#[derive(Default)]
-pub struct Seldom(Mutex<LastLogged>);
-
-#[derive(Default)]
-struct LastLogged {
-    at: Option<Instant>,
-    /// How often it has happened since the last line.
-    left_out: u64,
-}
-
-impl Seldom {
-    /// Counts one more event. Returns `Some` if it should be logged, with the number of events that were not.
-    pub fn line(&self) -> Option<u64> {
-        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if said.at.is_some_and(|at| at.elapsed() < LINE_EVERY) {
-            said.left_out += 1;
-            return None;
-        }
-        said.at = Some(Instant::now());
-        Some(std::mem::take(&mut said.left_out))
-    }
 }
 
 /// A limit for the number of connected clients.

@@ -12,14 +12,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::datadir::rescue;
 use packmaster_core::raft::RaftLog;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::{Disk, DiskError, whole};
 use packmaster_proto::control::Imported;
 use slog::{Logger, warn};
 
+use super::identity;
 use super::prepare::{FIRST, PrepareError};
-use super::{identity, rescue};
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
 use crate::runtime::whereabouts::IN_PLAYGROUND;

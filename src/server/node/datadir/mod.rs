@@ -1,8 +1,7 @@
-//! The data directory before the core uses it. `prepare` locks it, checks its `identity`, carries out a `rescue` or
+//! The data directory before the core uses it. `prepare` locks it, checks its `identity`, carries out a rescue or
 //! a `salvage` that was decided, and imports a file. `import_mark` keeps a single node from importing twice.
 
 pub mod identity;
 pub(crate) mod import_mark;
 pub mod prepare;
-pub mod rescue;
 pub mod salvage;

@@ -1,39 +1,32 @@
 //! Prepares the data directory before the core uses it: creates and locks it, checks that it belongs to this node, and
 //! imports a file if it is new.
-//!
-//! An imported file gets its seal before it gets its name. So under that name there is a complete file or none. After a
-//! crash in between, nothing can be mistaken for a damaged file of the administrator; the copy starts again.
 
 use std::fs::{DirBuilder, File};
-use std::io::{self, Read};
+use std::io::{self};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use packmaster_core::control::Role;
+pub use packmaster_core::datadir::founders::write_founders;
+use packmaster_core::datadir::founders::{MEMBERS, has_votes, known_founders};
+use packmaster_core::datadir::import::{self, ImportError};
+use packmaster_core::datadir::rescue;
+use packmaster_core::datadir::rescue::{RescueError, Rescued};
 pub use packmaster_core::node::FIRST;
-use packmaster_core::raft::{RaftLog, RaftLogError};
-use packmaster_core::shelf;
-use packmaster_core::shelf::{Shelf, ShelfError};
-use packmaster_core::storage::checked::{CheckedDisk, IMPORTED};
-use packmaster_core::storage::task::{AMNESIAC, CURRENT, REJOINING};
-use packmaster_core::storage::{Disk, DiskError, disk_space, whole};
+use packmaster_core::raft::RaftLog;
+use packmaster_core::shelf::ShelfError;
+use packmaster_core::storage::checked::CheckedDisk;
+use packmaster_core::storage::{Disk, DiskError, disk_space};
 use packmaster_core::types::NodeId;
 use packmaster_proto::control::Imported;
 use slog::{Logger, info, warn};
 
 use super::identity::{self, IdentityError, Known};
 use super::import_mark::Mark;
-use super::rescue::{self, RescueError, Rescued};
-use crate::config::Config;
+use crate::config::{Config, Member};
 use crate::disk::posix::{DirLock, PosixDisk};
-
-const CHUNK_BYTES: usize = 1 << 20;
-
-/// This file holds the ids of the first members as numbers separated by spaces, and their CRC32C as 8 hex digits.
-pub(in crate::node) const MEMBERS: &str = "members";
-/// The file is never longer.
-const MEMBERS_BYTES_MAX: u64 = 4096;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
@@ -118,8 +111,8 @@ pub fn prepare_locked(
     log: &Logger,
 ) -> Result<Prepared, PrepareError> {
     let all_files: Arc<dyn Disk> = disk.clone();
-    super::salvage::carry_out(&all_files, &Rescued::of(config), log)?;
-    rescue::carry_out(&all_files, &Rescued::of(config), log)?;
+    super::salvage::carry_out(&all_files, &rescued(config), log)?;
+    rescue::carry_out(&all_files, &rescued(config), log)?;
     let known = identity::read_or_make(&*disk, &config.cluster, config.node, || Ok(new_disk))?;
     if known.mended {
         warn!(
@@ -175,46 +168,6 @@ fn founders(disk: &dyn Disk, config: &Config, log: &Logger) -> Result<Vec<NodeId
     Ok(configured)
 }
 
-/// Stores the ids of the first members durably.
-pub fn write_founders(disk: &dyn Disk, ids: &[NodeId]) -> Result<(), DiskError> {
-    let text = ids.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(" ");
-    let sum = crc32c::crc32c(text.as_bytes());
-    whole::write(disk, MEMBERS, format!("{text} {sum:08x}\n").as_bytes())
-}
-
-/// Whether the directory has a Raft log that the next start will use.
-pub(in crate::node) fn has_votes(disk: &dyn Disk) -> Result<bool, DiskError> {
-    let log = match RaftLog::look(disk, "") {
-        Ok(Some(log)) => log,
-        Err(RaftLogError::Disk(error)) => return Err(error),
-        Ok(None) | Err(_) => return Ok(false),
-    };
-    Ok(!(disk.exists(REJOINING)? && (log.is_empty() || disk.exists(AMNESIAC)?)))
-}
-
-/// The first members as the file `name` has them; None if it is missing or damaged.
-pub(in crate::node) fn known_founders(
-    disk: &dyn Disk,
-    name: &str,
-) -> Result<Option<Vec<NodeId>>, DiskError> {
-    if !disk.exists(name)? {
-        return Ok(None);
-    }
-    let file = disk.open(name)?;
-    let mut bytes = vec![0; file.len()?.min(MEMBERS_BYTES_MAX) as usize];
-    file.read_at(0, &mut bytes)?;
-    Ok(intact(&bytes))
-}
-
-fn intact(bytes: &[u8]) -> Option<Vec<NodeId>> {
-    let (ids, sum) = str::from_utf8(bytes).ok()?.trim_end().rsplit_once(' ')?;
-    let is_intact = u32::from_str_radix(sum, 16).ok()? == crc32c::crc32c(ids.as_bytes());
-    ids.split(' ')
-        .map(|id| id.parse().ok().map(NodeId))
-        .collect::<Option<_>>()
-        .filter(|_| is_intact)
-}
-
 /// Creates the data directory with access for the node's user only. An existing one keeps its permissions, and so do
 /// the directories above.
 pub(in crate::node) fn make_private(data: &Path) -> io::Result<()> {
@@ -227,10 +180,9 @@ pub(in crate::node) fn make_private(data: &Path) -> io::Result<()> {
     }
 }
 
-/// Copies the file, appends the seal if it is a plain Durus file, and gives it its final name in one step. Returns the
-/// number of copied bytes; None if there is already data. The core checks the content again.
+/// Imports the file unless a server has it open. Returns the number of copied bytes; None if there is already data. The core checks the content again.
 pub fn import(disk: &dyn Disk, path: &Path) -> Result<Option<u64>, PrepareError> {
-    if disk.read_link(CURRENT)?.is_some() || disk.exists(FIRST)? {
+    if import::has_data(disk)? {
         return Ok(None);
     }
     let failed = |source| PrepareError::Import { path: path.to_path_buf(), source };
@@ -241,59 +193,11 @@ pub fn import(disk: &dyn Disk, path: &Path) -> Result<Option<u64>, PrepareError>
         std::fs::TryLockError::Error(error) => failed(error),
     })?;
     let len = source.metadata().map_err(failed)?.len();
-    let copied = copy_in(disk, &mut source, path).map_err(|error| match error {
-        PrepareError::Disk(error) => PrepareError::Disk(disk_space::missed(disk, error, len)),
-        other => other,
-    });
-    if copied.is_err() {
-        // The partial copy would be in the way of the next attempt.
-        let _ = disk.remove(IMPORTED);
-    }
-    let at = copied?;
-    disk.rename(IMPORTED, FIRST)?;
-    disk.sync_dir()?;
-    Ok(Some(at))
-}
-
-/// Creates the sealed copy under a temporary name. Returns the number of copied bytes.
-fn copy_in(disk: &dyn Disk, source: &mut File, path: &Path) -> Result<u64, PrepareError> {
-    let failed = |source| PrepareError::Import { path: path.to_path_buf(), source };
-    let copy = disk.create(IMPORTED)?;
-    let mut chunk = vec![0; CHUNK_BYTES];
-    let mut at = 0;
-    loop {
-        let read = source.read(&mut chunk).map_err(failed)?;
-        if read == 0 {
-            break;
-        }
-        // The copy is not verified yet. It is read back and verified before it gets its name.
-        copy.write_at(at, &chunk[..read])?;
-        at += read as u64;
-    }
-    copy.sync()?;
-    drop(copy);
-    match Shelf::open(disk, IMPORTED) {
-        Ok(_) => {}
-        Err(ShelfError::Plain { .. }) => at = seal(disk, at, path)?,
-        Err(error) => return Err(of_source(error, path)),
-    }
-    Ok(at)
-}
-
-/// Appends the seal to a copy of `len` bytes of a plain file. An incomplete transaction, which a killed stock server
-/// may have left, is cut off; it stays in the source, which is never changed. Returns the length before the seal.
-fn seal(disk: &dyn Disk, len: u64, path: &Path) -> Result<u64, PrepareError> {
-    let sealed = match shelf::adopt(disk, IMPORTED) {
-        Err(ShelfError::Torn { offset, .. }) => {
-            let copy = disk.open(IMPORTED)?;
-            copy.truncate(offset)?;
-            copy.sync()?;
-            drop(copy);
-            shelf::adopt(disk, IMPORTED).map(|_| offset)
-        }
-        adopted => adopted.map(|_| len),
-    };
-    sealed.map_err(|error| of_source(error, path))
+    import::import(disk, &mut source, len).map_err(|error| match error {
+        ImportError::Read(source) => failed(source),
+        ImportError::Disk(error) => PrepareError::Disk(error),
+        ImportError::Shelf(error) => of_source(error, path),
+    })
 }
 
 /// Names the source in the error, since that must be repaired.
@@ -308,6 +212,16 @@ fn of_source(error: ShelfError, path: &Path) -> PrepareError {
         }
         other => other,
     })
+}
+
+/// This node, for the case that it begins a new cluster.
+fn rescued(config: &Config) -> Rescued {
+    Rescued {
+        cluster: config.cluster.clone(),
+        node: config.node,
+        members: config.members.iter().map(Member::message).collect(),
+        wall_us: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_micros() as u64),
+    }
 }
 
 #[cfg(test)]
@@ -335,38 +249,36 @@ mod tests {
     /// In a node, only one place opens the data directory, and it passes on only the disk that checks every read.
     #[test]
     fn only_the_checked_disk_opens_data_files() {
-        let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+        let src = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut found = Vec::new();
-        sources(&src, &mut found);
+        sources(src, &mut found);
         let users = |word: &str| -> Vec<String> {
             let has = found.iter().filter(|(_, text)| text.contains(word));
             let name = |(path, _): &(PathBuf, String)| {
-                path.strip_prefix(&src).unwrap().to_str().unwrap().to_owned()
+                path.strip_prefix(src).unwrap().to_str().unwrap().to_owned()
             };
             let mut names: Vec<String> = has.map(name).collect();
             names.sort();
             names
         };
-        // The tools and ctl work on files that no node has open, or read one from another process, and verify what they
-        // read. The code that waits for free space, marks an import or looks for the cluster reads no data file.
-        let mut disks = users("PosixDisk");
-        disks.retain(|name| !name.starts_with("tools/") && !name.starts_with("ctl/"));
+        // The code that waits for free space, marks an import or looks for the cluster reads no data file.
         assert_eq!(
-            disks,
+            users("PosixDisk"),
             [
                 "disk/posix.rs",
+                "node/datadir/import_mark.rs",
+                "node/datadir/prepare.rs",
                 "node/disk_space.rs",
-                "node/import_mark.rs",
                 "node/init.rs",
-                "node/join.rs",
-                "node/prepare.rs"
+                "node/peers/join.rs"
             ]
         );
-        let (_, here) = found.iter().find(|(path, _)| path.ends_with("node/prepare.rs")).unwrap();
+        let (_, here) =
+            found.iter().find(|(path, _)| path.ends_with("node/datadir/prepare.rs")).unwrap();
         assert_eq!(here.matches("PosixDisk::").count(), 1);
         assert!(here.contains("CheckedDisk::new(Arc::new(disk))"));
         // No other code can open a file of a data directory: the remaining places open a configuration, a log, a
-        // socket, an imported file, a certificate, a proxy's sessions and members, or the source of random numbers.
+        // socket, an imported file, a certificate, or a proxy's sessions and members.
         // `release` only closes files, and `private` creates copies outside of data directories.
         for word in ["fs::File", "File::open", "OpenOptions"] {
             for user in users(word) {
@@ -374,15 +286,13 @@ mod tests {
                     "disk/posix.rs",
                     "disk/private.rs",
                     "disk/release.rs",
-                    "node/identity.rs",
-                    "node/prepare.rs",
+                    "node/datadir/prepare.rs",
                     "proxy/handover.rs",
                     "proxy/members.rs",
                     "security/authority.rs",
                     "telemetry/log.rs",
                 ];
-                let is_tool = user.starts_with("tools/") || user.starts_with("ctl/");
-                assert!(is_tool || may.contains(&user.as_str()), "{user}: {word}");
+                assert!(may.contains(&user.as_str()), "{user}: {word}");
             }
         }
     }
@@ -402,7 +312,7 @@ mod tests {
     fn a_file_is_imported_once_into_a_new_directory() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
-        let large = vec![7; 3 * CHUNK_BYTES + 5];
+        let large = vec![7; (3 << 20) + 5];
         let old = plain_file(&[(0, &large, &[])], &[]);
         std::fs::write(dir.path().join("old.durus"), &old).unwrap();
         let first = prepare(&config, identity::new_uuid().unwrap(), &log()).unwrap();

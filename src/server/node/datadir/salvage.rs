@@ -10,6 +10,8 @@
 use std::sync::Arc;
 
 use packmaster_core::control::disk_of;
+use packmaster_core::datadir::rescue;
+use packmaster_core::datadir::rescue::{RescueError, Rescued};
 use packmaster_core::node::FIRST;
 use packmaster_core::shelf::Shelf;
 use packmaster_core::storage::task::{CURRENT, RECOVERING, generation_of};
@@ -22,7 +24,6 @@ use serde::{Deserialize, Serialize};
 use slog::{Logger, warn};
 
 use super::identity::{self, Known};
-use super::rescue::{self, RescueError, Rescued};
 use crate::salvage::{Loss, Plan, Report, Source};
 
 mod desk;

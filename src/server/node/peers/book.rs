@@ -118,21 +118,9 @@ pub(in crate::node) fn of_message(member: control::Member) -> Member {
     Member { id: NodeId(id), name, durus, peer, http, priority, may_be_master, role }
 }
 
-/// A member as nodes describe it to each other. Each node reports its own disk when it has started.
+/// A member as nodes describe it to each other.
 pub fn message(member: &Member) -> control::Member {
-    control::Member {
-        id: member.id.0,
-        name: member.name.clone(),
-        disk_uuid: Default::default(),
-        durus: member.durus.clone(),
-        peer: member.peer.clone(),
-        http: member.http.clone(),
-        role: member.role.name().into(),
-        priority: member.priority,
-        may_be_master: member.may_be_master,
-        moved: false,
-        configured: None,
-    }
+    member.message()
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::types::{BootId, NodeId};
+use packmaster_core::versions;
+use packmaster_core::versions::NoSharedProtocol;
 use packmaster_proto::control;
 use packmaster_proto::control::{Hello, Lane};
 
@@ -17,8 +19,6 @@ use super::agreed;
 use super::book::{self, Book};
 use super::tokens::Tokens;
 use crate::config::{Config, Member, host_and_port};
-use crate::net::versions;
-use crate::net::versions::NoSharedProtocol;
 use crate::node::datadir::identity::IdentityError;
 use crate::security::{Identity, Role};
 

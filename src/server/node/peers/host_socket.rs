@@ -15,13 +15,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::hello::{HelloError, Visitor};
-use super::listener::{ACCEPT_PAUSE, HELLO_WITHIN, PeerPort, ProtocolError, answer_admin, send};
+use super::listener::{PeerPort, ProtocolError, answer_admin, send};
 use crate::config::{Config, Host, HostSocket, UnixSockets};
 use crate::net::bind::{BindError, unix};
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
 use crate::net::strangers::{Place, Places};
 use crate::net::unix_socket::SocketFile;
-use crate::net::{frame, unix_socket};
+use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, frame, unix_socket};
 use crate::security::{Identity, Role, Shown};
 
 /// The name of the socket in the node's own directory.

@@ -17,6 +17,7 @@ use bytes::{Bytes, BytesMut};
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::node::io::Input;
 use packmaster_core::types::NodeId;
+use packmaster_core::versions;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
 use packmaster_proto::control::{Hello, Lane, OddityKind, PeerMessage};
@@ -31,23 +32,22 @@ use super::book::Book;
 use super::hello::{Me, Visitor};
 use super::links::Bells;
 use crate::config::host_and_port;
+pub use crate::net::ACCEPT_PAUSE;
 use crate::net::admission::{Admission, Port};
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX, Taken};
 use crate::net::handshakes::Handshakes;
 use crate::net::sockets::{StopSeen, tune};
 use crate::net::strangers::{PLACES, Place, Places};
-use crate::net::{frame, versions};
+use crate::net::{HELLO_WITHIN, frame};
 use crate::node::admin::admin_gateway::AdminGateway;
-use crate::node::clients::limits::{Quota, Seldom};
+use crate::node::clients::limits::Quota;
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor;
 use crate::runtime::reactor::{InputSender, ReadStatus, Source};
 use crate::security::{Guard, HandshakeError, Identity, Records, Role, Shown, Socket};
+use crate::telemetry::log::Seldom;
 
-pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
 const TOOL_IDLE: Duration = Duration::from_secs(120);
-/// Pause after a failed `accept`, which is most likely caused by a lack of file descriptors.
-pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// What all connections share.
 pub struct PeerPort {

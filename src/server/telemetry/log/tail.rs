@@ -2,13 +2,12 @@
 
 use std::collections::VecDeque;
 
-use packmaster_proto::admin::ReadLog;
+use packmaster_proto::admin::{ADMIN_BYTES_MAX, ReadLog};
 use serde::{Deserialize, Serialize};
 use slog::Level;
 
 use super::Line;
 use super::rooms::{Raised, parse_level};
-use crate::net::frame::ADMIN_BYTES_MAX;
 
 /// Of each ring, as JSON. Both together fit into one answer.
 const BYTES_MAX: usize = ADMIN_BYTES_MAX as usize / 2 - (8 << 10);

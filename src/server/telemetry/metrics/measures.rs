@@ -27,7 +27,7 @@ type By<M> = Family<[(&'static str, &'static str); 1], M>;
 static FSYNC: LazyLock<By<Histogram>> = LazyLock::new(|| By::new_with_constructor(durations));
 
 /// The file with this name was synced.
-pub(crate) fn note_fsync(name: &str, took: Duration) {
+pub(super) fn note_fsync(name: &str, took: Duration) {
     let file = match name {
         _ if name.ends_with(".durus") => "data",
         _ if name.starts_with("raft") => "raft",
@@ -143,6 +143,7 @@ impl Measures {
 
     /// The registry adds a full stop to each text, and `_total` to the names of counters.
     pub(super) fn register(&self, to: &mut Registry) {
+        crate::disk::posix::SYNC_OBSERVER.get_or_init(|| note_fsync);
         let help = "Stored commits of this node's clients, from their data to the answer";
         to.register("commit_duration_seconds", help, self.commit.clone());
         let help = "Commits on the master, in three parts: queue, disk and quorum";

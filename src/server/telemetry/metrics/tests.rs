@@ -26,7 +26,7 @@ fn all_metrics() -> String {
     own.rebases.now = from_value(rebase).unwrap();
     let monitor = monitor();
     monitor.measures.step("tick");
-    super::note_fsync("promise", Duration::ZERO);
+    super::measures::note_fsync("promise", Duration::ZERO);
     monitor.metrics(Some(&status))
 }
 

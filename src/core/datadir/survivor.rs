@@ -1,21 +1,27 @@
 //! What is left of a node: its data directory if it is stopped, or what it says if it runs.
 
-use std::path::Path;
+use super::identity;
+use super::orphans::{Cut, FOLDER, HEAD_BYTES};
+use crate::admin::model::{NodeStatus, Phase, Status};
+use crate::admin::rfc3339;
+use crate::control::State;
+use crate::datadir::rescue;
+use crate::shelf;
+use crate::shelf::{Opened, Shelf, ShelfError};
+use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING, generation_of};
+use crate::storage::{Disk, DiskError, loss, promise};
+use crate::types::{Chain, Epoch, Generation, NodeId, Seq, Tip};
 
-use packmaster_core::admin::model::{NodeStatus, Phase, Status};
-use packmaster_core::admin::rfc3339;
-use packmaster_core::control::State;
-use packmaster_core::shelf;
-use packmaster_core::shelf::{Opened, Shelf, ShelfError};
-use packmaster_core::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING, generation_of};
-use packmaster_core::storage::{Disk, DiskError, loss, promise};
-use packmaster_core::types::{Chain, Epoch, Generation, NodeId, Seq, Tip};
-use packmaster_server::disk::posix::{DirLock, PosixDisk};
-use packmaster_server::node::datadir::{identity, rescue};
+/// Why a rescue cannot go on. The text ends with the remedy.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Refusal(pub String);
 
-use super::super::orphans::{Cut, FOLDER, HEAD_BYTES};
-use crate::client::{Failure, refused};
+pub(super) fn refused(error: impl std::fmt::Display) -> Refusal {
+    Refusal(error.to_string())
+}
 
+/// A node that is left.
 pub struct Survivor {
     /// Its directory or its address, as given.
     pub place: String,
@@ -23,6 +29,7 @@ pub struct Survivor {
     pub name: String,
     /// Up to where its file verifies. None if there is no usable file.
     pub tip: Option<Tip>,
+    /// Of its file.
     pub generation: Generation,
     /// Time of the tip, RFC 3339.
     pub time: Option<String>,
@@ -34,16 +41,21 @@ pub struct Survivor {
     pub orphans: Vec<(String, Seq)>,
     /// A transaction that it must have had, or of which it has heard.
     pub had: Seq,
+    /// None if its Raft log is lost.
     pub cluster: Option<Known>,
     /// None if its identity is lost.
     pub cluster_name: Option<String>,
+    /// Whether it runs.
     pub is: Is,
 }
 
+/// Whether a survivor runs.
 pub enum Is {
+    /// Its directory was read.
     Stopped(Box<Directory>),
-    /// `data_dir` is on its host.
+    /// It was asked for its status.
     Running {
+        /// On its host.
         data_dir: Option<String>,
         /// There is a master, so nothing has to be rescued.
         works: bool,
@@ -52,13 +64,14 @@ pub enum Is {
 
 /// Of a stopped node.
 pub struct Directory {
+    /// The name of the data file that has most.
     pub file: String,
+    /// That file, if it is usable.
     pub shelf: Option<Shelf>,
+    /// The last state in its Raft log.
     pub state: Option<State>,
     /// The rescue was decided, and the node was not started since.
     pub is_decided: bool,
-    /// Keeps the node from starting in the meantime.
-    _lock: Option<DirLock>,
 }
 
 /// What a survivor knows of its cluster.
@@ -68,8 +81,9 @@ pub struct Known {
     pub members: Vec<(String, String)>,
     /// Names of those whose acknowledgements count.
     pub voters: Vec<String>,
-    /// Names of those that count in Raft, and of those among them that keep no data.
+    /// Names of those that count in Raft.
     pub raft_voters: Vec<String>,
+    /// Names of those among them that keep no data.
     pub witnesses: Vec<String>,
     /// Commits were acknowledged by the master alone.
     pub is_local: bool,
@@ -77,8 +91,8 @@ pub struct Known {
 
 impl Survivor {
     /// Reads a disk that no node uses. Changes nothing.
-    pub fn on_disk(place: &str, disk: &dyn Disk) -> Result<Survivor, Failure> {
-        read(place, disk, None)
+    pub fn on_disk(place: &str, disk: &dyn Disk) -> Result<Survivor, Refusal> {
+        read(place, disk)
     }
 
     /// Whether its file and its memory are undamaged, so that it has everything that it has ever acknowledged.
@@ -86,10 +100,12 @@ impl Survivor {
         (self.tip.is_some() || self.is_witness()) && self.troubles.is_empty()
     }
 
+    /// Whether it keeps no data.
     pub fn is_witness(&self) -> bool {
         self.cluster.as_ref().is_some_and(|known| known.witnesses.contains(&self.name))
     }
 
+    /// None if it runs.
     pub fn directory(&self) -> Option<&Directory> {
         match &self.is {
             Is::Stopped(directory) => Some(directory),
@@ -98,6 +114,7 @@ impl Survivor {
     }
 }
 
+/// The node that has answered with this status.
 pub fn running(place: &str, status: &Status) -> Survivor {
     let names = |is: fn(&NodeStatus) -> bool| -> Vec<String> {
         status.nodes.iter().filter(|node| is(node)).map(|node| node.name.clone()).collect()
@@ -145,22 +162,7 @@ pub fn running(place: &str, status: &Status) -> Survivor {
     }
 }
 
-/// Reads a data directory, and keeps its node from starting meanwhile.
-pub fn stopped(place: &str) -> Result<Survivor, Failure> {
-    let dir = Path::new(place);
-    // A lock that is created here would belong to the wrong user. Without one, no node has ever run in the directory.
-    let lock = match dir.join("lock").exists() {
-        false => None,
-        true => Some(PosixDisk::new(dir).lock().map_err(|error| {
-            Failure::Refused(format!(
-                "{place}: {error}. Stop that node, or give its peer address HOST:PORT instead of the directory"
-            ))
-        })?),
-    };
-    read(place, &PosixDisk::read_only(dir), lock)
-}
-
-fn read(place: &str, disk: &dyn Disk, lock: Option<DirLock>) -> Result<Survivor, Failure> {
+fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, Refusal> {
     let mut troubles = Vec::new();
     let known = identity::look(disk).map_err(|error| refused(format!("{place}: {error}")))?;
     let (cluster_name, node) = known.unzip();
@@ -212,7 +214,7 @@ fn read(place: &str, disk: &dyn Disk, lock: Option<DirLock>) -> Result<Survivor,
         had,
         cluster: state.as_ref().map(known_of),
         cluster_name,
-        is: Is::Stopped(Box::new(Directory { file, shelf, state, is_decided, _lock: lock })),
+        is: Is::Stopped(Box::new(Directory { file, shelf, state, is_decided })),
     })
 }
 
@@ -247,7 +249,7 @@ fn data_file(
     disk: &dyn Disk,
     troubles: &mut Vec<String>,
     had: &mut Seq,
-) -> Result<(String, Option<Shelf>), Failure> {
+) -> Result<(String, Option<Shelf>), Refusal> {
     let link = disk.read_link(CURRENT).map_err(refused)?;
     let current = link.unwrap_or_else(|| CURRENT.to_owned());
     if disk.exists(&current).map_err(refused)? {

@@ -8,25 +8,21 @@
 //! `control::rescue` says why the old cluster can do no harm.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use packmaster_core::control::{COMMAND_LEVEL, GenerationRecord, State, StateError};
-use packmaster_core::raft::{RaftLog, RaftLogError};
-use packmaster_core::replication::wire::Position;
-use packmaster_core::shelf::{Opened, Shelf, ShelfError};
-use packmaster_core::storage::task::{
-    AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING, generation_of,
-};
-use packmaster_core::storage::{Disk, DiskError, promise, whole};
-use packmaster_core::types::{Epoch, NodeId, Seq};
 use packmaster_proto::control as pb;
 use packmaster_proto::control::Rescue;
 use prost::Message;
 use slog::{Logger, info, warn};
 
-use super::identity::{self, IdentityError, Known};
-use crate::config::Config;
-use crate::node::peers::book;
+use super::identity::{IdentityError, Known};
+use super::{founders, identity};
+use crate::control::{COMMAND_LEVEL, GenerationRecord, State, StateError};
+use crate::raft::{RaftLog, RaftLogError};
+use crate::replication::wire::Position;
+use crate::shelf::{Opened, Shelf, ShelfError};
+use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING, generation_of};
+use crate::storage::{Disk, DiskError, promise, whole};
+use crate::types::{Epoch, NodeId, Seq};
 
 /// The name of the file with the decision: a `Rescue`, and its CRC32C in 4 bytes.
 const NAME: &str = "rescue";
@@ -37,8 +33,8 @@ const OF_THE_OLD: [&str; 11] = [
     promise::NAME,
     identity::NAME,
     identity::SECOND,
-    super::prepare::MEMBERS,
-    packmaster_core::storage::synced::SYNCED,
+    founders::MEMBERS,
+    crate::storage::synced::SYNCED,
     RECOVERING,
     REJOINING,
     AMNESIAC,
@@ -47,7 +43,9 @@ const OF_THE_OLD: [&str; 11] = [
 /// Added to the greatest term and index of the old Raft log.
 const AHEAD: u64 = 1000;
 
+/// Why a rescue cannot be read or carried out.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages say it")]
 pub enum RescueError {
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -97,8 +95,7 @@ pub fn last_state(disk: &dyn Disk, prefix: &str) -> Result<Option<(State, u64, u
         Err(RaftLogError::Corrupt { .. }) | Ok(None) => return Ok(None),
         log => log?.expect("checked above"),
     };
-    let founders =
-        super::prepare::known_founders(disk, &format!("{prefix}{}", super::prepare::MEMBERS))?;
+    let founders = founders::known_founders(disk, &format!("{prefix}{}", founders::MEMBERS))?;
     let snapshot = log.snapshot.as_ref();
     refuse_newer(snapshot, &log.entries)?;
     let last = log.entries.last().map(|entry| (entry.term, entry.index));
@@ -127,38 +124,27 @@ fn refuse_newer(
 }
 
 /// The last state of the cluster that a directory knows, also while a rescue is carried out there.
-pub(in crate::node) fn known_state(disk: &dyn Disk) -> Result<Option<State>, RescueError> {
+pub fn known_state(disk: &dyn Disk) -> Result<Option<State>, RescueError> {
     let aside = decided(disk)?.map(|rescue| last_state(disk, &prefix(&rescue))).transpose()?;
     Ok(aside.flatten().or(last_state(disk, "")?).map(|(state, ..)| state))
 }
 
 /// The beginning of the names under which the old cluster's files are kept.
-pub(in crate::node) fn prefix(rescue: &Rescue) -> String {
+pub fn prefix(rescue: &Rescue) -> String {
     let first: [u8; 4] = rescue.id[..4].try_into().expect("checked by `decided`");
     format!("orphans/rescue-{:08x}-", u32::from_be_bytes(first))
 }
 
 /// The node that begins the new cluster, as its configuration describes it.
 pub struct Rescued {
+    /// The name of the cluster.
     pub cluster: String,
+    /// Its id, which it keeps.
     pub node: NodeId,
     /// They count only if the Raft log is lost.
     pub members: Vec<pb::Member>,
     /// The present time, in microseconds since 1970.
     pub wall_us: u64,
-}
-
-impl Rescued {
-    pub(in crate::node) fn of(config: &Config) -> Rescued {
-        Rescued {
-            cluster: config.cluster.clone(),
-            node: config.node,
-            members: config.members.iter().map(book::message).collect(),
-            wall_us: SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |it| it.as_micros() as u64),
-        }
-    }
 }
 
 /// Carries out the decision of `ctl rescue apply`, if there is one.
@@ -230,7 +216,7 @@ fn put_aside(
 }
 
 /// Refuses the directory of another node.
-pub(in crate::node) fn check_identity(disk: &dyn Disk, me: &Rescued) -> Result<(), RescueError> {
+pub fn check_identity(disk: &dyn Disk, me: &Rescued) -> Result<(), RescueError> {
     match identity::look(disk)? {
         Some((cluster, node)) if (&cluster, node) != (&me.cluster, me.node) => {
             Err(IdentityError::Other { cluster, node: node.0 }.into())
@@ -240,7 +226,7 @@ pub(in crate::node) fn check_identity(disk: &dyn Disk, me: &Rescued) -> Result<(
 }
 
 /// Durably puts aside all that the directory remembers of the old cluster, except for its data.
-pub(in crate::node) fn put_memory_aside(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
+pub fn put_memory_aside(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
     for name in OF_THE_OLD {
         if disk.exists(name)? {
             disk.rename(name, &format!("{}{name}", prefix(rescue)))?;

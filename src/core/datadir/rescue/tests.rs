@@ -1,13 +1,12 @@
 use std::sync::Mutex;
 
-use packmaster_core::shelf::testing::commit;
-use packmaster_core::storage::DiskFile;
-use packmaster_core::storage::mem::MemDisk;
-use packmaster_core::types::Oid;
 use slog::o;
 
 use super::*;
-use crate::config::EXAMPLE;
+use crate::shelf::testing::commit;
+use crate::storage::DiskFile;
+use crate::storage::mem::MemDisk;
+use crate::types::Oid;
 
 /// Ends the process, so to speak, after a number of changes.
 struct KilledDisk {
@@ -65,17 +64,33 @@ const FILE: &str = "g00000001.durus";
 const LATER: &str = "g00000002-01234567.durus";
 const ID: [u8; 16] = [7; 16];
 
+fn first_of_three() -> Rescued {
+    let member = |id| pb::Member {
+        id,
+        name: format!("n{id}"),
+        role: "voter".into(),
+        may_be_master: true,
+        ..Default::default()
+    };
+    Rescued {
+        cluster: "shop".into(),
+        node: NodeId(1),
+        members: [1, 2, 3].map(member).into(),
+        wall_us: 1,
+    }
+}
+
 /// The directory of a stopped node, in which a rescue is decided.
-fn decided_disk(config: &Config) -> MemDisk {
+fn decided_disk(me: &Rescued) -> MemDisk {
     let disk = MemDisk::new();
     let mut shelf = Shelf::create(&disk, FILE).unwrap();
     commit(&mut shelf, &[(0, b"root", &[])]);
     disk.create(LATER).unwrap();
     disk.set_link(CURRENT, LATER).unwrap();
     let known = Known { disk_uuid: [1; 16], born: false, mended: false };
-    identity::mark_born(&disk, &config.cluster, config.node, known).unwrap();
+    identity::mark_born(&disk, &me.cluster, me.node, known).unwrap();
     promise::write(&disk, Epoch(4)).unwrap();
-    let state = State::first(config.members.iter().map(book::message)).unwrap();
+    let state = State::first(me.members.iter().cloned()).unwrap();
     let position =
         Position { generation: shelf.generation(), base_hash: shelf.base_hash(), tip: shelf.tip() };
     let generation = GenerationRecord {
@@ -88,7 +103,7 @@ fn decided_disk(config: &Config) -> MemDisk {
         block_root: None,
     };
     let rescue = Rescue { id: vec![1; 16].into(), epoch: 4, oid_limit: 900, ..Rescue::default() };
-    let state = state.rescued(config.node, &rescue, &position, generation, (70, 1)).unwrap();
+    let state = state.rescued(me.node, &rescue, &position, generation, (70, 1)).unwrap();
     write_raft_log(&(Arc::new(disk.clone()) as Arc<dyn Disk>), &state, 30, 70).unwrap();
     let rescue = Rescue {
         id: ID.to_vec().into(),
@@ -104,16 +119,16 @@ fn decided_disk(config: &Config) -> MemDisk {
 
 #[test]
 fn a_killed_start_continues_wherever_it_was() {
-    let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
+    let me = first_of_three();
     let log = Logger::root(slog::Discard, o!());
     let carry = |disk: &MemDisk, changes| {
         let disk: Arc<dyn Disk> =
             Arc::new(KilledDisk { disk: disk.clone(), left: Mutex::new(changes) });
-        carry_out(&disk, &Rescued::of(&config), &log)
+        carry_out(&disk, &me, &log)
     };
     let mut kills = 0;
     loop {
-        let disk = decided_disk(&config);
+        let disk = decided_disk(&me);
         let is_done = carry(&disk, kills).is_ok();
         if !is_done {
             carry(&disk, usize::MAX).unwrap();
@@ -124,13 +139,13 @@ fn a_killed_start_continues_wherever_it_was() {
         assert_eq!(state.rescues(), [[1; 16], ID]);
         assert_eq!(state.rollback_epoch(), Some(Epoch(1000)));
         assert_eq!((state.epoch(), state.oid_limit()), (Epoch(1000), Oid(900)));
-        assert_eq!((state.voters(), state.raft_voters()), (vec![config.node], vec![config.node]));
+        assert_eq!((state.voters(), state.raft_voters()), (vec![me.node], vec![me.node]));
         assert_eq!((state.members().count(), state.last_node()), (3, NodeId(103)));
         let disks: Vec<_> = state.members().map(|member| member.disk_uuid).collect();
         assert!(disks.contains(&Some(ID)) && disks.iter().all(|disk| *disk != Some([1; 16])));
         assert_eq!(promise::look(&disk).unwrap(), Some(Epoch(1000)));
         assert!(!Shelf::open(&disk, FILE).unwrap().shelf.is_blank());
-        let known = identity::read_or_make(&disk, &config.cluster, config.node, identity::new_uuid);
+        let known = identity::read_or_make(&disk, &me.cluster, me.node, || Ok([9; 16]));
         assert_eq!(known.unwrap(), Known { disk_uuid: ID, born: true, mended: false });
         let names = disk.list().unwrap();
         assert!(
@@ -152,15 +167,15 @@ fn a_killed_start_continues_wherever_it_was() {
 
 #[test]
 fn another_nodes_directory_and_a_damaged_decision_are_refused() {
-    let mut config = Config::parse(EXAMPLE, "example", &[]).unwrap();
+    let mut me = first_of_three();
     let log = Logger::root(slog::Discard, o!());
-    let disk = decided_disk(&config);
+    let disk = decided_disk(&me);
     let any: Arc<dyn Disk> = Arc::new(disk.clone());
-    config.node = NodeId(2);
-    let error = carry_out(&any, &Rescued::of(&config), &log).unwrap_err().to_string();
+    me.node = NodeId(2);
+    let error = carry_out(&any, &me, &log).unwrap_err().to_string();
     assert!(error.contains("belongs to node 1"), "{error}");
     disk.open(NAME).unwrap().write_at(3, b"?").unwrap();
-    let error = carry_out(&any, &Rescued::of(&config), &log).unwrap_err().to_string();
+    let error = carry_out(&any, &me, &log).unwrap_err().to_string();
     assert!(error.contains("repeat `packmaster ctl rescue apply`"), "{error}");
 }
 

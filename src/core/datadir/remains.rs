@@ -4,23 +4,21 @@
 
 use std::fmt::Write;
 
-use packmaster_core::admin::rfc3339;
-use packmaster_core::control::State;
-use packmaster_core::replication::quorum::majority;
-use packmaster_core::shelf::{Kind, Shelf, ShelfError, TxMeta, parse, split_transactions};
-use packmaster_core::storage::task::CURRENT;
-use packmaster_core::types::{Epoch, Seq, Tip};
 use packmaster_proto::control::Rescue;
 use serde_json::json;
 
-use super::search::Unread;
-use super::survivor::{Directory, Is, Known, Survivor};
-use crate::client::{Failure, refused};
+use super::survivor::{Directory, Is, Known, Refusal, Survivor, refused};
+use crate::admin::rfc3339;
+use crate::control::State;
+use crate::replication::quorum::majority;
+use crate::shelf::{Kind, Shelf, ShelfError, TxMeta, parse, split_transactions};
+use crate::storage::task::CURRENT;
+use crate::types::{Epoch, Seq, Tip};
 
 /// The old cluster may have gone on without the survivors. So epochs begin at the next multiple of this.
 const EPOCHS: u64 = 1000;
 /// For the same reason, this many member ids stay unused.
-pub(in crate::ctl) const IDS_AHEAD: u64 = 100;
+pub const IDS_AHEAD: u64 = 100;
 /// So do this many oids.
 pub const OIDS_AHEAD: u64 = 1 << 20;
 /// Only this many lost transactions are listed for people.
@@ -30,10 +28,6 @@ const SHOWN: usize = 10;
 pub struct Remains {
     /// In the order in which they were given or found.
     pub survivors: Vec<Survivor>,
-    /// Members at whose addresses nothing accepts a connection.
-    pub missing: Vec<String>,
-    /// Only if a survivor has a master. Otherwise nothing can be decided without them.
-    pub(super) unread: Vec<Unread>,
 }
 
 /// What a cluster lacks that begins with a certain survivor.
@@ -66,7 +60,7 @@ pub struct Consent {
 impl Remains {
     /// For survivors that were read already.
     pub fn of(survivors: Vec<Survivor>) -> Remains {
-        Remains { survivors, missing: Vec::new(), unread: Vec::new() }
+        Remains { survivors }
     }
 
     /// What the survivor with the newest epoch knows of the cluster.
@@ -84,7 +78,7 @@ impl Remains {
     }
 
     /// What is lost if the cluster continues with `chosen`.
-    pub fn loss(&self, chosen: &Survivor, tip: Tip) -> Result<MissingData, Failure> {
+    pub fn loss(&self, chosen: &Survivor, tip: Tip) -> Result<MissingData, Refusal> {
         let others = || self.survivors.iter().filter(|it| it.place != chosen.place);
         let own = chosen.directory().and_then(|it| it.shelf.as_ref());
         let mut transactions: Vec<Lost> = Vec::new();
@@ -116,7 +110,7 @@ impl Remains {
         chosen: &Survivor,
         Consent { id, figure, asked_by }: Consent,
         oids_ahead: u64,
-    ) -> Result<Rescue, Failure> {
+    ) -> Result<Rescue, Refusal> {
         let Some(Directory { file, shelf: Some(shelf), .. }) = chosen.directory() else {
             return Err(refused(format!(
                 "{} is no directory with a usable data file",
@@ -154,9 +148,9 @@ impl Remains {
     }
 
     /// Refuses if the old cluster would go on beside a new one.
-    pub fn check_given_up(&self) -> Result<(), Failure> {
+    pub fn check_given_up(&self) -> Result<(), Refusal> {
         if let Some(node) = self.works() {
-            return Err(Failure::Refused(format!(
+            return Err(Refusal(format!(
                 "the cluster has a master, as {} says: nothing has to be rescued. See `packmaster ctl status --node {}`",
                 node.name, node.place
             )));
@@ -164,7 +158,7 @@ impl Remains {
         // They have just started, or are in an election.
         let runs = |node: &Survivor| node.directory().is_none();
         match self.survivors.iter().find(|node| runs(node)) {
-            Some(node) if self.is_majority_of(runs) => Err(Failure::Refused(format!(
+            Some(node) if self.is_majority_of(runs) => Err(Refusal(format!(
                 "the running nodes are a majority, and can elect a master beside a new cluster. See `packmaster ctl status --node \
                  {}`. To give them up nevertheless, stop them first",
                 node.place
@@ -301,6 +295,7 @@ fn lacking(ours: &Shelf, theirs: &Shelf, at: &str) -> Result<Vec<Lost>, ShelfErr
     Ok(lost)
 }
 
-pub(in crate::ctl) fn next_epoch(greatest: Epoch) -> Epoch {
+/// The first epoch of a new cluster, if this is the greatest known one of the old.
+pub fn next_epoch(greatest: Epoch) -> Epoch {
     Epoch((greatest.0 / EPOCHS + 1) * EPOCHS)
 }

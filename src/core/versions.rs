@@ -10,8 +10,9 @@
 
 use std::fmt;
 
-use packmaster_core::admin::shell::printable;
 use packmaster_proto::control::{Formats, Hello};
+
+use crate::admin::shell::printable;
 
 /// The version of this program.
 pub const PROGRAM_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -23,7 +24,9 @@ pub const DIRECTORY_FORMAT: u32 = 1;
 /// A range of protocol versions, with both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Protocols {
+    /// The first version.
     pub oldest: u32,
+    /// The last one.
     pub newest: u32,
 }
 
@@ -78,7 +81,7 @@ pub fn negotiate(hello: &Hello) -> Result<u32, NoSharedProtocol> {
 }
 
 /// For the reports to other nodes.
-pub(crate) fn formats() -> Formats {
+pub fn formats() -> Formats {
     Formats {
         protocol_oldest: PROTOCOLS.oldest,
         protocol_newest: PROTOCOLS.newest,

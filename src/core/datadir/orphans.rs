@@ -1,0 +1,45 @@
+//! The files in which a node keeps what it has cut off or replaced.
+
+/// All names begin with this.
+pub const FOLDER: &str = "orphans/";
+/// Greatest length of a header in bytes.
+pub const HEAD_BYTES: u32 = 64 << 10;
+
+/// The header of a file with transactions that were cut off.
+pub struct Cut {
+    /// Length of the header in bytes.
+    pub header: u64,
+    /// Of the file that they were cut off.
+    pub generation: u64,
+    /// Seq and offset of the last transaction before them.
+    pub after: (u64, u64),
+    /// Their last seq.
+    pub to: u64,
+    /// For which master they were cut off.
+    pub whose: String,
+    /// When, in microseconds since 1970.
+    pub at_wall_us: u64,
+}
+
+impl Cut {
+    /// None if the file holds something else.
+    pub fn parse(head: &[u8]) -> Option<Cut> {
+        let end = head.windows(2).position(|two| two == b"\n\n")?;
+        let text = str::from_utf8(&head[..end]).ok()?;
+        let field =
+            |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        let tip = |name: &str, part: &str| {
+            let mut words = field(name)?.split(' ');
+            words.find(|word| *word == part)?;
+            words.next()?.parse::<u64>().ok()
+        };
+        Some(Cut {
+            header: end as u64 + 2,
+            generation: field("generation")?.parse().ok()?,
+            after: (tip("after", "seq")?, tip("after", "offset")?),
+            to: tip("to", "seq")?,
+            whose: field("cut_for")?.to_owned(),
+            at_wall_us: field("cut_at_wall_us")?.parse().ok()?,
+        })
+    }
+}

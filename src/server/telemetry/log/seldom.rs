@@ -1,0 +1,31 @@
+//! Keeps a frequent event from filling the log.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Repeated events are logged at most once in this time. The line says how many were left out.
+const LINE_EVERY: Duration = Duration::from_secs(1);
+
+/// Allows one line in the log per second, however often something happens.
+#[derive(Default)]
+pub struct Seldom(Mutex<LastLogged>);
+
+#[derive(Default)]
+struct LastLogged {
+    at: Option<Instant>,
+    /// How often it has happened since the last line.
+    left_out: u64,
+}
+
+impl Seldom {
+    /// Counts one more event. Returns `Some` if it should be logged, with the number of events that were not.
+    pub fn line(&self) -> Option<u64> {
+        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if said.at.is_some_and(|at| at.elapsed() < LINE_EVERY) {
+            said.left_out += 1;
+            return None;
+        }
+        said.at = Some(Instant::now());
+        Some(std::mem::take(&mut said.left_out))
+    }
+}
