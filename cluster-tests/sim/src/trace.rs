@@ -135,7 +135,7 @@ impl Drain for Lines {
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), slog::Never> {
         // Raft logs too much.
         let wanted = match record.level() {
-            Level::Debug => record.module().starts_with("packmaster_pure::node_core"),
+            Level::Debug => record.module().starts_with("packmaster_core::node"),
             level => level.is_at_least(Level::Info) && !record.module().starts_with("raft"),
         };
         if !wanted {
