@@ -1,4 +1,5 @@
-//! A restore of many small objects from a distant S3: `cargo bench --workspace --bench archive [-- OBJECTS [RUNS]]`.
+//! A restore of many small objects from a distant S3.
+//! Options: `--objects`, `--rounds`.
 //!
 //! The server is a stand-in in memory that waits 20 ms before each answer. Each restore is paired with the time that
 //! one request after the other would take, from a sample of 100. The archive is built from its format document.
@@ -19,15 +20,17 @@ use packmaster::types::Chain;
 use serde_json::{Value, json};
 use sha1::{Digest, Sha1};
 
+use crate::support::Options;
+use crate::support::large::memory_mib;
+
 const DELAY: Duration = Duration::from_millis(20);
 const SAMPLE: usize = 100;
 const FOLDER: &str = "v2-t0001-n000001-plain-0000000000000000-0000000000000000";
 
 type Objects = BTreeMap<String, Vec<u8>>;
 
-fn main() {
-    let numbers: Vec<usize> = std::env::args().filter_map(|word| word.parse().ok()).collect();
-    let (count, runs) = (*numbers.first().unwrap_or(&10_000), *numbers.get(1).unwrap_or(&5));
+pub fn run(options: &Options) {
+    let (count, runs) = (options.objects.unwrap_or(10_000) as usize, options.rounds(5));
     let (file, objects) = archive(count);
     let keys: Vec<String> = objects.keys().take(SAMPLE).cloned().collect();
     let server = serve(objects);
@@ -144,18 +147,14 @@ fn restore(server: SocketAddr, file: &[u8]) -> (f64, f64) {
     command.current_dir(dir.path()).env_clear().stdout(Stdio::null());
     command.env("AWS_ENDPOINT", format!("http://{server}")).env("AWS_ALLOW_HTTP", "true");
     command.env("AWS_ACCESS_KEY_ID", "bench").env("AWS_SECRET_ACCESS_KEY", "bench");
-    let (began, mut peak_kib) = (Instant::now(), 0.0_f64);
+    let (began, mut peak_mib) = (Instant::now(), 0.0_f64);
     let mut child = command.spawn().expect("start packmaster");
     while child.try_wait().expect("query packmaster").is_none() {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-        let peak =
-            status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
-        peak_kib = peak_kib.max(peak.and_then(|kib| kib.parse().ok()).unwrap_or(0.0));
+        peak_mib = peak_mib.max(memory_mib(child.id(), "VmHWM:").unwrap_or(0.0));
         std::thread::sleep(Duration::from_millis(5));
     }
     let seconds = began.elapsed().as_secs_f64();
     assert!(child.wait().expect("wait for packmaster").success());
     assert!(std::fs::read(dir.path().join("restored.durus")).expect("read the result") == file);
-    (seconds, peak_kib / 1024.0)
+    (seconds, peak_mib)
 }

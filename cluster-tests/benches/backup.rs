@@ -1,7 +1,8 @@
-//! A backup beside `cp`, `sync` and `sha1sum` of the node's file: `cargo bench --workspace --bench backup -- [PAIRS [MB]]`.
+//! A backup beside `cp`, `sync` and `sha1sum` of the node's file.
+//! Options: `--rounds`, `--mb`.
 //!
 //! A is the three commands and B is `ctl backup`, in seconds. The node runs on the same machine, and its file is in the
-//! page cache. `PACKMASTER_BIN` names another binary.
+//! page cache.
 
 use std::fs;
 use std::process::Command;
@@ -12,17 +13,14 @@ use cluster_tests::cluster::Builder;
 use cluster_tests::{bigfile, stock};
 use serde_json::json;
 
-#[expect(dead_code, reason = "this bench drives no clients")]
-mod pairs;
+use crate::support::turns::{paired, print_head};
+use crate::support::{Options, TEXT};
 
-/// Mean length of the text in an object, in bytes; and the number of such objects in a megabyte.
-const TEXT: usize = 190;
+/// The number of generated objects in a megabyte.
 const OBJECTS_PER_MB: u64 = 3667;
 
-fn main() {
-    let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    let number = |nth: usize| args.get(nth).map(|text| text.parse::<u64>().expect("a number"));
-    let (rounds, mb) = (number(0).unwrap_or(7) as usize, number(1).unwrap_or(1000));
+pub fn run(options: &Options) {
+    let (rounds, mb) = (options.rounds(7), options.mb.unwrap_or(1000));
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let (plain, copy) = (dir.path().join("plain.durus"), dir.path().join("copy.durus"));
     bigfile::write(&plain, OBJECTS_PER_MB * mb, TEXT).expect("write a file");
@@ -48,9 +46,9 @@ fn main() {
         took
     };
     measure(0);
-    pairs::print_head();
+    print_head();
     let what = format!("backup of {} MB, s", bytes / 1_000_000);
-    let row = pairs::paired(&what, "at most 1.5", rounds, measure);
+    let row = paired(&what, "at most 1.5", rounds, measure);
     println!("{}", json!({ "benchmark": "backup", "bytes": bytes, "rows": [row] }));
     cluster.finish();
 }

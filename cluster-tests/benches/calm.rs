@@ -1,12 +1,10 @@
-//! Whether a busy cluster holds elections that nobody asked for: `cargo bench --workspace --bench calm [-- SECONDS [OBJECTS]]`.
+//! Whether a busy cluster holds elections that nobody asked for.
+//! Options: `--seconds` (in all), `--objects`.
 //!
 //! Three nodes with default settings have a generated file. Eight clients load and change objects without a pause, one pack
 //! follows the other, and cargo compiles this workspace from nothing, again and again. The nodes' logs show the elections, and
 //! how often a single node found another one overdue. The bench fails if there was an election other than those of the
 //! packs. The last line of the output has all figures as JSON.
-
-mod beside;
-mod steady;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,17 +13,17 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use beside::Beside;
 use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::{bigfile, stock};
 use serde_json::{Value, json};
-use steady::{Load, quantile_of};
 
-const SECONDS: u64 = 3600;
+use crate::support::beside::Beside;
+use crate::support::steady::{Load, quantile_of};
+use crate::support::{Options, TEXT};
+
+const SECONDS: f64 = 3600.0;
 const OBJECTS: u64 = 200_000;
-/// Mean length of the text in an object, in bytes.
-const TEXT: usize = 190;
 /// The clients are started anew after this many seconds, since they keep the time of every answer.
 const PART_S: f64 = 60.0;
 /// Time between two looks whether the pack has ended.
@@ -33,18 +31,15 @@ const LOOK: Duration = Duration::from_secs(1);
 /// The reasons of the elections that the bench itself causes.
 const ASKED_FOR: [&str; 2] = ["bootstrap", "generation_switch"];
 
-fn main() {
-    // cargo adds the argument --bench.
-    let args = std::env::args().skip(1).filter(|arg| arg != "--bench");
-    let mut numbers = args.map(|text| text.parse::<u64>().expect("a number"));
-    let (seconds, objects) = (numbers.next().unwrap_or(SECONDS), numbers.next().unwrap_or(OBJECTS));
+pub fn run(options: &Options) {
+    let (seconds, objects) = (options.seconds(SECONDS), options.objects.unwrap_or(OBJECTS));
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let path = dir.path().join("made.durus");
     let made = bigfile::write(&path, objects, TEXT).expect("write the file");
     let cluster = Builder::default().import(&path).set("log.format=json").start();
     let target = dir.path().join("compiled");
     let compiler = Beside::start(move || compile(target.clone()));
-    let end = monotonic() + seconds as f64;
+    let end = monotonic() + seconds;
     let (mut commits, mut errors, mut slowest_ms) = (0, 0, 0.0_f64);
     while monotonic() < end {
         let load = Load::start(&cluster.nodes, &made.live);

@@ -1,16 +1,14 @@
-//! Loads and commits of Durus clients, beside what is possible on this machine: `cargo bench --workspace --bench clients
-//! [-- SECONDS [RUNS [OLD]]]`. OLD is the binary of another build; `ROWS=bulk` runs only the rows with that word.
+//! Loads and commits of Durus clients, beside what is possible on this machine.
+//! Options: `--seconds`, `--rounds`, `--old`. The parts are the workloads, and `many` for thousands of clients.
 //!
 //! `packmaster bench` drives all servers in turns, so that other work on the machine affects all of them:
 //!
-//! * a cluster of three nodes, and one of the build OLD. They sync each commit (fdatasync) on a majority of the nodes.
+//! * a cluster of three nodes, and one of the old build. They sync each commit (fdatasync) on a majority of the nodes.
 //! * the *ceiling*, minimal servers. For loads these are three no-op servers (`floor`). For commits they are three
 //!   replication-only servers (`floor::replicated`), which answer loads from memory.
 //! * a stock `durus -s` 4.3, which never syncs.
 //!
 //! Ratios are medians of the ratios of each run. The last line of the output has all figures as JSON.
-
-mod floor;
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -21,7 +19,6 @@ use std::time::Instant;
 
 use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster};
-use cluster_tests::driver::drive;
 use cluster_tests::journal::median;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock;
@@ -29,35 +26,35 @@ use cluster_tests::usage::Usage;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
-const SECONDS: u64 = 2;
+use crate::support::driver::{MEDIAN_MS, OBJECTS, REQUESTS, drive};
+use crate::support::turns::in_turns;
+use crate::support::{Options, floor};
+
+pub const PARTS: &[&str] = &["load", "bulk", "commit", "mixed", "many"];
+const SECONDS: f64 = 2.0;
 const RUNS: usize = 5;
 /// The row of many clients has this many connections, and this many of them are busy.
 const CONNECTED: u32 = 5000;
 const BUSY: u32 = 100;
-const REQUESTS: &str = "/requests_per_second";
-const MEDIAN_MS: &str = "/latency_ms/p50";
 
 /// A row's name, the workload and the number of clients, the figure in the driver's answer, and the target.
 const ROWS: [(&str, &str, u32, &str, &str); 6] = [
     ("loads/s, 16 clients", "load", 16, REQUESTS, "0.95"),
     ("load, 1 client, ms", "load", 1, MEDIAN_MS, "0.035 ms"),
-    ("bulk loads, 1 KB objects/s", "bulk", 16, "/objects_per_second", "0.70"),
+    ("bulk loads, 1 KB objects/s", "bulk", 16, OBJECTS, "0.70"),
     ("commits/s, 16 clients", "commit", 16, REQUESTS, "0.90"),
     ("commit, 1 client, ms", "commit", 1, MEDIAN_MS, "1.10"),
     ("mixed, requests/s", "mixed", 16, REQUESTS, "0.85"),
 ];
 
 struct Plan {
-    seconds: u64,
+    seconds: f64,
     runs: usize,
-    /// The cluster of this build, and that of OLD if there is one.
+    /// The cluster of this build, and that of the old one if there is one.
     clusters: Vec<Cluster>,
 }
 
-fn main() {
-    // cargo adds the argument --bench.
-    let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    let number = |nth: usize| args.get(nth).map(|text| text.parse::<u64>().expect("a number"));
+pub fn run(options: &Options) {
     let most = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most })
         .expect("allow many sockets");
@@ -65,21 +62,17 @@ fn main() {
     let fdatasync_ms = fdatasync_ms(dir.path());
     println!("fdatasync of 1.2 KB: median {fdatasync_ms:.2} ms");
     let plan = Plan {
-        seconds: number(0).unwrap_or(SECONDS),
-        runs: number(1).map_or(RUNS, |runs| runs as usize),
+        seconds: options.seconds(SECONDS),
+        runs: options.rounds(RUNS),
         clusters: [Cluster::start()]
             .into_iter()
-            .chain(args.get(2).map(|old| Builder::default().binary(Path::new(old)).start()))
+            .chain(options.old.first().map(|old| Builder::default().binary(old).start()))
             .collect(),
     };
-    let mut rows = beside_ceilings(&plan, dir.path());
-    rows.extend(is_wanted("many clients").then(|| many_clients(&plan)));
+    let mut rows = beside_ceilings(options, &plan, dir.path());
+    rows.extend(options.wants("many").then(|| many_clients(&plan)));
     plan.clusters.into_iter().for_each(Cluster::finish);
     println!("{}", json!({ "benchmark": "clients", "fdatasync_ms": fdatasync_ms, "rows": rows }));
-}
-
-fn is_wanted(name: &str) -> bool {
-    std::env::var("ROWS").map_or(true, |words| words.split(',').any(|word| name.contains(word)))
 }
 
 /// Median time of an fdatasync after an append as large as a commit, on the disk that the bench uses.
@@ -98,7 +91,7 @@ fn fdatasync_ms(dir: &Path) -> f64 {
     median(times.collect())
 }
 
-fn beside_ceilings(plan: &Plan, dir: &Path) -> Vec<Value> {
+fn beside_ceilings(options: &Options, plan: &Plan, dir: &Path) -> Vec<Value> {
     let ports = Ports::reserve();
     let server = stock::Server::start(&dir.join("stock.durus"), ports.port(0));
     let no_op: Vec<SocketAddr> = (0..3).map(|_| floor::start()).collect();
@@ -108,7 +101,8 @@ fn beside_ceilings(plan: &Plan, dir: &Path) -> Vec<Value> {
         "medians", "stock", "ceiling", "ours", "old", "of ceiling", "old of it", "of old"
     );
     let mut rows = Vec::new();
-    for (name, workload, clients, figure, target) in ROWS.into_iter().filter(|row| is_wanted(row.0))
+    for (name, workload, clients, figure, target) in
+        ROWS.into_iter().filter(|row| options.wants(row.1))
     {
         let ceiling = if matches!(workload, "commit" | "mixed") { &replicated } else { &no_op };
         // One client uses the master, as the first replication-only server is.
@@ -141,16 +135,7 @@ fn master_first(cluster: &Cluster) -> Vec<SocketAddr> {
     addresses
 }
 
-/// The figures of each server. Each run begins with another one.
-fn in_turns(runs: usize, servers: usize, mut measure: impl FnMut(usize) -> f64) -> Vec<Vec<f64>> {
-    let mut figures = vec![Vec::new(); servers];
-    for which in (0..runs).flat_map(|run| (run..run + servers).map(|nth| nth % servers)) {
-        figures[which].push(measure(which));
-    }
-    figures
-}
-
-/// `figures`: those of the ceiling, of this build, and perhaps of OLD.
+/// `figures`: those of the ceiling, of this build, and perhaps of the old one.
 fn row(name: &str, stock: Option<f64>, figures: &[Vec<f64>], target: &str) -> Value {
     let [ceiling, ours, old] = [0, 1, 2].map(|which| figures.get(which).cloned().map(median));
     let ratios = [(1, 0), (2, 0), (1, 2)]

@@ -1,33 +1,32 @@
-//! Commits while other clients load objects that are not in memory: `cargo bench --workspace --bench cold [-- OBJECTS
-//! [RUNS [SECONDS]]]`.
+//! Commits while other clients load objects that are not in memory.
+//! Options: `--objects`, `--rounds`, `--seconds`, `--old`.
 //!
 //! A single node has a large file. Each run drops the file from the page cache. Then four clients load random objects,
 //! 100 at a time, while four others commit. Afterwards the bench measures loads with the whole file in memory. Other
-//! builds take turns with this one on the same data directory (see `large`). The last line of the output has all
+//! builds take turns with this one on the same data directory. The last line of the output has all
 //! figures as JSON.
 
-mod large;
-
 use std::fs::File;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cluster_tests::binary;
 use cluster_tests::client::{Busy, Client};
 use cluster_tests::cluster::{Builder, Cluster};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 use rustix::fs::{Advice, fadvise};
-use serde_json::{Value, json};
+use serde_json::json;
+
+use crate::support::driver::{self, P99_MS, REQUESTS};
+use crate::support::{Options, large};
 
 const OBJECTS: u64 = 10_000_000;
-const RUNS: u64 = 3;
+const RUNS: usize = 3;
 const READERS: u64 = 4;
 const LOADED_AT_ONCE: u64 = 100;
-const SECONDS: u64 = 5;
+const SECONDS: f64 = 5.0;
 
 /// The figures that `measure` returns, in order.
 const ROWS: [&str; 7] = [
@@ -40,28 +39,29 @@ const ROWS: [&str; 7] = [
     "bulk loads, 16 clients, objects/s, in memory",
 ];
 
-fn main() {
-    let (objects, runs) = (large::argument(0, OBJECTS), large::argument(1, RUNS));
+pub fn run(options: &Options) {
+    let (objects, runs) = (options.objects.unwrap_or(OBJECTS), options.rounds(RUNS));
     let mut cluster = Builder::default().nodes(1).import(&large::file(objects).0).prepare();
     cluster.launch(0);
     large::wait_healthy(&cluster);
-    let medians = large::in_turns(ROWS, runs, |program, run| {
+    let medians = large::compare(options, ROWS, runs, |program, run| {
         cluster.terminate(0);
         cluster.launch_by(0, Command::new(program));
         large::wait_healthy(&cluster);
-        measure(&cluster, objects, run)
+        measure(&cluster, objects, run as u64, options.seconds(SECONDS))
     });
     cluster.finish();
-    let figures = large::json(&ROWS, &medians);
+    let figures = large::json(options, &ROWS, &medians);
     println!(
         "{}",
         json!({ "benchmark": "cold", "objects": objects, "runs": runs, "figures": figures })
     );
 }
 
-fn measure(cluster: &Cluster, objects: u64, run: u64) -> [f64; ROWS.len()] {
+fn measure(cluster: &Cluster, objects: u64, run: u64, seconds: f64) -> [f64; ROWS.len()] {
     let (address, file) = (cluster.nodes[0].durus, cluster.nodes[0].file());
-    let alone = drive(address, "commit", 4);
+    let drive = |workload, clients| driver::drive(&[address], workload, clients, seconds);
+    let alone = drive("commit", 4);
     drop_from_cache(&file);
     let loaded = Arc::new(AtomicU64::new(0));
     let readers = Busy::start((0..READERS).map(|nth| {
@@ -75,20 +75,19 @@ fn measure(cluster: &Cluster, objects: u64, run: u64) -> [f64; ROWS.len()] {
         }
     }));
     let began = std::time::Instant::now();
-    let beside = drive(address, "commit", 4);
+    let beside = drive("commit", 4);
     let cold = loaded.load(Ordering::Relaxed) as f64 / began.elapsed().as_secs_f64();
     readers.finish();
     large::read_all(&file);
-    let figure = |answer: &Value, at: &str| answer.pointer(at).and_then(Value::as_f64).expect(at);
-    let [without, with] = [&alone, &beside].map(|it| figure(it, "/requests_per_second"));
+    let (without, with) = (alone.figure(REQUESTS), beside.figure(REQUESTS));
     [
         without,
         with,
         with / without,
         cold,
-        figure(&beside, "/latency_ms/p99"),
-        figure(&drive(address, "load", 16), "/requests_per_second"),
-        figure(&drive(address, "bulk", 16), "/objects_per_second"),
+        beside.figure(P99_MS),
+        drive("load", 16).figure(REQUESTS),
+        drive("bulk", 16).figure(driver::OBJECTS),
     ]
 }
 
@@ -96,16 +95,4 @@ fn drop_from_cache(file: &Path) {
     let file = File::open(file).expect("open the node's file");
     file.sync_all().expect("sync the node's file");
     fadvise(&file, 0, None, Advice::DontNeed).expect("drop it from the page cache");
-}
-
-fn drive(address: SocketAddr, workload: &str, clients: u32) -> Value {
-    let output = Command::new(binary::packmaster())
-        .args(["bench", "--output", "json", "--workload", workload])
-        .arg(format!("--address={address}"))
-        .arg(format!("--clients={clients}"))
-        .arg(format!("--time={}s", large::argument(2, SECONDS)))
-        .output()
-        .expect("start packmaster bench");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).expect("JSON")
 }

@@ -1,5 +1,5 @@
-//! Stock Python clients that change the same objects, compared with stock Durus: `cargo bench --workspace --bench
-//! contention [-- SECONDS [RUNS]]`.
+//! Stock Python clients that change the same objects, compared with stock Durus.
+//! Options: `--seconds`, `--rounds`.
 //!
 //! Eight client processes (`contend.py`) read and write a few shared objects. A stock `durus -s` 4.3 and a cluster of
 //! three nodes on this machine take turns. Printed are the share of transactions that end in a conflict (lost), and the
@@ -14,19 +14,18 @@ use cluster_tests::ports::Ports;
 use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 
-const SECONDS: u64 = 4;
-const RUNS: u64 = 3;
+use crate::support::Options;
+
+const SECONDS: f64 = 4.0;
+const RUNS: usize = 3;
 const WORKLOADS: [(&str, &str); 3] = [
     ("own", "read and write an own object"),
     ("others", "read 3 of 64, write an own one"),
     ("hot", "read 3 of 64, write one of them"),
 ];
 
-fn main() {
-    // cargo adds the argument --bench.
-    let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    let number = |nth: usize| args.get(nth).map(|text| text.parse::<u64>().expect("a number"));
-    let (seconds, runs) = (number(0).unwrap_or(SECONDS), number(1).unwrap_or(RUNS));
+pub fn run(options: &Options) {
+    let (seconds, runs) = (options.seconds(SECONDS), options.rounds(RUNS));
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let cluster = Cluster::start();
     let ports: Vec<_> = cluster.nodes.iter().map(|node| node.durus.port().to_string()).collect();
@@ -64,10 +63,10 @@ fn main() {
     println!("{}", json!({ "benchmark": "contention", "rows": rows }));
 }
 
-fn contend(ports: &str, workload: &str, seconds: u64) -> Value {
+fn contend(ports: &str, workload: &str, seconds: f64) -> Value {
     let seconds_text = seconds.to_string();
     let args = ["--ports", ports, "--workload", workload, "--seconds", &seconds_text];
-    python::run("contend.py", &args, seconds + 60)
+    python::run("contend.py", &args, seconds as u64 + 60)
 }
 
 /// Figures by name, with one value for each run.

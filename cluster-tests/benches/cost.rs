@@ -1,19 +1,22 @@
-//! What a commit and a load cost on each node: `cargo bench --workspace --bench cost [-- SECONDS]`.
+//! What a commit and a load cost on each node.
+//! Options: `--seconds`.
 //!
 //! 16 clients are spread over three nodes. Processor time, wake-ups and bytes come from `/proc`. System calls and syncs
 //! are counted by `perf stat` in a second run, because counting makes them slower; without `perf` or the permission to
-//! use tracepoints, these columns are empty. `PACKMASTER_BIN` names another build. The last line of the output has all
+//! use tracepoints, these columns are empty. The last line of the output has all
 //! figures as JSON.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
 use cluster_tests::cluster::Cluster;
-use cluster_tests::driver::drive;
 use cluster_tests::usage::Usage;
 use serde_json::{Value, json};
 
-const SECONDS: u64 = 3;
+use crate::support::Options;
+use crate::support::driver::drive;
+
+const SECONDS: f64 = 3.0;
 const CLIENTS: u32 = 16;
 const COLUMNS: [&str; 8] =
     ["µs", "in kernel", "wake-ups", "bytes read", "to disk", "calls", "sends", "syncs"];
@@ -24,17 +27,15 @@ const COUNTED: [&[&str]; 3] = [
     &["syscalls:sys_enter_fdatasync", "syscalls:sys_enter_fsync"],
 ];
 
-fn main() {
-    // cargo adds the argument --bench.
-    let seconds = std::env::args().skip(1).find(|arg| arg != "--bench");
-    let seconds = seconds.map_or(SECONDS, |text| text.parse().expect("a number of seconds"));
+pub fn run(options: &Options) {
+    let seconds = options.seconds(SECONDS);
     let cluster = Cluster::start();
     let rows = ["commit", "load"].map(|workload| measure(&cluster, workload, seconds));
     cluster.finish();
     println!("{}", json!({ "benchmark": "cost", "rows": rows }));
 }
 
-fn measure(cluster: &Cluster, workload: &str, seconds: u64) -> Value {
+fn measure(cluster: &Cluster, workload: &str, seconds: f64) -> Value {
     let pids = cluster.pids();
     let requests = || drive(&cluster.addresses(), workload, CLIENTS, seconds).figure("/requests");
     let before: Vec<Usage> = pids.iter().map(|pid| Usage::of(*pid)).collect();
@@ -54,7 +55,7 @@ fn measure(cluster: &Cluster, workload: &str, seconds: u64) -> Value {
         );
     }
 
-    let heading = format!("per {workload}, {:.0}/s", done / seconds as f64);
+    let heading = format!("per {workload}, {:.0}/s", done / seconds);
     println!("{heading:<22}{}", COLUMNS.map(|name| format!("{name:>11}")).concat());
     let all = (0..nodes[0].len()).map(|nth| nodes.iter().filter_map(|it| it.get(nth)).sum());
     let master = cluster.master();

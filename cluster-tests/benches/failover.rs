@@ -1,5 +1,5 @@
-//! How long no client can commit when mastership moves:
-//! `cargo bench --workspace --bench failover [-- [ROUNDS] [MODE...] [/PATH/OF/OLD/packmaster]]`.
+//! How long no client can commit when mastership moves.
+//! Options: `--rounds`, `--old`.
 //!
 //! In each round four clients at the surviving nodes commit small objects of their own as fast as they get answers. The
 //! *pause* is the time from a kill to the first acknowledgement of a commit that a client began after it. Answers that
@@ -9,29 +9,41 @@
 //! In the modes with a writer, `dd` writes a gigabyte and syncs it, again and again. A thread measures the disk's own syncs
 //! meanwhile, and each pause is compared with the longest of those during it.
 //!
-//! `target/bench/failover.svg` shows the stages of the kills. The last line of the output has all figures as JSON.
+//! The part `etcd` kills and freezes the leader of etcd, if that is on the PATH.
+//! The last line of the output has all figures as JSON.
 
-mod beside;
-mod pause;
-mod stages;
-
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use beside::Beside;
 use cluster_tests::binary::packmaster;
 use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::journal::median;
 use cluster_tests::stock;
-use pause::{CLIENTS, Mode, Round, make_root, round};
+use rustix::process::Signal;
 use serde_json::{Value, json};
-use stages::{Ends, Marks, STAGES};
 
+use crate::support::beside::Beside;
+use crate::support::pause::{CLIENTS, Mode, Round, make_root, round};
+use crate::support::stages::{Ends, Marks, STAGES};
+use crate::support::turns::in_turns;
+use crate::support::{Options, etcd};
+
+pub const PARTS: &[&str] = &[
+    "kill",
+    "kill-with-leader",
+    "promote",
+    "stop",
+    "stop-with-leader",
+    "writer",
+    "writer-with-leader",
+    "etcd",
+];
+const ETCD_ROUNDS: usize = 5;
 /// Time between two syncs of the thread that measures the disk.
 const SYNC_EVERY: Duration = Duration::from_millis(2);
 
@@ -57,25 +69,17 @@ const CASES: [Case; 7] = [
 /// One round, and its stages if it is a kill.
 type Seen = (Round, Option<Ends>);
 
-fn main() {
-    // cargo adds the argument --bench.
-    let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    let rounds: Option<usize> = args.iter().find_map(|arg| arg.parse().ok());
-    let old = args.iter().find(|arg| arg.contains('/')).map(|path| ("before", PathBuf::from(path)));
+pub fn run(options: &Options) {
+    let old = options.old.first().map(|path| ("before", path.clone()));
     let builds: Vec<_> = old.into_iter().chain([("this build", packmaster())]).collect();
-    let named = |arg: &String| CASES.iter().find(|case| case.name == arg).expect("a known mode");
-    let modes = args.iter().filter(|arg| arg.parse::<usize>().is_err() && !arg.contains('/'));
-    let mut cases: Vec<&Case> = modes.map(named).collect();
-    if cases.is_empty() {
-        cases.extend(&CASES);
-    }
     println!("{:<32} {:>8} {:>8} {:>8} {:>7}  target", "ms", "median", "max", "usual", "errors");
-    let (mut rows, mut bars) = (Vec::new(), Vec::new());
-    for case in cases {
-        let measure = || in_turns(&builds, case.mode, rounds.unwrap_or(case.rounds));
-        let (seen, syncs) = match case.name.starts_with("writer") {
-            true => beside_writer(measure),
-            false => (measure(), Vec::new()),
+    let mut rows = Vec::new();
+    for case in CASES.iter().filter(|case| options.wants(case.name)) {
+        let measure = || rounds_of(&builds, case.mode, options.rounds(case.rounds));
+        let (seen, syncs) = if case.name.starts_with("writer") {
+            beside_writer(measure)
+        } else {
+            (measure(), Vec::new())
         };
         for ((build, _), seen) in builds.iter().zip(&seen) {
             let name = format!("{}, {build}", case.name);
@@ -85,17 +89,12 @@ fn main() {
             } else if let Some(ends) = median_ends(seen) {
                 println!("  stages end at {ends:.2?}");
                 row["stage_ends_ms"] = json!(ends);
-                bars.push((name, ends));
             }
             rows.push(row);
         }
     }
-    if !bars.is_empty() {
-        let dir = stock::target_dir().join("bench");
-        fs::create_dir_all(&dir).expect("create the directory");
-        let path = dir.join("failover.svg");
-        stages::draw(&path, &bars).expect("draw the picture");
-        println!("picture: {}", path.display());
+    if options.wants("etcd") {
+        rows.extend(beside_etcd(options.rounds(ETCD_ROUNDS)));
     }
     let stages = STAGES.map(|(name, _)| name);
     let all =
@@ -104,18 +103,14 @@ fn main() {
 }
 
 /// Returns the rounds of each build.
-fn in_turns(builds: &[(&str, PathBuf)], mode: Mode, rounds: usize) -> Vec<Vec<Seen>> {
+fn rounds_of(builds: &[(&str, PathBuf)], mode: Mode, rounds: usize) -> Vec<Vec<Seen>> {
     // Nodes that have seen a stall wait longer for minutes. So each SIGSTOP gets a new cluster.
     let per_cluster = if matches!(mode, Mode::Stop | Mode::StopWithLeader) { 1 } else { rounds };
     let mut seen: Vec<Vec<Seen>> = builds.iter().map(|_| Vec::new()).collect();
     for _ in 0..rounds / per_cluster {
-        let mut clusters: Vec<_> = builds.iter().map(|(_, it)| (start(it), Vec::new())).collect();
-        for _ in 0..per_cluster {
-            for (cluster, done) in &mut clusters {
-                done.push(round(cluster, mode));
-            }
-        }
-        for ((cluster, done), seen) in clusters.into_iter().zip(&mut seen) {
+        let mut clusters: Vec<_> = builds.iter().map(|(_, binary)| start(binary)).collect();
+        let done = in_turns(per_cluster, builds.len(), |which| round(&mut clusters[which], mode));
+        for ((cluster, done), seen) in clusters.into_iter().zip(done).zip(&mut seen) {
             let marks = Marks::read(&cluster);
             cluster.finish();
             seen.extend(done.into_iter().map(|round: Round| {
@@ -150,6 +145,29 @@ fn median_ends(seen: &[Seen]) -> Option<Ends> {
     let all: Vec<Ends> = seen.iter().filter_map(|(_, ends)| *ends).collect();
     let of_stage = |stage: usize| median(all.iter().map(|ends| ends[stage]).collect());
     (!all.is_empty()).then(|| std::array::from_fn(of_stage))
+}
+
+fn beside_etcd(rounds: usize) -> Vec<Value> {
+    let Some(version) = etcd::version() else {
+        println!("etcd is left out: it is not on the PATH");
+        return Vec::new();
+    };
+    println!("{version}");
+    let mut rows = Vec::new();
+    for (fault, signal) in [("kill", Signal::KILL), ("stop", Signal::STOP)] {
+        let timings = etcd::TIMINGS;
+        let all = in_turns(rounds, timings.len(), |which| etcd::pause_ms(timings[which].1, signal));
+        for ((timing, _), pauses) in timings.into_iter().zip(all) {
+            let name = format!("{fault}, etcd, {timing}");
+            let (middle, max) =
+                (median(pauses.clone()), pauses.iter().copied().fold(0.0, f64::max));
+            println!("{name:<32} {middle:>8.1} {max:>8.1}");
+            rows.push(json!({
+                "what": name, "mode": "etcd", "version": version, "median_ms": middle, "max_ms": max, "pauses_ms": pauses,
+            }));
+        }
+    }
+    rows
 }
 
 // ---- beside a writer ----

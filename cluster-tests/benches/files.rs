@@ -1,30 +1,33 @@
-//! The tools on files, compared with the usual commands: `cargo bench --workspace --bench files -- [ROUNDS
-//! [LARGE_MB]]`.
+//! The tools on files, compared with the usual commands.
+//! Options: `--rounds`, `--mb`.
 //!
-//! All files are in the page cache, and both tools sync what they write. Printed are median times in seconds, and the
-//! median of the rounds' ratios: how many times as fast packmaster is. After a pack of the source, `replicate` and
+//! All files are in the page cache, and both tools sync what they write. A is packmaster and B the usual command, in
+//! seconds, on files of 300 MB. After a pack of the source, `replicate` and
 //! rsync are compared by the bytes that they send.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Instant;
 
 use cluster_tests::binary::packmaster;
-use cluster_tests::client::{Client, Committed, Loaded, record};
+use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::journal::median;
 use cluster_tests::ports::Ports;
 use cluster_tests::{bigfile, stock};
 use serde_json::{Value, json};
 
-/// Mean length of the text in an object, in bytes; and the number of such objects in a file of 300 MB.
-const TEXT: usize = 190;
+use crate::support::single::{Node, wait_served};
+use crate::support::turns;
+use crate::support::{Options, TEXT};
+
+/// The number of generated objects in a file of 300 MB.
 const OBJECTS: u64 = 1_100_000;
 const MB: u64 = 300;
 /// The number of transactions that a replica lacks when it catches up.
 const TRANSACTIONS: u64 = 1000;
 
-fn run(command: &mut Command) -> (f64, String) {
+fn timed(command: &mut Command) -> (f64, String) {
     let began = Instant::now();
     let output = command.stdin(Stdio::null()).output().expect("start a command");
     let took = began.elapsed().as_secs_f64();
@@ -45,99 +48,39 @@ fn shell(script: &str) -> Command {
     command
 }
 
-/// Measures both in each round, and changes their order every round.
 fn paired(
     name: &str,
     rounds: usize,
     mut one: impl FnMut() -> f64,
     mut other: impl FnMut() -> f64,
 ) -> Value {
-    let mut times = [Vec::new(), Vec::new()];
-    for round in 0..rounds {
-        for which in [round % 2, (round + 1) % 2] {
-            times[which].push(if which == 0 { one() } else { other() });
-        }
-    }
-    let ratios: Vec<f64> = times[0].iter().zip(&times[1]).map(|(one, other)| other / one).collect();
-    let [ours, theirs, ratio] = [times[0].clone(), times[1].clone(), ratios].map(median);
-    println!("{name:<60} {ours:>8.3} {theirs:>8.3} {ratio:>8.2}");
-    json!({ "what": name, "ours": ours, "other": theirs, "times_as_fast": ratio })
+    turns::paired(name, "", rounds, |which| if which == 0 { one() } else { other() })
 }
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("a path in UTF-8")
 }
 
-/// A node of its own, which commits to a chained file.
-struct Node {
-    child: Child,
-    peer: String,
-    durus: std::net::SocketAddr,
-    file: PathBuf,
-    _ports: Ports,
-}
-
-impl Node {
-    /// Starts the node on a copy of this file.
-    fn start(dir: &Path, import: &Path) -> Node {
-        let ports = Ports::reserve();
-        let [durus, peer, http] = [0, 1, 2].map(|nth| ports.port(nth));
-        let config = dir.join("packmaster.toml");
-        let text = format!(
-            "cluster = \"bench\"\nnode = \"n1\"\ndata = \"{}\"\nimport = \"{}\"\n[[member]]\nid = 1\nname = \"n1\"\n\
-             durus = \"127.0.0.1:{durus}\"\npeer = \"127.0.0.1:{peer}\"\nhttp = \"127.0.0.1:{http}\"\n",
-            dir.join("data").display(),
-            import.display()
-        );
-        fs::write(&config, text).expect("write the configuration");
-        let mut node = ours(&["node", "--config", config.to_str().expect("text")]);
-        let child = node.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("start a node");
-        let durus = ([127, 0, 0, 1], durus).into();
-        wait_served(durus);
-        let (peer, file) = (format!("127.0.0.1:{peer}"), dir.join("data/current.durus"));
-        Node { child, peer, durus, file, _ports: ports }
-    }
-
-    fn commit(&self, transactions: u64) {
-        let mut client = Client::connect(self.durus).expect("connect");
-        let oid = client.new_oids(1).expect("a new oid")[0];
-        for nth in 0..transactions {
-            let data = record(oid, &nth.to_be_bytes(), &[]);
-            assert_eq!(client.commit(&[(oid, data)]).expect("commit"), Committed::Yes);
-        }
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn wait_served(address: std::net::SocketAddr) -> f64 {
-    let began = Instant::now();
-    loop {
-        let loaded = Client::connect(address).and_then(|mut client| client.load(0));
-        if matches!(loaded, Ok(Loaded::Record(_))) {
-            return began.elapsed().as_secs_f64();
-        }
-        assert!(began.elapsed() < Duration::from_secs(300), "no server answers at {address}");
-        std::thread::sleep(Duration::from_millis(1));
+fn commit(node: &Node, transactions: u64) {
+    let mut client = Client::connect(node.durus).expect("connect");
+    let oid = client.new_oids(1).expect("a new oid")[0];
+    for nth in 0..transactions {
+        let data = record(oid, &nth.to_be_bytes(), &[]);
+        assert_eq!(client.commit(&[(oid, data)]).expect("commit"), Committed::Yes);
     }
 }
 
 fn catching_up(dir: &Path, file: &Path) -> f64 {
     let dir = tempfile::tempdir_in(dir).expect("create a directory");
-    let node = Node::start(dir.path(), file);
+    let node = Node::start(&packmaster(), dir.path(), file);
     let copy = dir.path().join("copy.durus");
     let source = fs::canonicalize(&node.file).expect("find the node's file");
     let args = ["replicate", "-s", text(&source), "-d", text(&copy)];
-    run(&mut ours(&args));
+    timed(&mut ours(&args));
     let mut times = Vec::new();
     for _ in 0..3 {
-        node.commit(TRANSACTIONS);
-        times.push(run(&mut ours(&args)).0);
+        commit(&node, TRANSACTIONS);
+        times.push(timed(&mut ours(&args)).0);
     }
     median(times)
 }
@@ -147,16 +90,16 @@ fn after_a_pack(dir: &Path, file: &Path) -> Value {
     let (source, copy, synced) = (dir.join("s.durus"), dir.join("c.durus"), dir.join("r.durus"));
     fs::copy(file, &source).expect("copy a file");
     let args = ["replicate", "-s", text(&source), "-d", text(&copy), "--output", "json"];
-    run(&mut ours(&args));
+    timed(&mut ours(&args));
     fs::copy(file, &synced).expect("copy a file");
-    run(&mut ours(&["shelf", "pack", text(&source)]));
-    let (took, told) = run(&mut ours(&args));
+    timed(&mut ours(&["shelf", "pack", text(&source)]));
+    let (took, told) = timed(&mut ours(&args));
     let told: Value = serde_json::from_str(told.trim()).expect("JSON");
     let moved = told["moved_bytes"].as_u64().expect("moved_bytes");
     let size = fs::metadata(&source).expect("the length of the packed file").len();
     // Between files on one machine, rsync copies whole files unless told otherwise.
     let script = format!("rsync --no-whole-file --stats {} {}", text(&source), text(&synced));
-    let (rsync_took, stats) = run(&mut shell(&script));
+    let (rsync_took, stats) = timed(&mut shell(&script));
     let literal = stats.lines().find_map(|line| line.strip_prefix("Literal data: "));
     let literal = literal.map(|line| line.chars().filter(char::is_ascii_digit).collect::<String>());
     let literal: u64 = literal.and_then(|digits| digits.parse().ok()).expect("rsync's statistics");
@@ -170,18 +113,16 @@ fn after_a_pack(dir: &Path, file: &Path) -> Value {
     json!({ "what": "after a pack", "file": size, "moved": moved, "rsync": literal, "seconds": took, "rsync_seconds": rsync_took })
 }
 
-fn main() {
-    let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    let number = |nth: usize| args.get(nth).map(|text| text.parse::<u64>().expect("a number"));
-    let rounds = number(0).unwrap_or(5) as usize;
-    let large_mb = number(1).unwrap_or(3000);
+pub fn run(options: &Options) {
+    let rounds = options.rounds(5);
+    let large_mb = options.mb.unwrap_or(3000);
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let path = |name: &str| dir.path().join(name);
     let (plain, chained) = (path("plain.durus"), path("chained.durus"));
     bigfile::write(&plain, OBJECTS, TEXT).expect("write a file");
     fs::copy(&plain, &chained).expect("copy a file");
-    run(&mut ours(&["shelf", "adopt", text(&chained)]));
-    println!("{:<60} {:>8} {:>8} {:>8}", "medians, s; files of 300 MB", "ours", "other", "ratio");
+    timed(&mut ours(&["shelf", "adopt", text(&chained)]));
+    turns::print_head();
     let (copy, other) = (path("copy.durus"), path("other.durus"));
     let clear = || {
         for entry in fs::read_dir(dir.path()).expect("list the directory").flatten() {
@@ -193,13 +134,13 @@ fn main() {
     };
     let cp = |from: &Path| {
         clear();
-        run(&mut shell(&format!("cp {0} {1} && sync {1}", text(from), text(&other)))).0
+        timed(&mut shell(&format!("cp {0} {1} && sync {1}", text(from), text(&other)))).0
     };
     let mut rows = Vec::new();
     for (name, file) in [("a plain file", &plain), ("a chained file", &chained)] {
         let replicate = || {
             clear();
-            run(&mut ours(&["replicate", "-s", text(file), "-d", text(&copy)])).0
+            timed(&mut ours(&["replicate", "-s", text(file), "-d", text(&copy)])).0
         };
         rows.push(paired(&format!("replicate {name}; cp and sync"), rounds, replicate, || {
             cp(file)
@@ -208,16 +149,17 @@ fn main() {
     rows.push(paired(
         "shelf verify a chained file; sha1sum",
         rounds,
-        || run(&mut ours(&["shelf", "verify", text(&chained)])).0,
-        || run(Command::new("sha1sum").arg(&chained)).0,
+        || timed(&mut ours(&["shelf", "verify", text(&chained)])).0,
+        || timed(Command::new("sha1sum").arg(&chained)).0,
     ));
     {
-        let node = Node::start(dir.path(), &plain);
-        node.commit(10);
+        let node = Node::start(&packmaster(), dir.path(), &plain);
+        commit(&node, 10);
         let file = fs::canonicalize(&node.file).expect("find the node's file");
         let backup = || {
             clear();
-            run(&mut ours(&["ctl", "--node", &node.peer, "backup", text(&copy), "--at-seq", "5"])).0
+            timed(&mut ours(&["ctl", "--node", &node.peer, "backup", text(&copy), "--at-seq", "5"]))
+                .0
         };
         rows.push(paired("ctl backup --at-seq; cp and sync", rounds, backup, || cp(&file)));
     }
@@ -228,7 +170,7 @@ fn main() {
         let address = format!("127.0.0.1:{}", ports.port(nth as u16 % 8));
         let mut serve = ours(&["shelf", "serve", text(&chained), "--listen", &address]);
         let mut child = serve.stdout(Stdio::null()).spawn().expect("start a server");
-        opened.push(wait_served(address.parse().expect("parse the address")));
+        opened.push(wait_served(&mut child, address.parse().expect("parse the address")));
         child.kill().and_then(|()| child.wait()).expect("end the server");
     }
     let opened = median(opened);

@@ -1,11 +1,10 @@
-//! How costs grow with the database: `cargo bench --workspace --bench growth [-- OBJECTS [RUNS]]`.
+//! How costs grow with the database.
+//! Options: `--objects`, `--rounds`, `--old`.
 //!
-//! For a file of OBJECTS and one of a tenth of them, both in the page cache: the time from the start of a single node
+//! For a file of so many objects and one of a tenth of them, both in the page cache: the time from the start of a single node
 //! until its file is open and until it answers a load, its memory then, and an offline pack. Beside them is what the machine needs to hash the
-//! file, and to write the packed one. `large` says how other builds take turns with this one. The last line of the
+//! file, and to write the packed one. The last line of the
 //! output has all figures as JSON.
-
-mod large;
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -17,8 +16,10 @@ use cluster_tests::cluster::{Builder, Cluster};
 use serde_json::json;
 use sha1::{Digest, Sha1};
 
+use crate::support::{Options, large};
+
 const OBJECTS: u64 = 10_000_000;
-const RUNS: u64 = 5;
+const RUNS: usize = 5;
 
 /// The figures that `measure` returns, in order.
 const ROWS: [&str; 6] = [
@@ -31,8 +32,8 @@ const ROWS: [&str; 6] = [
 ];
 const PACK_ROW: usize = 3;
 
-fn main() {
-    let (objects, runs) = (large::argument(0, OBJECTS), large::argument(1, RUNS));
+pub fn run(options: &Options) {
+    let (objects, runs) = (options.objects.unwrap_or(OBJECTS), options.rounds(RUNS));
     let sizes = [objects / 10, objects].map(|objects| {
         let (path, made) = large::file(objects);
         let hash_s = hash_seconds(made.bytes);
@@ -41,7 +42,7 @@ fn main() {
         cluster.launch(0);
         large::wait_healthy(&cluster);
         cluster.terminate(0);
-        let medians = large::in_turns(ROWS, runs, |it, _| measure(&mut cluster, it, &path));
+        let medians = large::compare(options, ROWS, runs, |it, _| measure(&mut cluster, it, &path));
         cluster.finish();
         (objects, hash_s, medians)
     });
@@ -49,7 +50,7 @@ fn main() {
     let times: Vec<f64> = big.iter().zip(small).map(|(big, small)| big / small).collect();
     println!("{:<56} {times:>12.3?}", "pack of the large file, times that of the small one");
     let sizes = sizes.map(|(objects, hash_s, medians)| {
-        json!({ "objects": objects, "sha1_s": hash_s, "figures": large::json(&ROWS, &medians) })
+        json!({ "objects": objects, "sha1_s": hash_s, "figures": large::json(options, &ROWS, &medians) })
     });
     println!("{}", json!({ "benchmark": "growth", "runs": runs, "sizes": sizes, "times": times }));
 }

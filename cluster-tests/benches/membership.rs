@@ -1,10 +1,9 @@
-//! How long nodes take to come back or to join, and what clients notice: `cargo bench --workspace --bench membership [-- OBJECTS]`.
+//! How long nodes take to come back or to join, and what clients notice.
+//! Options: `--objects`, `--rounds`, `--seconds` (of load before a change).
 //!
 //! Three nodes have a generated file. In each round the third one gets a new disk, first in an idle cluster and then under load, and
 //! returns on a copy of its directory that lacks 1,000 transactions. Then it becomes a learner and a voter again under load. The last
 //! line of the output has the medians as JSON.
-
-mod steady;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,23 +15,22 @@ use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::journal::{longest_gap, median};
 use cluster_tests::{bigfile, stock};
-use steady::{Load, quantile_of};
+
+use crate::support::steady::{Load, quantile_of};
+use crate::support::{Options, TEXT};
 
 const OBJECTS: u64 = 1_000_000;
-/// Mean length of the text in an object, in bytes.
-const TEXT: usize = 190;
 const ROUNDS: usize = 5;
 /// Time under load before a change, for comparison.
-const BEFORE: Duration = Duration::from_secs(3);
+const BEFORE_S: f64 = 3.0;
 /// The first commits of a client wait for oids, and are not counted.
 const WARM_UP: Duration = Duration::from_secs(1);
 /// The node that goes and comes.
 const THIRD: usize = 2;
 
-fn main() {
-    // cargo adds the argument --bench.
-    let objects = std::env::args().skip(1).find(|arg| arg != "--bench");
-    let objects = objects.map_or(OBJECTS, |text| text.parse().expect("a number"));
+pub fn run(options: &Options) {
+    let objects = options.objects.unwrap_or(OBJECTS);
+    let before = Duration::from_secs_f64(options.seconds(BEFORE_S));
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let path = dir.path().join("made.durus");
     let made = bigfile::write(&path, objects, TEXT).expect("write the file");
@@ -41,7 +39,7 @@ fn main() {
     cluster.nodes[THIRD].forget_import();
     let mut figures: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     let mut note = |what, value| figures.entry(what).or_default().push(value);
-    for _ in 0..ROUNDS {
+    for _ in 0..options.rounds(ROUNDS) {
         let (from, to) = (cluster.nodes[0].file(), dir.path().join("copy"));
         let copy = format!("cp --reflink=never {} {1} && sync {1}", from.display(), to.display());
         let copied = seconds(|| _ = cluster.type_line(&copy).done());
@@ -56,10 +54,11 @@ fn main() {
         note("rolled-back disk, s", rolled_back);
         note("rolled-back disk beyond a restart, s", rolled_back - restarted);
         lose_disk(&mut cluster);
-        let (ratio, _) = under_load(&cluster, &made.live, replace);
+        let (ratio, _) = under_load(&cluster, &made.live, before, replace);
         note("99.9 % of commits beside a new disk, times those before (target 2)", ratio);
         set_role(&cluster, "learner");
-        let (_, pause) = under_load(&cluster, &made.live, |cluster| set_role(cluster, "voter"));
+        let (_, pause) =
+            under_load(&cluster, &made.live, before, |cluster| set_role(cluster, "voter"));
         note("longest pause while a voter is added, ms (target 20)", pause * 1e3);
     }
     cluster.finish();
@@ -117,11 +116,16 @@ fn start(cluster: &mut Cluster) -> f64 {
 }
 
 /// Returns the 99.9th percentile of commits during the change as a multiple of that before, and the longest pause in seconds.
-fn under_load(cluster: &Cluster, live: &[u64], change: impl FnOnce(&Cluster)) -> (f64, f64) {
+fn under_load(
+    cluster: &Cluster,
+    live: &[u64],
+    before: Duration,
+    change: impl FnOnce(&Cluster),
+) -> (f64, f64) {
     let load = Load::start(&cluster.nodes[..THIRD], live);
     sleep(WARM_UP);
     let warm = monotonic();
-    sleep(BEFORE);
+    sleep(before);
     let from = monotonic();
     change(cluster);
     let to = monotonic();

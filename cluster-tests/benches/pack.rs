@@ -1,10 +1,9 @@
-//! Packs of a file, compared with stock Durus: `cargo bench --workspace --bench pack [-- OBJECTS [RUNS]]`.
+//! Packs of a file, compared with stock Durus.
+//! Options: `--objects`, `--rounds`, `--old`.
 //!
 //! Stock Durus 4.3 and `packmaster shelf pack` pack the same generated file, about half of which is garbage, each in
-//! its own process. Both must write the same bytes, up to the seal. `large` says how other builds take turns with this
-//! one. The last line of the output has the table as JSON.
-
-mod large;
+//! its own process. Both must write the same bytes, up to the seal.
+//! The last line of the output has the table as JSON.
 
 use std::fs;
 use std::path::Path;
@@ -12,11 +11,13 @@ use std::process::Command;
 use std::time::Instant;
 
 use cluster_tests::python;
-use large::MIB;
 use serde_json::json;
 
+use crate::support::Options;
+use crate::support::large::{self, MIB};
+
 const OBJECTS: u64 = 1_000_000;
-const RUNS: u64 = 3;
+const RUNS: usize = 3;
 
 const ROWS: [&str; 5] = [
     "stock Durus 4.3, s",
@@ -26,20 +27,20 @@ const ROWS: [&str; 5] = [
     "writing and syncing as many bytes, s",
 ];
 
-fn main() {
-    let (objects, runs) = (large::argument(0, OBJECTS), large::argument(1, RUNS));
+pub fn run(options: &Options) {
+    let (objects, runs) = (options.objects.unwrap_or(OBJECTS), options.rounds(RUNS));
     let dir = tempfile::tempdir_in(cluster_tests::stock::target_dir()).expect("create a directory");
     let at = |name: &str| dir.path().join(name);
     let (path, made) = large::file(objects);
     // Stock Durus packs once in each run.
     let mut stock = Vec::new();
-    let medians = large::in_turns(ROWS, runs, |program, run| {
-        if stock.len() as u64 == run {
+    let medians = large::compare(options, ROWS, runs, |program, run| {
+        if stock.len() == run {
             stock.push(stock_pack(&path, &at("stock")));
         }
         let (ours_s, peak) = large::pack(program, &path, &at("ours"));
         same_up_to_the_seal(&at("stock"), &at("ours"));
-        let stock_s = stock[run as usize];
+        let stock_s = stock[run];
         [stock_s, ours_s, stock_s / ours_s, peak, large::write_as_much(&at("ours"))]
     });
     let packed = fs::metadata(at("stock")).expect("its length").len();
@@ -57,7 +58,7 @@ fn main() {
         "{}",
         json!({
             "benchmark": "pack", "objects": objects, "file_bytes": made.bytes, "runs": runs,
-            "figures": large::json(&ROWS, &medians), "rsync_bytes": rsync,
+            "figures": large::json(options, &ROWS, &medians), "rsync_bytes": rsync,
         })
     );
 }

@@ -1,18 +1,14 @@
-//! What clients notice of a pack: `cargo bench --workspace --bench pack_cluster [-- [--once] OBJECTS [RUNS [SECONDS]]]`.
+//! What clients notice of a pack.
+//! Options: `--objects`, `--rounds`, `--seconds` (of load before the pack), `--once`, `--old`.
 //!
 //! Three nodes have a generated file, about half of which is garbage. Eight clients at all of them load objects and
-//! change live ones without a pause. After SECONDS the cluster packs, and then removes the old file. The bench measures
+//! change live ones without a pause. After a while the cluster packs, and then removes the old file. The bench measures
 //! latencies before and during the pack, the longest time without an acknowledgement around the switch, and the file
 //! data that nodes fetched. Unless `--once` is given, the cluster then packs again without one of the slaves, and the
 //! bench measures how long that slave takes to be in step after its start.
 //!
-//! `large` says how other builds take turns with this one. `target/bench/pack.svg` shows the commits of this build's last
-//! run over time, with the phases of the pack. The last line of the output has all figures as JSON.
+//! The last line of the output has all figures as JSON.
 
-mod large;
-mod steady;
-
-use std::fs;
 use std::io::{self, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -24,16 +20,15 @@ use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::journal::longest_gap;
 use cluster_tests::status::Status;
-use cluster_tests::{binary, stock};
-use plotters::prelude::*;
-use plotters::style::text_anchor::{HPos, Pos, VPos};
 use serde_json::json;
-use steady::{Answer, Load, quantile_of};
+
+use crate::support::steady::{Answer, Load, quantile_of};
+use crate::support::{Options, large};
 
 const OBJECTS: u64 = 1_000_000;
-const RUNS: u64 = 1;
+const RUNS: usize = 1;
 /// Time before the pack, for comparison.
-const BEFORE_S: u64 = 10;
+const BEFORE_S: f64 = 10.0;
 /// Time after the old file has lost its name: it is freed meanwhile.
 const AFTER: Duration = Duration::from_secs(1);
 const AFTER_PER_MILLION_LIVE: Duration = Duration::from_secs(1);
@@ -44,8 +39,6 @@ const GIVE_UP_S: f64 = 600.0;
 const LOOK: Duration = Duration::from_millis(100);
 /// Slower commits are listed with the time at which they ended.
 const SLOW_MS: f64 = 20.0;
-/// Number of points in each line of the picture.
-const POINTS: f64 = 300.0;
 
 /// The figures of `under_load`, and then those of `late_slave`.
 const ROWS: [&str; 12] = [
@@ -63,36 +56,36 @@ const ROWS: [&str; 12] = [
     "bytes of file data that it has fetched",
 ];
 
-fn main() {
-    let (objects, runs) = (large::argument(0, OBJECTS), large::argument(1, RUNS));
-    let once = std::env::args().any(|arg| arg == "--once");
+pub fn run(options: &Options) {
+    let (objects, runs) = (options.objects.unwrap_or(OBJECTS), options.rounds(RUNS));
     let (path, made) = large::file(objects);
-    let medians = large::in_turns(ROWS, runs, |program, _| {
+    let medians = large::compare(options, ROWS, runs, |program, _| {
         let mut cluster = Builder::default().import(&path).prepare();
         (0..cluster.nodes.len()).for_each(|i| cluster.launch_by(i, Command::new(program)));
         large::wait_healthy(&cluster);
-        let (figures, build_s) = under_load(&cluster, &made.live, program == binary::packmaster());
-        let late = if once { [f64::NAN; 2] } else { late_slave(&mut cluster, program, build_s) };
+        let (figures, build_s) = under_load(&cluster, &made.live, options.seconds(BEFORE_S));
+        let late =
+            if options.once { [f64::NAN; 2] } else { late_slave(&mut cluster, program, build_s) };
         cluster.finish();
         [&figures[..], &late].concat().try_into().expect("a figure for each row")
     });
     println!(
         "{}",
         json!({ "benchmark": "pack in a cluster", "objects": objects, "file_bytes": made.bytes, "runs": runs,
-            "figures": large::json(&ROWS, &medians) })
+            "figures": large::json(options, &ROWS, &medians) })
     );
 }
 
 // ---- a pack under load ----
 
 /// Returns the figures, and the seconds of the shortest build.
-fn under_load(cluster: &Cluster, live: &[u64], draws: bool) -> ([f64; 10], f64) {
+fn under_load(cluster: &Cluster, live: &[u64], before_s: f64) -> ([f64; 10], f64) {
     let old: Vec<PathBuf> =
         cluster.nodes.iter().map(|node| node.file().canonicalize().expect("its file")).collect();
     cluster.ctl(&["config", "set", "keep.bytes", "1"]).done();
     let load = Load::start(&cluster.nodes, live);
     // The looks at the status take their share of the machine before the pack, too.
-    let until = monotonic() + large::argument(2, BEFORE_S) as f64;
+    let until = monotonic() + before_s;
     while monotonic() < until {
         sleep(LOOK);
         look(cluster);
@@ -116,9 +109,6 @@ fn under_load(cluster: &Cluster, live: &[u64], draws: bool) -> ([f64; 10], f64) 
         ("loads during the pack", &between(asked, switch, &loads)),
     ]);
     print_moments(&commits, &seen, asked);
-    if draws {
-        println!("picture: {}", draw(&commits, &seen, asked, began).display());
-    }
     let times: Vec<f64> = commits.iter().map(|answer| answer.told).collect();
     let (pause, _) = longest_gap(&times, switch - AROUND_SWITCH_S, switch + AROUND_SWITCH_S);
     let fetched: u64 = cluster.wait_healthy().nodes.iter().map(|node| node.fetched_bytes).sum();
@@ -223,61 +213,6 @@ fn shortest_build(phases: &[(String, f64)]) -> f64 {
         Some(next.fold(f64::INFINITY, f64::min) - from)
     });
     lengths.filter(|length| length.is_finite()).fold(f64::INFINITY, f64::min)
-}
-
-/// Draws the median, the 99th percentile and the greatest latency of the commits over time.
-fn draw(commits: &[Answer], seen: &Seen, asked: f64, began: f64) -> PathBuf {
-    let dir = stock::target_dir().join("bench");
-    fs::create_dir_all(&dir).expect("create the directory");
-    let path = dir.join("pack.svg");
-    plot(&path, commits, seen, asked, began).expect("draw the picture");
-    path
-}
-
-fn plot(
-    path: &Path,
-    commits: &[Answer],
-    seen: &Seen,
-    asked: f64,
-    began: f64,
-) -> Result<(), Box<dyn std::error::Error>> {
-    let (from, to) = (began - asked, commits.last().map_or(1.0, |last| last.told - asked));
-    let most = quantile_of(&between(began, f64::INFINITY, commits), 1.0);
-    // The labels of the phases are above the lines.
-    let (bottom, top) = (0.5, most * 8.0);
-    let root = SVGBackend::new(path, (1200, 600)).into_drawing_area();
-    root.fill(&WHITE)?;
-    let mut chart = ChartBuilder::on(&root)
-        .caption("Commit latency through a pack", ("sans-serif", 22))
-        .margin(12)
-        .x_label_area_size(40)
-        .y_label_area_size(60)
-        .build_cartesian_2d(from..to, (bottom..top).log_scale())?;
-    let mut mesh = chart.configure_mesh();
-    mesh.disable_x_mesh().label_style(("sans-serif", 15));
-    mesh.x_desc("seconds since the pack was requested").y_desc("ms (logarithmic)").draw()?;
-    let point = |answer: &Answer| ((answer.told - began) / (to - from) * POINTS).floor();
-    let spans: Vec<&[Answer]> = commits.chunk_by(|a, b| point(a) == point(b)).collect();
-    let lines = [("longest", 1.0, RED), ("99th percentile", 0.99, BLUE), ("median", 0.5, BLACK)];
-    for (name, quantile, colour) in lines {
-        let line = spans.iter().filter(|span| span[0].told >= began).map(|span| {
-            (span[0].told - asked, quantile_of(&between(0.0, f64::INFINITY, span), quantile))
-        });
-        let line = chart.draw_series(LineSeries::new(line, colour))?;
-        line.label(name).legend(move |(x, y)| PathElement::new([(x, y), (x + 20, y)], colour));
-    }
-    for (nth, (what, at)) in seen.phases.iter().enumerate() {
-        // Each label is a little lower than the one before it, so that they do not overlap.
-        let (x, y) = (at - asked, top / 1.28_f64.powi(nth as i32 % 7));
-        chart.draw_series(LineSeries::new([(x, bottom), (x, y)], BLACK.mix(0.25)))?;
-        let style = TextStyle::from(("sans-serif", 15)).pos(Pos::new(HPos::Right, VPos::Top));
-        chart.draw_series([Text::new(what.clone(), (x, y), style)])?;
-    }
-    let mut legend = chart.configure_series_labels();
-    legend.position(SeriesLabelPosition::LowerMiddle).label_font(("sans-serif", 15));
-    legend.background_style(WHITE).border_style(BLACK.mix(0.25)).draw()?;
-    root.present()?;
-    Ok(())
 }
 
 // ---- a slave that was down ----

@@ -1,10 +1,8 @@
-//! What a proxy costs and gains: `cargo bench --workspace --bench proxy [-- PART]`, with the parts speed, pauses and clients.
+//! What a proxy costs and gains.
+//! Options: `--rounds`, `--seconds`.
 //!
 //! Clients use the proxy's Unix socket for the speed. A is the node that the proxy follows, over TCP, or a relay from a Unix socket to
 //! that node which only copies bytes.
-
-#[expect(dead_code, reason = "this bench names its servers itself")]
-mod pairs;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -17,36 +15,38 @@ use cluster_tests::client::{Busy, Client, Committed, record};
 use cluster_tests::cluster::Cluster;
 use cluster_tests::journal::median;
 use cluster_tests::proxy::Proxy;
-use pairs::{drive_at, paired};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
+
+use crate::support::Options;
+use crate::support::driver::{REQUESTS, drive_at};
+use crate::support::turns::{paired, print_head};
 
 const PAIRS: usize = 7;
 /// Until a proxy has moved to the best node.
 const SETTLED: Duration = Duration::from_millis(1500);
 
-fn main() {
-    let wanted = std::env::args().skip(1).find(|arg| arg != "--bench");
+pub fn run(options: &Options) {
     let mut rows = Vec::new();
     for (name, part) in [
-        ("speed", speed as fn(&mut Cluster) -> Vec<Value>),
+        ("speed", speed as fn(&mut Cluster, &Options) -> Vec<Value>),
         ("pauses", pauses),
         ("clients", clients),
     ] {
-        if wanted.as_ref().is_none_or(|it| it == name) {
+        if options.wants(name) {
             let mut cluster = Cluster::start();
             let root = Client::connect(cluster.nodes[0].durus)
                 .and_then(|mut it| it.commit(&[(0, record(0, b"root", &[]))]));
             assert_eq!(root.expect("create the root"), Committed::Yes);
-            rows.extend(part(&mut cluster));
+            rows.extend(part(&mut cluster, options));
             cluster.finish();
         }
     }
     println!("{}", json!({ "benchmark": "proxy", "rows": rows }));
 }
 
-fn speed(cluster: &mut Cluster) -> Vec<Value> {
-    pairs::print_head();
+fn speed(cluster: &mut Cluster, options: &Options) -> Vec<Value> {
+    print_head();
     let mut rows = Vec::new();
     for (cache, target) in [("0", ">= 0.7"), ("64MiB", ">= 1.5")] {
         let proxy = Proxy::start(cluster, &["--set", &format!("cache={cache}")]);
@@ -54,11 +54,11 @@ fn speed(cluster: &mut Cluster) -> Vec<Value> {
         let node = cluster.nodes[proxy.followed(cluster)].durus;
         let direct = node.to_string();
         let rate = |address: &str, workload, clients| {
-            drive_at(address, workload, clients, 1, "/requests_per_second")
+            drive_at(address, workload, clients, options.seconds(1.0)).figure(REQUESTS)
         };
         for (workload, target) in [("load", target), ("bulk", ""), ("commit", "")] {
             let what = format!("{workload}s/s, 16 clients, cache {cache}");
-            rows.push(paired(&what, target, PAIRS, |which| {
+            rows.push(paired(&what, target, options.rounds(PAIRS), |which| {
                 rate([&direct, &proxy.socket][which], workload, 16)
             }));
         }
@@ -72,7 +72,7 @@ fn speed(cluster: &mut Cluster) -> Vec<Value> {
                 rows.push(paired(
                     &format!("added us of a {workload}; A: relay"),
                     "<= 1.3",
-                    PAIRS,
+                    options.rounds(PAIRS),
                     added,
                 ));
             }
@@ -110,7 +110,7 @@ fn relay(cluster: &Cluster, to: SocketAddr) -> String {
 }
 
 /// The longest commit of four clients that was not answered before the fault.
-fn pauses(cluster: &mut Cluster) -> Vec<Value> {
+fn pauses(cluster: &mut Cluster, options: &Options) -> Vec<Value> {
     let proxy = Proxy::start(cluster, &[]);
     let modes = [
         ("kill -9", false, 50),
@@ -119,6 +119,7 @@ fn pauses(cluster: &mut Cluster) -> Vec<Value> {
         ("SIGSTOP", true, 7),
     ];
     let rows = modes.map(|(fault, as_master, rounds)| {
+        let rounds = options.rounds(rounds);
         let all = Vec::from_iter(
             (0..rounds).map(|_| pause(cluster, &proxy, fault == "SIGSTOP", as_master)),
         );
@@ -174,7 +175,7 @@ fn pause(cluster: &mut Cluster, proxy: &Proxy, freezes: bool, as_master: bool) -
     longest.lock().expect("no client has panicked").as_secs_f64() * 1e3
 }
 
-fn clients(cluster: &mut Cluster) -> Vec<Value> {
+fn clients(cluster: &mut Cluster, _: &Options) -> Vec<Value> {
     const MANY: u32 = 5000;
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })

@@ -1,14 +1,16 @@
-//! What the flight recorder costs: `cargo bench --workspace --bench recorder`. A is a cluster without it, and B one with it.
-
-mod pairs;
+//! What the flight recorder costs.
+//! Options: `--rounds`, `--seconds`. A is a cluster without it, and B one with it.
 
 use cluster_tests::cluster::{Builder, Cluster};
-use pairs::{drive, paired};
 
-fn main() {
+use crate::support::Options;
+use crate::support::driver::{REQUESTS, drive_master};
+use crate::support::turns::{paired, print_head};
+
+pub fn run(options: &Options) {
     let clusters =
         [Builder::default().set("limits.recording_bytes_max=0").start(), Cluster::start()];
-    pairs::print_head();
+    print_head();
     let workloads = [
         ("commit", 16, 25, ">= 0.98"),
         ("commit", 1, 15, ">= 0.98"),
@@ -16,9 +18,15 @@ fn main() {
         ("bulk", 16, 7, ""),
     ];
     let rows = workloads.map(|(workload, clients, pairs, target)| {
-        paired(&format!("{workload}s/s, clients: {clients}"), target, pairs, |which| {
-            drive(&clusters[which], workload, clients, 1, "/requests_per_second")
-        })
+        paired(
+            &format!("{workload}s/s, clients: {clients}"),
+            target,
+            options.rounds(pairs),
+            |which| {
+                drive_master(&clusters[which], workload, clients, options.seconds(1.0))
+                    .figure(REQUESTS)
+            },
+        )
     });
     clusters.into_iter().for_each(Cluster::finish);
     println!("{}", serde_json::json!({ "benchmark": "recorder", "rows": rows }));

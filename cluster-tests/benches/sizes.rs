@@ -1,4 +1,5 @@
-//! The life of a cluster with a very large file: `cargo bench --workspace --bench sizes -- OBJECTS TEXT_BYTES LIVE_PERCENT`.
+//! The life of a cluster with a very large file.
+//! Options: `--objects`, `--text-bytes`, `--live-percent`.
 //!
 //! Three nodes start on the file. Two of them pack it while the third is stopped. That one then starts and rebases,
 //! loses its disk and fetches the packed file, and starts once more. A client commits all the time. Each stage runs
@@ -7,8 +8,6 @@
 //!
 //! The texts are zeros. To save space, the first file of the two packing nodes has holes wherever a whole block is zero,
 //! and from 64 KiB on that of the third has them too. Holes are read without the disk. The packed files have none.
-
-mod large;
 
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -29,6 +28,8 @@ use packmaster::storage::synced;
 use packmaster::types::Generation;
 use serde_json::{Value, json};
 
+use crate::support::{Options, large};
+
 const FIRST: &str = "g00000001.durus";
 /// The node that misses the pack. The first one is preferred as master.
 const LATE: usize = 2;
@@ -48,15 +49,15 @@ struct Run {
     stages: Vec<Value>,
 }
 
-fn main() {
+pub fn run(options: &Options) {
     let shape = Shape {
-        objects: large::argument(0, 1_000_000),
-        text_bytes: large::argument(1, 190),
-        live_percent: large::argument(2, 50),
+        objects: options.objects.unwrap_or(1_000_000),
+        text_bytes: options.text_bytes,
+        live_percent: options.live_percent,
     };
     assert!(
         shape.objects >= 1000 && (1..=100).contains(&shape.live_percent),
-        "OBJECTS must be at least 1000, and LIVE_PERCENT from 1 to 100"
+        "--objects must be at least 1000, and --live-percent from 1 to 100"
     );
     let cluster = Builder::default().prefer(0).prepare();
     let (free, needed) = (free_bytes(&cluster), shape.disk_bytes(3) + FREE_BYTES_MIN);

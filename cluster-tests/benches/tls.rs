@@ -1,4 +1,5 @@
-//! What TLS between the nodes costs: `cargo bench --workspace --bench tls [-- PART...]`.
+//! What TLS between the nodes costs.
+//! Options: `--rounds`, `--seconds`.
 //!
 //! * `clients`: commits and loads at the master of a cluster without TLS (A) and of one with it (B)
 //! * `failover`: the pause after kill -9 of the master, in the same two clusters
@@ -6,10 +7,6 @@
 //!
 //! A and B take turns, in changing order. Printed are their medians, and the median, least and greatest ratio of the
 //! pairs. The last line of the output has all figures as JSON.
-
-mod pairs;
-#[expect(dead_code, reason = "the bench `failover` uses the other kinds of faults")]
-mod pause;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -21,8 +18,11 @@ use std::time::{Duration, Instant};
 use cluster_tests::client::Busy;
 use cluster_tests::cluster::{Builder, Cluster};
 use packmaster::security::Credentials;
-use pairs::{drive, paired};
 use serde_json::json;
+
+use crate::support::driver::{P99_MS, REQUESTS, drive_master};
+use crate::support::turns::{paired, print_head};
+use crate::support::{Options, pause};
 
 const CLIENT_PAIRS: usize = 9;
 const FAILOVER_PAIRS: usize = 15;
@@ -30,40 +30,40 @@ const STORM_PAIRS: usize = 3;
 const STORM_THREADS: usize = 8;
 const HANDSHAKE_EVERY: Duration = Duration::from_millis(1);
 
-fn main() {
-    // cargo adds the argument --bench.
-    let parts: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
-    let is_wanted = |part: &str| parts.is_empty() || parts.iter().any(|it| it == part);
+pub fn run(options: &Options) {
     let mut clusters = [Cluster::start(), Builder::default().tls().start()];
     clusters.iter().for_each(pause::make_root);
-    pairs::print_head();
+    print_head();
     let mut rows = Vec::new();
     // First, while the files are small and a node starts fast.
-    if is_wanted("failover") {
-        rows.push(paired("failover, ms", "B-A <= 2", FAILOVER_PAIRS, |which| {
+    if options.wants("failover") {
+        rows.push(paired("failover, ms", "B-A <= 2", options.rounds(FAILOVER_PAIRS), |which| {
             let round = pause::round(&mut clusters[which], pause::Mode::Kill);
             assert_eq!(round.errors, 0, "a client of another node has failed");
             round.pause * 1e3
         }));
     }
-    if is_wanted("clients") {
+    if options.wants("clients") {
         for (what, target, workload, clients) in [
             ("commits/s, 1 client", ">= 0.90", "commit", 1),
             ("commits/s, 16 clients", ">= 0.85", "commit", 16),
             ("loads/s, 16 clients", "1", "load", 16),
         ] {
-            rows.push(paired(what, target, CLIENT_PAIRS, |which| {
-                drive(&clusters[which], workload, clients, 1, "/requests_per_second")
+            rows.push(paired(what, target, options.rounds(CLIENT_PAIRS), |which| {
+                drive_master(&clusters[which], workload, clients, options.seconds(1.0))
+                    .figure(REQUESTS)
             }));
         }
     }
-    if is_wanted("storm") {
+    if options.wants("storm") {
         for workload in ["commit", "load"] {
             let what = format!("storm: {workload}, 4 clients, 99 % ms");
-            let p99 = |seconds| drive(&clusters[1], workload, 4, seconds, "/latency_ms/p99");
-            rows.push(paired(&what, "<= 2", STORM_PAIRS, |which| match which {
-                0 => p99(4),
-                _ => in_storm(&clusters[1], || p99(10)),
+            let p99 = |seconds| {
+                drive_master(&clusters[1], workload, 4, options.seconds(seconds)).figure(P99_MS)
+            };
+            rows.push(paired(&what, "<= 2", options.rounds(STORM_PAIRS), |which| match which {
+                0 => p99(4.0),
+                _ => in_storm(&clusters[1], || p99(10.0)),
             }));
         }
     }

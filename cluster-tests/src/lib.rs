@@ -14,7 +14,6 @@ pub mod clock;
 pub mod cluster;
 pub mod damage;
 pub mod disks;
-pub mod driver;
 pub mod fixture;
 pub mod fuzzing;
 pub mod journal;

@@ -1,10 +1,6 @@
 //! What the benches with large files share: the files, and builds of packmaster that take turns.
 //!
-//! `BENCH_BEFORE=PATH:...` names other builds, which are measured in turns with this one. Generated files are kept in
-//! `target/bench`.
-
-// Each bench uses a part.
-#![allow(dead_code)]
+//! Generated files are kept in `target/bench`.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,26 +12,13 @@ use cluster_tests::bigfile::{self, BigFile};
 use cluster_tests::cluster::Cluster;
 use cluster_tests::journal::median;
 use cluster_tests::status::Status;
-use cluster_tests::{binary, stock};
+use cluster_tests::stock;
 use serde_json::{Value, json};
 
+use super::turns::in_turns;
+use super::{Options, TEXT};
+
 pub const MIB: f64 = (1 << 20) as f64;
-/// Mean length of the text in an object, in bytes. An object takes about 300 bytes in the file.
-const TEXT: usize = 190;
-
-/// The number in this argument of the bench, counted from 0.
-pub fn argument(nth: usize, usual: u64) -> u64 {
-    // cargo adds the argument --bench.
-    let mut numbers = std::env::args().skip(1).filter(|arg| !arg.starts_with("--"));
-    numbers.nth(nth).map_or(usual, |text| text.parse().expect("a number"))
-}
-
-/// The builds to measure. This one is the last.
-pub fn programs() -> Vec<PathBuf> {
-    let before = std::env::var_os("BENCH_BEFORE").unwrap_or_default();
-    let before = std::env::split_paths(&before).filter(|path| !path.as_os_str().is_empty());
-    before.chain([binary::packmaster()]).collect()
-}
 
 /// A file with this many objects, about half of which are garbage. It must not be changed.
 pub fn file(objects: u64) -> (PathBuf, BigFile) {
@@ -67,20 +50,19 @@ pub fn wait_healthy(cluster: &Cluster) {
 
 /// Measures each build `runs` times, and begins each run with another one. Prints the medians of the figures, which are
 /// named by `rows`. Returns them by row and then by build.
-pub fn in_turns<const N: usize>(
+pub fn compare<const N: usize>(
+    options: &Options,
     rows: [&str; N],
-    runs: u64,
-    mut measure: impl FnMut(&Path, u64) -> [f64; N],
+    runs: usize,
+    mut measure: impl FnMut(&Path, usize) -> [f64; N],
 ) -> [Vec<f64>; N] {
-    let programs = programs();
-    let mut figures = vec![Vec::new(); programs.len()];
-    for run in 0..runs {
-        for nth in (0..programs.len()).map(|nth| (nth + run as usize) % programs.len()) {
-            let measured = measure(&programs[nth], run);
-            println!("{}: {measured:.3?}", programs[nth].display());
-            figures[nth].push(measured);
-        }
-    }
+    let (programs, mut turn) = (options.builds(), 0);
+    let figures = in_turns(runs, programs.len(), |which| {
+        let measured = measure(&programs[which], turn / programs.len());
+        println!("{}: {measured:.3?}", programs[which].display());
+        turn += 1;
+        measured
+    });
     std::array::from_fn(|row| {
         let of = |all: &Vec<[f64; N]>| median(all.iter().map(|one| one[row]).collect());
         let medians: Vec<f64> = figures.iter().map(of).collect();
@@ -89,10 +71,10 @@ pub fn in_turns<const N: usize>(
     })
 }
 
-/// The result of `in_turns` for scripts.
-pub fn json(rows: &[&str], medians: &[Vec<f64>]) -> Value {
+/// The result of `compare` for scripts.
+pub fn json(options: &Options, rows: &[&str], medians: &[Vec<f64>]) -> Value {
     let rows = rows.iter().zip(medians).map(|(what, all)| json!({ "what": what, "medians": all }));
-    json!({ "programs": programs(), "rows": rows.collect::<Vec<_>>() })
+    json!({ "programs": options.builds(), "rows": rows.collect::<Vec<_>>() })
 }
 
 /// Packs a link `to` of the file `made`, which stays as it is. Returns the seconds, and the greatest resident memory in

@@ -1,0 +1,75 @@
+//! The benchmarks: `cargo bench -p cluster-tests --profile dist -- NAME [PART...] [OPTIONS]`. Without a name, they are
+//! listed. `PACKMASTER_BIN` names the binary to measure instead of the one that cargo builds.
+
+mod archive;
+mod backup;
+mod calm;
+mod clients;
+mod cold;
+mod contention;
+mod cost;
+mod failover;
+mod files;
+mod growth;
+mod membership;
+mod pack;
+mod pack_cluster;
+mod proxy;
+mod recorder;
+mod sizes;
+mod support;
+mod tls;
+mod versions;
+
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
+use support::Options;
+
+/// A name, what the bench measures, its parts, and its function.
+type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
+
+const BENCHES: [Bench; 18] = [
+    ("archive", "a restore from a distant S3", &[], archive::run),
+    ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
+    ("calm", "needless elections in a busy cluster", &[], calm::run),
+    ("clients", "loads and commits, beside ceilings and stock Durus", clients::PARTS, clients::run),
+    ("cold", "commits beside loads from the disk", &[], cold::run),
+    ("contention", "conflicts of stock clients", &[], contention::run),
+    ("cost", "what a commit and a load cost on each node", &[], cost::run),
+    ("failover", "the pause when mastership moves, beside etcd", failover::PARTS, failover::run),
+    ("files", "the tools on files, beside the usual commands", &[], files::run),
+    ("growth", "starts and packs of a small and a large file", &[], growth::run),
+    ("membership", "nodes that come back or join", &[], membership::run),
+    ("pack", "an offline pack, beside stock Durus", &[], pack::run),
+    ("pack_cluster", "what clients notice of a pack", &[], pack_cluster::run),
+    ("proxy", "what a proxy costs and gains", &["speed", "pauses", "clients"], proxy::run),
+    ("recorder", "what the flight recorder costs", &[], recorder::run),
+    ("sizes", "the life of a cluster with a very large file", &[], sizes::run),
+    ("tls", "what TLS costs", &["failover", "clients", "storm"], tls::run),
+    ("versions", "this build beside the one in --old", &[], versions::run),
+];
+
+fn main() {
+    let options = Options::parse();
+    let Some(wanted) = &options.name else {
+        for (name, about, parts, _) in BENCHES {
+            println!("{name:<14}{about}");
+            if !parts.is_empty() {
+                println!("{:<16}parts: {}", "", parts.join(" "));
+            }
+        }
+        println!("\n{}", Options::command().render_help());
+        return;
+    };
+    let Some((name, _, parts, run)) = BENCHES.into_iter().find(|(name, ..)| name == wanted) else {
+        refuse(format!("there is no bench {wanted}; run without a name for a list"));
+    };
+    if let Some(part) = options.parts.iter().find(|part| !parts.contains(&part.as_str())) {
+        refuse(format!("the bench {name} has no part {part}; its parts are {parts:?}"));
+    }
+    run(&options);
+}
+
+fn refuse(why: String) -> ! {
+    Options::command().error(ErrorKind::InvalidValue, why).exit()
+}
