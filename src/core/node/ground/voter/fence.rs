@@ -44,7 +44,9 @@ impl Context {
         let current = self.control.generation().filter(|_| alone)?;
         let file = self.position();
         let is_older = file.generation < current.number;
-        if is_older || file.same_file(current.number, current.base_hash) {
+        // Beside a witness or a learner, the only voter has a blank file while it restores its own.
+        let is_lost = self.voter.recovering.is_some() && self.file.shelf.is_placeholder();
+        if is_older || is_lost || file.same_file(current.number, current.base_hash) {
             return None;
         }
         let command = begin_anew(&self.setup.process);
