@@ -9,6 +9,16 @@
 //! last reserved attempt took. So it grows until it is long enough, and a client that then idles or hangs delays others
 //! only in proportion to the time that it really needs. A client that needs longer than the limits allow gets no long
 //! reservation, since others would wait for nothing. A client that has never begun a commit gets none at all.
+//!
+//! One thread may use several connections that compete. Then it waits in one of them for the reservation of another, and
+//! its attempts take longer the longer the reservations are. A node cannot see threads, so two rules bound the growth
+//! for commits that are not large:
+//!
+//! * An attempt is *overtaken* if another session of this node gets a reservation before the client has sent its data.
+//!   The next reservation is then the shortest one. The only exception is a failure of the session that has starved
+//!   longest. So slow clients of one node get through one after the other, and only one has a growing reservation.
+//! * If a reservation was twice as long as the attempt before and is too short again, the client *waits for itself*. It
+//!   begins anew, without a reservation.
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
@@ -51,8 +61,11 @@ struct Attempt {
     /// The answer to `C` has named objects that the client may have read.
     is_outdated: bool,
     has_failed: bool,
+    has_sent_data: bool,
     /// Another session of this node has got a reservation meanwhile.
     is_overtaken: bool,
+    /// At that moment, no session of this node had starved longer than this one.
+    is_oldest: bool,
 }
 
 /// The failures since the last stored commit.
@@ -80,6 +93,12 @@ impl Attempts {
         let Streak { failures, first, last, .. } = self.streak;
         failures >= FAILURES_MAX
             || failures > 0 && (self.is_large || last.since_ms(first) >= STARVING_MS)
+    }
+
+    /// When the failures began, if the client starves, still tries, and can be overtaken.
+    pub fn starves_since_us(&self, limits: &Limits, now: Now) -> Option<u64> {
+        let tries = now.since_ms(self.present.began) <= limits.command_max_ms;
+        (self.is_starving() && tries && !self.is_large).then_some(self.streak.first.mono_us)
     }
 
     pub fn is_reserved(&self) -> bool {
@@ -117,12 +136,17 @@ impl Attempts {
     /// The session asks for a reservation, gets it, or continues without it. Waiting is no part of the attempt.
     pub fn set_reserved(&mut self, is_reserved: bool, now: Now) {
         (self.present.is_reserved, self.present.began) = (is_reserved, now);
+        self.present.is_overtaken = false;
     }
 
-    /// Another session has got a reservation. One thread may use both, and then this attempt is slow only because the
-    /// other session has waited for it. Longer reservations would make that ever worse, so its time does not count.
-    pub fn on_overtaken(&mut self) {
-        self.present.is_overtaken = !self.is_large;
+    /// Whether the client may be waiting for another connection instead of finishing its reserved attempt.
+    pub fn can_be_overtaken(&self) -> bool {
+        self.present.is_reserved && !self.present.has_sent_data && !self.is_large
+    }
+
+    /// Another session has got a reservation. `is_oldest`: no session has starved longer than this one.
+    pub fn on_overtaken(&mut self, is_oldest: bool) {
+        (self.present.is_overtaken, self.present.is_oldest) = (true, is_oldest);
     }
 
     /// The client is told of changes, at a sync or as the answer to `C`.
@@ -161,6 +185,7 @@ impl Attempts {
 
     pub fn on_data(&mut self, bytes: u64) {
         self.is_large = bytes >= LARGE_BYTES;
+        self.present.has_sent_data = true;
     }
 
     /// Others have changed something that the attempt has read, or wants to read.
@@ -169,18 +194,21 @@ impl Attempts {
             return;
         }
         let next = Attempt { began: now, has_failed: true, ..Attempt::default() };
-        let Attempt { began, is_reserved, is_overtaken, .. } =
+        let Attempt { began, is_reserved, is_overtaken, is_oldest, .. } =
             std::mem::replace(&mut self.present, next);
         if self.streak.failures == 0 {
             self.streak.first = now;
         }
         self.streak.failures = self.streak.failures.saturating_add(1);
         (self.streak.last, self.streak.syncs) = (now, 0);
-        if is_overtaken || !is_reserved && !self.is_large {
+        if is_overtaken && !is_oldest {
+            self.hold_ms = 0;
+            return;
+        }
+        if !is_reserved && !self.is_large {
             return;
         }
         let took_ms = now.since_ms(began);
-        // Its time grows with the reservation, so it waits for a commit that it holds up: one thread uses two connections.
         let waits_for_itself =
             self.streak.is_doubled && !self.is_large && took_ms >= self.hold_ms();
         if waits_for_itself || took_ms > self.hold_ms_max(limits) {
@@ -194,7 +222,9 @@ impl Attempts {
     }
 
     pub fn on_stored(&mut self, limits: &Limits, now: Now) {
-        self.hold_ms = if self.present.is_reserved && !self.present.is_overtaken {
+        self.hold_ms = if self.present.is_overtaken {
+            0
+        } else if self.present.is_reserved {
             self.enough_ms(now.since_ms(self.present.began), limits)
         } else {
             self.hold_ms / 2
@@ -215,3 +245,6 @@ impl Attempts {
         if self.is_large { most_ms } else { most_ms.min(limits.command_max_ms) }
     }
 }
+
+#[cfg(test)]
+mod competing_tests;

@@ -76,9 +76,9 @@ impl Sessions {
         if session.attempts.is_reserved() {
             session.attempts.set_reserved(true, now);
             session.waiting_since = now;
-            let before = self.last_reserved.replace(conn).filter(|before| *before != conn);
-            if let Some(before) = before.and_then(|before| self.sessions.get_mut(&before)) {
-                before.attempts.on_overtaken();
+            if let Some(before) = self.last_reserved.replace(conn).filter(|before| *before != conn)
+            {
+                self.overtake(before, now);
             }
         }
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
@@ -92,6 +92,18 @@ impl Sessions {
         self.in_file.insert((seq, conn));
         self.retime(conn);
         self.wake_file(now, view, out);
+    }
+
+    /// Another session has got the reservation that `conn` had last.
+    fn overtake(&mut self, conn: ConnId, now: Now) {
+        if !self.sessions.get(&conn).is_some_and(|session| session.attempts.can_be_overtaken()) {
+            return;
+        }
+        let starving = self.sessions.iter().filter_map(|(conn, session)| {
+            Some((session.attempts.starves_since_us(&self.limits, now)?, *conn))
+        });
+        let is_oldest = starving.min().is_some_and(|(_, oldest)| oldest == conn);
+        self.sessions.get_mut(&conn).expect("just seen").attempts.on_overtaken(is_oldest);
     }
 
     /// Answers `C` for sessions that have their reservation, if this node's file now contains all that the client must
