@@ -16,7 +16,7 @@ pub struct Pin {
 pub type Pins = BTreeMap<String, Pin>;
 
 fn path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/core/mutants/pins.txt")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/mutants/pins.txt")
 }
 
 /// # Panics
