@@ -534,6 +534,14 @@ impl Ledger {
         Some((file.generation, file.tip()?))
     }
 
+    /// Of the current files of these nodes, the tip that an election would choose.
+    pub fn newest_tip(&self, nodes: impl Iterator<Item = usize>) -> Option<Hash> {
+        let order = |(generation, tip): &(u64, Hash)| {
+            (self.txs[tip].epoch, self.txs[tip].seq, *generation, *tip)
+        };
+        nodes.filter_map(|node| self.current(node)).max_by_key(order).map(|(_, tip)| tip)
+    }
+
     /// The history that ends in `chain`, oldest first and without seals, and the seals on the way, newest first.
     pub fn history(&self, chain: Hash) -> (Vec<&Tx>, Vec<Hash>) {
         let (mut history, mut seals) = (Vec::new(), Vec::new());

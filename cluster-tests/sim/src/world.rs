@@ -386,11 +386,9 @@ impl World {
         self.last_restart();
         self.last_copies();
         (0..self.hosts.len()).for_each(|node| self.check_replay(node));
-        let node = (0..self.hosts.len()).find(|node| self.takes_part(*node));
-        let (_, tip) = self
-            .ledger
-            .current(node.expect("a majority takes part"))
-            .expect("the node has a current file");
+        // An election or a pack may be in progress, so the files need not be equal any more.
+        let nodes = (0..self.hosts.len()).filter(|node| self.takes_part(*node));
+        let tip = self.ledger.newest_tip(nodes).expect("a node with a file takes part");
         let judged = history::judge(&self.ledger, &self.book, tip);
         self.judge_copies(tip);
         oids::judge(&self.ledger, &self.book, tip);

@@ -46,11 +46,7 @@ impl World {
     }
 
     fn give_up_history(&mut self, kept: u64) {
-        let position = |node| {
-            let (generation, tip) = self.ledger.current(node)?;
-            Some((self.ledger.txs[&tip].epoch, self.ledger.txs[&tip].seq, generation, tip))
-        };
-        let (.., tip) = (0..self.hosts.len()).filter_map(position).max().expect("they had files");
+        let tip = self.ledger.newest_tip(0..self.hosts.len()).expect("they had files");
         history::judge(&self.ledger, &self.book, tip);
         oids::judge(&self.ledger, &self.book, tip);
         self.judge_copies(tip);
