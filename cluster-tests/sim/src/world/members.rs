@@ -10,7 +10,7 @@ use packmaster_core::node::Input;
 use packmaster_core::types::NodeId;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{
-    AddMember, AdminReply, Pack, PackVerb, RemoveMember, ReplaceDisk, SetMember, Status,
+    AddMember, AdminReply, Pack, PackVerb, RemoveMember, ReplaceDisk, SetMember, SetPause, Status,
 };
 use packmaster_proto::control::{Member, MemberChange};
 use serde_json::Value;
@@ -131,8 +131,10 @@ impl World {
                 ask_at = world.now + 500_000;
                 world.start_without_identity();
                 let by = world.rng.index(world.hosts.len());
-                // Changes of the members wait for a pack. Under a steady load, small steps may never bring it to its end.
                 if world.now > patience {
+                    // A paused cluster is not healthy, and the request that was to end a pause may have been lost or refused.
+                    world.ask(by, Verb::SetPause(SetPause::default()));
+                    // Changes of the members wait for a pack. Under a steady load, small steps may never bring it to its end.
                     world.ask(by, Verb::Pack(Pack { verb: PackVerb::Cancel.into() }));
                 }
                 world.status_asked = Some(world.ask(by, Verb::Status(Status {})));
