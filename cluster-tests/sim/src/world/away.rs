@@ -170,10 +170,24 @@ impl World {
         disks[node] = [0xee; 16];
         let (lost_history, believed) = (OldState { disks, ..*old }, self.trace.said(BELIEVED));
         self.ledger.disk_damaged(node, Fate::Damaged);
+        let mut has_returned = false;
         for _ in 0..10 {
             if self.trace.said(BELIEVED) > believed {
+                if has_returned {
+                    self.uncut((old.member, node));
+                }
                 self.count("accuser from a lost history believed");
                 return self.wait_until("the accused node to rejoin", |world| world.is_whole(node));
+            }
+            // Earlier faults may still stop the node, and then it hears no claim.
+            let listens =
+                |world: &World| world.hosts[node].process.is_some() && !world.hosts[node].stalled;
+            if !listens(self) {
+                self.wait_until("the accused node to run", listens);
+            }
+            // The end of another cut may have let the member return. Its true heartbeats would withdraw the claims.
+            if self.hosts[old.member].process.is_some() {
+                has_returned |= !std::mem::replace(&mut self.link(old.member, node).cut, true);
             }
             self.repeat_claims(&lost_history, node);
         }
