@@ -54,6 +54,7 @@ mod voters;
 use std::collections::{BTreeMap, BTreeSet};
 
 use file::{File, is_cut, is_kept, read_on};
+use packmaster_proto::control::PeerMessage;
 
 use super::disk::{Entry, Medium};
 use super::parse::{self, Hash, Kind, Object, Tx};
@@ -129,6 +130,8 @@ pub struct Ledger {
     started: Vec<started::Started>,
     fresh: fresh::Fresh,
     resent: resent::Resent,
+    /// The messages that no node has sent.
+    forged: Vec<PeerMessage>,
     /// The base hashes of the files in which nodes have reported positions for elections, by epoch and node.
     reported: BTreeMap<(u64, u64), BTreeSet<Vec<u8>>>,
     /// The processes that have reported for elections, by epoch and node.
@@ -177,6 +180,7 @@ impl Ledger {
         let old = std::mem::replace(self, Ledger::new(nodes, nodes, false));
         (self.txs, self.bases, self.tags, self.sometimes) =
             (old.txs, old.bases, old.tags, old.sometimes);
+        self.forged = old.forged;
         for (view, before) in self.disks.iter_mut().zip(old.disks) {
             view.deceived = before.deceived;
         }
@@ -371,8 +375,9 @@ impl Ledger {
         }
     }
 
-    pub fn is_deceived(&mut self, node: usize) {
+    pub fn is_deceived(&mut self, node: usize, forged: &PeerMessage) {
         self.disks[node].deceived = true;
+        self.forged.push(forged.clone());
     }
 
     pub fn says(&self, node: usize) -> &Says {

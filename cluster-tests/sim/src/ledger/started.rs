@@ -42,6 +42,7 @@ impl Ledger {
         }
         if let Some(Message::AppendReply(reply)) = &message.kind
             && let Some(tip) = reply.durable.as_ref().filter(|_| reply.matched)
+            && !self.forged.contains(message)
         {
             let acked = self.started[at].acked.entry(from).or_default();
             *acked = (*acked).max((reply.epoch, tip.seq));

@@ -16,6 +16,12 @@ use crate::ledger::Fate;
 /// must be running.
 const WATCHED_US: u64 = 3_000_000;
 
+/// Whether the host's process keeps what it knows of other disks. One that is stopping, or whose disk has failed, is about
+/// to end.
+fn goes_on(host: &Host) -> bool {
+    host.process.is_some() && !host.stopping && host.medium.lock().hurt().is_none()
+}
+
 impl World {
     pub(super) fn next_fault(&mut self) {
         if self.mending {
@@ -361,7 +367,6 @@ impl World {
             // not suffice: it may be in a Raft log that no node has applied.
             // A node that knows that its promise is lost repairs that.
             let Some(promised) = image.promise() else { return false };
-            let goes_on = |host: &Host| host.process.is_some() && !host.stopping;
             let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != node);
             let forgotten = others.filter(|(_, host)| goes_on(host)).any(|(_, host)| {
                 host.remembers.get(&(node as u64 + 1)).is_some_and(|known| *known > promised)
@@ -424,8 +429,6 @@ impl World {
     /// Whether a running master of `epoch` knows that this node has acknowledged more than `seq`.
     fn is_known_to_lack(&self, node: usize, epoch: u64, seq: u64) -> bool {
         let heard = self.ledger.heard_acks(node, epoch).is_some_and(|acked| acked > seq);
-        // A process that has ended has forgotten that, and one that is stopping will forget it (soak, seed 5000284).
-        let goes_on = |host: &Host| host.process.is_some() && !host.stopping;
         let remembers = |master: usize| master != node && goes_on(&self.hosts[master]);
         heard && self.ledger.master().is_some_and(remembers)
     }

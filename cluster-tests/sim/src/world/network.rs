@@ -156,7 +156,7 @@ impl World {
         let kind = words::kind(&message);
         self.trace.line(format_args!("n{} -> n{}: FORGED {kind}: {what}", from + 1, to + 1));
         self.count("message with a forged number");
-        self.ledger.is_deceived(to);
+        self.ledger.is_deceived(to, &forged);
         let link = self.link(from, to);
         let (to_life, era) = (link.to_life, link.era);
         if !link.cut {
