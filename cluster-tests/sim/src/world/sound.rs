@@ -84,6 +84,10 @@ impl DataFile {
     }
 }
 
+fn has_master(world: &mut World) -> bool {
+    (0..world.hosts.len()).any(|node| world.ledger.says(node).is_master)
+}
+
 impl World {
     /// The current files of the nodes that keep the data. None if one of them has no valid base.
     pub(super) fn data_files(&self) -> Option<Vec<DataFile>> {
@@ -224,9 +228,6 @@ impl World {
         if !self.soundness.is_enough {
             return;
         }
-        let has_master = |world: &mut World| {
-            (0..world.hosts.len()).any(|node| world.ledger.says(node).is_master)
-        };
         let end = self.now + RESTORED_WITHIN_US + self.backlog_us();
         assert!(
             self.until(end, has_master),
@@ -265,11 +266,16 @@ impl World {
             return true;
         }
         let is_served = status["verdict"] == "degraded";
-        assert!(
-            is_served && summary.contains("damaged")
-                || WAYS_ON.iter().any(|way| next.contains(way)),
-            "violated SaysWhy: the cluster does not heal, and the status shows no way on: {summary} {next}"
-        );
+        let says_why = is_served && summary.contains("damaged")
+            || WAYS_ON.iter().any(|way| next.contains(way));
+        if !says_why {
+            // The cluster may have healed, and be in an ordinary election or rebase. The rest of the run must show that.
+            assert!(
+                self.until(self.now + SAYS_WITHIN_US, has_master),
+                "violated SaysWhy: the cluster does not heal, and the status shows no way on: {summary} {next}"
+            );
+            return true;
+        }
         self.count("cluster that cannot heal says why");
         self.check_nothing_gone();
         false
