@@ -31,21 +31,23 @@
 //!   `ten_packs`.
 
 mod away;
+mod branches;
 mod common_rot;
 mod damaged_everywhere;
 mod limits;
 mod readiness;
 mod rollbacks;
+mod scripts;
+mod seeds;
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use packmaster_sim::faults::weight;
 use packmaster_sim::physics::{Physics, mb};
-use packmaster_sim::world::script;
-use packmaster_sim::world::script::Script;
-use packmaster_sim::{Counts, Options, Report, run};
+use packmaster_sim::{Counts, Options, run};
+
+use self::branches::{FAULTS, SOMETIMES};
+use self::seeds::{Total, all_happen, fail, happens_in, number, run_seeds};
 
 /// Seeds that once failed, and the bug that each one showed. Since then the simulator's schedule has changed, so some
 /// seeds no longer lead to their bug. Those bugs have tests beside the code where possible. The seeds stay, because
@@ -92,247 +94,6 @@ const ROT_SEEDS: u64 = 100;
 const MEMBER_SEEDS: u64 = 70;
 const WITNESS_SEEDS: u64 = 40;
 const LOSS_SEEDS: u64 = 25;
-
-/// Rare branches of the nodes, each of which must be reached in some seed.
-const SOMETIMES: [&str; 114] = [
-    "copy during the faults",
-    "copy after the faults",
-    "copy refused",
-    "stale list after a start",
-    "request just after a start",
-    "input that shares its poll with the next one",
-    "torn tail cut",
-    "orphan made",
-    "common point found",
-    "local rebuild",
-    "tail fetch",
-    "base fetch",
-    "fetch resumed after a crash",
-    "bad block refused",
-    "block asked of another peer",
-    "rebased",
-    "floor fetched by the elected",
-    "generation switch",
-    "pack cancelled by an election",
-    "pack cancelled by the master",
-    "pack cancelled by request",
-    "pack could not be built",
-    "no pack now",
-    "death in a pack: mark",
-    "death in a pack: build",
-    "death in a pack: verify",
-    "death in a pack: ready",
-    "death in a pack: of the master",
-    "death in a pack: of the Raft leader",
-    "all die in a pack",
-    "partition in a pack",
-    "slow disk in a pack",
-    "full disk in a pack",
-    "promote in a pack",
-    "second pack asked for",
-    "pack started by itself",
-    "pack due and waiting",
-    "pack's leftovers removed",
-    "older generation removed",
-    "setting changed",
-    "acknowledged by all",
-    "commit waited for all",
-    "acknowledged by the master alone",
-    "loss told",
-    "clients held for what a majority may lack",
-    "commits held to hand over",
-    "an administrator's request done",
-    "an administrator's request refused",
-    "job kept to its rate",
-    "another base than agreed noticed",
-    "wrong base outvoted",
-    "node's base outvoted",
-    "last pack's wrong base outvoted",
-    "decision's message held back",
-    "decision's message repeated late",
-    "another base noticed by a rebase",
-    "base fetched where builds came out wrong",
-    "election: closed connections",
-    "election: silence",
-    "election: not opened",
-    "election: promote",
-    "election: hand over at a stop",
-    "election: the master is failing",
-    "election: the master restarted",
-    "commit carried over by a promote",
-    "commit carried over by another election",
-    "in-doubt commit found",
-    "in-doubt commit absent",
-    "commit refused",
-    "load of an invalid object",
-    "load of a missing object",
-    "client that had to take its answers first",
-    "client that has ended its side",
-    "load that waited for the disk",
-    "opened by what narrow lines carry",
-    "stale master's append refused",
-    "raft log copy repaired",
-    "damaged range repair",
-    "damaged base repair",
-    "file opened although its base is damaged",
-    "damaged node refused to start",
-    "damaged node starts and takes no part",
-    "most files damaged, and nothing missing",
-    "most files damaged, and something may be missing",
-    "elected by bounds",
-    "election: a node counts again",
-    "recovering node silent",
-    "recovering node does not count",
-    "recovered",
-    "amnesia noticed",
-    "node that stands aside reports so",
-    "lost memory noticed at a start",
-    "lost data file noticed at a start",
-    "number not believed",
-    "message with a forged number",
-    "strange disk not believed",
-    "crash at start",
-    "crash in a disk operation",
-    "start failed on a disk error",
-    "death of an fsync error",
-    "started on what only the page cache had",
-    "power failure took what a failed sync had left",
-    "clean stop",
-    "lack of disk space told",
-    "death of a full disk",
-    "death of another disk error",
-    "step longer than a beat",
-    "deadline passed among several inputs",
-    "line busy with one message for longer than a beat",
-    "disk writes for longer than a beat",
-    "large transaction acknowledged",
-    "large transaction beside small ones",
-    "clients that stayed over a pack",
-    "opened by what a line with a speed carries",
-];
-
-/// Kinds of faults, each of which must occur in some seed.
-const FAULTS: [&str; 47] = [
-    "kill",
-    "power failure",
-    "crash in a disk operation",
-    "crash of all",
-    "process paused",
-    "partition",
-    "lossy network",
-    "slow network",
-    "narrow network",
-    "slow disk",
-    "promote",
-    "pack",
-    "pack cancel",
-    "pack, cancelled and asked for again",
-    "decisions' messages held back",
-    "setting",
-    "disk: wrong bytes in a build",
-    "pause",
-    "stop",
-    "restart of all",
-    "client killed",
-    "clock went backwards",
-    "clock went forwards",
-    "disk: failed read",
-    "disk: misdirected read",
-    "disk: wrong bytes for a peer",
-    "disk: failed write",
-    "disk: misdirected write",
-    "disk: failed fsync",
-    "disk: full",
-    "disk: bit flip in the file",
-    "disk: bit flip in another generation's file",
-    "disk: bit flip in the Raft log",
-    "disk: bit flip in the promise",
-    "disk: bit flip in a table of blocks",
-    "disk: image made",
-    "disk: rolled back",
-    "disk: replaced",
-    "disk: Raft log lost",
-    "disk: one copy of the Raft log lost",
-    "disk: promise lost",
-    "disk: identity lost",
-    "disk: link to the data lost",
-    "disk: data file lost",
-    "disks: bit flips in most files",
-    "forged number",
-    "client reads slowly",
-];
-
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
-fn fail(report: &Report) -> ! {
-    let violation = report.violation.as_deref().unwrap_or_default();
-    eprintln!("{}", report.story(200));
-    panic!("seed {}: {violation}", report.seed);
-}
-
-#[derive(Debug, Default)]
-struct Total {
-    seeds: u64,
-    commits: u64,
-    elections: u64,
-    packs: u64,
-    simulated_ms: u64,
-    events: u64,
-    faults: Counts,
-    sometimes: Counts,
-}
-
-impl Total {
-    fn add(&mut self, report: Report) {
-        self.seeds += 1;
-        self.commits += report.commits;
-        self.elections += report.elections;
-        self.packs += report.packs;
-        self.simulated_ms += report.simulated_ms;
-        self.events += report.events;
-        let both = [(&mut self.faults, report.faults), (&mut self.sometimes, report.sometimes)];
-        for (total, counts) in both {
-            counts.into_iter().for_each(|(what, count)| *total.entry(what).or_default() += count);
-        }
-    }
-}
-
-/// Runs the seeds on all cores, and stops at the first failure.
-fn run_seeds(seeds: std::ops::Range<u64>, options: impl Fn(u64) -> Options + Sync) -> Total {
-    let next = AtomicU64::new(seeds.start);
-    let go_on = std::env::var("SIM_GO_ON").is_ok();
-    let failed: Mutex<Option<Report>> = Mutex::new(None);
-    let total: Mutex<Total> = Mutex::default();
-    let cores = std::thread::available_parallelism().map_or(2, |cores| cores.get());
-    let threads = number("SIM_THREADS").map_or(cores, |threads| threads as usize);
-    std::thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds.end || failed.lock().unwrap().is_some() {
-                        return;
-                    }
-                    let report = run(seed, &options(seed));
-                    if let Some(violation) = &report.violation {
-                        println!("FAILED {seed}: {violation}");
-                        if !go_on {
-                            failed.lock().unwrap().get_or_insert(report);
-                            return;
-                        }
-                    }
-                    total.lock().unwrap().add(report);
-                }
-            });
-        }
-    });
-    if let Some(report) = failed.into_inner().unwrap() {
-        fail(&report);
-    }
-    total.into_inner().unwrap()
-}
 
 fn run_from_first(count: u64) -> Total {
     let began = Instant::now();
@@ -529,19 +290,6 @@ fn a_node_of_an_older_version_meets_no_command_that_it_does_not_know() {
     all_happen(&Options::with_older_version(), 20, &wanted);
 }
 
-/// Runs this many seeds, in which each of `wanted` must be counted. `SIM_FIRST` and `SIM_COUNT` select other seeds.
-fn all_happen(options: &Options, seeds: u64, wanted: &[&str]) {
-    let echo = std::env::var("SIM_ECHO").is_ok();
-    let first = number("SIM_FIRST").unwrap_or(0);
-    let seeds = first..first + number("SIM_COUNT").unwrap_or(seeds);
-    let total = run_seeds(seeds, |_| Options { echo, ..options.clone() });
-    println!("{total:#?}");
-    for what in wanted {
-        let count = total.sometimes.get(what).or(total.faults.get(what));
-        assert!(count.is_some_and(|count| *count > 0), "never: {what}");
-    }
-}
-
 /// Bits flip in the files of a minority of running nodes. No node may serve or send damaged data. A node that reads it
 /// has it repaired, and a scrub finds and repairs the rest. `SIM_FIRST` and `SIM_COUNT` select the seeds.
 #[test]
@@ -595,23 +343,6 @@ fn durability_local_loses_what_only_a_dead_master_had() {
     happens_in(&options, "acknowledged locally and lost");
 }
 
-/// Runs 5 to 20 seeds, until `what` has been counted at least once.
-fn happens_in(options: &Options, what: &str) {
-    let options = &Options { echo: std::env::var("SIM_ECHO").is_ok(), ..options.clone() };
-    let mut count = 0;
-    for seed in 0..20 {
-        if count > 0 && seed >= 5 {
-            break;
-        }
-        let report = run(seed, options);
-        if report.violation.is_some() {
-            fail(&report);
-        }
-        count += report.sometimes.get(what).copied().unwrap_or(0);
-    }
-    assert!(count > 0, "never happened: {what}");
-}
-
 #[test]
 fn seeds_that_failed_once() {
     for (seed, story) in REMEMBERED {
@@ -620,139 +351,6 @@ fn seeds_that_failed_once() {
             eprintln!("this seed once showed a bug: {story}");
             fail(&report);
         }
-    }
-}
-
-/// Runs the script with 20 seeds, which vary the timing. Each run must reach the script's situation.
-fn holds_and_is_reached(script: &Script) {
-    holds_and_is_reached_by(script, 20);
-}
-
-/// The same for scripts where chance decides too: at least `wanted` of the 20 runs must reach the situation.
-fn holds_and_is_reached_by(script: &Script, wanted: usize) {
-    let mut missed = Vec::new();
-    for seed in 0..20 {
-        let run = script::run(script, seed, None);
-        assert_eq!(run.violation, None, "seed {seed}:\n{}", run.tail(150));
-        let missing: Vec<_> =
-            script.reaches.iter().filter(|what| !run.counts.contains_key(**what)).collect();
-        if !missing.is_empty() {
-            missed.push(format!("seed {seed} does not reach {missing:?}:\n{}", run.tail(150)));
-        }
-    }
-    assert!(20 - missed.len() >= wanted, "{}", missed.join("\n"));
-}
-
-#[test]
-fn a_cancelled_packs_late_seal_is_refused() {
-    holds_and_is_reached(&script::LATE_SEAL);
-}
-
-#[test]
-fn a_commit_that_only_a_dead_master_has_is_not_acknowledged() {
-    holds_and_is_reached(&script::LOST_ELSEWHERE);
-}
-
-#[test]
-fn a_commit_that_was_cut_off_is_stored_again() {
-    holds_and_is_reached(&script::CUT_ID);
-}
-
-#[test]
-fn a_late_common_point_cuts_nothing() {
-    holds_and_is_reached(&script::LATE_CUT);
-}
-
-#[test]
-fn an_acknowledgement_of_an_earlier_epoch_does_not_count() {
-    holds_and_is_reached(&script::LATE_ACK);
-}
-
-#[test]
-fn a_quarantined_node_does_not_answer_its_master() {
-    holds_and_is_reached(&script::OUTDATED);
-}
-
-#[test]
-fn a_master_that_stops_at_its_report_is_asked_again() {
-    // A master that knows of no possible successor ends before it is asked.
-    holds_and_is_reached_by(&script::STOPPED, 15);
-}
-
-#[test]
-fn nothing_is_appended_while_a_file_is_cut() {
-    // The master may learn where the slave's file ends before it has sent an append that could be repeated.
-    holds_and_is_reached_by(&script::APPEND_AT_CUT, 15);
-}
-
-#[test]
-fn a_client_that_saw_a_lost_transaction_is_told_of_the_loss() {
-    holds_and_is_reached(&script::SHOWN_ALONE);
-}
-
-#[test]
-fn records_of_lost_transactions_are_not_served_from_the_cache() {
-    holds_and_is_reached(&script::LOADED_ALONE);
-}
-
-#[test]
-fn objects_that_a_pack_removes_are_not_linked_again() {
-    [
-        script::REMOVED_LINKED,
-        script::SEALED_LINKED,
-        script::LINKED_IN_MARK,
-        script::REFUSED_AGAIN,
-        script::ELECTION_IN_PACK,
-    ]
-    .iter()
-    .for_each(holds_in_a_few_seeds);
-}
-
-#[test]
-fn what_only_a_minority_had_counts_for_nothing() {
-    [script::LONGER_FORK, script::TOLD_AHEAD, script::FAR_COMMIT]
-        .iter()
-        .for_each(holds_in_a_few_seeds);
-}
-
-#[test]
-fn a_restart_forgets_no_doubt() {
-    [script::OUTDATED_RESTARTS, script::BAD_BASE, script::LOG_IS_LATE, script::LAST_BUT_ONE_LEAVES]
-        .iter()
-        .for_each(holds_in_a_few_seeds);
-}
-
-#[test]
-fn a_node_that_lacks_something_decides_nothing_alone() {
-    [
-        script::ELECTED_BEHIND,
-        script::FILE_IS_LOST,
-        script::LOG_IS_LOST,
-        script::POWER_FAILS_IN_RAFT,
-    ]
-    .iter()
-    .for_each(holds_in_a_few_seeds);
-}
-
-#[test]
-fn a_repeated_request_gets_no_other_answer() {
-    [script::ASKED_UNDER_ALL, script::QUESTIONS_PILE_UP, script::PACK_REQUEST_AGAIN]
-        .iter()
-        .for_each(holds_in_a_few_seeds);
-}
-
-/// For scripts whose mutant has a pinned seed, which shows that they reach their situation.
-fn holds_in_a_few_seeds(script: &Script) {
-    let runs = Vec::from_iter((0..4).map(|seed| script::run(script, seed, None)));
-    for (seed, run) in runs.iter().enumerate() {
-        assert_eq!(run.violation, None, "{}, seed {seed}:\n{}", script.name, run.tail(150));
-    }
-    for what in script.reaches {
-        assert!(
-            runs.iter().any(|run| run.counts.contains_key(what)),
-            "{}: never {what}",
-            script.name
-        );
     }
 }
 
