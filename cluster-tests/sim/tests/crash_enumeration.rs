@@ -1,5 +1,6 @@
 //! Crashes at every change of a disk, for single operations and for whole clusters. See `packmaster_sim::crash`. This
-//! prints the tables: `cargo test --workspace --test crash_enumeration -- --nocapture`
+//! prints the tables: `cargo test --workspace --test crash_enumeration -- --nocapture`, and with `--ignored long_run_` those of
+//! the clusters.
 
 use std::sync::Arc;
 
@@ -153,7 +154,8 @@ const USUAL_FATES: [Fate; 2] = [Fate::Kill, Fate::LoseAll];
 
 /// Each node crashes before each change of its disk, by a kill or by a power failure.
 #[test]
-fn a_cluster_survives_a_crash_before_each_change_of_a_disk() {
+#[ignore = "the long run"]
+fn long_run_a_cluster_survives_a_crash_before_each_change_of_a_disk() {
     clusters(&USUAL_FATES, Tried::InTurn);
 }
 

@@ -2,31 +2,38 @@
 
 use packmaster_sim::Options;
 
-use super::all_happen;
+use crate::seeds::{Length, short_and_long};
 
 const SOUND: &str = "all files damaged, and every byte is sound somewhere";
 const RESTORED: &str = "node starts again with its restored file";
 const SAYS_WHY: &str = "cluster that cannot heal says why";
 
-#[test]
-fn damaged_files_of_all_nodes_restore_each_other() {
-    all_happen(&Options::with_all_damaged(), 30, &[SOUND, RESTORED, SAYS_WHY]);
+short_and_long!(
+    damaged_files_of_all_nodes_restore_each_other,
+    damaged_files_beside_a_witness_restore_each_other,
+    damaged_files_of_a_single_node_are_restored_or_kept,
+    damaged_files_of_the_only_voter_are_restored_or_named
+);
+
+fn damaged_files_of_all_nodes_restore_each_other(length: Length) {
+    length.all_happen(&Options::with_all_damaged(), 30, &[SOUND, RESTORED, SAYS_WHY]);
 }
 
-#[test]
-fn damaged_files_beside_a_witness_restore_each_other() {
-    all_happen(&Options { witness: true, ..Options::with_all_damaged() }, 20, &[SOUND, RESTORED]);
+fn damaged_files_beside_a_witness_restore_each_other(length: Length) {
+    length.all_happen(
+        &Options { witness: true, ..Options::with_all_damaged() },
+        20,
+        &[SOUND, RESTORED],
+    );
 }
 
-#[test]
-fn damaged_files_of_a_single_node_are_restored_or_kept() {
+fn damaged_files_of_a_single_node_are_restored_or_kept(length: Length) {
     let options = Options { nodes: 1, clients: 2, ..Options::with_all_damaged() };
-    all_happen(&options, 30, &[SOUND, RESTORED, SAYS_WHY]);
+    length.all_happen(&options, 30, &[SOUND, RESTORED, SAYS_WHY]);
 }
 
-#[test]
-fn damaged_files_of_the_only_voter_are_restored_or_named() {
+fn damaged_files_of_the_only_voter_are_restored_or_named(length: Length) {
     let options = Options { damages_sole_voter: true, faults_ms: 4000, ..Options::with_witness() };
     let damaged = "disk of a node damaged that may be the only voter";
-    all_happen(&options, 30, &[damaged, RESTORED, SAYS_WHY]);
+    length.all_happen(&options, 30, &[damaged, RESTORED, SAYS_WHY]);
 }

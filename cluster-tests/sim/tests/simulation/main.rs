@@ -1,11 +1,14 @@
 //! Simulated clusters under faults, for many seeds. The seed determines everything: nodes, clients, length, and faults.
 //!
+//! The ordinary run has a few seeds of each kind. The long run (`-- --ignored long_run_`) has more, and demands that they
+//! reach the rare branches that each test names.
+//!
 //! Environment variables:
 //!
 //! * `SIM_SEED=123 cargo test --workspace --test simulation one_seed -- --ignored --nocapture` runs one seed again and
 //!   prints its report. `SIM_ECHO=1` prints every event. `SIM_NODES=5` sets the number of nodes. `SIM_HUNT=NAME` uses the options
 //!   with which the tests look for that mutant, but breaks no rule.
-//! * `SIM_FIRST=10000 SIM_COUNT=5000` selects the seeds of `random_seeds_keep_all_properties`. With `SIM_GO_ON=1` it
+//! * `SIM_FIRST=10000 SIM_COUNT=5000` selects the seeds of a test with many. With `SIM_GO_ON=1` it
 //!   prints which seeds fail and continues. `SIM_THREADS` sets the number of threads.
 //!
 //! What can go wrong in a pack, and what covers it. Every pack must end with all data in the old or the new generation
@@ -40,14 +43,12 @@ mod rollbacks;
 mod scripts;
 mod seeds;
 
-use std::time::Instant;
-
 use packmaster_sim::faults::weight;
 use packmaster_sim::physics::{Physics, mb};
-use packmaster_sim::{Counts, Options, run};
+use packmaster_sim::{Options, run};
 
 use self::branches::{FAULTS, SOMETIMES};
-use self::seeds::{Total, all_happen, fail, happens_in, number, run_seeds};
+use self::seeds::{Length, Total, fail, number, short_and_long};
 
 /// Seeds that once failed, and the bug that each one showed. Since then the simulator's schedule has changed, so some
 /// seeds no longer lead to their bug. Those bugs have tests beside the code where possible. The seeds stay, because
@@ -86,7 +87,20 @@ const REMEMBERED: [(u64, &str); 16] = [
     (707_972, "a large commit was queued on a slow line a dozen times"),
 ];
 
-/// In the normal test. Before a change of the protocol is taken, `every_fault_and_rare_branch_occurs` runs more of them.
+/// The same for the soak, whose seeds include the scenarios.
+const SOAKED: [(u64, &str); 6] = [
+    (1630, "the checker took the history from a node that lacked the last epoch start"),
+    (2083, "nobody ended a pause after a node that had just started had refused to"),
+    (
+        2419,
+        "the only voter gave up, since it took its blank file for one that an administrator had put there",
+    ),
+    (3019, "nobody ended a pause that had begun late"),
+    (3179, "a member that had returned withdrew the claims that the simulator made in its name"),
+    (3644, "a disk was reset although only a forged acknowledgement said that it had more"),
+];
+
+/// In the long run. Before a change of the protocol is taken, `every_fault_and_rare_branch_occurs` runs more of them.
 const SEEDS: u64 = 300;
 /// Enough seeds to reach every rare branch.
 const LONG_SEEDS: u64 = 3000;
@@ -95,44 +109,49 @@ const MEMBER_SEEDS: u64 = 70;
 const WITNESS_SEEDS: u64 = 40;
 const LOSS_SEEDS: u64 = 25;
 
-fn run_from_first(count: u64) -> Total {
-    let began = Instant::now();
-    let first = number("SIM_FIRST").unwrap_or(0);
-    let total = run_seeds(first..first + count, Options::of_seed);
-    println!("{count} seeds in {:.1} s: {total:#?}", began.elapsed().as_secs_f64());
-    total
-}
+short_and_long!(
+    random_seeds_keep_all_properties,
+    members_join_and_leave_under_faults,
+    proxies_keep_their_clients_under_faults,
+    proxies_in_every_kind_of_run,
+    scenarios_in_every_kind_of_run,
+    planned_work_under_faults,
+    silence_adapts_to_how_punctual_the_master_was,
+    silence_adapts_under_faults,
+    two_data_nodes_and_a_witness_under_faults,
+    four_data_nodes_and_a_witness_under_faults,
+    disks_are_lost_and_reset_while_members_change,
+    a_cluster_is_rescued_under_faults,
+    a_loss_is_accepted_under_faults,
+    recordings_replay_to_the_same_actions,
+    a_node_of_an_older_version_meets_no_command_that_it_does_not_know,
+    damage_in_files_of_running_nodes_is_never_served,
+    a_master_opens_after_a_large_transfer_on_a_slow_line,
+    telling_clients_of_removed_objects_delays_no_other_client,
+    durability_local_loses_what_only_a_dead_master_had
+);
 
-#[test]
-fn random_seeds_keep_all_properties() {
-    run_from_first(number("SIM_COUNT").unwrap_or(SEEDS));
+fn random_seeds_keep_all_properties(length: Length) {
+    length.run(40, SEEDS, Options::of_seed);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn every_fault_and_rare_branch_occurs() {
-    let total = run_from_first(LONG_SEEDS);
-    let reached = |counts: &Counts, what: &str| counts.get(what).is_some_and(|count| *count > 0);
-    let never: Vec<&str> = SOMETIMES
-        .into_iter()
-        .filter(|what| !reached(&total.sometimes, what))
-        .chain(FAULTS.into_iter().filter(|what| !reached(&total.faults, what)))
-        .collect();
-    assert!(never.is_empty(), "never happened in {LONG_SEEDS} seeds: {never:?}");
+    let total = Length::Long.run(LONG_SEEDS, LONG_SEEDS, Options::of_seed);
+    Length::Long.demand(&total, &[&SOMETIMES[..], &FAULTS].concat());
 }
 
 /// Nodes join and leave in random order, under the usual faults, and with durability `majority`. When the faults end, the members must settle.
 /// `SIM_FIRST` and `SIM_COUNT` select the seeds.
-#[test]
-fn members_join_and_leave_under_faults() {
+fn members_join_and_leave_under_faults(length: Length) {
     let options = Options { spares: 2, siege_permille: 0, ..Options::default() };
     let wanted =
         ["election: the voters change", "removed member that ends", "more members at the end"];
-    all_happen(&options, MEMBER_SEEDS, &wanted);
+    length.all_happen(&options, MEMBER_SEEDS, &wanted);
 }
 
-#[test]
-fn proxies_keep_their_clients_under_faults() {
+fn proxies_keep_their_clients_under_faults(length: Length) {
     let wanted = [
         "proxy moves in a request for oids",
         "proxy moves in a load",
@@ -148,11 +167,10 @@ fn proxies_keep_their_clients_under_faults() {
         "proxy killed",
         "client of a proxy that stops",
     ];
-    all_happen(&Options::with_proxies(), 40, &wanted);
+    length.all_happen(&Options::with_proxies(), 40, &wanted);
 }
 
-#[test]
-fn proxies_in_every_kind_of_run() {
+fn proxies_in_every_kind_of_run(length: Length) {
     let usual = Options::with_proxies;
     let options = |seed: u64| match seed % 10 {
         0 | 1 => Options { forgets_proxies: true, ..usual() },
@@ -169,23 +187,16 @@ fn proxies_in_every_kind_of_run() {
         8 => Options { physics: Some(Physics::FAST), faults_ms: 3000, ..usual() },
         _ => Options::of_seed(seed),
     };
-    let (first, echo) = (number("SIM_FIRST").unwrap_or(0), std::env::var("SIM_ECHO").is_ok());
-    let seeds = first..first + number("SIM_COUNT").unwrap_or(30);
-    let total = run_seeds(seeds, |seed| Options { proxies: 2, echo, ..options(seed) });
-    println!("{total:#?}");
-    assert!(total.sometimes.contains_key("client of a forgotten proxy"));
+    let total = length.run(10, 30, |seed| Options { proxies: 2, ..options(seed) });
+    length.demand(&total, &["client of a forgotten proxy"]);
 }
 
 /// Members that are away, replaced disks, witnesses, damage on all nodes and rollbacks, under proxies and each durability.
-#[test]
-fn scenarios_in_every_kind_of_run() {
-    let (first, echo) = (number("SIM_FIRST").unwrap_or(0), std::env::var("SIM_ECHO").is_ok());
-    let seeds = first..first + number("SIM_COUNT").unwrap_or(60);
-    println!("{:#?}", run_seeds(seeds, |seed| Options { echo, ..Options::of_scenario(seed) }));
+fn scenarios_in_every_kind_of_run(length: Length) {
+    length.run(10, 60, Options::of_scenario);
 }
 
-#[test]
-fn planned_work_under_faults() {
+fn planned_work_under_faults(length: Length) {
     let options = Options { maintenance: true, siege_permille: 0, ..Options::default() };
     let wanted = [
         "hook recorded",
@@ -196,49 +207,44 @@ fn planned_work_under_faults() {
         "paused master is gone",
         "drained node is empty",
     ];
-    all_happen(&options, 16, &wanted);
-    all_happen(&Options { spares: 2, ..options }, 3, &[]);
-    all_happen(&Options { maintenance: true, ..Options::with_witness() }, 5, &[]);
+    length.all_happen(&options, 16, &wanted);
+    length.all_happen(&Options { spares: 2, ..options }, 3, &[]);
+    length.all_happen(&Options { maintenance: true, ..Options::with_witness() }, 5, &[]);
 }
 
-#[test]
-fn silence_adapts_to_how_punctual_the_master_was() {
-    all_happen(&Options::with_stalls(), 12, &["election: overdue", "stalls tolerated"]);
+fn silence_adapts_to_how_punctual_the_master_was(length: Length) {
+    length.all_happen(&Options::with_stalls(), 12, &["election: overdue", "stalls tolerated"]);
 }
 
 /// With pulses, masters and Raft leaders are replaced sooner, also needlessly. No property depends on that.
-#[test]
-fn silence_adapts_under_faults() {
+fn silence_adapts_under_faults(length: Length) {
     let rare = Some(1_500_000);
     let options = Options { pulses: true, every_us: rare, siege_permille: 0, ..Options::default() };
-    all_happen(&options, 24, &["election: overdue"]);
-    all_happen(&Options { nodes: 5, every_us: None, ..options }, 4, &[]);
-    all_happen(&Options { pulses: true, every_us: rare, ..Options::with_witness() }, 6, &[]);
+    length.all_happen(&options, 24, &["election: overdue"]);
+    length.all_happen(&Options { nodes: 5, every_us: None, ..options }, 4, &[]);
+    length.all_happen(&Options { pulses: true, every_us: rare, ..Options::with_witness() }, 6, &[]);
 }
 
-#[test]
-fn two_data_nodes_and_a_witness_under_faults() {
-    all_happen(
+fn two_data_nodes_and_a_witness_under_faults(length: Length) {
+    length.all_happen(
         &Options::with_witness(),
         WITNESS_SEEDS,
         &["elected without all data nodes", "generation switch"],
     );
 }
 
-#[test]
-fn four_data_nodes_and_a_witness_under_faults() {
+fn four_data_nodes_and_a_witness_under_faults(length: Length) {
     let options = Options { nodes: 5, ..Options::with_witness() };
-    all_happen(&options, WITNESS_SEEDS / 2, &["elected without all data nodes"]);
+    length.all_happen(&options, WITNESS_SEEDS / 2, &["elected without all data nodes"]);
 }
 
-#[test]
-fn disks_are_lost_and_reset_while_members_change() {
+fn disks_are_lost_and_reset_while_members_change(length: Length) {
     let damage =
         [weight::IMAGE, weight::ROLLBACK, weight::REPLACE, weight::LOSE].map(|kind| (kind, 12));
     let favour = damage.to_vec();
     let options =
         Options { spares: 2, two_stay: true, siege_permille: 0, favour, ..Options::default() };
-    all_happen(
+    length.all_happen(
         &options,
         LOSS_SEEDS,
         &["disk: replaced", "disk: Raft log lost", "election: the voters change"],
@@ -246,54 +252,47 @@ fn disks_are_lost_and_reset_while_members_change() {
 }
 
 /// The only voter must not pack alone while the others join: nobody would notice a wrong base.
-#[test]
-fn a_cluster_is_rescued_under_faults() {
+fn a_cluster_is_rescued_under_faults(length: Length) {
     let options = Options {
         rescue: true,
         siege_permille: 0,
         durability: Some("majority"),
         ..Options::default()
     };
-    all_happen(&options, LOSS_SEEDS, &["rescue", "old disk after a rescue"]);
-    all_happen(
+    length.all_happen(&options, LOSS_SEEDS, &["rescue", "old disk after a rescue"]);
+    length.all_happen(
         &Options { gives_up: true, ..options },
         LOSS_SEEDS / 2,
         &["acknowledged commit given up"],
     );
 }
 
-#[test]
-fn a_loss_is_accepted_under_faults() {
-    all_happen(
+fn a_loss_is_accepted_under_faults(length: Length) {
+    length.all_happen(
         &Options::with_accepted_loss(),
         LOSS_SEEDS / 2,
         &["loss accepted", "acknowledged commit given up"],
     );
 }
 
-#[test]
-fn recordings_replay_to_the_same_actions() {
-    let first = number("SIM_FIRST").unwrap_or(0);
+fn recordings_replay_to_the_same_actions(length: Length) {
     let options = |seed: u64| match seed % 4 {
         0 => Options { spares: 2, siege_permille: 0, ..Options::default() },
         1 => Options { live_rot_permille: 300, ..Options::default() },
         _ => Options::of_seed(seed),
     };
-    let seeds = first..first + number("SIM_COUNT").unwrap_or(12);
-    let total = run_seeds(seeds, |seed| Options { records: true, ..options(seed) });
-    println!("{} steps replayed", total.sometimes["step replayed"]);
+    let total = length.run(4, 12, |seed| Options { records: true, ..options(seed) });
+    assert!(total.has("step replayed"));
 }
 
-#[test]
-fn a_node_of_an_older_version_meets_no_command_that_it_does_not_know() {
+fn a_node_of_an_older_version_meets_no_command_that_it_does_not_know(length: Length) {
     let wanted = ["election: a node counts again, by an older command"];
-    all_happen(&Options::with_older_version(), 20, &wanted);
+    length.all_happen(&Options::with_older_version(), 20, &wanted);
 }
 
 /// Bits flip in the files of a minority of running nodes. No node may serve or send damaged data. A node that reads it
 /// has it repaired, and a scrub finds and repairs the rest. `SIM_FIRST` and `SIM_COUNT` select the seeds.
-#[test]
-fn damage_in_files_of_running_nodes_is_never_served() {
+fn damage_in_files_of_running_nodes_is_never_served(length: Length) {
     let options = Options { live_rot_permille: 300, ..Options::default() };
     let wanted = [
         "disk: bits flip in a running node's file",
@@ -302,31 +301,28 @@ fn damage_in_files_of_running_nodes_is_never_served() {
         "rot that nobody had met is left for a scrub",
         "block table saved",
     ];
-    all_happen(&options, ROT_SEEDS, &wanted);
+    length.all_happen(&options, ROT_SEEDS, &wanted);
 }
 
 /// A transfer of a large transaction takes longer than an election may. (Regression: every epoch sent it again
 /// from the beginning, and its holder was replaced before the end, so there was never a master.)
-#[test]
-fn a_master_opens_after_a_large_transfer_on_a_slow_line() {
+fn a_master_opens_after_a_large_transfer_on_a_slow_line(length: Length) {
     let physics = Some(Physics { line: mb(12), ..Physics::FAST });
     let options = Options { siege_permille: 1000, faults_ms: 1000, physics, ..Options::default() };
-    happens_in(&options, "opened by what a line with a speed carries");
+    length.happens_in(&options, "opened by what a line with a speed carries");
 }
 
 /// (Regression: after a pack of 10 million objects, the first sync of each client got a list of all that were
 /// removed, and commits of other clients took 849 ms.)
-#[test]
-fn telling_clients_of_removed_objects_delays_no_other_client() {
+fn telling_clients_of_removed_objects_delays_no_other_client(length: Length) {
     let physics = Some(Physics::FAST);
     let options =
         Options { last_pack_permille: 1000, faults_ms: 1000, physics, ..Options::default() };
-    happens_in(&options, "clients that stayed over a pack");
+    length.happens_in(&options, "clients that stayed over a pack");
 }
 
 /// Durability `local` allows this loss, and the cluster must report it.
-#[test]
-fn durability_local_loses_what_only_a_dead_master_had() {
+fn durability_local_loses_what_only_a_dead_master_had(length: Length) {
     let options = Options {
         clients: 10,
         // Faults are far enough apart for a master to be open when it is cut off. Then about every third seed has such a loss.
@@ -340,13 +336,15 @@ fn durability_local_loses_what_only_a_dead_master_had() {
         durability: Some("local"),
         ..Options::default()
     };
-    happens_in(&options, "acknowledged locally and lost");
+    length.happens_in(&options, "acknowledged locally and lost");
 }
 
 #[test]
 fn seeds_that_failed_once() {
-    for (seed, story) in REMEMBERED {
-        let report = run(seed, &Options::of_seed(seed));
+    let usual = REMEMBERED.map(|(seed, story)| (seed, story, Options::of_seed(seed)));
+    let soaked = SOAKED.map(|(seed, story)| (seed, story, Options::of_long_run(seed)));
+    for (seed, story, options) in usual.into_iter().chain(soaked) {
+        let report = run(seed, &options);
         if report.violation.is_some() {
             eprintln!("this seed once showed a bug: {story}");
             fail(&report);

@@ -2,10 +2,14 @@
 
 use packmaster_sim::Options;
 
-use super::all_happen;
+use crate::seeds::{Length, short_and_long};
 
-#[test]
-fn no_proxy_carries_a_lost_history_into_a_cluster_that_was_put_back() {
+short_and_long!(
+    no_proxy_carries_a_lost_history_into_a_cluster_that_was_put_back,
+    no_proxy_carries_a_lost_history_into_a_single_node_that_was_put_back
+);
+
+fn no_proxy_carries_a_lost_history_into_a_cluster_that_was_put_back(length: Length) {
     let wanted = [
         "acknowledged commit given up",
         "proxy's position disproved",
@@ -13,11 +17,14 @@ fn no_proxy_carries_a_lost_history_into_a_cluster_that_was_put_back() {
         "proxy ahead of the master, or with lost oids",
         "proxy finds an earlier epoch",
     ];
-    all_happen(&Options::with_rollbacks(), 24, &wanted);
+    length.all_happen(&Options::with_rollbacks(), 24, &wanted);
 }
 
-#[test]
-fn no_proxy_carries_a_lost_history_into_a_single_node_that_was_put_back() {
+fn no_proxy_carries_a_lost_history_into_a_single_node_that_was_put_back(length: Length) {
     let options = Options { nodes: 1, ..Options::with_rollbacks() };
-    all_happen(&options, 16, &["acknowledged commit given up", "client of a forgotten proxy"]);
+    length.all_happen(
+        &options,
+        16,
+        &["acknowledged commit given up", "client of a forgotten proxy"],
+    );
 }
