@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use serde::{Deserialize, Serialize};
 
 macro_rules! number {
@@ -98,20 +99,13 @@ impl Chain {
 
     /// Takes 40 hex digits.
     pub fn from_hex(text: &str) -> Option<Chain> {
-        if text.len() != 40 || !text.is_ascii() {
-            return None;
-        }
-        let mut bytes = [0; 20];
-        for (i, byte) in bytes.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * i..2 * i + 2], 16).ok()?;
-        }
-        Some(Chain(bytes))
+        Chain::from_slice(&HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)
     }
 }
 
 impl fmt::Display for Chain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        HEXLOWER.encode_write(&self.0, f)
     }
 }
 
@@ -152,7 +146,7 @@ impl CommitId {
 
 impl fmt::Display for CommitId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        HEXLOWER.encode_write(&self.0, f)
     }
 }
 
@@ -214,4 +208,27 @@ impl From<NodeId> for u64 {
     fn from(node: NodeId) -> u64 {
         node.0
     }
+}
+
+/// Reads "17", "500MB" (powers of 1000) or "20GiB" and "20G" (powers of 1024).
+pub fn parse_bytes(text: &str) -> Option<u64> {
+    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = text.split_at(digits);
+    let unit = unit.trim().to_ascii_lowercase();
+    let power = |unit: &str| match unit {
+        "k" => Some(1),
+        "m" => Some(2),
+        "g" => Some(3),
+        "t" => Some(4),
+        _ => None,
+    };
+    let factor = match unit.as_str() {
+        "" | "b" => 1,
+        unit => match (unit.strip_suffix("ib"), unit.strip_suffix('b')) {
+            (Some(binary), _) => 1024_u64.pow(power(binary)?),
+            (None, Some(decimal)) => 1000_u64.pow(power(decimal)?),
+            (None, None) => 1024_u64.pow(power(unit)?),
+        },
+    };
+    number.parse::<u64>().ok()?.checked_mul(factor)
 }

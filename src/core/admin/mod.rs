@@ -87,7 +87,7 @@ pub fn rfc3339(wall_us: u64) -> Option<String> {
 
 /// Hex digits: 40 for a chain.
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(bytes)
 }
 
 #[cfg(test)]

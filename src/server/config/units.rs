@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use packmaster_core::types::parse_bytes;
 use serde::de::{Error, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -21,18 +22,6 @@ pub struct OneOrMore(pub Vec<String>);
 const UNITS: [(&str, u64); 4] =
     [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
 
-impl ByteSize {
-    fn read(text: &str) -> Option<ByteSize> {
-        let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-        let (number, unit) = text.split_at(digits);
-        let factor = match unit.trim() {
-            "" | "B" => 1,
-            unit => UNITS.iter().find(|(name, _)| *name == unit)?.1,
-        };
-        number.parse::<u64>().ok()?.checked_mul(factor).map(ByteSize)
-    }
-}
-
 impl<'de> Deserialize<'de> for ByteSize {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<ByteSize, D::Error> {
         struct Read;
@@ -49,7 +38,9 @@ impl<'de> Deserialize<'de> for ByteSize {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<ByteSize, E> {
-                ByteSize::read(text).ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
+                parse_bytes(text)
+                    .map(ByteSize)
+                    .ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
             }
         }
         from.deserialize_any(Read)
@@ -150,7 +141,7 @@ mod tests {
         assert_eq!(read(&toml::to_string(&other).unwrap()).unwrap(), other);
         for (bytes, time) in [
             ("-1", "\"1s\""),
-            ("\"1 MB\"", "\"1s\""),
+            ("\"1 MX\"", "\"1s\""),
             ("\"MiB\"", "\"1s\""),
             ("\"99999999 TiB\"", "\"1s\""),
             ("1.5", "\"1s\""),

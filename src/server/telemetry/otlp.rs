@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use packmaster_core::types::CommitId;
 use prometheus_client::metrics::counter::Counter;
 use serde_json::{Value, json};
@@ -131,10 +132,7 @@ impl Sender {
     fn span(&self, span: &Span) -> Value {
         const INTERNAL: u8 = 1;
         let Span { trace, name, wall_us: (start, end), .. } = span;
-        let id = |of: &str| {
-            let hash = Sha1::digest(format!("{trace} {of}"));
-            String::from_iter(hash[..8].iter().map(|byte| format!("{byte:02x}")))
-        };
+        let id = |of: &str| HEXLOWER.encode(&Sha1::digest(format!("{trace} {of}"))[..8]);
         let (own, parent) = match span.is_root {
             true => (id("root"), String::new()),
             false => (id(&format!("{} {name} {start}", self.node)), id("root")),
