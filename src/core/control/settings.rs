@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::State;
 use super::apply::AUTOMATIC;
 use crate::replication::quorum::{DURABILITIES, Durability};
+use crate::types::parse_bytes;
 
 /// The value that restores the default.
 pub const DEFAULT: &str = "default";
@@ -22,6 +23,7 @@ const GENERATIONS_MAX: u64 = 1_000_000;
 const DURATION_S_MAX: u64 = 100 * 365 * 86_400;
 const HOUR_US: u64 = 3_600_000_000;
 const HAND_OVER: &str = "hand_over";
+const REPLACED_DISK: &str = "repair.replaced_disk";
 /// Name of the setting that says which voters must have a commit before its client gets the answer.
 pub const DURABILITY: &str = "durability";
 
@@ -65,196 +67,125 @@ pub struct Definition {
     pub help: &'static str,
 }
 
-/// All settings, in the order in which they are shown.
-pub const TABLE: [Definition; 15] = [
-    Definition {
-        name: "pack.garbage_share",
-        kind: Kind::Number { min: 0, max: 99 },
-        unit: "percent",
-        default: "0",
-        help: "start a pack automatically when this share of the file is garbage; 0: never",
-    },
-    Definition {
-        name: "pack.bytes",
-        kind: Kind::Bytes,
-        unit: "bytes",
-        default: "0",
-        help: "start a pack automatically when this much was committed since the last pack; 0: never",
-    },
-    Definition {
-        name: "pack.hours",
-        kind: Kind::Hours,
-        unit: "UTC hours",
-        default: "",
-        help: "hours in which packs may start automatically, such as 22-5 or 1-3,12-13; empty: all",
-    },
-    Definition {
-        name: "pack.min_distance",
-        kind: Kind::Duration,
-        unit: "time",
-        default: "1h",
-        help: "shortest time between the end of a pack and the next automatic one",
-    },
-    Definition {
-        name: "pack.builders",
-        kind: Kind::Number { min: 1, max: BUILDERS_MAX },
-        unit: "slaves",
-        default: "1",
-        help: "number of slaves that build the new generation at the same time; the master builds last",
-    },
-    Definition {
-        name: "pack.master",
-        kind: Kind::Choice(&["last", HAND_OVER]),
-        unit: "",
-        default: "last",
-        help: "last: the master builds after the slaves, and stays master; hand_over: a slave becomes master of the new \
-               generation, and the old master builds afterwards",
-    },
-    Definition {
-        name: "pack.rate",
-        kind: Kind::Bytes,
-        unit: "bytes a second",
-        default: "0",
-        help: "limit for what a pack reads and writes on each node; 0: no limit",
-    },
-    Definition {
-        name: "keep.generations",
-        kind: Kind::Number { min: 1, max: GENERATIONS_MAX },
-        unit: "files",
-        default: "",
-        help: "number of older generations to keep; default: keep_generations in each node's configuration",
-    },
-    Definition {
-        name: "keep.age",
-        kind: Kind::Duration,
-        unit: "time",
-        default: "0s",
-        help: "also keep older generations for this time after they were replaced; 0s: do not keep any for their age",
-    },
-    Definition {
-        name: "keep.bytes",
-        kind: Kind::Bytes,
-        unit: "bytes",
-        default: "0",
-        help: "limit for the total size of older generations on each node; 0: no limit",
-    },
-    Definition {
-        name: "scrub.every",
-        kind: Kind::Duration,
-        unit: "time",
-        default: "1day",
-        help: "time between two complete verifications of each node's file; 0s: only when `ctl verify` asks for one",
-    },
-    Definition {
-        name: "scrub.rate",
-        kind: Kind::Bytes,
-        unit: "bytes a second",
-        default: "16777216",
-        help: "limit for what a verification reads on each node; 0: no limit",
-    },
-    Definition {
-        name: "repair.replaced_disk",
-        kind: Kind::Choice(&["manual", AUTOMATIC]),
-        unit: "",
-        default: "manual",
-        help: "manual: a member's new disk waits for `ctl member replace`; automatic: it is let in while all other voters are in step",
-    },
-    Definition {
-        name: "repair.replace_after",
-        kind: Kind::Duration,
-        unit: "time",
-        default: "10m",
-        help: "how long the old disk must have been silent before a new one is let in automatically; 0s: at once",
-    },
-    Definition {
-        name: DURABILITY,
-        kind: Kind::Choice(&DURABILITIES),
-        unit: "",
-        default: "majority",
-        help: "which nodes must have a commit on disk before its client gets the answer. majority: more than half of the \
-               voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
-               local: the master alone; commits of its own clients that no majority has yet are LOST if mastership moves",
-    },
-];
+/// Declares [`TABLE`] and [`Settings`]. A row is `name, kind, unit, default, help => field: type = conversion;`. It has
+/// no field if another row's conversion reads it.
+macro_rules! settings {
+    ($($name:expr, $kind:expr, $unit:literal, $default:literal, $help:literal $(=> $field:ident: $type:ty = $convert:expr)?;)*) => {
+        /// All settings, in the order in which they are shown.
+        pub const TABLE: [Definition; [$($name),*].len()] =
+            [$(Definition { name: $name, kind: $kind, unit: $unit, default: $default, help: $help }),*];
 
-/// All settings, typed.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Settings {
-    /// Percent; 0: off.
-    pub garbage_share: u64,
-    /// 0: off.
-    pub pack_bytes: u64,
-    pub hours: Hours,
-    pub min_distance_ms: u64,
-    pub builders: usize,
-    /// The master does not build, but hands over to a slave that has built.
-    pub hand_over: bool,
-    /// Limit for packs and other jobs, in bytes per second; 0: unlimited.
-    pub rate: u64,
-    /// 0: no scrub begins automatically.
-    pub scrub_every_ms: u64,
-    /// Bytes per second; 0: unlimited.
-    pub scrub_rate: u64,
-    /// None: as each node is configured.
-    pub keep_generations: Option<u64>,
-    /// 0: no file is kept because of its age.
-    pub keep_age_us: u64,
-    /// 0: no limit.
-    pub keep_bytes: u64,
-    /// A new disk is let in when the old one has been silent for this long. None: only by an administrator.
-    pub replace_after_ms: Option<u64>,
-    pub durability: Durability,
+        /// All settings, typed. A field's name has its unit if that is not the unit of the setting.
+        #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+        pub struct Settings {
+            $($(#[doc = $help] pub $field: $type,)?)*
+        }
+
+        impl Settings {
+            /// Texts that are missing, or that this version does not understand, count as the default.
+            pub fn from_texts(texts: &BTreeMap<String, String>) -> Settings {
+                Settings { $($($field: Given { name: $name, texts }.convert($convert),)?)* }
+            }
+        }
+    };
+}
+
+settings! {
+    "pack.garbage_share", Kind::Number { min: 0, max: 99 }, "percent", "0",
+        "start a pack automatically when this share of the file is garbage; 0: never"
+        => garbage_share: u64 = |given| given.number();
+    "pack.bytes", Kind::Bytes, "bytes", "0",
+        "start a pack automatically when this much was committed since the last pack; 0: never"
+        => pack_bytes: u64 = |given| given.number();
+    "pack.hours", Kind::Hours, "UTC hours", "",
+        "hours in which packs may start automatically, such as 22-5 or 1-3,12-13; empty: all"
+        => hours: Hours = |given| given.hours();
+    "pack.min_distance", Kind::Duration, "time", "1h",
+        "shortest time between the end of a pack and the next automatic one"
+        => min_distance_ms: u64 = |given| given.number() * 1000;
+    "pack.builders", Kind::Number { min: 1, max: BUILDERS_MAX }, "slaves", "1",
+        "number of slaves that build the new generation at the same time; the master builds last"
+        => builders: usize = |given| given.number() as usize;
+    "pack.master", Kind::Choice(&["last", HAND_OVER]), "", "last",
+        "last: the master builds after the slaves, and stays master; hand_over: a slave becomes master of the new \
+         generation, and the old master builds afterwards"
+        => hand_over: bool = |given| given.word() == HAND_OVER;
+    "pack.rate", Kind::Bytes, "bytes a second", "0",
+        "limit for what a pack reads and writes on each node; 0: no limit"
+        => rate: u64 = |given| given.number();
+    "keep.generations", Kind::Number { min: 1, max: GENERATIONS_MAX }, "files", "",
+        "number of older generations to keep; default: keep_generations in each node's configuration"
+        => keep_generations: Option<u64> = |given| Some(given.number()).filter(|count| *count > 0);
+    "keep.age", Kind::Duration, "time", "0s",
+        "also keep older generations for this time after they were replaced; 0s: do not keep any for their age"
+        => keep_age_us: u64 = |given| given.number() * 1_000_000;
+    "keep.bytes", Kind::Bytes, "bytes", "0",
+        "limit for the total size of older generations on each node; 0: no limit"
+        => keep_bytes: u64 = |given| given.number();
+    "scrub.every", Kind::Duration, "time", "1day",
+        "time between two complete verifications of each node's file; 0s: only when `ctl verify` asks for one"
+        => scrub_every_ms: u64 = |given| given.number() * 1000;
+    "scrub.rate", Kind::Bytes, "bytes a second", "16777216",
+        "limit for what a verification reads on each node; 0: no limit"
+        => scrub_rate: u64 = |given| given.number();
+    REPLACED_DISK, Kind::Choice(&["manual", AUTOMATIC]), "", "manual",
+        "manual: a member's new disk waits for `ctl member replace`; automatic: it is let in while all other voters are in step";
+    "repair.replace_after", Kind::Duration, "time", "10m",
+        "how long the old disk must have been silent before a new one is let in automatically; 0s: at once"
+        => replace_after_ms: Option<u64> =
+            |given| (Given { name: REPLACED_DISK, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
+    DURABILITY, Kind::Choice(&DURABILITIES), "", "majority",
+        "which nodes must have a commit on disk before its client gets the answer. majority: more than half of the \
+         voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
+         local: the master alone; commits of its own clients that no majority has yet are LOST if mastership moves"
+        => durability: Durability = |given| Durability::from_name(given.word()).unwrap_or(Durability::Majority);
 }
 
 impl Settings {
     pub fn of(state: &State) -> Settings {
         Settings::from_texts(&state.settings)
     }
+}
 
-    /// Texts that are missing, or that this version does not understand, count as the default.
-    pub fn from_texts(texts: &BTreeMap<String, String>) -> Settings {
-        let value = |name: &str| -> Value {
-            let set = texts.get(name).and_then(|text| Value::parse(definition(name)?.kind, text));
-            set.unwrap_or_else(|| default(name))
-        };
-        let number = |name: &str| value(name).number();
-        Settings {
-            garbage_share: number("pack.garbage_share"),
-            pack_bytes: number("pack.bytes"),
-            hours: match value("pack.hours") {
-                Value::Hours(hours) => hours,
-                _ => Hours::default(),
-            },
-            min_distance_ms: number("pack.min_distance") * 1000,
-            builders: number("pack.builders") as usize,
-            hand_over: value("pack.master") == Value::Choice(HAND_OVER),
-            rate: number("pack.rate"),
-            scrub_every_ms: number("scrub.every") * 1000,
-            scrub_rate: number("scrub.rate"),
-            keep_generations: texts
-                .contains_key("keep.generations")
-                .then(|| number("keep.generations"))
-                .filter(|count| *count > 0),
-            keep_age_us: number("keep.age") * 1_000_000,
-            keep_bytes: number("keep.bytes"),
-            replace_after_ms: (value("repair.replaced_disk") == Value::Choice(AUTOMATIC))
-                .then(|| number("repair.replace_after") * 1000),
-            durability: match value(DURABILITY) {
-                Value::Choice(name) => Durability::from_name(name).unwrap_or(Durability::Majority),
-                _ => Durability::Majority,
-            },
+/// One setting among the texts of all.
+#[derive(Clone, Copy)]
+struct Given<'a> {
+    name: &'static str,
+    texts: &'a BTreeMap<String, String>,
+}
+
+impl Given<'_> {
+    fn convert<T>(self, convert: fn(Self) -> T) -> T {
+        convert(self)
+    }
+
+    /// None if it is not set and has no default.
+    fn value(self) -> Option<Value> {
+        let known = definition(self.name).expect("asked by a name of the table");
+        let set = self.texts.get(self.name).and_then(|text| Value::parse(known.kind, text));
+        set.or_else(|| Value::parse(known.kind, known.default))
+    }
+
+    /// A number, bytes or seconds; 0 without a value.
+    fn number(self) -> u64 {
+        if let Some(Value::Number(number) | Value::Duration(number)) = self.value() {
+            number
+        } else {
+            0
         }
+    }
+
+    fn word(self) -> &'static str {
+        if let Some(Value::Choice(word)) = self.value() { word } else { "" }
+    }
+
+    fn hours(self) -> Hours {
+        if let Some(Value::Hours(hours)) = self.value() { hours } else { Hours::default() }
     }
 }
 
 fn definition(name: &str) -> Option<&'static Definition> {
     TABLE.iter().find(|definition| definition.name == name)
-}
-
-fn default(name: &str) -> Value {
-    let known = definition(name).expect("asked by a name of the table");
-    // The empty default of `keep.generations` is not a number.
-    Value::parse(known.kind, known.default).unwrap_or(Value::Number(0))
 }
 
 /// Why a setting cannot be changed like that.
@@ -285,7 +216,6 @@ pub fn check(name: &str, value: &str) -> Result<Option<String>, SettingError> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Value {
     Number(u64),
-    Bytes(u64),
     /// Seconds.
     Duration(u64),
     Hours(Hours),
@@ -300,7 +230,7 @@ impl Value {
                 let number = text.parse().ok().filter(|number| (min..=max).contains(number));
                 number.map(Value::Number)
             }
-            Kind::Bytes => parse_bytes(text).map(Value::Bytes),
+            Kind::Bytes => parse_bytes(text).map(Value::Number),
             Kind::Duration => parse_seconds(text).map(Value::Duration),
             Kind::Hours => Hours::parse(text).map(Value::Hours),
             Kind::Choice(words) => {
@@ -311,7 +241,7 @@ impl Value {
 
     fn text(&self) -> String {
         match self {
-            Value::Number(number) | Value::Bytes(number) => number.to_string(),
+            Value::Number(number) => number.to_string(),
             Value::Duration(seconds) => {
                 humantime::format_duration(Duration::from_secs(*seconds)).to_string()
             }
@@ -319,36 +249,6 @@ impl Value {
             Value::Choice(word) => word.to_string(),
         }
     }
-
-    fn number(&self) -> u64 {
-        match self {
-            Value::Number(number) | Value::Bytes(number) | Value::Duration(number) => *number,
-            Value::Hours(_) | Value::Choice(_) => 0,
-        }
-    }
-}
-
-/// Reads "17", "500MB" (powers of 1000) or "20GiB" and "20G" (powers of 1024).
-fn parse_bytes(text: &str) -> Option<u64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let unit = unit.trim().to_ascii_lowercase();
-    let power = |unit: &str| match unit {
-        "k" => Some(1),
-        "m" => Some(2),
-        "g" => Some(3),
-        "t" => Some(4),
-        _ => None,
-    };
-    let factor = match unit.as_str() {
-        "" | "b" => 1,
-        unit => match (unit.strip_suffix("ib"), unit.strip_suffix('b')) {
-            (Some(binary), _) => 1024_u64.pow(power(binary)?),
-            (None, Some(decimal)) => 1000_u64.pow(power(decimal)?),
-            (None, None) => 1024_u64.pow(power(unit)?),
-        },
-    };
-    number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 fn parse_seconds(text: &str) -> Option<u64> {
@@ -466,6 +366,8 @@ mod tests {
         assert_eq!((typed.garbage_share, typed.min_distance_ms, typed.builders), (50, 60_000, 1));
         assert!(typed.hand_over && !set(&[("pack.master", "last")]).hand_over);
         assert_eq!((typed.keep_generations, typed.keep_age_us), (Some(3), 86_400_000_000));
+        assert_eq!(typed.replace_after_ms, None);
+        assert_eq!(set(&[(REPLACED_DISK, AUTOMATIC)]).replace_after_ms, Some(600_000));
     }
 
     #[test]
