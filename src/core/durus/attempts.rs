@@ -23,8 +23,8 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::close::Limits;
 use super::commands::TOUCHED_ALONG_BYTES_MAX;
+use super::limits::Limits;
 use crate::delays::{RESERVATION_MS, STARVING_MS};
 use crate::mutants::{self, Mutant};
 use crate::types::{Now, Oid};

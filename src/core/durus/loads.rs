@@ -4,8 +4,9 @@ use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
 
-use super::close::{CloseReason, Limits};
+use super::close::CloseReason;
 use super::invalidations::ChangeLog;
+use super::limits::Limits;
 use super::node::{SessionAction, Unread, View};
 use super::session::{Bulk, OIDS_AT_ONCE, Reading, Session, Unanswered, Waiting};
 use super::sessions::Sessions;

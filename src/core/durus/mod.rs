@@ -27,6 +27,7 @@ mod commit;
 mod first_root;
 mod invalidating;
 mod invalidations;
+mod limits;
 mod loads;
 mod node;
 mod oids;
@@ -57,10 +58,11 @@ mod session_tests;
 #[cfg(test)]
 mod testing;
 
-pub use close::{Access, COMMAND_MAX, CloseReason, Limits, TRANSACTION_BYTES_MOST, WAIT_MAX};
+pub use close::CloseReason;
 pub(crate) use commit::{CommitCheck, CommitChecker, CommitRequest, Ground};
 pub(crate) use first_root::FirstRoot;
 pub use invalidating::INVALIDATIONS_AT_ONCE;
+pub use limits::{Access, COMMAND_MAX, Limits, TRANSACTION_BYTES_MOST, Unit, WAIT_MAX};
 pub(crate) use node::{Ahead, SessionAction, Unread, View};
 pub use oids::BLOCK_OIDS_MAX;
 pub(crate) use oids::{Allocation, BLOCK_SESSION, BaseOids, Holder, OidPool, OidUse, SessionKey};

@@ -6,8 +6,8 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::close::Access;
 use super::invalidations::{ChangeLog, Invalidations};
+use super::limits::Access;
 use super::node::{SessionAction, View};
 use super::saved_waits::unexecuted;
 use super::session::Session;

@@ -7,8 +7,9 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::attempts::Attempts;
-use super::close::{Access, CloseReason, Limits};
+use super::close::CloseReason;
 use super::invalidations::{ChangeLog, Invalidations};
+use super::limits::{Access, Limits};
 use super::node::SessionAction;
 use super::unused::UnusedOids;
 use crate::milestones;

@@ -40,8 +40,9 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::activity::{Activity, Latency, Outcomes};
-use super::close::{Access, CloseReason, Limits};
+use super::close::CloseReason;
 use super::invalidations::ChangeLog;
+use super::limits::{Access, Limits};
 use super::node::SessionAction;
 use super::requests::Ask;
 use super::session::{Commit, Session, Waiting};

@@ -9,7 +9,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::close::{CloseReason, Limits, Malformed};
+use super::close::{CloseReason, Malformed};
+use super::limits::Limits;
 use crate::types::Oid;
 use crate::{shelf, work};
 

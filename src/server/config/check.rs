@@ -4,28 +4,20 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use packmaster_core::control::MEMBERS_MAX;
+use packmaster_core::control::{self, MEMBERS_MAX};
 use packmaster_core::node::Timing;
-use packmaster_core::shelf::RECORD_CACHE_BYTES;
 use packmaster_core::types::NodeId;
-use packmaster_core::{control, durus};
 
 use super::address::{AddressError, check_tcp, host_and_port};
-use super::units::Span;
+use super::limits::check_limits;
 use super::{
-    Allow, Config, ConfigError, DurusAddress, HostSocket, Limits, Listen, Log, LogFormat, Member,
-    RawConfig, RawCtl, RawLimits, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix, Tls,
-    UnixSockets, ports,
+    Allow, Config, ConfigError, DurusAddress, HostSocket, Listen, Log, LogFormat, Member,
+    RawConfig, RawCtl, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix, Tls, UnixSockets,
+    ports,
 };
 use crate::security::{Files, Role};
 
 const KEEP_GENERATIONS: u32 = 1;
-const PEER_QUEUE_BYTES_MAX: u64 = 1 << 30;
-/// Lengths and counts in the client protocol have 32 bits.
-const PROTOCOL_MAX: u64 = u32::MAX as u64;
-const CLIENTS_MOST: u64 = 1 << 20;
-const BYTES_MOST: u64 = 1 << 62;
-const KIB: u64 = 1 << 10;
 
 type Result<T> = std::result::Result<T, ConfigError>;
 
@@ -264,106 +256,6 @@ fn check_ctl(raw: RawCtl) -> Result<HostSocket> {
     Ok(HostSocket { path, roles })
 }
 
-pub(super) fn check_limits(raw: RawLimits, members: usize) -> Result<Limits> {
-    let usual = durus::Limits::default();
-    macro_rules! bytes {
-        ($key:ident, $most:expr) => {
-            in_range(stringify!($key), raw.$key.map_or(usual.$key, |size| size.0), KIB, $most)?
-        };
-    }
-    macro_rules! count {
-        ($key:ident, $least:expr, $most:expr) => {
-            in_range(stringify!($key), raw.$key.unwrap_or(usual.$key as u64), $least, $most)?
-        };
-    }
-    let clients = durus::Limits {
-        clients_max: count!(clients_max, 1, CLIENTS_MOST) as usize,
-        transaction_bytes_max: bytes!(transaction_bytes_max, durus::TRANSACTION_BYTES_MOST),
-        objects_per_transaction_max: count!(objects_per_transaction_max, 1, PROTOCOL_MAX) as usize,
-        record_bytes_max: bytes!(record_bytes_max, PROTOCOL_MAX),
-        bulk_oids_max: count!(bulk_oids_max, 1, PROTOCOL_MAX) as u32,
-        session_bytes_max: bytes!(session_bytes_max, BYTES_MOST),
-        clients_bytes_max: bytes!(clients_bytes_max, BYTES_MOST),
-        input_buffered_bytes_max: bytes!(input_buffered_bytes_max, BYTES_MOST),
-        commits_waiting_bytes_max: bytes!(commits_waiting_bytes_max, BYTES_MOST),
-        // A single command can ask for 255 oids.
-        unused_oids_max: count!(unused_oids_max, 255, BYTES_MOST),
-        command_max_ms: time(durus::COMMAND_MAX, raw.command_max, usual.command_max_ms)?,
-        command_bytes_per_s_min: raw
-            .command_bytes_per_s_min
-            .map_or(usual.command_bytes_per_s_min, |size| size.0),
-        wait_max_ms: time(durus::WAIT_MAX, raw.wait_max, usual.wait_max_ms)?,
-        allow_quit: raw.allow_quit.unwrap_or(usual.allow_quit),
-    };
-    check_limits_fit(&clients)?;
-    let peers = raw.peer_queue_bytes_max.map_or(PEER_QUEUE_BYTES_MAX, |size| size.0);
-    let peers = in_range("peer_queue_bytes_max", peers, KIB * KIB, BYTES_MOST)?;
-    check_queue_fits(&clients, peers, members)?;
-    let fetch = raw.fetch_bytes_per_s_max.map_or(0, |size| size.0);
-    let recording_bytes_max = match raw.recording_bytes_max.map_or(16 << 20, |size| size.0) {
-        0 => 0,
-        bytes => in_range("recording_bytes_max", bytes, 1 << 20, 1 << 30)? as usize,
-    };
-    let cache = raw.record_cache_bytes_max.map_or(RECORD_CACHE_BYTES as u64, |size| size.0);
-    Ok(Limits {
-        recording_bytes_max,
-        record_cache_bytes_max: in_range("record_cache_bytes_max", cache, 0, 1 << 30)? as usize,
-        peer_queue_bytes_max: peers as usize,
-        fetch_bytes_per_s_max: fetch,
-        clients,
-    })
-}
-
-fn time(key: &str, given: Option<Span>, usual_ms: u64) -> Result<u64> {
-    let ms = given.map_or(u128::from(usual_ms), |span| span.0.as_millis());
-    let fits = u64::try_from(ms).ok().filter(|ms| (10..=365 * 86_400_000).contains(ms));
-    fits.ok_or_else(|| invalid(format!("limits.{key}"), "is out of range: 10ms to 365d"))
-}
-
-/// Commits of clients wait in the queue to the master. If the queue were too short for all that may wait, the
-/// connection would be closed and opened again repeatedly.
-fn check_queue_fits(limits: &durus::Limits, queue: u64, members: usize) -> Result<()> {
-    let waiting = limits.commits_waiting_bytes_max;
-    if members > 1 && waiting.saturating_add(waiting / 2) > queue {
-        let why = format!(
-            "{queue} is less than one and a half times limits.commits_waiting_bytes_max ({waiting}), which may have \
-             to wait there: raise the first or lower the second"
-        );
-        return Err(invalid("limits.peer_queue_bytes_max", why));
-    }
-    Ok(())
-}
-
-/// A limit that can never be reached because of another one is a mistake.
-fn check_limits_fit(limits: &durus::Limits) -> Result<()> {
-    let session = ("session_bytes_max", limits.session_bytes_max);
-    let clients = ("clients_bytes_max", limits.clients_bytes_max);
-    let waiting = ("commits_waiting_bytes_max", limits.commits_waiting_bytes_max);
-    let transaction = ("transaction_bytes_max", limits.transaction_bytes_max);
-    let record = ("record_bytes_max", limits.record_bytes_max);
-    for ((less, is), (more, most)) in [
-        (transaction, session),
-        (transaction, clients),
-        (transaction, waiting),
-        (record, transaction),
-    ] {
-        if is > most {
-            let why = format!(
-                "{is} is more than limits.{more} ({most}), which includes it: lower the first or raise the second"
-            );
-            return Err(invalid(format!("limits.{less}"), why));
-        }
-    }
-    Ok(())
-}
-
-fn in_range(key: &str, value: u64, least: u64, most: u64) -> Result<u64> {
-    if (least..=most).contains(&value) {
-        return Ok(value);
-    }
-    Err(invalid(format!("limits.{key}"), format!("{value} is out of range: {least} to {most}")))
-}
-
 const BUSY_POLL_US_MAX: u64 = 1000;
 
 fn check_timing(timing: RawTiming) -> Result<RawTiming> {
@@ -468,6 +360,9 @@ mod tests {
         let config = load(EXAMPLE).unwrap();
         assert_eq!(config.me().name, "n1");
         assert_eq!(config.members.len(), 3);
+        assert_eq!(config.limits.clients, Default::default());
+        let cache = config.limits.record_cache_bytes_max;
+        assert_eq!(cache, packmaster_core::shelf::RECORD_CACHE_BYTES);
         // Every key that is commented out shows its default, so using them all must not change anything. Indented ones are examples.
         let uncommented: String = EXAMPLE
             .lines()
@@ -550,6 +445,11 @@ mod tests {
                  limits.commits_waiting_bytes_max (536870912)",
             ),
             (
+                "# recording_bytes_max = \"16 MiB\"",
+                "recording_bytes_max = 1",
+                "limits.recording_bytes_max: 1 is out of range: 1048576 to 1073741824",
+            ),
+            (
                 "# wait_max = \"60s\"",
                 "wait_max = \"0s\"",
                 "limits.wait_max: is out of range: 10ms to",
@@ -594,6 +494,8 @@ mod tests {
         let two = set("listen.durus=[\"[::1]:2972\", \"/run/durus.sock\"]").unwrap();
         assert_eq!(two.listen.durus.len(), 2);
         assert_eq!(set("limits.wait_max=2s").unwrap().limits.clients.wait_max_ms, 2000);
+        assert_eq!(set("limits.recording_bytes_max=0").unwrap().limits.recording_bytes_max, 0);
+        assert_eq!(set("cluster=2026-01-01").unwrap().cluster, "2026-01-01");
         assert_eq!(set("data=/x=y").unwrap().data.to_str(), Some("/x=y"));
         for (given, wanted) in [
             ("node", "not of the form KEY=VALUE"),
@@ -601,6 +503,7 @@ mod tests {
             ("member.priority=5", "edit the file"),
             ("member=5", "edit the file"),
             ("timing.beat=5", "unknown field `beat`"),
+            ("timing.beat_ms=soon", "expected u64\nin `timing.beat_ms`"),
             ("timing.silence_ms=5", "timing.silence_ms: 5 is out of range"),
             ("timing.busy_poll_us=5000", "timing.busy_poll_us: 5000 is out of range"),
         ] {

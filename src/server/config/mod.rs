@@ -10,6 +10,7 @@ mod command;
 mod hooks;
 mod host;
 mod join;
+mod limits;
 mod networks;
 mod otlp;
 mod ports;
@@ -26,22 +27,20 @@ pub use address::{DurusAddress, host_and_port};
 pub use command::{Args, run};
 pub use hooks::{Hook, HookAction, RawHook};
 pub use host::{Finding, Host};
+pub use limits::{EXAMPLE, Limits, RawLimits};
 pub use networks::{Allow, Networks};
 pub use otlp::Otlp;
+use packmaster_core::control;
 use packmaster_core::types::NodeId;
-use packmaster_core::{control, durus};
 pub use ports::{Http, Listener};
 pub use proxy::{ProxyConfig, RawProxy};
 pub use raw::{
-    RawAllow, RawConfig, RawCtl, RawHttp, RawLimits, RawListen, RawListener, RawListenerLimits,
-    RawLog, RawMember, RawTiming, RawTls, RawUnix,
+    RawAllow, RawConfig, RawCtl, RawHttp, RawListen, RawListener, RawListenerLimits, RawLog,
+    RawMember, RawTiming, RawTls, RawUnix,
 };
 pub use units::{ByteSize, OneOrMore, Span};
 
 use crate::security::{Files, Role};
-
-/// A complete configuration with comments, as `packmaster config example` prints it.
-pub const EXAMPLE: &str = include_str!("example.toml");
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
@@ -142,21 +141,6 @@ pub struct Member {
     pub may_be_master: bool,
     /// Counts only when the cluster is formed, or the node is added.
     pub role: control::Role,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct Limits {
-    /// Limits for Durus clients.
-    pub clients: durus::Limits,
-    /// Limit for the data that waits to be sent to one peer on one connection, in bytes. Beyond it the connection is
-    /// closed and opened again.
-    pub peer_queue_bytes_max: usize,
-    /// Limit for fetching a base; 0: no limit.
-    pub fetch_bytes_per_s_max: u64,
-    /// Memory of the flight recorder; 0: it is off.
-    pub recording_bytes_max: usize,
-    /// Memory for the records of recently loaded objects; 0: every load reads the file.
-    pub record_cache_bytes_max: usize,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::check::{
-    check_address, check_busy_poll, check_durus_list, check_limits, check_log, check_tls,
-    check_unix, invalid,
+    check_address, check_busy_poll, check_durus_list, check_log, check_tls, check_unix, invalid,
 };
+use super::limits::check_limits;
 use super::{
     Allow, ByteSize, ConfigError, DurusAddress, Finding, Host, Http, Limits, Listener, Log,
     RawHttp, RawLimits, RawListen, RawListener, RawLog, RawTls, Span, Tls, UnixSockets, ports,

@@ -1,6 +1,7 @@
 //! The configuration as it is written: every key of the file, with only names and types checked.
 //!
-//! It can also be written as TOML, so that programs which create configurations create readable ones.
+//! It can also be written as TOML, so that programs which create configurations create readable ones. TOML leaves
+//! out a key whose value is `None`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,8 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
-use super::ConfigError;
-use super::units::{ByteSize, OneOrMore, Span};
+use super::{ByteSize, ConfigError, OneOrMore, RawLimits};
 use crate::security::PortFiles;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -19,17 +19,11 @@ pub struct RawConfig {
     pub cluster: String,
     pub node: String,
     pub data: PathBuf,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub import: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub durability: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_generations: Option<u32>,
     #[serde(default, skip_serializing_if = "is_empty")]
     pub listen: RawListen,
@@ -56,15 +50,10 @@ pub struct RawConfig {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawListen {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub durus: Option<OneOrMore>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub unix: Option<RawUnix>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub allow: Option<RawAllow>,
 }
 
@@ -73,11 +62,9 @@ pub struct RawListen {
 #[serde(deny_unknown_fields)]
 pub struct RawListener {
     pub address: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub allow: Option<OneOrMore>,
     #[serde(default)]
     pub read_only: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<PortFiles>,
     #[serde(default, skip_serializing_if = "is_empty")]
     pub limits: RawListenerLimits,
@@ -86,11 +73,8 @@ pub struct RawListener {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawListenerLimits {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub clients_max: Option<usize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub transaction_bytes_max: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub bulk_oids_max: Option<u32>,
 }
 
@@ -98,11 +82,8 @@ pub struct RawListenerLimits {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawHttp {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub open: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub administrators: Option<OneOrMore>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<PortFiles>,
 }
 
@@ -110,11 +91,8 @@ pub struct RawHttp {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawAllow {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub durus: Option<OneOrMore>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<OneOrMore>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<OneOrMore>,
 }
 
@@ -122,12 +100,9 @@ pub struct RawAllow {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawUnix {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
     /// Octal digits.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub umask: Option<String>,
 }
 
@@ -135,7 +110,6 @@ pub struct RawUnix {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawCtl {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub socket: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub viewers: Vec<String>,
@@ -149,13 +123,9 @@ pub struct RawCtl {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawTls {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub cert: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
 }
 
@@ -169,9 +139,7 @@ pub struct RawMember {
     pub http: String,
     #[serde(default)]
     pub priority: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub may_be_master: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
 }
 
@@ -179,73 +147,22 @@ pub struct RawMember {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawTiming {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub beat_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub silence_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub raft_tick_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub raft_election_ticks: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub open_timeout_ms: Option<u64>,
     /// In microseconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub busy_poll_us: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct RawLimits {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub clients_max: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub transaction_bytes_max: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub objects_per_transaction_max: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub record_bytes_max: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub bulk_oids_max: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub session_bytes_max: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub clients_bytes_max: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub input_buffered_bytes_max: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub commits_waiting_bytes_max: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub unused_oids_max: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub command_max: Option<Span>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub command_bytes_per_s_min: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub wait_max: Option<Span>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub allow_quit: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub peer_queue_bytes_max: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub fetch_bytes_per_s_max: Option<ByteSize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub recording_bytes_max: Option<ByteSize>,
-    pub record_cache_bytes_max: Option<ByteSize>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
 pub struct RawLog {
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<PathBuf>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub otlp_endpoint: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub otlp_commits_one_in: Option<u64>,
 }
 
