@@ -1,0 +1,193 @@
+//! Connects to nodes and exchanges hellos.
+//!
+//! A node may hang or be cut off. So the client greets the first node of its list, and after a short time the others as
+//! well. The first one that answers gets the request, and no other does. Nodes that were slow are tried last from then
+//! on.
+
+use std::collections::VecDeque;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::shell;
+use packmaster_core::versions;
+use packmaster_proto::control::{Hello, Lane};
+use packmaster_server::security::{Credentials, Stream};
+
+use super::frame::{ConnectionError, receive, send};
+use super::{Client, left, other_port};
+
+/// A node that does not accept and greet within this time is skipped: it may be suspended or cut off.
+const GREETING_MAX: Duration = Duration::from_secs(2);
+/// Time before the next node is greeted as well.
+const HEAD_START: Duration = Duration::from_millis(250);
+
+/// Why a node cannot be asked.
+#[derive(Debug)]
+pub(crate) enum NoGreeting {
+    /// Nothing accepts a connection.
+    Unreachable(String),
+    /// Something has accepted the connection, but TLS or the exchange of hellos has failed.
+    Failed(String),
+    /// It runs, but accepts no requests from here.
+    TurnedAway(String),
+}
+
+type Greeted = (String, Result<Stream, NoGreeting>);
+
+/// The nodes, in the order in which they answer the greeting.
+pub(super) struct Greetings<'a> {
+    client: &'a Client,
+    pub(super) waiting: VecDeque<String>,
+    under_way: Vec<String>,
+    ends: (mpsc::Sender<Greeted>, mpsc::Receiver<Greeted>),
+    deadline: Instant,
+    /// The first node that has turned this client away, and why.
+    pub(super) turned_away: Option<(String, String)>,
+}
+
+impl<'a> Greetings<'a> {
+    pub(super) fn new(client: &'a Client, deadline: Instant) -> Self {
+        let slow = client.slow().clone();
+        let (later, first): (Vec<_>, Vec<_>) =
+            client.nodes.iter().cloned().partition(|node| slow.contains(node));
+        let waiting = first.into_iter().chain(later).collect();
+        let (under_way, ends, turned_away) = (Vec::new(), mpsc::channel(), None);
+        Greetings { client, waiting, under_way, ends, deadline, turned_away }
+    }
+
+    /// The next node that answers; None after the last. Failures are added to `troubles`.
+    pub(super) fn next(&mut self, troubles: &mut Vec<String>) -> Option<(String, Stream)> {
+        loop {
+            if let Some(node) = self.waiting.pop_front() {
+                let (ends, deadline, address) = (self.ends.0.clone(), self.deadline, node.clone());
+                let credentials = self.client.credentials.clone();
+                self.under_way.push(node);
+                thread::spawn(move || {
+                    let greeted = greet(&address, deadline, &credentials).map(|(stream, _)| stream);
+                    // Fails if the caller no longer waits.
+                    let _ = ends.send((address, greeted));
+                });
+            }
+            if self.under_way.is_empty() {
+                return None;
+            }
+            let patience = if self.waiting.is_empty() { GREETING_MAX * 2 } else { HEAD_START };
+            let Ok((node, greeted)) = self.ends.1.recv_timeout(patience) else {
+                if self.waiting.is_empty() {
+                    return None;
+                }
+                continue;
+            };
+            let place = self.under_way.iter().position(|it| *it == node).unwrap_or(0);
+            self.under_way.remove(place);
+            match greeted {
+                Ok(stream) => {
+                    let overtaken = self.under_way.iter().take(place).cloned();
+                    self.client.slow().extend(overtaken);
+                    return Some((node, stream));
+                }
+                Err(NoGreeting::Unreachable(why) | NoGreeting::Failed(why)) => {
+                    troubles.push(format!("{node}: {why}"));
+                }
+                Err(NoGreeting::TurnedAway(why)) => {
+                    self.turned_away.get_or_insert((node, why));
+                }
+            }
+        }
+    }
+}
+
+/// Connects to HOST:PORT, or to the Unix socket at a path, and exchanges hellos. Returns the node's hello, too.
+pub(crate) fn greet(
+    node: &str,
+    deadline: Instant,
+    credentials: &Credentials,
+) -> Result<(Stream, Hello), NoGreeting> {
+    if node.starts_with('/') {
+        let stream = connect_here(node, left(deadline).min(GREETING_MAX));
+        let mut stream = stream.map_err(|error| NoGreeting::Unreachable(error.to_string()))?;
+        return match hello(&mut stream) {
+            Ok(accepted) if accepted.refused.is_empty() => Ok((stream, accepted)),
+            Ok(refused) => Err(NoGreeting::TurnedAway(shell::printable(&refused.refused))),
+            Err(error) => Err(NoGreeting::Failed(error.to_string())),
+        };
+    }
+    let addresses = node.to_socket_addrs();
+    let addresses: Vec<_> =
+        addresses.map_err(|error| NoGreeting::Unreachable(error.to_string()))?.collect();
+    let mut why = "the name has no address".to_owned();
+    let mut is_mute = false;
+    // An address that does not answer leaves time for the others.
+    let share = GREETING_MAX / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX);
+    for address in addresses {
+        let patience = left(deadline).min(share);
+        let stream = match connect(&address, patience) {
+            Ok(stream) => stream,
+            Err(error) => {
+                why = error.to_string();
+                continue;
+            }
+        };
+        match introduce(stream, node, credentials) {
+            Ok((stream, accepted)) if accepted.refused.is_empty() => return Ok((stream, accepted)),
+            Ok((_, turned_away)) => {
+                return Err(NoGreeting::TurnedAway(shell::printable(&turned_away.refused)));
+            }
+            // The node may have another address.
+            Err(ConnectionError::TimedOut) => is_mute = true,
+            Err(ConnectionError::Version(why)) => {
+                return Err(NoGreeting::Failed(why.to_string()));
+            }
+            Err(why) => {
+                let why = other_port::recognise(node, &address).unwrap_or_else(|| why.to_string());
+                return Err(NoGreeting::Failed(why));
+            }
+        }
+    }
+    if is_mute {
+        return Err(NoGreeting::Failed(ConnectionError::TimedOut.to_string()));
+    }
+    Err(NoGreeting::Unreachable(why))
+}
+
+fn connect(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(address, patience)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(patience))?;
+    stream.set_write_timeout(Some(patience))?;
+    Ok(stream)
+}
+
+fn connect_here(path: &str, patience: Duration) -> Result<Stream, ConnectionError> {
+    let stream = UnixStream::connect(path).map_err(|error| match error.kind() {
+        ErrorKind::PermissionDenied => ConnectionError::NotPermitted,
+        ErrorKind::ConnectionRefused | ErrorKind::NotFound => ConnectionError::NoListener,
+        _ => ConnectionError::Io(error),
+    })?;
+    let limits = stream.set_read_timeout(Some(patience));
+    limits.and_then(|()| stream.set_write_timeout(Some(patience))).map_err(ConnectionError::Io)?;
+    Ok(Stream::Unix(stream))
+}
+
+fn introduce(
+    stream: TcpStream,
+    node: &str,
+    credentials: &Credentials,
+) -> Result<(Stream, Hello), ConnectionError> {
+    let mut stream = credentials.connect(node, stream)?;
+    let theirs = hello(&mut stream)?;
+    Ok((stream, theirs))
+}
+
+/// Exchanges hellos, and returns that of the other side.
+pub(crate) fn hello(stream: &mut (impl Read + Write)) -> Result<Hello, ConnectionError> {
+    let ours = Hello { node: 0, lane: Lane::Control.into(), ..versions::hello() };
+    send(stream, &ours)?;
+    let theirs: Hello = receive(stream)?;
+    versions::negotiate(&theirs)?;
+    Ok(theirs)
+}
