@@ -24,6 +24,7 @@ use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
 use packmaster_server::security::{Credentials, Stream};
+use packmaster_server::telemetry::parse_status;
 use serde::de::DeserializeOwned;
 
 /// When one node has sent its status, the others have this much time.
@@ -118,7 +119,7 @@ impl Client {
     }
 
     pub fn status(&self) -> Result<Status, Failure> {
-        understood(self.status_raw()?)
+        understood(&self.status_raw()?)
     }
 
     /// The status of the node at this address.
@@ -132,8 +133,8 @@ impl Client {
         let reply = self.ask_one(stream, Verb::Status(admin::Status {}), false, deadline);
         let reply =
             reply.map_err(|(Trouble::Before(why) | Trouble::After(why))| NoStatus::Running(why))?;
-        let status = accepted(reply)
-            .and_then(|reply| serde_json::from_slice(&reply.json).map_err(not_understood));
+        let status =
+            accepted(reply).and_then(|reply| parse_status(&reply.json).map_err(not_understood));
         status.map_err(|failure| NoStatus::Running(failure.to_string()))
     }
 
@@ -145,7 +146,7 @@ impl Client {
     /// Sends a request for data and decodes the answer.
     pub fn read<T: DeserializeOwned>(&self, verb: Verb) -> Result<T, Failure> {
         let reply = self.ask(verb, false)?;
-        serde_json::from_slice(&reply.json).map_err(not_understood).and_then(understood)
+        serde_json::from_slice(&reply.json).map_err(not_understood)
     }
 
     /// The JSON as the node wrote it, including fields that this version does not know.
@@ -175,7 +176,7 @@ impl Client {
     /// The statuses of all nodes that answer soon.
     pub fn statuses(&self) -> Vec<Status> {
         let told = self.ask_all(&Verb::Status(admin::Status {}));
-        told.into_iter().filter_map(|status| understood(status).ok()).collect()
+        told.iter().filter_map(|status| understood(status).ok()).collect()
     }
 
     /// The answers of all nodes that answer soon.
@@ -273,8 +274,8 @@ impl Client {
     }
 }
 
-fn understood<T: DeserializeOwned>(json: serde_json::Value) -> Result<T, Failure> {
-    serde_json::from_value(json).map_err(not_understood)
+pub(crate) fn understood(status: &serde_json::Value) -> Result<Status, Failure> {
+    parse_status(status.to_string().as_bytes()).map_err(not_understood)
 }
 
 fn not_understood(error: serde_json::Error) -> Failure {

@@ -6,10 +6,9 @@ use std::time::Duration;
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render;
 use packmaster_server::config::Output;
-use serde::Deserialize;
 
 use super::{Answer, try_print};
-use crate::client::{Client, Failure};
+use crate::client::{Client, Failure, understood};
 
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
@@ -42,13 +41,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
 
 pub(super) fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failure> {
     let json = client.status_raw()?;
-    let status = Status::deserialize(&json);
-    let status = status.map_err(|error| {
-        Failure::Refused(format!(
-            "cannot read the answer ({error}): use the ctl of the node's version"
-        ))
-    })?;
-    Ok((status, json))
+    Ok((understood(&json)?, json))
 }
 
 /// Runs forever and shows an unreachable cluster as such, since that is when people watch.

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use toml::de::{DeTable, Deserializer};
 use toml::{Table, Value};
 
 use super::{ByteSize, ConfigError, OneOrMore, RawLimits};
@@ -196,18 +197,21 @@ pub(super) fn parse<T: DeserializeOwned>(
         // Without overrides the text is parsed directly, so that errors show the line.
         return toml::from_str(text).map_err(syntax);
     }
-    let mut table: Table = toml::from_str(text).map_err(syntax)?;
+    let mut table: Table = text.parse().map_err(syntax)?;
     for given in overrides {
         set(&mut table, given)
             .map_err(|why| ConfigError::Override { given: given.clone(), why: why.to_string() })?;
     }
-    table.try_into().map_err(|error: toml::de::Error| ConfigError::Syntax {
+    // By way of text, since `Table::try_into` would compile a second deserializer for every type above.
+    let text = table.to_string();
+    let read = DeTable::parse(&text).and_then(|table| T::deserialize(Deserializer::from(table)));
+    read.map_err(|error| ConfigError::Syntax {
         origin: format!("{origin}, with {}", overrides.join(", ")),
         message: error.to_string(),
     })
 }
 
-/// Applies an override such as `timing.beat_ms=20`. The value is TOML, or else a plain string.
+/// Applies an override such as `timing.beat_ms=20`. The value is TOML other than a date, or else a plain string.
 fn set(table: &mut Table, given: &str) -> Result<(), &'static str> {
     let (key, value) =
         given.split_once('=').ok_or("not of the form KEY=VALUE, such as timing.beat_ms=20")?;
@@ -225,8 +229,9 @@ fn set(table: &mut Table, given: &str) -> Result<(), &'static str> {
         return Err("members and listeners cannot be set: edit the file");
     }
     let value = value.trim();
-    let parsed = toml::from_str::<Table>(&format!("v = {value}")).ok();
+    let parsed = format!("v = {value}").parse::<Table>().ok();
     let parsed = parsed.filter(|table| table.len() == 1).and_then(|mut table| table.remove("v"));
+    let parsed = parsed.filter(|value| !value.is_datetime());
     at.insert(last.to_string(), parsed.unwrap_or_else(|| Value::String(value.to_string())));
     Ok(())
 }

@@ -21,6 +21,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use log::{Logging, Reopen, TelemetryError, start};
+use packmaster_core::admin::model::Status;
+
+/// Reads the JSON of a status. Other crates call this, so that its large deserializer is compiled only once.
+#[inline(never)]
+pub fn parse_status(json: &[u8]) -> serde_json::Result<Status> {
+    serde_json::from_slice(json)
+}
 
 /// The log must still work after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -178,7 +178,7 @@ impl Remote {
     /// The cluster as the node sees it.
     pub(super) fn status(&mut self) -> Result<Status, SourceError> {
         let reply = self.ask(Verb::Status(Default::default()))?;
-        serde_json::from_slice(&reply.json)
+        packmaster_server::telemetry::parse_status(&reply.json)
             .map_err(|error| self.lost(&format!("cannot read its status ({error})")))
     }
 
