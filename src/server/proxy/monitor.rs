@@ -145,23 +145,16 @@ async fn metrics(State(monitor): State<Arc<Monitor>>) -> Result<impl IntoRespons
     let (Report { status, certificate_days_left, .. }, mut out) =
         (monitor.report().await?, Exposition::default());
     let usable = status.nodes.iter().filter(|it| it.state == "ready").count();
-    out.single("proxy_ready", "1 if the proxy reaches the master.", u8::from(status.ready));
-    out.single("proxy_nodes_ready", "Nodes that the proxy could follow.", usable);
-    out.single(
-        "proxy_node_changes_total",
-        "How often the proxy has chosen a node.",
-        status.node_changes,
-    );
-    out.single("proxy_clients", "Connected Durus clients.", status.clients);
-    out.single("proxy_cache_hits_total", "Objects loaded from the cache.", status.cache.hits);
-    out.single("proxy_cache_misses_total", "Objects loaded from a node.", status.cache.misses);
-    out.single("proxy_cache_bytes", "Memory of the cache.", status.cache.bytes);
-    if let Some(days) = certificate_days_left {
-        out.single(
-            "proxy_certificate_left_seconds",
-            "Time until the certificate expires, rounded down to days.",
-            days as f64 * 86_400.0,
-        );
+    crate::metrics! { out;
+        "proxy_ready", "1 if the proxy reaches the master." => status.ready;
+        "proxy_nodes_ready", "Nodes that the proxy could follow." => usable;
+        "proxy_node_changes_total", "How often the proxy has chosen a node." => status.node_changes;
+        "proxy_clients", "Connected Durus clients." => status.clients;
+        "proxy_cache_hits_total", "Objects loaded from the cache." => status.cache.hits;
+        "proxy_cache_misses_total", "Objects loaded from a node." => status.cache.misses;
+        "proxy_cache_bytes", "Memory of the cache." => status.cache.bytes;
+        "proxy_certificate_left_seconds", "Time until the certificate expires, rounded down to days."
+            => certificate_days_left.map(|days| days as f64 * 86_400.0);
     }
     process::limits(&monitor.port.limits.told(), &mut out);
     process::denied(&monitor.port.admission.denied(), &mut out);

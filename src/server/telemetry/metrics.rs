@@ -42,6 +42,40 @@ macro_rules! numbers {
 }
 numbers!(u8, u32, u64, usize, f64);
 
+impl Number for bool {
+    fn float(self) -> f64 {
+        self.into()
+    }
+}
+
+/// The value of a metric, if it has one at present.
+pub trait Reading {
+    fn present(self) -> Option<f64>;
+}
+
+impl<T: Number> Reading for T {
+    fn present(self) -> Option<f64> {
+        Some(self.float())
+    }
+}
+
+impl<T: Number> Reading for Option<T> {
+    fn present(self) -> Option<f64> {
+        self.map(T::float)
+    }
+}
+
+/// Puts metrics without labels into an [`Exposition`]. A row is `name, help => value;`. The name lacks the prefix
+/// `packmaster_`, and a metric whose value is `None` is left out.
+#[macro_export]
+macro_rules! metrics {
+    ($out:ident; $($name:literal, $help:literal => $value:expr;)*) => {$(
+        if let Some(value) = $crate::telemetry::metrics::Reading::present($value) {
+            $out.single($name, $help, value);
+        }
+    )*};
+}
+
 impl Exposition {
     /// Begins a metric. `name` is complete.
     pub fn family(&mut self, name: &str, help: &'static str) {
@@ -61,7 +95,7 @@ impl Exposition {
     }
 
     /// Prometheus text exposition format 0.0.4.
-    pub(crate) fn text<'a>(self, measures: impl Into<Option<&'a Measures>>) -> String {
+    pub fn text<'a>(self, measures: impl Into<Option<&'a Measures>>) -> String {
         let (mut registry, mut text) = (Registry::default(), String::new());
         registry.register_collector(Box::new(self));
         if let Some(measures) = measures.into() {

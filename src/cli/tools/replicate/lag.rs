@@ -8,6 +8,8 @@ use axum::Router;
 use axum::http::header;
 use axum::routing::get;
 use packmaster_core::replica::{Report, Way};
+use packmaster_server::metrics;
+use packmaster_server::telemetry::metrics::Exposition;
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -97,66 +99,32 @@ impl Lag {
     }
 
     fn metrics(&self) -> String {
-        let state = self.state();
-        let mut text = String::new();
-        let mut line = |name: &str, kind: &str, help: &str, value: f64| {
-            text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
-        };
-        let reached = f64::from(u8::from(state.is_reached));
-        line(
-            "packmaster_replica_source_up",
-            "gauge",
-            "1 if the source answers, and a majority confirms it",
-            reached,
-        );
-        if let Some(at) = state.in_step {
-            let help = "Seconds since the replica had everything that the source had";
-            line("packmaster_replica_lag_seconds", "gauge", help, at.elapsed().as_secs_f64());
+        let (state, mut out) = (self.state(), Exposition::default());
+        metrics! { out;
+            "replica_source_up", "1 if the source answers, and a majority confirms it" => state.is_reached;
+            "replica_lag_seconds", "Seconds since the replica had everything that the source had"
+                => state.in_step.map(|at| at.elapsed().as_secs_f64());
+            "replica_bytes", "Bytes of the replica" => state.bytes;
+            "replica_seq", "Seq of the replica's newest transaction" => state.newest.map(|(seq, _)| seq);
+            "replica_time_seconds", "When the newest transaction was committed, in seconds since 1970"
+                => state.newest.map(|(_, time_us)| time_us as f64 / 1e6);
+            "replica_transactions_total", "Transactions appended by this process" => state.transactions;
+            "replica_packs_total", "Packs of the source that the replica has followed" => state.packs;
         }
-        line("packmaster_replica_bytes", "gauge", "Bytes of the replica", state.bytes as f64);
-        if let Some((seq, time_us)) = state.newest {
-            line(
-                "packmaster_replica_seq",
-                "gauge",
-                "Seq of the replica's newest transaction",
-                seq as f64,
-            );
-            let help = "When the newest transaction was committed, in seconds since 1970";
-            line("packmaster_replica_time_seconds", "gauge", help, time_us as f64 / 1e6);
-        }
-        let help = "Transactions appended by this process";
-        line("packmaster_replica_transactions_total", "counter", help, state.transactions as f64);
-        let help = "Packs of the source that the replica has followed";
-        line("packmaster_replica_packs_total", "counter", help, state.packs as f64);
         if let Some(archive) = &state.archive {
-            let help = "1 if the last update of the archive has succeeded";
-            line(
-                "packmaster_replica_archive_up",
-                "gauge",
-                help,
-                f64::from(u8::from(archive.is_up)),
-            );
-            let help = "Seconds since the archive had everything that the replica had";
-            let lag = archive.in_step.elapsed().as_secs_f64();
-            line("packmaster_replica_archive_lag_seconds", "gauge", help, lag);
-            let help = "Seconds between two updates of the archive";
-            line(
-                "packmaster_replica_archive_interval_seconds",
-                "gauge",
-                help,
-                archive.every.as_secs_f64(),
-            );
-            let help = "Updates of the archive that have failed or were refused";
-            line(
-                "packmaster_replica_archive_failures_total",
-                "counter",
-                help,
-                archive.failures as f64,
-            );
-            let help = "Bytes of the replica that this process has added to the archive";
-            line("packmaster_replica_archive_bytes_total", "counter", help, archive.bytes as f64);
+            metrics! { out;
+                "replica_archive_up", "1 if the last update of the archive has succeeded" => archive.is_up;
+                "replica_archive_lag_seconds", "Seconds since the archive had everything that the replica had"
+                    => archive.in_step.elapsed().as_secs_f64();
+                "replica_archive_interval_seconds", "Seconds between two updates of the archive"
+                    => archive.every.as_secs_f64();
+                "replica_archive_failures_total", "Updates of the archive that have failed or were refused"
+                    => archive.failures;
+                "replica_archive_bytes_total", "Bytes of the replica that this process has added to the archive"
+                    => archive.bytes;
+            }
         }
-        text
+        out.text(None)
     }
 }
 
@@ -187,6 +155,8 @@ mod tests {
         assert!(text.contains("\npackmaster_replica_seq 7\n"), "{text}");
         assert!(text.contains("\npackmaster_replica_time_seconds 2.5\n"), "{text}");
         assert!(text.contains("\npackmaster_replica_source_up 1\n"), "{text}");
+        let counter = "packmaster_replica_packs_total";
+        assert!(text.contains(&format!("\n# TYPE {counter} counter\n{counter} 0\n")), "{text}");
         lag.lost();
         assert!(lag.metrics().contains("\npackmaster_replica_source_up 0\n"));
     }
