@@ -23,10 +23,11 @@ use super::server::runtime;
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
 use crate::net::admission::Admission;
+use crate::runtime::backoff::Backoff;
 use crate::runtime::systemd;
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
-const TRY_EVERY_MAX: Duration = Duration::from_secs(60);
+const RETRY: Backoff = Backoff::from_millis(1000, 60_000);
 
 /// An error that may be caused by a full disk.
 pub trait NeedsSpace: std::fmt::Display {
@@ -45,10 +46,10 @@ pub fn when_there_is_space<T, E: NeedsSpace>(
     let free = || disk.free_bytes().unwrap_or(u64::MAX);
     let (mut needed, mut why) =
         (disk_space::needed(&disk), "the previous process stopped for this reason".to_owned());
-    let (mut pause, mut tried) = (POLL_EVERY, None::<Instant>);
+    let (mut retry, mut tried) = (RETRY, None::<Instant>);
     let mut waiting: Option<Waiting> = None;
     loop {
-        if free() >= needed && tried.is_none_or(|at| at.elapsed() >= pause) {
+        if free() >= needed && tried.is_none_or(|at| at.elapsed() >= retry.pause) {
             if waiting.is_some() {
                 info!(log, "there is free space: starting"; "free_bytes" => free());
             }
@@ -60,7 +61,7 @@ pub fn when_there_is_space<T, E: NeedsSpace>(
             };
             needed = error.space_needed().unwrap_or(0);
             why = error.to_string();
-            pause = if was_waiting { (2 * pause).min(TRY_EVERY_MAX) } else { pause };
+            retry = if was_waiting { retry.doubled() } else { retry };
             tried = Some(Instant::now());
         }
         if waiting.is_none() {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::BytesMut;
 use packmaster_core::admin::shell::printable;
@@ -18,10 +18,10 @@ use crate::net::route::{Failure, Route};
 use crate::net::sockets::tune;
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::clients::proxy_link::ProxyLinks;
+use crate::runtime::backoff::Backoff;
 use crate::security::{Guard, Role, Socket, explain};
 
-/// The pause between two attempts doubles from the first to the second.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
+const RETRY: Backoff = Backoff::from_millis(10, 250);
 const NO_NODE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer has this host";
 
 /// Why there is no link, for people.
@@ -65,7 +65,7 @@ impl Dialer {
     }
 
     pub async fn keep_link(self: Arc<Self>, address: String, links: ProxyLinks) {
-        let (route, mut pause) = (Route::new(&address), PAUSES.0);
+        let (route, mut retry) = (Route::new(&address), RETRY);
         loop {
             let began = Instant::now();
             let why = match self.connect(&route).await {
@@ -88,8 +88,8 @@ impl Dialer {
             {
                 warn!(self.log, "no connection to a node"; "address" => &address, "why" => %why);
             }
-            pause = if began.elapsed() > PAUSES.1 { PAUSES.0 } else { (2 * pause).min(PAUSES.1) };
-            sleep(pause).await;
+            retry = if began.elapsed() > RETRY.longest { RETRY } else { retry.doubled() };
+            sleep(retry.pause).await;
         }
     }
 

@@ -2,6 +2,7 @@
 //! (`reactor`). `threads` does what blocks (data disk, Raft log, jobs), and `readers` reads objects that are not in
 //! memory. `systemd` reports to the supervisor.
 
+pub mod backoff;
 pub(crate) mod first_process;
 pub(crate) mod last_signals;
 pub mod reactor;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use packmaster_core::replica::{
     Provenance, Replica, ReplicaError, Report, Shared, SourceError, Way, locked,
 };
+use packmaster_server::runtime::backoff::Backoff;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::{flag, low_level};
 
@@ -26,8 +27,8 @@ use crate::tools::archive::Current;
 const ROUNDS_APART: Duration = Duration::from_millis(50);
 /// The source is checked at least this often, even without a notification about changes.
 const POLL_AT_LEAST: Duration = Duration::from_secs(1);
-/// Shortest and longest pause between attempts to reach a lost source.
-const AGAIN_AFTER: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
+/// Pauses between attempts to reach a lost source.
+const RETRY: Backoff = Backoff::from_millis(200, 3000);
 /// How often the durable position of the replica is recorded.
 const NOTE_EVERY: Duration = Duration::from_secs(5);
 /// Bytes per second at which the replica is read again.
@@ -48,7 +49,7 @@ struct Follower {
     said: Option<Provenance>,
     current: Option<Current>,
     /// Some while the source is lost: the next pause.
-    pause: Option<Duration>,
+    pause: Option<Backoff>,
     /// The source has had less than the replica in the last round.
     is_ahead: bool,
     noted: Instant,
@@ -223,9 +224,9 @@ impl Follower {
             .filter(|_| self.pause.is_none())
             .for_each(|archive| archive.waiting.call(Call::SourceLost));
         self.drop_source();
-        let pause = self.pause.unwrap_or(AGAIN_AFTER.0);
-        self.pause = Some((pause * 2).min(AGAIN_AFTER.1));
-        let until = Instant::now() + pause;
+        let retry = self.pause.unwrap_or(RETRY);
+        self.pause = Some(retry.doubled());
+        let until = Instant::now() + retry.pause;
         while !self.is_stopped() && Instant::now() < until {
             sleep(ROUNDS_APART);
         }

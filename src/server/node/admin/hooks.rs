@@ -23,6 +23,7 @@ use tokio::time::sleep;
 use super::admin_gateway::AdminGateway;
 use crate::config::Hook;
 use crate::net::sockets::StopSeen;
+use crate::runtime::backoff::Backoff;
 use crate::runtime::run_loop::Clock;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -30,8 +31,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const EVENTS_MAX: usize = 64;
 /// Greatest number of outcomes that wait for a Raft leader. Further ones are only in the log.
 const NOTES_MAX: usize = 64;
-/// The pause before the first retry, which doubles up to the second value.
-const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const RETRY: Backoff = Backoff::from_millis(1000, 60_000);
 
 pub(in crate::node) fn start(
     hooks: &[Hook],
@@ -116,7 +116,7 @@ async fn serve(
 
 async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
     let about = format!("{} for {} {}", hook.name, event.event.name(), event.state);
-    let (mut attempt, mut pause) = (1, RETRY_AFTER.0);
+    let (mut attempt, mut retry) = (1, RETRY);
     loop {
         let mut output = Vec::new();
         let Err(why) = attempt::run(hook, event, &mut output).await else {
@@ -130,8 +130,8 @@ async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
                 text: format!("{about}: {why}; given up after attempt {attempt}"),
             };
         }
-        sleep(pause).await;
-        (attempt, pause) = (attempt + 1, RETRY_AFTER.1.min(2 * pause));
+        sleep(retry.pause).await;
+        (attempt, retry) = (attempt + 1, retry.doubled());
     }
 }
 
@@ -142,7 +142,7 @@ async fn record(mut notes: mpsc::Receiver<NoteHook>, gateway: AdminGateway) {
             ask(&gateway, Verb::NoteHook(note.clone())).await.outcome(),
             Outcome::Refused | Outcome::Elsewhere
         ) {
-            sleep(RETRY_AFTER.0).await;
+            sleep(RETRY.pause).await;
         }
     }
 }

@@ -21,13 +21,13 @@ use crate::net::line::Line;
 use crate::net::route::{Failure, Route};
 use crate::node::peers::agreed;
 use crate::node::peers::hello::HelloError;
+use crate::runtime::backoff::Backoff;
 use crate::security::{HandshakeError, Socket, explain};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::from_millis(20, 250);
 // A member must reach a node with a new disk before that node forms another cluster.
-const _: () = assert!(BACKOFF_MAX.as_millis() + 100 < FOUND_AFTER_MS as u128);
+const _: () = assert!(BACKOFF.longest.as_millis() + 100 < FOUND_AFTER_MS as u128);
 /// Longest pause if the peer answers but refuses the connection. The listener reports when that may have changed
 /// (`Bells::heard`).
 const TURNED_AWAY_BACKOFF_MAX: Duration = Duration::from_secs(2);
@@ -42,7 +42,7 @@ const RESET_PAUSE: Duration = Duration::from_millis(2);
 
 impl Dialler {
     pub(super) async fn run(mut self) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         loop {
             let dialled = tokio::select! {
                 dialled = self.dial_watching() => dialled,
@@ -50,7 +50,7 @@ impl Dialler {
             };
             let failure = match dialled {
                 Ok(socket) => {
-                    backoff = BACKOFF_MIN;
+                    backoff = BACKOFF;
                     let opened = Instant::now();
                     self.on_open();
                     let end = self.carry(socket).await;
@@ -64,8 +64,8 @@ impl Dialler {
                             self.drop_queued();
                             // If the process has died, the control lane finds that out. Attempts of the others would only
                             // take processor time from the failover.
-                            if self.lane != Lane::Control || opened.elapsed() < BACKOFF_MIN {
-                                sleep(BACKOFF_MIN).await;
+                            if self.lane != Lane::Control || opened.elapsed() < BACKOFF.pause {
+                                sleep(BACKOFF.pause).await;
                             }
                             continue;
                         }
@@ -83,9 +83,9 @@ impl Dialler {
                 self.on_failure(&failure);
             }
             self.look_elsewhere().await;
-            let longest = if turned_away { TURNED_AWAY_BACKOFF_MAX } else { BACKOFF_MAX };
+            backoff.longest = if turned_away { TURNED_AWAY_BACKOFF_MAX } else { BACKOFF.longest };
             tokio::select! {
-                () = sleep(backoff) => backoff = (backoff * 2).min(longest),
+                () = sleep(backoff.pause) => backoff = backoff.doubled(),
                 () = self.gate.dial_now.notified() => {}
                 () = self.stop.seen() => return,
             }
