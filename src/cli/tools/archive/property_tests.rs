@@ -320,11 +320,22 @@ impl World {
 
 #[test]
 fn each_restore_is_the_right_state_or_a_refusal() {
-    let seeds = std::env::var("ARCHIVE_SEEDS").unwrap_or_else(|_| "0..60".to_owned());
+    let seeds = std::env::var("ARCHIVE_SEEDS").unwrap_or_else(|_| "0..4".to_owned());
     let (from, to) = seeds.split_once("..").expect("ARCHIVE_SEEDS=FROM..TO");
-    let (from, to): (u64, u64) = (from.parse().unwrap(), to.parse().unwrap());
+    run_seeds(from.parse().unwrap()..to.parse().unwrap());
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_restores_reach_every_case() {
+    let all = ["advice", "interrupted", "mended", "overlap", "recorded rollback", "rollback"];
+    assert_eq!(run_seeds(0..60), all.into());
+}
+
+/// Returns the cases that the seeds have reached.
+fn run_seeds(seeds: std::ops::Range<u64>) -> BTreeSet<&'static str> {
     let mut seen = BTreeSet::new();
-    for seed in from..to {
+    for seed in seeds {
         println!("seed {seed}");
         let mut world = World::new(seed);
         world.run(0);
@@ -335,6 +346,5 @@ fn each_restore_is_the_right_state_or_a_refusal() {
         }
         seen.extend(world.seen);
     }
-    let all = ["advice", "interrupted", "mended", "overlap", "recorded rollback", "rollback"];
-    assert!(to - from < 60 || seen == all.into(), "these seeds reach only {seen:?}");
+    seen
 }
