@@ -65,15 +65,28 @@ impl<T: Number> Reading for Option<T> {
     }
 }
 
-/// Puts metrics without labels into an [`Exposition`]. A row is `name, help => value;`. The name lacks the prefix
-/// `packmaster_`, and a metric whose value is `None` is left out.
+/// Puts metrics into an [`Exposition`]. A row is `name, help => value;`, or with labels
+/// `name, help, for item in items => {"label": text, ...} value;`. The name lacks the prefix `packmaster_`. A value
+/// that is `None` is left out.
 #[macro_export]
 macro_rules! metrics {
-    ($out:ident; $($name:literal, $help:literal => $value:expr;)*) => {$(
+    ($out:ident;) => {};
+    ($out:ident; $name:literal, $help:literal => $value:expr; $($rest:tt)*) => {
         if let Some(value) = $crate::telemetry::metrics::Reading::present($value) {
             $out.single($name, $help, value);
         }
-    )*};
+        $crate::metrics!($out; $($rest)*);
+    };
+    ($out:ident; $name:literal, $help:literal, for $item:pat in $items:expr
+        => {$($label:literal: $text:expr),*} $value:expr; $($rest:tt)*) => {
+        $out.family(concat!("packmaster_", $name), $help);
+        for $item in $items {
+            if let Some(value) = $crate::telemetry::metrics::Reading::present($value) {
+                $out.sample(&[$(($label, $text)),*], value);
+            }
+        }
+        $crate::metrics!($out; $($rest)*);
+    };
 }
 
 impl Exposition {

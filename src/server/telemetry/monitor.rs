@@ -104,11 +104,9 @@ impl Monitor {
             metrics::status::put(status, &mut out);
         }
         (self.more)(&mut out);
-        out.single(
-            "log_suppressed_total",
-            "Log lines that a rate limit has dropped.",
-            self.control.suppressed(),
-        );
+        crate::metrics! { out;
+            "log_suppressed_total", "Log lines that a rate limit has dropped." => self.control.suppressed();
+        }
         metrics::process::put(self.measures.started_wall_us, &mut out);
         out.text(&*self.measures)
     }

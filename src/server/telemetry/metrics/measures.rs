@@ -144,31 +144,25 @@ impl Measures {
     /// The registry adds a full stop to each text, and `_total` to the names of counters.
     pub(super) fn register(&self, to: &mut Registry) {
         crate::disk::posix::SYNC_OBSERVER.get_or_init(|| note_fsync);
-        let help = "Stored commits of this node's clients, from their data to the answer";
-        to.register("commit_duration_seconds", help, self.commit.clone());
-        let help = "Commits on the master, in three parts: queue, disk and quorum";
-        to.register("commit_part_duration_seconds", help, self.by_part.clone());
-        let help = "Loads of one or many objects, from the command to the last answer";
-        to.register("load_duration_seconds", help, self.load.clone());
-        let help = "Syncs of clients, with which their transactions begin";
-        to.register("sync_duration_seconds", help, self.sync.clone());
-        let help = "Calls of fdatasync, by file: data, raft or other";
-        to.register("fsync_duration_seconds", help, FSYNC.clone());
-        let help = "Steps of the core, during which a node does nothing else";
-        to.register("step_duration_seconds", help, self.steps.clone());
-        let help = "How long clients waited for a new master, planned or not";
-        to.register("failover_duration_seconds", help, self.failover.clone());
-        let help = "Stored commits of this node's clients";
-        to.register("commits", help, self.commits.clone());
-        let help = "Objects that this node's clients have asked for";
-        to.register("loads", help, self.loads.clone());
-        let help = "Conflicts that this node has found";
-        to.register("conflicts", help, self.conflicts.clone());
-        let help = "Elections that began in the cluster";
-        to.register("elections", help, self.elections.clone());
-        let help = "Packs of the cluster: done, cancelled, or interrupted by an election";
-        to.register("packs", help, self.packs.clone());
-        let help = "Spans that did not reach the OpenTelemetry collector";
-        to.register("spans_dropped", help, self.spans_dropped.clone());
+        macro_rules! rows {
+            ($($name:literal, $help:literal => $metric:expr;)*) => { $(to.register($name, $help, $metric.clone());)* };
+        }
+        rows! {
+            "commit_duration_seconds", "Stored commits of this node's clients, from their data to the answer"
+                => self.commit;
+            "commit_part_duration_seconds", "Commits on the master, in three parts: queue, disk and quorum"
+                => self.by_part;
+            "load_duration_seconds", "Loads of one or many objects, from the command to the last answer" => self.load;
+            "sync_duration_seconds", "Syncs of clients, with which their transactions begin" => self.sync;
+            "fsync_duration_seconds", "Calls of fdatasync, by file: data, raft or other" => FSYNC;
+            "step_duration_seconds", "Steps of the core, during which a node does nothing else" => self.steps;
+            "failover_duration_seconds", "How long clients waited for a new master, planned or not" => self.failover;
+            "commits", "Stored commits of this node's clients" => self.commits;
+            "loads", "Objects that this node's clients have asked for" => self.loads;
+            "conflicts", "Conflicts that this node has found" => self.conflicts;
+            "elections", "Elections that began in the cluster" => self.elections;
+            "packs", "Packs of the cluster: done, cancelled, or interrupted by an election" => self.packs;
+            "spans_dropped", "Spans that did not reach the OpenTelemetry collector" => self.spans_dropped;
+        }
     }
 }

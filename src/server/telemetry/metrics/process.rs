@@ -13,14 +13,8 @@ const TICKS_PER_S: f64 = 100.0;
 pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
     out.family("packmaster_build_info", "Which program this is; the value is always 1.");
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
-    out.sample(
-        &[
-            ("version", env!("CARGO_PKG_VERSION")),
-            ("profile", profile),
-            ("arch", std::env::consts::ARCH),
-        ],
-        1.0,
-    );
+    let (version, arch) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+    out.sample(&[("version", version), ("profile", profile), ("arch", arch)], 1.0);
 
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let number = |key: &str| -> Option<f64> {
@@ -61,21 +55,20 @@ fn cpu_seconds(stat: &str) -> Option<f64> {
 
 /// The limits: key, value (a count, bytes or seconds), and how often each was exceeded since the process started.
 pub fn limits(all: &[(&'static str, f64, u64)], out: &mut Exposition) {
-    out.family(
-        "packmaster_limit",
-        "A key of [limits] in the configuration: a count, bytes, or seconds.",
-    );
-    all.iter().for_each(|(key, value, _)| out.sample(&[("limit", key)], *value));
-    out.family("packmaster_limit_hits_total", "Connections that the limit has refused or closed.");
-    all.iter().for_each(|(key, _, hits)| out.sample(&[("limit", key)], *hits));
+    crate::metrics! { out;
+        "limit", "A key of [limits] in the configuration: a count, bytes, or seconds.",
+            for &(key, value, _) in all => {"limit": key} value;
+        "limit_hits_total", "Connections that the limit has refused or closed.",
+            for &(key, _, hits) in all => {"limit": key} hits;
+    }
 }
 
 /// How many connections each port has denied since the process started.
 pub fn denied(all: &[(&'static str, u64)], out: &mut Exposition) {
-    let help =
-        "Connections that were refused for their address, their certificate or their greeting.";
-    out.family("packmaster_denied_connections_total", help);
-    all.iter().for_each(|(port, count)| out.sample(&[("port", port)], *count));
+    crate::metrics! { out;
+        "denied_connections_total", "Connections that were refused for their address, their certificate or their greeting.",
+            for &(port, count) in all => {"port": port} count;
+    }
 }
 
 #[cfg(test)]

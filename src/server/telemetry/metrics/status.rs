@@ -12,60 +12,37 @@ pub fn put(status: &Status, out: &mut Exposition) {
     if let Some(own) = status.own() {
         node(status, own, out);
     }
-    out.family("packmaster_peer_seen_seconds", "Seconds since a member was last heard from.");
-    for node in &status.nodes {
-        if let Some(ms) = node.seen_ms_ago {
-            out.sample(&[("node", &node.name)], ms as f64 / 1000.0);
-        }
-    }
-    out.family(
-        "packmaster_disbelieved_total",
-        "Implausible messages in a member's name that this node ignored.",
-    );
-    for node in &status.nodes {
-        let is_own = |it: &&Disbelieved| it.kind == "number" && it.seen_by == status.answered_by;
-        let own = node.disbelieved.iter().filter(is_own);
-        let times: u64 = own.map(|it| it.times).sum();
-        out.sample(&[("node", &node.name)], times as f64);
+    let disbelieved = |node: &NodeStatus| -> u64 {
+        let is_own =
+            |case: &&Disbelieved| case.kind == "number" && case.seen_by == status.answered_by;
+        node.disbelieved.iter().filter(is_own).map(|case| case.times).sum()
+    };
+    metrics! { out;
+        "peer_seen_seconds", "Seconds since a member was last heard from.",
+            for node in &status.nodes => {"node": &node.name} node.seen_ms_ago.map(|ms| ms as f64 / 1000.0);
+        "disbelieved_total", "Implausible messages in a member's name that this node ignored.",
+            for node in &status.nodes => {"node": &node.name} disbelieved(node);
+        "peer_disk_full", "1: a member has stopped because its disk is full.",
+            for node in &status.nodes => {"node": &node.name} node.stopped.is_some();
     }
     if let Some(pack) = &status.pack {
         packing(&pack.nodes, out);
-    }
-    out.family("packmaster_peer_disk_full", "1: a member has stopped because its disk is full.");
-    for node in &status.nodes {
-        out.sample(&[("node", &node.name)], u8::from(node.stopped.is_some()));
     }
 }
 
 /// The pack in progress, with the phase of each node.
 fn packing(nodes: &[PackNode], out: &mut Exposition) {
-    type Value = fn(&PackNode) -> Option<f64>;
-    let families: [(&str, &str, Value); 4] = [
-        (
-            "packmaster_pack_done_bytes",
-            "Bytes read and written in this phase of the pack.",
-            |node| Some(node.done_bytes as f64),
-        ),
-        ("packmaster_pack_expected_bytes", "Estimated bytes of the whole phase.", |node| {
-            node.total_bytes.map(|bytes| bytes as f64)
-        }),
-        ("packmaster_pack_bytes_per_second", "Rate in this phase of the pack.", |node| {
-            Some(node.bytes_per_s as f64)
-        }),
-        (
-            "packmaster_pack_left_seconds",
-            "Remaining time of the phase at the present rate.",
-            |node| node.seconds_left,
-        ),
-    ];
-    for (name, help, value) in families {
-        out.family(name, help);
-        for node in nodes {
-            if let Some(value) = value(node) {
-                let phase = node.phase.split(':').next().unwrap_or_default();
-                out.sample(&[("node", &node.name), ("phase", phase)], value);
-            }
-        }
+    let phases =
+        || nodes.iter().map(|node| (node, node.phase.split(':').next().unwrap_or_default()));
+    metrics! { out;
+        "pack_done_bytes", "Bytes read and written in this phase of the pack.",
+            for (node, phase) in phases() => {"node": &node.name, "phase": phase} node.done_bytes;
+        "pack_expected_bytes", "Estimated bytes of the whole phase.",
+            for (node, phase) in phases() => {"node": &node.name, "phase": phase} node.total_bytes;
+        "pack_bytes_per_second", "Rate in this phase of the pack.",
+            for (node, phase) in phases() => {"node": &node.name, "phase": phase} node.bytes_per_s;
+        "pack_left_seconds", "Remaining time of the phase at the present rate.",
+            for (node, phase) in phases() => {"node": &node.name, "phase": phase} node.seconds_left;
     }
 }
 
@@ -142,19 +119,12 @@ fn node(status: &Status, own: &NodeStatus, out: &mut Exposition) {
 
 fn rebases(rebases: &RebaseStatus, out: &mut Exposition) {
     let methods = [("local", rebases.local), ("tail", rebases.tail), ("base", rebases.base)];
-    out.family("packmaster_rebases_total", "Completed rebases since the start, by method.");
-    for (method, tally) in methods {
-        out.sample(&[("method", method)], tally.finished as f64);
-    }
-    out.family(
-        "packmaster_rebase_wire_bytes_total",
-        "File data fetched from other nodes since the start, by method.",
-    );
-    for (method, tally) in methods {
-        out.sample(&[("method", method)], tally.wire_bytes as f64);
-    }
     let now = rebases.now.as_ref();
     metrics! { out;
+        "rebases_total", "Completed rebases since the start, by method.",
+            for (method, tally) in methods => {"method": method} tally.finished;
+        "rebase_wire_bytes_total", "File data fetched from other nodes since the start, by method.",
+            for (method, tally) in methods => {"method": method} tally.wire_bytes;
         "rebase_reused_bytes_total", "Bytes of bases that were reused from an interrupted fetch."
             => rebases.reused_bytes;
         "rebase_refused_bytes_total", "Bytes of bases from other nodes that did not match their hashes."
