@@ -11,4 +11,5 @@ pub mod proxy;
 pub mod runtime;
 pub mod salvage;
 pub mod security;
+pub mod system;
 pub mod telemetry;

@@ -31,6 +31,7 @@ use packmaster_core::storage::{Disk, DiskError};
 use packmaster_server::config::Output;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::system::wall_us;
 use part::Part;
 use serde_json::json;
 use transfer::{Copied, Plan, Transfer};
@@ -39,7 +40,7 @@ use unnamed::Unnamed;
 use super::Answer;
 use crate::client::{Client, Failure, refused};
 use crate::tools::destination::{check_local, check_new_file, names_directory};
-use crate::tools::shelf::past::{self, At, now_us};
+use crate::tools::shelf::past::{self, At};
 use crate::tools::shelf::serve;
 use crate::tools::{place, progress};
 
@@ -216,7 +217,7 @@ fn answer(file: &str, copied: &Copied) -> Answer {
 fn stale_for(copied: &Copied) -> Option<Duration> {
     let since_us = copied.plan.newest.time_us;
     let is_known = !copied.plan.provenance.confirmed && since_us > 0;
-    is_known.then(|| Duration::from_secs(now_us().saturating_sub(since_us).div_ceil(1_000_000)))
+    is_known.then(|| Duration::from_secs(wall_us().saturating_sub(since_us).div_ceil(1_000_000)))
 }
 
 fn stale_warning(copied: &Copied) -> Option<String> {

@@ -1,10 +1,10 @@
 //! `ctl support`: one archive for a bug report.
 
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::system::wall_us;
 
 use super::{Answer, record};
 use crate::client::{Client, Failure, refused};
@@ -33,7 +33,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
         header.set_mode(0o600);
-        header.set_mtime(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs()));
+        header.set_mtime(wall_us() / 1_000_000);
         archive
             .append_data(&mut header, format!("packmaster-support/{name}"), content)
             .map_err(refused)

@@ -5,7 +5,7 @@
 //! behind, further handshakes run at normal priority.
 
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::runtime::threads::stand_back;
 use crate::security::{Guard, HandshakeError, Socket};
+use crate::system::lock;
 
 /// Enough for all lanes of all members, twice.
 const ORDINARY_PER_S: u32 = 64;
@@ -71,7 +72,7 @@ impl Handshakes {
     }
 
     fn count(&self, now: Instant) -> u32 {
-        let mut second = self.second.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut second = lock(&self.second);
         if now.duration_since(second.0) >= Duration::from_secs(1) {
             *second = (now, 0);
         }

@@ -8,7 +8,7 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::Builder;
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use packmaster_core::types::ConnId;
 
 use super::reactor::InputSender;
 use super::threads::stand_back;
+use crate::system::lock;
 
 const READERS: usize = 2;
 /// Nice value: such a thread gets a tenth of the processor time of one with normal priority.
@@ -73,7 +74,7 @@ impl Syncs {
 
     /// Beside commits: waits until no other reader has the result of this call.
     fn take_turn(&self) -> Option<MutexGuard<'_, ()>> {
-        (!self.is_quiet()).then(|| self.reading.lock().unwrap_or_else(PoisonError::into_inner))
+        (!self.is_quiet()).then(|| lock(&self.reading))
     }
 
     /// Waits until a read may begin. Returns how many reads may run at the same time.

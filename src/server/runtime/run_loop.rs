@@ -5,7 +5,7 @@
 //! next input.
 
 use std::ops::ControlFlow;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use packmaster_core::node::io::{Action, Input, Poll};
 use packmaster_core::types::Now;
@@ -15,6 +15,7 @@ use slog::{Logger, debug, warn};
 
 use super::reactor::Reactor;
 use super::systemd::Watchdog;
+use crate::system::wall_us;
 use crate::telemetry::observer::Observer;
 
 /// If the thread wakes this long after its deadline, it was suspended (a stopped process or a sleeping machine). Then
@@ -68,8 +69,7 @@ impl Clock {
     }
 
     pub fn now(&self) -> Now {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Now { mono_us: self.mono_us(), wall_us: wall.as_micros() as u64 }
+        Now { wall_us: wall_us(), mono_us: self.mono_us() }
     }
 
     /// The time a moment after `before`, from one read of a clock instead of two.

@@ -9,8 +9,8 @@
 //! The watchdog runs only while the run loop does, and only that loop feeds it. So reading a large file may take any time.
 
 use std::io;
+use std::sync::Mutex;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use packmaster_core::admin::readiness::{Unavailable, is_ready};
@@ -19,6 +19,7 @@ use packmaster_proto::admin::{AdminReply, AdminRequest};
 use sd_notify::NotifyState::{self, Custom, Ready, Status, Stopping, WatchdogUsec};
 use tokio::sync::oneshot;
 
+use crate::system::lock;
 use crate::telemetry::http;
 
 /// So often the watchdog is fed within its time limit.
@@ -29,10 +30,6 @@ const _: () = assert!(READINESS_EVERY.as_millis() + (CUT_OFF_MS as u128) < 2000)
 
 /// The status text while the run loop runs. None before and after, when readiness must not replace it.
 static RUNNING: Mutex<Option<String>> = Mutex::new(None);
-
-fn running() -> MutexGuard<'static, Option<String>> {
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Shows the answer of the page `/ready` in the status text, until the sender of `ends` is dropped. `ask` sends a request to the core.
 pub(crate) async fn show_readiness<F: Future<Output = AdminReply>>(
@@ -52,7 +49,7 @@ pub(crate) async fn show_readiness<F: Future<Output = AdminReply>>(
         let text = format!("{state}; `packmaster ctl status` shows the cluster").replace('\n', " ");
         // This blocks while systemd does not read. It fails only when the runtime ends.
         let _ = tokio::task::spawn_blocking(move || {
-            if let Some(shown) = running().as_mut().filter(|shown| **shown != text) {
+            if let Some(shown) = lock(&RUNNING).as_mut().filter(|shown| **shown != text) {
                 tell(&[Status(&text)]);
                 *shown = text;
             }
@@ -63,7 +60,7 @@ pub(crate) async fn show_readiness<F: Future<Output = AdminReply>>(
 
 /// Sets the line that `systemctl status` shows while the run loop does not run.
 pub fn status(text: &str) {
-    *running() = None;
+    *lock(&RUNNING) = None;
     // Each line would be a message of its own.
     tell(&[Status(&text.replace('\n', " "))]);
 }
@@ -107,7 +104,7 @@ impl Watchdog {
             tell(&[Custom(&format!("WATCHDOG_USEC={}", limit.as_micros()))]);
         }
         tell(&[Ready, Status(text)]);
-        *running() = Some(text.to_owned());
+        *lock(&RUNNING) = Some(text.to_owned());
         Ok(watchdog)
     }
 

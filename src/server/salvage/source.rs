@@ -1,12 +1,14 @@
 //! The bytes of a damaged file, and which of its blocks match their saved checksums.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use packmaster_core::shelf::{PREFIX, SEAL_RECORD_LEN};
 use packmaster_core::storage::task::{CURRENT, RECOVERING, REJOINING, generation_of};
 use packmaster_core::storage::view::{ReadOnly, View};
 use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, synced, table_file};
+
+use crate::system::lock;
 
 /// Length of a file without objects and transactions: an empty base, an empty offset map and the seal.
 const BLANK_BYTES: u64 = (PREFIX.len() + 8 + 24 + 8 + SEAL_RECORD_LEN) as u64;
@@ -250,10 +252,6 @@ impl Piece {
 fn kept_whole(name: &str) -> Option<(u64, &str, &str)> {
     let (own, time) = name.strip_prefix("orphans/")?.split_once("-damaged-")?;
     Some((time.parse().ok()?, name, own))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Shared(Arc<Source>);

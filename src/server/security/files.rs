@@ -5,7 +5,6 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use packmaster_core::admin::certificate::days_left;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
@@ -16,6 +15,7 @@ use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig}
 use super::identity::{Identity, Role, expires};
 use super::verify::{self, Trust};
 use super::{SecurityError, words};
+use crate::system::wall_us;
 
 /// The name of the file with revocation lists, in the directory of the authorities' certificates.
 pub const LISTS: &str = "crl.pem";
@@ -117,8 +117,7 @@ impl Keys {
 
 /// Full days until this time in seconds since 1970; negative afterwards.
 pub fn days_until(expires: i64) -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    days_left(expires, i64::try_from(now).unwrap_or(i64::MAX))
+    days_left(expires, (wall_us() / 1_000_000) as i64)
 }
 
 /// The authorities in this file, with the revocation lists beside it.

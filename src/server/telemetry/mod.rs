@@ -17,23 +17,13 @@ mod page;
 pub(crate) mod testing;
 mod timeline;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
-
 pub use log::{Logging, Reopen, TelemetryError, start};
 use packmaster_core::admin::model::Status;
+
+use crate::system::{lock, wall_us};
 
 /// Reads the JSON of a status. Other crates call this, so that its large deserializer is compiled only once.
 #[inline(never)]
 pub fn parse_status(json: &[u8]) -> serde_json::Result<Status> {
     serde_json::from_slice(json)
-}
-
-/// The log must still work after a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn wall_us() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
 }

@@ -5,7 +5,7 @@
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use packmaster_core::replica::{
     Offered, Provenance, ReplicaError, Shared, Source, SourceError, file_at,
@@ -15,6 +15,7 @@ use packmaster_core::storage::DiskError;
 use packmaster_core::storage::view::{ReadOnly, View};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
+use packmaster_server::system::lock;
 
 use super::State;
 use super::damage::{self, Waited};
@@ -241,11 +242,6 @@ impl Plan {
 
 fn of_node(why: impl ToString) -> Setback {
     Setback::OfNode(why.to_string())
-}
-
-/// Nothing panics while it holds one of these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Stream<'a> {

@@ -4,13 +4,14 @@
 //! a request hardly counts, and a short look at the file fetches little.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, spawn};
 
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
 use packmaster_core::storage::view::{ReadOnly, View};
 use packmaster_core::storage::{DiskError, DiskFile};
+use packmaster_server::system::lock;
 
 use super::names::{FolderName, Piece};
 use super::object::{ObjectError, get_piece};
@@ -65,21 +66,17 @@ impl Fetcher {
 
     /// The piece that has made a read fail.
     pub fn take_bad(&self) -> Option<(Piece, ObjectError)> {
-        self.state().bad.take()
+        lock(&self.0.state).bad.take()
     }
 
     /// Whether a piece could not be fetched.
     pub fn has_failed(&self) -> bool {
-        self.state().has_failed
+        lock(&self.0.state).has_failed
     }
 
     /// The pieces from the first on that were found sound.
     pub fn sound(&self) -> &[Piece] {
-        &self.0.row[..self.state().sound]
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        &self.0.row[..lock(&self.0.state).sound]
     }
 
     pub fn read(&self, mut offset: u64, mut buf: &mut [u8]) -> Result<(), SourceError> {
@@ -100,7 +97,7 @@ impl Fetcher {
 
     /// The bytes of the piece with this index.
     pub fn piece(&self, nth: usize) -> Result<Bytes, SourceError> {
-        let mut state = self.state();
+        let mut state = lock(&self.0.state);
         let first_kept = state.next - state.kept.len();
         if (first_kept..state.next).contains(&nth) {
             return Ok(state.kept[nth - first_kept].clone());

@@ -36,6 +36,6 @@ mod tests;
 
 pub(crate) use choice::{UpTo, Whole};
 pub use command::{Verb, run};
-pub(crate) use reader::{Reader, RestoreError, Wish, locked, restore};
+pub(crate) use reader::{Reader, RestoreError, Wish, restore};
 pub(crate) use store::open;
 pub(crate) use writer::{Current, Update, WriteError, Writer, Written};

@@ -1,7 +1,7 @@
 //! An archive as the source of a replica.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use packmaster_core::replica::{
 };
 use packmaster_core::shelf::Moment;
 use packmaster_core::types::Chain;
+use packmaster_server::system::lock;
 use sha1::{Digest, Sha1};
 
 use super::choice::{self, Lack, UpTo, Whole};
@@ -159,10 +160,6 @@ impl Reader {
     }
 }
 
-pub fn locked(reader: &Mutex<Reader>) -> MutexGuard<'_, Reader> {
-    reader.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// One round with an archive as the source. If an object turns out to be damaged, the round is repeated without it.
 /// `tell` is called with the cause of a refusal, before the search for a whole state, which reads all of that.
 pub fn restore(
@@ -176,14 +173,14 @@ pub fn restore(
             Ok(report) => return Ok(report),
             Err(error) => error,
         };
-        let mut reader = locked(reader);
+        let mut reader = lock(reader);
         match reader.lack.take() {
             Some(lack) => break lack,
             None => reader.learn(error)?,
         }
     };
     replica.discard_part()?;
-    let mut reader = locked(reader);
+    let mut reader = lock(reader);
     let why = format!("{}: {why}", reader.place);
     tell(&why);
     let survey = reader.survey.as_mut().expect("a survey has shown the lack");

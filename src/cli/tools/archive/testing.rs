@@ -14,9 +14,10 @@ use packmaster_core::shelf::testing::{get, plain_file, plain_transaction, put, r
 use packmaster_core::shelf::{Kind, Shelf, TxMeta, build, rechain};
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
+use packmaster_server::system::lock;
 use sha1::{Digest, Sha1};
 
-use super::reader::{Reader, RestoreError, Wish, locked, restore};
+use super::reader::{Reader, RestoreError, Wish, restore};
 use super::store::Store;
 use super::writer::{Current, Update, WriteError, Writer, Written};
 
@@ -74,7 +75,7 @@ impl MemStore {
             Replica::new(Arc::new(disk.clone()), "back", options, Box::new(|_, _| {}));
         let reader = Reader::new(self.clone(), "archive", wish);
         restore(&reader, &mut replica, &mut |_| {})?;
-        Ok((get(&disk, "back"), locked(&reader).remark()))
+        Ok((get(&disk, "back"), lock(&reader).remark()))
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Instant;
 use packmaster_core::replica::{Held, ReplicaError, SourceError};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Epoch;
+use packmaster_server::system::wall_us;
 
 use super::folder::Folder;
 use super::names::{Base, FolderName, HEAD, NEXT, Piece};
@@ -49,7 +50,7 @@ pub struct Current {
 impl Current {
     /// To be taken before the source is asked.
     pub fn now() -> Current {
-        Current { at: Instant::now(), wall_us: crate::tools::shelf::past::now_us() }
+        Current { at: Instant::now(), wall_us: wall_us() }
     }
 }
 

@@ -1,12 +1,13 @@
 //! Runs the archive's writer for a replica: once, or on a thread of its own beside a follower.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
 use packmaster_core::replica::{Provenance, Replica, ReplicaError};
+use packmaster_server::system::lock;
 
 use super::Failure;
 use super::lag::Lag;
@@ -62,9 +63,7 @@ impl Handover {
 
     /// Tells the replica how far it is archived, for its note.
     pub fn inform(&self, replica: &mut Replica) {
-        if let Some((copy, object)) =
-            self.archived.lock().unwrap_or_else(PoisonError::into_inner).take()
-        {
+        if let Some((copy, object)) = lock(&self.archived).take() {
             replica.note_archived(copy, object);
         }
     }
@@ -122,8 +121,7 @@ impl Archiver {
         for remark in self.writer.take_remarks() {
             eprintln!("{}: {remark}", self.place);
         }
-        *self.handover.archived.lock().unwrap_or_else(PoisonError::into_inner) =
-            self.writer.archived();
+        *lock(&self.handover.archived) = self.writer.archived();
         let Written::Added(bytes) = written? else { return Ok(false) };
         self.added += bytes;
         Ok(true)

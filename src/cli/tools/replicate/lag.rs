@@ -1,7 +1,7 @@
 //! Metrics for Prometheus: how far a replica and its archive are behind.
 
 use std::net::TcpListener;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use axum::Router;
@@ -9,6 +9,7 @@ use axum::http::header;
 use axum::routing::get;
 use packmaster_core::replica::{Report, Way};
 use packmaster_server::metrics;
+use packmaster_server::system::lock;
 use packmaster_server::telemetry::metrics::Exposition;
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -39,13 +40,9 @@ struct Archive {
 }
 
 impl Lag {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// `asked` is when the round has asked the source what it has.
     pub fn in_step(&self, report: &Report, asked: Instant) {
-        let mut state = self.state();
+        let mut state = lock(&self.0);
         state.in_step = Some(asked);
         state.is_reached = true;
         state.bytes = report.len;
@@ -55,26 +52,26 @@ impl Lag {
     }
 
     pub fn lost(&self) {
-        self.state().is_reached = false;
+        lock(&self.0).is_reached = false;
     }
 
     /// Adds the metrics of an archive that is updated at this interval.
     pub fn with_archive(&self, every: Duration) {
         let in_step = Instant::now();
-        self.state().archive =
+        lock(&self.0).archive =
             Some(Archive { every, in_step, is_up: false, failures: 0, bytes: 0 });
     }
 
     /// The archive has what the replica had at `at`.
     pub fn archived(&self, at: Instant, bytes: u64) {
-        if let Some(archive) = &mut self.state().archive {
+        if let Some(archive) = &mut lock(&self.0).archive {
             (archive.in_step, archive.is_up) = (at, true);
             archive.bytes += bytes;
         }
     }
 
     pub fn archive_failed(&self) {
-        if let Some(archive) = &mut self.state().archive {
+        if let Some(archive) = &mut lock(&self.0).archive {
             archive.is_up = false;
             archive.failures += 1;
         }
@@ -99,7 +96,7 @@ impl Lag {
     }
 
     fn metrics(&self) -> String {
-        let (state, mut out) = (self.state(), Exposition::default());
+        let (state, mut out) = (lock(&self.0), Exposition::default());
         metrics! { out;
             "replica_source_up", "1 if the source answers, and a majority confirms it" => state.is_reached;
             "replica_lag_seconds", "Seconds since the replica had everything that the source had"

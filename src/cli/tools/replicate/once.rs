@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{Replica, ReplicaError, Report, Shared, SourceError, Way, locked};
+use packmaster_server::system::lock;
 
 use super::archiving::Archiver;
 use super::tell::tell;
@@ -86,7 +87,7 @@ fn restore(args: &Args, place: &str, replica: &mut Replica) -> Result<(Shared, R
     let reader = read_archive(args, place).map_err(ReplicaError::from)?;
     match archive::restore(&reader, replica, &mut |why| eprintln!("packmaster replicate: {why}")) {
         Ok(report) => {
-            if let Some(remark) = archive::locked(&reader).remark() {
+            if let Some(remark) = lock(&reader).remark() {
                 eprintln!("packmaster replicate: {remark}");
             }
             Ok((reader, report))

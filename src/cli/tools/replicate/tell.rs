@@ -6,11 +6,11 @@ use indicatif::{HumanBytes, HumanDuration};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::replica::{Provenance, Report, Way};
+use packmaster_server::system::wall_us;
 use serde_json::json;
 
 use super::{Args, Output, print};
 use crate::tools::command_with;
-use crate::tools::shelf::past::now_us;
 
 /// `said` is what a node has said with its files.
 pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took: Duration) {
@@ -86,7 +86,7 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
 
 /// How old a copy may be whose last transaction has this time.
 fn warning(said: &Provenance, time_us: u64) -> String {
-    let age = HumanDuration(Duration::from_micros(now_us().saturating_sub(time_us)));
+    let age = HumanDuration(Duration::from_micros(wall_us().saturating_sub(time_us)));
     let lacks = match rfc3339(time_us) {
         Some(time) => format!("it may lack the commits of the last {age}, since {time}"),
         None => "it may lack all commits".to_owned(),

@@ -6,12 +6,13 @@
 use std::collections::VecDeque;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Instant;
 
 use packmaster_core::replica::Held;
 use packmaster_core::storage::Disk;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::system::lock;
 
 use crate::tools::archive::Update;
 use crate::tools::place;
@@ -96,13 +97,9 @@ impl Waiting {
         })))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes the replica's file just before it loses its name.
     pub fn retire(&self, held: Held) {
-        let mut state = self.state();
+        let mut state = lock(&self.0.state);
         let free = place(&self.0.replica)
             .ok()
             .and_then(|(dir, _)| PosixDisk::read_only(dir).free_bytes().ok());
@@ -128,7 +125,7 @@ impl Waiting {
 
     /// Takes the replica's present file.
     pub fn offer(&self, update: Update) {
-        let mut state = self.state();
+        let mut state = lock(&self.0.state);
         // A later run could not tell that these are of another history than the replica.
         let replaced =
             state.retired.iter_mut().filter(|retired| retired.held.copy != update.held.copy);
@@ -140,7 +137,7 @@ impl Waiting {
     }
 
     pub fn call(&self, call: Call) {
-        let mut state = self.state();
+        let mut state = lock(&self.0.state);
         state.call = state.call.max(Some(call));
         self.0.changed.notify_all();
     }
@@ -148,14 +145,16 @@ impl Waiting {
     /// Returns at `until`, or earlier with a call.
     pub fn wait(&self, until: Instant) -> Option<Call> {
         let left = until.saturating_duration_since(Instant::now());
-        let waited =
-            self.0.changed.wait_timeout_while(self.state(), left, |state| state.call.is_none());
+        let waited = self
+            .0
+            .changed
+            .wait_timeout_while(lock(&self.0.state), left, |state| state.call.is_none());
         waited.unwrap_or_else(PoisonError::into_inner).0.call.take()
     }
 
     /// None if there is no replica yet.
     pub fn next(&self) -> Option<Next> {
-        let state = self.state();
+        let state = lock(&self.0.state);
         let present = state.present.clone();
         let Some(Retired { number, held, .. }) = state.retired.front() else {
             return present.map(Next::Present);
@@ -170,7 +169,7 @@ impl Waiting {
 
     /// The archive has this old file, or cannot use it.
     pub fn done(&self, number: u64) {
-        let done = self.state().retired.pop_front_if(|oldest| oldest.number == number);
+        let done = lock(&self.0.state).retired.pop_front_if(|oldest| oldest.number == number);
         // Freeing a large file takes a while, so this is outside of the lock.
         done.into_iter().for_each(|mut done| done.unlink());
     }

@@ -12,6 +12,7 @@ use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::system::wall_us;
 use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
 use time::{Date, OffsetDateTime, PrimitiveDateTime, Time};
@@ -74,7 +75,7 @@ pub(crate) fn check_reached(moment: Moment, reached: &Reached) -> Result<()> {
 
 /// Nobody knows the state of a time that has not come yet.
 fn past_time_us(text: &str) -> Result<u64> {
-    let (time, now) = (time_us(text)?, now_us());
+    let (time, now) = (time_us(text)?, wall_us());
     if time > now {
         let now = rfc3339(now).unwrap_or_default();
         bail!(
@@ -82,11 +83,6 @@ fn past_time_us(text: &str) -> Result<u64> {
         );
     }
     Ok(time)
-}
-
-/// The present time, in microseconds since 1970-01-01 UTC.
-pub(crate) fn now_us() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
 }
 
 /// Microseconds since 1970-01-01 UTC.

@@ -8,7 +8,7 @@
 use std::num::NonZero;
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 use anyhow::Result;
@@ -16,6 +16,7 @@ use indicatif::ProgressBar;
 use packmaster_core::shelf::{End, Found, Progress, Scan, check_chain, split_transactions};
 use packmaster_core::storage::{DiskError, DiskFile};
 use packmaster_core::types::{Chain, Tip};
+use packmaster_server::system::lock;
 use sha1::{Digest, Sha1};
 
 /// Bytes read and hashed at a time, few enough for the processor's cache.
@@ -185,7 +186,7 @@ fn prove_runs(
 ) -> Result<Vec<Bad>, DiskError> {
     let mut bad = Vec::new();
     loop {
-        let next = runs.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let next = lock(runs).recv();
         let Ok(Run { range, mut before }) = next else { return Ok(bad) };
         let mut bytes = vec![0; (range.end - range.start) as usize];
         file.read_at(range.start, &mut bytes)?;

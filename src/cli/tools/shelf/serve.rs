@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 use anyhow::{Context, Result};
@@ -19,6 +19,7 @@ use packmaster_core::durus::wire::{
 use packmaster_core::durus::{Limits, wire};
 use packmaster_core::pack::layout::Objects;
 use packmaster_core::types::Oid;
+use packmaster_server::system::lock;
 
 use super::past::{self, At};
 
@@ -138,7 +139,7 @@ fn answer(served: &Served, mut stream: TcpStream) -> io::Result<()> {
 }
 
 fn load(served: &Served, oid: Oid, told: &mut BytesMut) -> io::Result<()> {
-    let mut objects = served.objects.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut objects = lock(&served.objects);
     match objects.record(oid).map_err(|error| io::Error::other(error.to_string()))? {
         Some(record) => {
             put_record_header(told, record);

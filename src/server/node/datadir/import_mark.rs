@@ -8,7 +8,6 @@
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use packmaster_core::admin::shell::quoted;
@@ -24,6 +23,7 @@ use super::prepare::{FIRST, PrepareError};
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
 use crate::runtime::whereabouts::IN_PLAYGROUND;
+use crate::system::wall_us;
 
 /// The mark for one file and one data directory. It need not exist.
 pub(in crate::node) struct Mark {
@@ -86,10 +86,9 @@ impl Mark {
                         stop it, and mount its disk or put its directory back";
                 "import" => self.file.display(), "data" => self.data.display(), "why" => why);
         }
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Some(Imported {
             file: self.file.to_string_lossy().into_owned(),
-            wall_us: since_1970.as_micros() as u64,
+            wall_us: wall_us(),
             doubt: doubt.unwrap_or_default(),
         })
     }

@@ -6,7 +6,6 @@ use std::io::{self};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use packmaster_core::control::Role;
 pub use packmaster_core::datadir::founders::write_founders;
@@ -27,6 +26,7 @@ use super::identity::{self, IdentityError, Known};
 use super::import_mark::Mark;
 use crate::config::{Config, Member};
 use crate::disk::posix::{DirLock, PosixDisk};
+use crate::system::wall_us;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
@@ -220,7 +220,7 @@ fn rescued(config: &Config) -> Rescued {
         cluster: config.cluster.clone(),
         node: config.node,
         members: config.members.iter().map(Member::message).collect(),
-        wall_us: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_micros() as u64),
+        wall_us: wall_us(),
     }
 }
 

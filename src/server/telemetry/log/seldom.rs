@@ -1,7 +1,9 @@
 //! Keeps a frequent event from filling the log.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use crate::system::lock;
 
 /// Repeated events are logged at most once in this time. The line says how many were left out.
 const LINE_EVERY: Duration = Duration::from_secs(1);
@@ -20,7 +22,7 @@ struct LastLogged {
 impl Seldom {
     /// Counts one more event. Returns `Some` if it should be logged, with the number of events that were not.
     pub fn line(&self) -> Option<u64> {
-        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut said = lock(&self.0);
         if said.at.is_some_and(|at| at.elapsed() < LINE_EVERY) {
             said.left_out += 1;
             return None;
