@@ -168,11 +168,8 @@ impl Given<'_> {
 
     /// A number, bytes or seconds; 0 without a value.
     fn number(self) -> u64 {
-        if let Some(Value::Number(number) | Value::Duration(number)) = self.value() {
-            number
-        } else {
-            0
-        }
+        let Some(Value::Number(number) | Value::Duration(number)) = self.value() else { return 0 };
+        number
     }
 
     fn word(self) -> &'static str {

@@ -15,10 +15,12 @@ macro_rules! client_limits {
         /// Number of Durus clients connected to this node at the same time. Each needs a file descriptor: see `ulimit -n`, or
         /// LimitNOFILE= in systemd.
         clients_max: usize = Count 4096, 1..=1 << 20;
-        /// For one commit: size of its data (at most 1 GiB), number of objects, and size of one object's record. A commit of
-        /// 100 MiB keeps a node busy for about 0.2 s: consider timing.silence_ms before you raise this.
+        /// Size of the data of one commit (at most 1 GiB). A commit of 100 MiB keeps a node busy for about 0.2 s: consider
+        /// timing.silence_ms before you raise this.
         transaction_bytes_max: u64 = Bytes "128 MiB", 1024..=$crate::durus::TRANSACTION_BYTES_MOST;
+        /// Number of objects in one commit.
         objects_per_transaction_max: usize = Count 1000000, 1..=u32::MAX as u64;
+        /// Size of one object's record in a commit.
         record_bytes_max: u64 = Bytes "128 MiB", 1024..=u32::MAX as u64;
         /// Number of objects in one bulk load.
         bulk_oids_max: u32 = Count 100000, 1..=u32::MAX as u64;
@@ -87,11 +89,14 @@ impl Limits {
     }
 }
 
-/// What a limit measures. The field and the range of a time are in milliseconds.
+/// What a limit measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
+    /// A number of things.
     Count,
+    /// A size, or bytes per second.
     Bytes,
+    /// A duration. Its field and its range are in milliseconds.
     Time,
 }
 
