@@ -38,6 +38,7 @@ use packmaster_proto::admin::AdminReply;
 pub use packmaster_server::config::Output;
 use packmaster_server::config::host_and_port;
 use packmaster_server::security::TlsOption;
+use packmaster_server::system::fail;
 pub use pause::member_as_argument;
 
 pub use crate::client::{self, Failure};
@@ -173,10 +174,7 @@ pub fn run(args: Args) -> ExitCode {
     let Args { node, output, timeout, tls, verb } = args;
     let client = match tls.credentials() {
         Ok(credentials) => Client::new(nodes(node), timeout).with(credentials),
-        Err(error) => {
-            eprintln!("packmaster ctl: {error}");
-            return ExitCode::FAILURE;
-        }
+        Err(error) => return fail("packmaster ctl", error),
     };
     let result = match verb {
         Verb::Status(args) => status::run(&client, &args, output),

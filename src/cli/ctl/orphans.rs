@@ -24,6 +24,8 @@ use crate::client::{Client, Failure};
 use crate::tools::replicate::remote::{READ_BYTES, Remote};
 use crate::tools::shelf::past::class_of;
 
+type Result<T, E = SourceError> = std::result::Result<T, E>;
+
 /// Greater numbers in a name are times, in microseconds since 1970.
 const TIMES_FROM: u64 = 1_000_000_000_000_000;
 
@@ -283,7 +285,7 @@ struct Cutoff {
 }
 
 impl Cutoff {
-    fn new(client: &Client, address: &str, cut: &Cut, tail: &[u8]) -> Result<Cutoff, SourceError> {
+    fn new(client: &Client, address: &str, cut: &Cut, tail: &[u8]) -> Result<Cutoff> {
         let mut node = Remote::node(address, client.credentials())?;
         // The chain of the data that was cut off proves the bytes before it, so no majority is needed.
         node.allow_stale(true);
@@ -302,19 +304,13 @@ impl Cutoff {
 }
 
 impl Source for Cutoff {
-    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+    fn files(&mut self) -> Result<Vec<Offered>> {
         let identity = format!("{} and {} bytes", self.file.identity, self.tail.len());
         let len = self.cut + self.tail.len() as u64;
         Ok(vec![Offered { identity, len, ..self.file.clone() }])
     }
 
-    fn read(
-        &mut self,
-        file: u32,
-        offset: u64,
-        buf: &mut [u8],
-        upto: u64,
-    ) -> Result<(), SourceError> {
+    fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], upto: u64) -> Result<()> {
         let before = self.cut.saturating_sub(offset).min(buf.len() as u64) as usize;
         let (kept, cut_off) = buf.split_at_mut(before);
         if !kept.is_empty() {
@@ -327,16 +323,11 @@ impl Source for Cutoff {
         Ok(())
     }
 
-    fn hashes(
-        &mut self,
-        _: u32,
-        _: std::ops::Range<u64>,
-        _: u64,
-    ) -> Result<Option<Vec<Chain>>, SourceError> {
+    fn hashes(&mut self, _: u32, _: std::ops::Range<u64>, _: u64) -> Result<Option<Vec<Chain>>> {
         Ok(None)
     }
 
-    fn wait(&mut self, _: Duration) -> Result<(), SourceError> {
+    fn wait(&mut self, _: Duration) -> Result<()> {
         Ok(())
     }
 }

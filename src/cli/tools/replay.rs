@@ -10,6 +10,7 @@ use anyhow::Context;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::recorder::{Outcome, Recording, Replayed, Shown};
+use packmaster_server::system::fail;
 use slog::{Drain, KV, Level, Logger, OwnedKVList, Record, o};
 
 #[derive(Debug, clap::Args)]
@@ -32,10 +33,7 @@ pub fn run(args: &Args) -> ExitCode {
     match file.and_then(|file| trace(file, args.all, &mut io::BufWriter::new(io::stdout()))) {
         Ok(Outcome::Same | Outcome::Survived) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("packmaster replay: {error:#}");
-            ExitCode::FAILURE
-        }
+        Err(error) => fail("packmaster replay", format!("{error:#}")),
     }
 }
 

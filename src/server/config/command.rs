@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use super::single::{self, Single};
 use super::{Config, EXAMPLE, Finding, Host};
+use crate::system::fail;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -46,10 +47,7 @@ pub fn run(args: Args) -> ExitCode {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(_) => ExitCode::FAILURE,
             },
-            Err(error) => {
-                eprintln!("packmaster: {error}");
-                ExitCode::FAILURE
-            }
+            Err(error) => fail("packmaster", error),
         },
         Verb::Check { file, overrides } => match Config::load(&file, &overrides) {
             Ok(config) => {
@@ -76,10 +74,7 @@ pub fn run(args: Args) -> ExitCode {
                 println!("{}: valid; node {what}", file.display());
                 ExitCode::SUCCESS
             }
-            Err(error) => {
-                eprintln!("packmaster: {error}");
-                ExitCode::FAILURE
-            }
+            Err(error) => fail("packmaster", error),
         },
     }
 }

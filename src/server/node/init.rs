@@ -14,6 +14,7 @@ use super::server::runtime;
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
 use crate::runtime::run_loop::Clock;
+use crate::system::fail;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
@@ -45,10 +46,7 @@ pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
             );
             ExitCode::SUCCESS
         }
-        Err(error) => {
-            eprintln!("packmaster: {error}");
-            ExitCode::FAILURE
-        }
+        Err(error) => fail("packmaster", error),
     }
 }
 

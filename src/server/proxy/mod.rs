@@ -17,6 +17,7 @@ use std::process::ExitCode;
 
 use crate::config::{ConfigError, OneOrMore, Output, ProxyConfig, RawProxy, RawTls};
 use crate::security::Files;
+use crate::system::fail;
 
 /// Exit status: 0 stopped as requested; 1 could not start, with the reason.
 #[derive(Debug, clap::Args)]
@@ -81,10 +82,7 @@ pub fn run(args: Args) -> ExitCode {
     let exit_with_stdin = args.exit_with_stdin;
     match config(args).map_err(Into::into).and_then(|config| server::run(config, exit_with_stdin)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("packmaster proxy: {error}");
-            ExitCode::FAILURE
-        }
+        Err(error) => fail("packmaster proxy", error),
     }
 }
 

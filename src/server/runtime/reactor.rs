@@ -28,10 +28,9 @@ const WAKER: Token = Token(usize::MAX);
 pub trait Source: Send {
     fn fd(&self) -> BorrowedFd<'_>;
 
-    /// Reads once, into `scratch`. `ending` says that the other side has closed; only reading until the end confirms
+    /// Reads once, into `buf`. `ending` says that the other side has closed; only reading until the end confirms
     /// it.
-    fn read_inputs(&mut self, scratch: &mut [u8], ending: bool, out: &mut Vec<Input>)
-    -> ReadStatus;
+    fn read_inputs(&mut self, buf: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus;
 }
 
 /// What to do next with a source.
@@ -79,7 +78,7 @@ impl InputSender {
             asleep,
             sources: HashMap::new(),
             ready: VecDeque::new(),
-            scratch: vec![0; READ_BYTES],
+            buf: vec![0; READ_BYTES],
             busy_poll: Duration::ZERO,
             rests: Rests::default(),
         };
@@ -149,7 +148,7 @@ pub struct Reactor {
     sources: HashMap<SourceId, Attendance>,
     /// Each source at most once, in turn.
     ready: VecDeque<SourceId>,
-    scratch: Vec<u8>,
+    buf: Vec<u8>,
     /// How long to poll before sleeping; zero: never poll.
     busy_poll: Duration,
     rests: Rests,
@@ -319,7 +318,7 @@ impl Reactor {
             }
             let id = self.ready.pop_front().expect("counted");
             let Some(attendance) = self.sources.get_mut(&id) else { continue };
-            match attendance.source.read_inputs(&mut self.scratch, attendance.ending, out) {
+            match attendance.source.read_inputs(&mut self.buf, attendance.ending, out) {
                 ReadStatus::More => self.ready.push_back(id),
                 ReadStatus::Enough => attendance.ready = false,
                 ReadStatus::Ended => self.detach(id),
@@ -329,8 +328,8 @@ impl Reactor {
 }
 
 /// Reads once from a socket. `Some(0)` is the end; None means that there is no data now.
-pub fn read(fd: BorrowedFd<'_>, scratch: &mut [u8]) -> io::Result<Option<usize>> {
-    match rustix::io::retry_on_intr(|| rustix::io::read(fd, &mut *scratch)) {
+pub fn read(fd: BorrowedFd<'_>, buf: &mut [u8]) -> io::Result<Option<usize>> {
+    match rustix::io::retry_on_intr(|| rustix::io::read(fd, &mut *buf)) {
         Ok(len) => Ok(Some(len)),
         Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
         Err(error) => Err(error.into()),
@@ -360,15 +359,15 @@ mod tests {
 
         fn read_inputs(
             &mut self,
-            scratch: &mut [u8],
+            buf: &mut [u8],
             ending: bool,
             out: &mut Vec<Input>,
         ) -> ReadStatus {
-            match read(self.0.as_fd(), &mut scratch[..4]).unwrap() {
+            match read(self.0.as_fd(), &mut buf[..4]).unwrap() {
                 None => ReadStatus::Enough,
                 Some(0) => ReadStatus::Ended,
                 Some(len) => {
-                    let bytes = Bytes::copy_from_slice(&scratch[..len]);
+                    let bytes = Bytes::copy_from_slice(&buf[..len]);
                     out.push(Input::ClientData { conn: ConnId(1), bytes });
                     if len == 4 || ending { ReadStatus::More } else { ReadStatus::Enough }
                 }

@@ -10,6 +10,7 @@ use time::OffsetDateTime;
 use super::files::LISTS;
 use super::revoke::{Owner, made};
 use super::{Authority, DAY, Files, Made, Role, SecurityError, certificate_of};
+use crate::system::fail;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -108,10 +109,7 @@ pub fn run(args: Args) -> ExitCode {
             let _ = writeln!(std::io::stdout(), "{text}");
             ExitCode::SUCCESS
         }
-        Err(error) => {
-            eprintln!("packmaster cert: {error}");
-            ExitCode::FAILURE
-        }
+        Err(error) => fail("packmaster cert", error),
     }
 }
 

@@ -21,6 +21,8 @@ use super::reader::{Reader, RestoreError, Wish, restore};
 use super::store::Store;
 use super::writer::{Current, Update, WriteError, Writer, Written};
 
+type Result<T, E = SourceError> = std::result::Result<T, E>;
+
 /// Precedes the number that each commit stores in the root.
 const MARK: &[u8] = b"value:";
 
@@ -80,11 +82,7 @@ impl MemStore {
 }
 
 impl Store for MemStore {
-    fn list(
-        &self,
-        only: Option<&str>,
-        found: &mut dyn FnMut(&str, &str),
-    ) -> Result<(), SourceError> {
+    fn list(&self, only: Option<&str>, found: &mut dyn FnMut(&str, &str)) -> Result<()> {
         *self.listings.lock().unwrap() += usize::from(only.is_none());
         for (folder, name) in self.objects().keys() {
             if only.is_none_or(|only| only == folder) {
@@ -94,11 +92,11 @@ impl Store for MemStore {
         Ok(())
     }
 
-    fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError> {
+    fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>> {
         Ok(self.objects().get(&(folder.to_owned(), name.to_owned())).cloned())
     }
 
-    fn put(&self, folder: &str, name: &str, mut bytes: Bytes) -> Result<(), SourceError> {
+    fn put(&self, folder: &str, name: &str, mut bytes: Bytes) -> Result<()> {
         let event = self.event.lock().unwrap().take();
         match event {
             Some((0, Event::Outage)) => {
@@ -244,7 +242,7 @@ struct Files {
 }
 
 impl Source for Files {
-    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+    fn files(&mut self) -> Result<Vec<Offered>> {
         let offered = |(id, (identity, bytes)): (u32, &(String, Vec<u8>))| Offered {
             id,
             name: identity.clone(),
@@ -258,24 +256,19 @@ impl Source for Files {
         self.said.clone()
     }
 
-    fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], _: u64) -> Result<(), SourceError> {
+    fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], _: u64) -> Result<()> {
         buf.copy_from_slice(&self.files[file as usize].1[offset as usize..][..buf.len()]);
         Ok(())
     }
 
-    fn hashes(
-        &mut self,
-        file: u32,
-        range: Range<u64>,
-        piece: u64,
-    ) -> Result<Option<Vec<Chain>>, SourceError> {
+    fn hashes(&mut self, file: u32, range: Range<u64>, piece: u64) -> Result<Option<Vec<Chain>>> {
         let bytes = &self.files[file as usize].1[range.start as usize..range.end as usize];
         let hashes =
             bytes.chunks(piece.max(1) as usize).map(|piece| Chain(Sha1::digest(piece).into()));
         Ok(self.said.is_none().then(|| hashes.collect()))
     }
 
-    fn wait(&mut self, _: Duration) -> Result<(), SourceError> {
+    fn wait(&mut self, _: Duration) -> Result<()> {
         Ok(())
     }
 }

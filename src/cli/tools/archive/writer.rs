@@ -20,6 +20,8 @@ use super::survey::Survey;
 use super::upload::{self, Upload};
 use super::words;
 
+type Result<T, E = SourceError> = std::result::Result<T, E>;
+
 const PIECE_BYTES: u64 = 4 << 20;
 const LANES: usize = 4;
 /// Objects in one page of a listing. The archive is listed so often that each update costs about one page.
@@ -380,12 +382,7 @@ impl Writer {
     }
 
     /// Does not replace the head of a writer that has come further.
-    fn put_head(
-        &self,
-        folder: &Folder,
-        last: &Piece,
-        summary: &Summary,
-    ) -> Result<Head, SourceError> {
+    fn put_head(&self, folder: &Folder, last: &Piece, summary: &Summary) -> Result<Head> {
         let head = Head { piece: last.to_string(), summary: summary.clone() };
         let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.piece));
         if there.is_none_or(|there| there.to <= last.to) {
@@ -396,12 +393,7 @@ impl Writer {
     }
 
     /// Makes the folder before the newest name that one, so that its loss is noticed.
-    fn finish(
-        &mut self,
-        mut survey: Survey,
-        update: &Update,
-        since_us: Option<u64>,
-    ) -> Result<(), SourceError> {
+    fn finish(&mut self, mut survey: Survey, update: &Update, since_us: Option<u64>) -> Result<()> {
         if let [.., before, newest] = &mut survey.folders[..]
             && !before.lists_next
         {
@@ -420,7 +412,7 @@ impl Writer {
 }
 
 /// Brings the survey of a large archive up to date without a listing. Returns false if that takes one.
-fn look_at_head(survey: &mut Survey) -> Result<bool, SourceError> {
+fn look_at_head(survey: &mut Survey) -> Result<bool> {
     let Some(folder) = survey.folders.last_mut() else { return Ok(false) };
     let (Ok(head), Err(object::ObjectError::Missing)) = (folder.read_head()?, folder.read_next()?)
     else {

@@ -15,6 +15,8 @@ use sha1::{Digest, Sha1};
 
 use super::changes::Changes;
 
+type Result<T, E = SourceError> = std::result::Result<T, E>;
+
 /// At the end of a pack, stock Durus first removes the file's name and then gives it to the new file.
 const NAMELESS_MAX: Duration = Duration::from_secs(1);
 /// Bytes hashed at a time.
@@ -52,7 +54,7 @@ impl LocalFiles {
         older
     }
 
-    fn newest(&self) -> Result<File, SourceError> {
+    fn newest(&self) -> Result<File> {
         let until = Instant::now() + NAMELESS_MAX;
         loop {
             match File::open(&self.path) {
@@ -68,7 +70,7 @@ impl LocalFiles {
         }
     }
 
-    fn file(&self, file: u32) -> Result<&(PathBuf, File), SourceError> {
+    fn file(&self, file: u32) -> Result<&(PathBuf, File)> {
         let open = self.open.get(file as usize);
         open.ok_or_else(|| SourceError::Refused(format!("the source has no file {file}")))
     }
@@ -87,7 +89,7 @@ fn failed(path: &Path, error: &std::io::Error) -> SourceError {
 }
 
 impl Source for LocalFiles {
-    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+    fn files(&mut self) -> Result<Vec<Offered>> {
         let newest = self.newest()?;
         let before = std::mem::replace(&mut self.open, vec![(self.path.clone(), newest)]);
         for path in self.older() {
@@ -120,23 +122,12 @@ impl Source for LocalFiles {
         Ok(offers)
     }
 
-    fn read(
-        &mut self,
-        file: u32,
-        offset: u64,
-        buf: &mut [u8],
-        _upto: u64,
-    ) -> Result<(), SourceError> {
+    fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], _upto: u64) -> Result<()> {
         let (path, file) = self.file(file)?;
         file.read_exact_at(buf, offset).map_err(|error| failed(path, &error))
     }
 
-    fn hashes(
-        &mut self,
-        file: u32,
-        range: Range<u64>,
-        piece: u64,
-    ) -> Result<Option<Vec<Chain>>, SourceError> {
+    fn hashes(&mut self, file: u32, range: Range<u64>, piece: u64) -> Result<Option<Vec<Chain>>> {
         let (path, file) = self.file(file)?;
         let mut buf = vec![0; READ_BYTES as usize];
         let mut hashes = Vec::new();
@@ -154,7 +145,7 @@ impl Source for LocalFiles {
         Ok(Some(hashes))
     }
 
-    fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
+    fn wait(&mut self, within: Duration) -> Result<()> {
         let changes = match &self.changes {
             Some(changes) => changes,
             None => self.changes.insert(Changes::of(&self.path)),

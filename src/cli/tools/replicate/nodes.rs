@@ -19,6 +19,8 @@ use packmaster_server::security::Credentials;
 use super::remote::Remote;
 use crate::tools::last::Last;
 
+type Result<T, E = SourceError> = std::result::Result<T, E>;
+
 mod old_version;
 #[cfg(test)]
 mod tests;
@@ -231,10 +233,7 @@ impl Nodes {
     }
 
     /// Runs a request on the node of the last list. After a failure the connection may be out of step, so it is closed.
-    fn on_current<T>(
-        &mut self,
-        request: impl FnOnce(&mut Remote) -> Result<T, SourceError>,
-    ) -> Result<T, SourceError> {
+    fn on_current<T>(&mut self, request: impl FnOnce(&mut Remote) -> Result<T>) -> Result<T> {
         let node = self.current.as_mut();
         let node = node.ok_or_else(|| SourceError::Lost("no node is connected".to_owned()))?;
         request(&mut node.remote).inspect_err(|_| self.pass_over())
@@ -242,17 +241,13 @@ impl Nodes {
 }
 
 impl Node {
-    fn connect(address: &str, credentials: &Credentials) -> Result<Node, SourceError> {
+    fn connect(address: &str, credentials: &Credentials) -> Result<Node> {
         let remote = Remote::node(address, credentials)?;
         Ok(Node { address: address.to_owned(), remote, others: Default::default() })
     }
 
     /// The list has at least one file. It is confirmed, unless `allow_stale` is given.
-    fn list(
-        &mut self,
-        credentials: &Credentials,
-        allow_stale: bool,
-    ) -> Result<Listing, SourceError> {
+    fn list(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<Listing> {
         self.remote.allow_stale(allow_stale);
         let files = self.remote.files()?;
         let listing = match self.remote.provenance() {
@@ -305,7 +300,7 @@ impl From<NoNode> for SourceError {
 }
 
 impl Source for Nodes {
-    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+    fn files(&mut self) -> Result<Vec<Offered>> {
         Ok(self.list()?)
     }
 
@@ -313,26 +308,15 @@ impl Source for Nodes {
         self.provenance.clone()
     }
 
-    fn read(
-        &mut self,
-        file: u32,
-        offset: u64,
-        buf: &mut [u8],
-        upto: u64,
-    ) -> Result<(), SourceError> {
+    fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], upto: u64) -> Result<()> {
         self.on_current(|node| node.read(file, offset, buf, upto))
     }
 
-    fn hashes(
-        &mut self,
-        file: u32,
-        range: Range<u64>,
-        piece: u64,
-    ) -> Result<Option<Vec<Chain>>, SourceError> {
+    fn hashes(&mut self, file: u32, range: Range<u64>, piece: u64) -> Result<Option<Vec<Chain>>> {
         self.on_current(|node| node.hashes(file, range, piece))
     }
 
-    fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
+    fn wait(&mut self, within: Duration) -> Result<()> {
         self.on_current(|node| node.wait(within))
     }
 }

@@ -25,6 +25,8 @@ use packmaster_server::security::{Credentials, Stream};
 use crate::client;
 use crate::client::NoGreeting;
 
+type Result<T, E = SourceError> = std::result::Result<T, E>;
+
 /// Length of one read in bytes.
 pub const READ_BYTES: u32 = 1 << 20;
 /// Bytes that are requested in advance.
@@ -119,7 +121,7 @@ pub struct Remote {
 
 impl Remote {
     /// Connects to a node, by its peer address.
-    pub fn node(address: &str, credentials: &Credentials) -> Result<Remote, SourceError> {
+    pub fn node(address: &str, credentials: &Credentials) -> Result<Remote> {
         let lost = |why: String| SourceError::Lost(format!("{address}: {why}"));
         let greeted = client::greet(address, Instant::now() + GREETING_MAX, credentials);
         let (stream, hello) = greeted.map_err(|why| match why {
@@ -131,7 +133,7 @@ impl Remote {
 
     /// Opens a file on another host. `ssh` is the system's command with its options, and `packmaster` the command to
     /// run on that host.
-    pub fn ssh(ssh: &str, host: &str, packmaster: &str, file: &str) -> Result<Remote, SourceError> {
+    pub fn ssh(ssh: &str, host: &str, packmaster: &str, file: &str) -> Result<Remote> {
         let mut words = command_words(ssh)?.into_iter();
         let program = words.next().unwrap_or_else(|| "ssh".to_owned());
         let mut command = Command::new(&program);
@@ -176,7 +178,7 @@ impl Remote {
     }
 
     /// The cluster as the node sees it.
-    pub(super) fn status(&mut self) -> Result<Status, SourceError> {
+    pub(super) fn status(&mut self) -> Result<Status> {
         let reply = self.ask(Verb::Status(Default::default()))?;
         packmaster_server::telemetry::parse_status(&reply.json)
             .map_err(|error| self.lost(&format!("cannot read its status ({error})")))
@@ -186,14 +188,14 @@ impl Remote {
         SourceError::Lost(format!("{}: {why}", self.name))
     }
 
-    fn send(&mut self, verb: Verb) -> Result<u64, SourceError> {
+    fn send(&mut self, verb: Verb) -> Result<u64> {
         self.count += 1;
         let request = AdminRequest { id: self.count, verb: Some(verb), ..Default::default() };
         client::send(&mut self.line, &request).map_err(|why| self.lost(&why.to_string()))?;
         Ok(self.count)
     }
 
-    fn receive(&mut self, id: u64, silence_max: Duration) -> Result<AdminReply, SourceError> {
+    fn receive(&mut self, id: u64, silence_max: Duration) -> Result<AdminReply> {
         if let Line::Node(stream) = &self.line {
             stream.set_read_timeout(silence_max).map_err(|error| self.lost(&error.to_string()))?;
         }
@@ -209,14 +211,14 @@ impl Remote {
         }
     }
 
-    fn ask(&mut self, verb: Verb) -> Result<AdminReply, SourceError> {
+    fn ask(&mut self, verb: Verb) -> Result<AdminReply> {
         self.forget()?;
         let id = self.send(verb)?;
         self.receive(id, SILENCE_MAX)
     }
 
     /// Reads and drops the answers to all open reads.
-    fn forget(&mut self) -> Result<(), SourceError> {
+    fn forget(&mut self) -> Result<()> {
         self.have = Bytes::new();
         while let Some((id, ..)) = self.under_way.pop_front() {
             self.receive(id, READ_SILENCE_MAX)?;
@@ -225,7 +227,7 @@ impl Remote {
     }
 
     /// Sends more reads until enough are open.
-    fn ask_ahead(&mut self, upto: u64) -> Result<(), SourceError> {
+    fn ask_ahead(&mut self, upto: u64) -> Result<()> {
         let (file, next) = self.at;
         loop {
             let last = self.under_way.back();
@@ -242,7 +244,7 @@ impl Remote {
 }
 
 /// Splits the value of `--ssh` as a shell does. No shell sees it, so a leading `~/` is expanded here.
-fn command_words(command: &str) -> Result<Vec<String>, SourceError> {
+fn command_words(command: &str) -> Result<Vec<String>> {
     let words = shlex::split(command).ok_or_else(|| {
         SourceError::Refused(format!("--ssh has a quote that is not closed: {command}"))
     })?;
@@ -292,7 +294,7 @@ fn no_greeting(line: &mut Line, host: &str, packmaster: &str, why: &str) -> Sour
 }
 
 impl Source for Remote {
-    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+    fn files(&mut self) -> Result<Vec<Offered>> {
         let list = ListFiles { allow_stale: self.allow_stale, ..ListFiles::default() };
         let reply = self.ask(Verb::ListFiles(list))?;
         self.provenance = reply.provenance.map(Provenance::from);
@@ -310,13 +312,7 @@ impl Source for Remote {
         self.provenance.clone()
     }
 
-    fn read(
-        &mut self,
-        file: u32,
-        offset: u64,
-        mut buf: &mut [u8],
-        upto: u64,
-    ) -> Result<(), SourceError> {
+    fn read(&mut self, file: u32, offset: u64, mut buf: &mut [u8], upto: u64) -> Result<()> {
         if self.at != (file, offset) {
             self.forget()?;
             self.at = (file, offset);
@@ -344,12 +340,7 @@ impl Source for Remote {
         Ok(())
     }
 
-    fn hashes(
-        &mut self,
-        file: u32,
-        range: Range<u64>,
-        piece: u64,
-    ) -> Result<Option<Vec<Chain>>, SourceError> {
+    fn hashes(&mut self, file: u32, range: Range<u64>, piece: u64) -> Result<Option<Vec<Chain>>> {
         let (from, to) = (range.start, range.end);
         let data = self.ask(Verb::HashFile(HashFile { file, from, to, piece }))?.data;
         let (hashes, rest) = data.as_chunks::<{ Chain::LEN }>();
@@ -362,7 +353,7 @@ impl Source for Remote {
         }
     }
 
-    fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
+    fn wait(&mut self, within: Duration) -> Result<()> {
         match &self.line {
             Line::Node(_) => sleep(POLL_EVERY.min(within)),
             Line::Ssh(_) => {

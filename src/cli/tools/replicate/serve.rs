@@ -11,6 +11,7 @@ use packmaster_core::replica::{Source, SourceError};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, HashFile, OfferedFile, Outcome, ReadFile};
 use packmaster_proto::control::Hello;
+use packmaster_server::system::fail;
 
 use super::local::LocalFiles;
 use super::remote::READ_BYTES;
@@ -28,10 +29,7 @@ pub fn run(args: Args) -> ExitCode {
     let (input, output) = (io::stdin().lock(), BufWriter::new(io::stdout().lock()));
     match serve(&mut LocalFiles::new(&args.file), input, output) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("packmaster source: {why}");
-            ExitCode::FAILURE
-        }
+        Err(why) => fail("packmaster source", why),
     }
 }
 

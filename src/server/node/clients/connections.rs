@@ -406,16 +406,11 @@ impl Source for Hearing {
         self.stream.as_fd()
     }
 
-    fn read_inputs(
-        &mut self,
-        scratch: &mut [u8],
-        ending: bool,
-        out: &mut Vec<Input>,
-    ) -> ReadStatus {
+    fn read_inputs(&mut self, buf: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
         if self.unread.load(Ordering::Relaxed) {
             return ReadStatus::Enough;
         }
-        let end = match reactor::read(self.stream.as_fd(), scratch) {
+        let end = match reactor::read(self.stream.as_fd(), buf) {
             Ok(None) => return ReadStatus::Enough,
             Ok(Some(0)) => {
                 self.finished.store(true, Ordering::Relaxed);
@@ -423,9 +418,9 @@ impl Source for Hearing {
                 return ReadStatus::Ended;
             }
             Ok(Some(len)) => {
-                let bytes = Bytes::copy_from_slice(&scratch[..len]);
+                let bytes = Bytes::copy_from_slice(&buf[..len]);
                 out.push(Input::ClientData { conn: self.conn, bytes });
-                let more = ending || len == scratch.len();
+                let more = ending || len == buf.len();
                 return if more { ReadStatus::More } else { ReadStatus::Enough };
             }
             Err(error) => End::Lost(error.to_string()),

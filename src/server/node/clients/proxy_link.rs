@@ -188,13 +188,9 @@ struct Reading {
 }
 
 impl Reading {
-    fn read(
-        &mut self,
-        scratch: &mut [u8],
-        out: &mut Vec<Input>,
-    ) -> Result<Option<usize>, FrameError> {
-        let read = reactor::read(self.fd(), scratch)?;
-        let (bytes, link, before) = (&scratch[..read.unwrap_or(0)], self.id, out.len());
+    fn read(&mut self, buf: &mut [u8], out: &mut Vec<Input>) -> Result<Option<usize>, FrameError> {
+        let read = reactor::read(self.fd(), buf)?;
+        let (bytes, link, before) = (&buf[..read.unwrap_or(0)], self.id, out.len());
         match &self.link.records {
             None => self.begun.extend_from_slice(bytes),
             Some(records) => lock(records).open(bytes, &mut self.begun)?,
@@ -220,15 +216,10 @@ impl Source for Reading {
         self.link.stream.as_fd()
     }
 
-    fn read_inputs(
-        &mut self,
-        scratch: &mut [u8],
-        ending: bool,
-        out: &mut Vec<Input>,
-    ) -> ReadStatus {
-        match self.read(scratch, out) {
+    fn read_inputs(&mut self, buf: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
+        match self.read(buf, out) {
             Ok(Some(0)) => self.link.close("closed by the other side"),
-            Ok(Some(len)) if ending || len == scratch.len() => return ReadStatus::More,
+            Ok(Some(len)) if ending || len == buf.len() => return ReadStatus::More,
             Ok(_) => return ReadStatus::Enough,
             Err(error) => self.link.close(error),
         }

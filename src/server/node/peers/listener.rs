@@ -461,15 +461,15 @@ impl Hearing {
 
     fn read(
         &mut self,
-        scratch: &mut [u8],
+        buf: &mut [u8],
         out: &mut Vec<Input>,
     ) -> Result<Option<usize>, ProtocolError> {
-        let read = reactor::read(self.stream.as_fd(), scratch).map_err(FrameError::Io)?;
+        let read = reactor::read(self.stream.as_fd(), buf).map_err(FrameError::Io)?;
         if let Some(len) = read {
             match &mut self.opener {
-                None => self.begun.extend_from_slice(&scratch[..len]),
+                None => self.begun.extend_from_slice(&buf[..len]),
                 Some(opener) => {
-                    opener.open(&scratch[..len], &mut self.begun).map_err(FrameError::Io)?
+                    opener.open(&buf[..len], &mut self.begun).map_err(FrameError::Io)?
                 }
             }
         }
@@ -487,16 +487,11 @@ impl Source for Hearing {
         self.stream.as_fd()
     }
 
-    fn read_inputs(
-        &mut self,
-        scratch: &mut [u8],
-        ending: bool,
-        out: &mut Vec<Input>,
-    ) -> ReadStatus {
-        let end = match self.read(scratch, out) {
+    fn read_inputs(&mut self, buf: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
+        let end = match self.read(buf, out) {
             Ok(None) => return ReadStatus::Enough,
             Ok(Some(0)) => Ok(()),
-            Ok(Some(len)) if ending || len == scratch.len() => return ReadStatus::More,
+            Ok(Some(len)) if ending || len == buf.len() => return ReadStatus::More,
             Ok(Some(_)) => return ReadStatus::Enough,
             Err(wrong) => Err(wrong),
         };
