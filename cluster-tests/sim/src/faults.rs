@@ -483,3 +483,19 @@ fn settings(rng: &mut Rng) -> Vec<(&'static str, String)> {
     }
     settings
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_setting_gets_random_values_or_is_listed_here() {
+        let mut rng = Rng::new(1);
+        let drawn: Vec<_> = (0..1000).flat_map(|_| settings(&mut rng)).collect();
+        let all = packmaster_core::admin::config::show("", &Default::default(), 1).settings;
+        let mut never: Vec<_> = all.iter().map(|setting| setting.name.as_str()).collect();
+        never.retain(|name| drawn.iter().all(|(other, _)| other != name));
+        let listed = ["scrub.every", "scrub.rate", "repair.replaced_disk", "repair.replace_after"];
+        assert_eq!(never, listed, "give a new setting values in `settings`");
+    }
+}
