@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use super::layer::{Call, DiskLayer, FileLayer};
 use super::mem::MemDisk;
 use super::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 
@@ -21,12 +22,6 @@ struct MirrorFile {
 }
 
 impl MirrorDisk {
-    fn of(&self, name: &str, under: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        let target = self.under.read_link(name).unwrap().unwrap_or(name.to_owned());
-        let written = self.written.lock().unwrap().entry(target).or_default().clone();
-        Arc::new(MirrorFile { under, written })
-    }
-
     /// Flips one bit of a file.
     pub fn flip(&self, name: &str, offset: u64) {
         let file = self.under.open(name).unwrap();
@@ -48,42 +43,27 @@ impl MirrorDisk {
     }
 }
 
-impl Disk for MirrorDisk {
-    fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        Ok(self.of(name, self.under.open(name)?))
+impl DiskLayer for MirrorDisk {
+    fn disk(&self) -> &dyn Disk {
+        &self.under
     }
-    fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let under = self.under.create(name)?;
-        self.written.lock().unwrap().remove(name);
-        Ok(self.of(name, under))
-    }
-    fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        self.under.exists(name)
-    }
-    fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
+
+    fn before(&self, call: Call<'_>) -> Result<(), DiskError> {
         let mut written = self.written.lock().unwrap();
-        if let Some(of) = written.remove(from) {
+        if let Call::Create(name) = call {
+            written.remove(name);
+        } else if let Call::Rename(from, to) = call
+            && let Some(of) = written.remove(from)
+        {
             written.insert(to.to_owned(), of);
         }
-        self.under.rename(from, to)
-    }
-    fn remove(&self, name: &str) -> Result<(), DiskError> {
-        self.under.remove(name)
-    }
-    fn list(&self) -> Result<Vec<String>, DiskError> {
-        self.under.list()
-    }
-    fn sync_dir(&self) -> Result<(), DiskError> {
         Ok(())
     }
-    fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        self.under.set_link(name, target)
-    }
-    fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        self.under.read_link(name)
-    }
-    fn free_bytes(&self) -> Result<u64, DiskError> {
-        self.under.free_bytes()
+
+    fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+        let target = self.under.read_link(file.name()).unwrap().unwrap_or(file.name().to_owned());
+        let written = self.written.lock().unwrap().entry(target).or_default().clone();
+        Arc::new(MirrorFile { under: file, written })
     }
 }
 
@@ -98,20 +78,12 @@ impl MirrorFile {
     }
 }
 
-impl DiskFile for MirrorFile {
-    fn name(&self) -> &str {
-        self.under.name()
+impl FileLayer for MirrorFile {
+    fn file(&self) -> &dyn DiskFile {
+        &*self.under
     }
-    fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-        self.under.is_named(name)
-    }
-    fn lead_to(&self, name: &str) -> Result<(), DiskError> {
-        self.under.lead_to(name)
-    }
-    fn len(&self) -> Result<u64, DiskError> {
-        self.under.len()
-    }
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+
+    fn on_read(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let written = self.written.lock().unwrap();
         let end = offset + buf.len() as u64;
         let mut block = offset - offset % CHECK_BLOCK;
@@ -126,26 +98,24 @@ impl DiskFile for MirrorFile {
         }
         self.under.read_at(offset, buf)
     }
-    fn read_unchecked(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+
+    fn on_read_unchecked(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         self.under.read_at(offset, buf)
     }
-    fn vouch(&self, offset: u64, bytes: &[u8]) {
+
+    fn on_vouch(&self, offset: u64, bytes: &[u8]) {
         // Only complete blocks.
         let whole = bytes.len() - bytes.len() % CHECK_BLOCK as usize;
         self.put(offset, &bytes[..whole]);
     }
-    fn mend(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.write_at(offset, bytes)
-    }
-    fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+
+    fn on_write(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         self.put(offset, data);
         self.under.write_at(offset, data)
     }
-    fn truncate(&self, len: u64) -> Result<(), DiskError> {
+
+    fn on_truncate(&self, len: u64) -> Result<(), DiskError> {
         self.written.lock().unwrap().resize(len as usize, 0);
         self.under.truncate(len)
-    }
-    fn sync(&self) -> Result<(), DiskError> {
-        Ok(())
     }
 }

@@ -25,6 +25,7 @@ pub mod checked;
 pub(crate) mod crc;
 pub mod disk_space;
 pub mod kept;
+pub mod layer;
 pub mod loss;
 pub mod mem;
 pub mod mend;

@@ -368,6 +368,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
+    use crate::storage::layer::FileLayer;
     use crate::storage::mem::MemDisk;
 
     /// Records its writes. With `astray`, the first read returns the data at the beginning of the file.
@@ -383,32 +384,19 @@ mod tests {
         }
     }
 
-    impl DiskFile for Watched {
-        fn name(&self) -> &str {
-            self.file.name()
+    impl FileLayer for Watched {
+        fn file(&self) -> &dyn DiskFile {
+            &*self.file
         }
-        fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-            self.file.is_named(name)
-        }
-        fn lead_to(&self, name: &str) -> Result<(), DiskError> {
-            self.file.lead_to(name)
-        }
-        fn len(&self) -> Result<u64, DiskError> {
-            self.file.len()
-        }
-        fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+
+        fn on_read(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
             let astray = self.astray.swap(false, Ordering::Relaxed);
             self.file.read_at(if astray { 0 } else { offset }, buf)
         }
-        fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+
+        fn on_write(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
             self.writes.lock().unwrap().push((offset, data.len()));
             self.file.write_at(offset, data)
-        }
-        fn truncate(&self, len: u64) -> Result<(), DiskError> {
-            self.file.truncate(len)
-        }
-        fn sync(&self) -> Result<(), DiskError> {
-            self.file.sync()
         }
     }
 

@@ -42,11 +42,11 @@ fn put(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
 
 #[cfg(test)]
 pub(crate) mod testing {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering};
 
+    use crate::storage::layer::{Call, DiskLayer};
     use crate::storage::mem::MemDisk;
-    use crate::storage::{Disk, DiskError, DiskFile};
+    use crate::storage::{Disk, DiskError};
 
     /// A disk from which all names are removed once, by another process, before the n-th use of a name.
     #[derive(Default)]
@@ -65,48 +65,23 @@ pub(crate) mod testing {
         pub fn is_to_come(&self) -> bool {
             self.left.load(Ordering::Relaxed) > 0
         }
+    }
 
-        fn used(&self) -> &MemDisk {
+    impl DiskLayer for RemovedDisk {
+        fn disk(&self) -> &dyn Disk {
+            &self.disk
+        }
+
+        fn before(&self, _: Call<'_>) -> Result<(), DiskError> {
             let left = self.left.load(Ordering::Relaxed);
             self.left.store(left.saturating_sub(1), Ordering::Relaxed);
             if left == 1 {
-                let names = self.disk.list().expect("a disk in memory");
-                names.iter().for_each(|name| self.disk.remove(name).expect("it is there"));
+                self.disk
+                    .list()?
+                    .iter()
+                    .for_each(|name| self.disk.remove(name).expect("it is there"));
             }
-            &self.disk
-        }
-    }
-
-    impl Disk for RemovedDisk {
-        fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-            self.used().open(name)
-        }
-        fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-            self.used().create(name)
-        }
-        fn exists(&self, name: &str) -> Result<bool, DiskError> {
-            self.used().exists(name)
-        }
-        fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-            self.used().rename(from, to)
-        }
-        fn remove(&self, name: &str) -> Result<(), DiskError> {
-            self.used().remove(name)
-        }
-        fn list(&self) -> Result<Vec<String>, DiskError> {
-            self.used().list()
-        }
-        fn sync_dir(&self) -> Result<(), DiskError> {
-            self.used().sync_dir()
-        }
-        fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-            self.used().set_link(name, target)
-        }
-        fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-            self.used().read_link(name)
-        }
-        fn free_bytes(&self) -> Result<u64, DiskError> {
-            self.disk.free_bytes()
+            Ok(())
         }
     }
 }

@@ -195,6 +195,7 @@ mod tests {
     use std::time::Duration;
 
     use packmaster_core::storage::Disk;
+    use packmaster_core::storage::layer::FileLayer;
     use packmaster_core::storage::mem::MemDisk;
 
     use super::*;
@@ -218,41 +219,21 @@ mod tests {
         }
     }
 
-    impl DiskFile for Slow {
-        fn name(&self) -> &str {
-            "slow"
+    impl FileLayer for Slow {
+        fn file(&self) -> &dyn DiskFile {
+            &*self.file
         }
 
-        fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-            self.file.is_named(name)
-        }
-
-        fn lead_to(&self, name: &str) -> Result<(), DiskError> {
-            self.file.lead_to(name)
-        }
-
-        fn len(&self) -> Result<u64, DiskError> {
-            self.file.len()
-        }
-
-        fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-            self.file.read_at(offset, buf)
-        }
-
-        fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+        fn on_write(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
             self.note("write")?;
             self.file.write_at(offset, data)
         }
 
-        fn truncate(&self, len: u64) -> Result<(), DiskError> {
-            self.file.truncate(len)
-        }
-
-        fn start_writing(&self, _: u64, _: u64) {
+        fn on_start_writing(&self, _: u64, _: u64) {
             self.done.lock().unwrap().push("start");
         }
 
-        fn sync(&self) -> Result<(), DiskError> {
+        fn on_sync(&self) -> Result<(), DiskError> {
             self.note("sync")
         }
     }

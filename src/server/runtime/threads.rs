@@ -283,6 +283,8 @@ mod tests {
     use bytes::Bytes;
     use packmaster_core::node::io::{Action, Poll};
     use packmaster_core::pack::Mark;
+    use packmaster_core::storage::layer::FileLayer;
+    use packmaster_core::storage::mem::MemDisk;
     use packmaster_core::storage::{DiskError, DiskFile};
     use packmaster_core::types::{Now, Seq};
 
@@ -354,40 +356,15 @@ mod tests {
     /// A file with slow syncs, which it counts.
     struct SlowFile {
         syncs: AtomicUsize,
-        written: AtomicUsize,
+        file: Arc<dyn DiskFile>,
     }
 
-    impl DiskFile for SlowFile {
-        fn name(&self) -> &str {
-            "slow"
+    impl FileLayer for SlowFile {
+        fn file(&self) -> &dyn DiskFile {
+            &*self.file
         }
 
-        fn is_named(&self, _: &str) -> Result<bool, DiskError> {
-            Ok(true)
-        }
-
-        fn lead_to(&self, _: &str) -> Result<(), DiskError> {
-            unreachable!("it keeps its name")
-        }
-
-        fn len(&self) -> Result<u64, DiskError> {
-            Ok(self.written.load(Ordering::SeqCst) as u64)
-        }
-
-        fn read_at(&self, _: u64, _: &mut [u8]) -> Result<(), DiskError> {
-            Ok(())
-        }
-
-        fn write_at(&self, _: u64, data: &[u8]) -> Result<(), DiskError> {
-            self.written.fetch_add(data.len(), Ordering::SeqCst);
-            Ok(())
-        }
-
-        fn truncate(&self, _: u64) -> Result<(), DiskError> {
-            Ok(())
-        }
-
-        fn sync(&self) -> Result<(), DiskError> {
+        fn on_sync(&self) -> Result<(), DiskError> {
             std::thread::sleep(Duration::from_millis(100));
             self.syncs.fetch_add(1, Ordering::SeqCst);
             Ok(())
@@ -400,7 +377,10 @@ mod tests {
         let (to_core, mut inputs) = InputSender::channel().unwrap();
         let posix = Arc::new(PosixDisk::new(dir.path()));
         let worker = disk(posix, to_core, Default::default()).unwrap();
-        let file = Arc::new(SlowFile { syncs: Default::default(), written: Default::default() });
+        let file = Arc::new(SlowFile {
+            syncs: Default::default(),
+            file: MemDisk::new().create("slow").unwrap(),
+        });
         for n in 0..50 {
             let bytes = Bytes::from_static(b"x");
             worker.give(vec![(n, DiskTask::Append { file: file.clone(), offset: n, bytes })]);

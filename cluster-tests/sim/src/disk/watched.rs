@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use packmaster_core::storage::layer::{Call, DiskLayer, FileLayer};
 use packmaster_core::storage::{Disk, DiskError, DiskFile};
 
 const DIRECTORY: &str = "sync the directory";
@@ -45,10 +46,6 @@ impl Watched {
     pub fn changes(&self) -> Vec<String> {
         self.notes.lock().clone()
     }
-
-    fn file(&self, inner: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        Arc::new(WatchedFile { inner, notes: self.notes.clone() })
-    }
 }
 
 impl Notes {
@@ -69,88 +66,51 @@ impl Notes {
     }
 }
 
-impl Disk for Watched {
-    fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        Ok(self.file(self.inner.open(name)?))
+impl DiskLayer for Watched {
+    fn disk(&self) -> &dyn Disk {
+        &*self.inner
     }
 
-    fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        self.notes.note(format!("create {name}"));
-        Ok(self.file(self.inner.create(name)?))
+    fn before(&self, call: Call<'_>) -> Result<(), DiskError> {
+        self.notes.note(match call {
+            Call::Create(name) => format!("create {name}"),
+            Call::Rename(from, to) => format!("rename {from} to {to}"),
+            Call::Remove(name) => format!("remove {name}"),
+            Call::SetLink(name, target) => format!("link {name} to {target}"),
+            Call::Read | Call::SyncDir => return Ok(()),
+        });
+        Ok(())
     }
 
-    fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        self.inner.exists(name)
+    fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+        Arc::new(WatchedFile { inner: file, notes: self.notes.clone() })
     }
 
-    fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.notes.note(format!("rename {from} to {to}"));
-        self.inner.rename(from, to)
-    }
-
-    fn remove(&self, name: &str) -> Result<(), DiskError> {
-        self.notes.note(format!("remove {name}"));
-        self.inner.remove(name)
-    }
-
-    fn list(&self) -> Result<Vec<String>, DiskError> {
-        self.inner.list()
-    }
-
-    fn sync_dir(&self) -> Result<(), DiskError> {
+    fn on_sync_dir(&self) -> Result<(), DiskError> {
         match self.notes.note(DIRECTORY.to_string()) {
             true => self.inner.sync_dir(),
             false => Ok(()),
         }
     }
-
-    fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        self.notes.note(format!("link {name} to {target}"));
-        self.inner.set_link(name, target)
-    }
-
-    fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        self.inner.read_link(name)
-    }
-
-    fn free_bytes(&self) -> Result<u64, DiskError> {
-        self.inner.free_bytes()
-    }
 }
 
-impl DiskFile for WatchedFile {
-    fn name(&self) -> &str {
-        self.inner.name()
+impl FileLayer for WatchedFile {
+    fn file(&self) -> &dyn DiskFile {
+        &*self.inner
     }
 
-    fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-        self.inner.is_named(name)
-    }
-
-    fn lead_to(&self, name: &str) -> Result<(), DiskError> {
-        self.inner.lead_to(name)
-    }
-
-    fn len(&self) -> Result<u64, DiskError> {
-        self.inner.len()
-    }
-
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        self.inner.read_at(offset, buf)
-    }
-
-    fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+    fn on_write(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         let (name, len) = (self.name(), data.len());
         self.notes.note(format!("write {len} bytes at {offset} of {name}"));
         self.inner.write_at(offset, data)
     }
 
-    fn truncate(&self, len: u64) -> Result<(), DiskError> {
+    fn on_truncate(&self, len: u64) -> Result<(), DiskError> {
         self.notes.note(format!("truncate {} to {len}", self.name()));
         self.inner.truncate(len)
     }
 
-    fn sync(&self) -> Result<(), DiskError> {
+    fn on_sync(&self) -> Result<(), DiskError> {
         match self.notes.note(format!("sync {}", self.name())) {
             true => self.inner.sync(),
             false => Ok(()),

@@ -4,7 +4,7 @@ use slog::o;
 
 use super::*;
 use crate::shelf::testing::commit;
-use crate::storage::DiskFile;
+use crate::storage::layer::{Call, DiskLayer};
 use crate::storage::mem::MemDisk;
 use crate::types::Oid;
 
@@ -14,48 +14,21 @@ struct KilledDisk {
     left: Mutex<usize>,
 }
 
-impl KilledDisk {
-    fn change(&self) -> Result<&MemDisk, DiskError> {
-        let mut left = self.left.lock().unwrap();
-        *left = left.checked_sub(1).ok_or_else(|| DiskError::Io {
-            verb: "change",
-            name: "a killed process".into(),
-            source: std::io::Error::other("killed"),
-        })?;
-        Ok(&self.disk)
+impl DiskLayer for KilledDisk {
+    fn disk(&self) -> &dyn Disk {
+        &self.disk
     }
-}
 
-impl Disk for KilledDisk {
-    fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        self.disk.open(name)
-    }
-    fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        self.change()?.create(name)
-    }
-    fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        self.disk.exists(name)
-    }
-    fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.change()?.rename(from, to)
-    }
-    fn remove(&self, name: &str) -> Result<(), DiskError> {
-        self.change()?.remove(name)
-    }
-    fn list(&self) -> Result<Vec<String>, DiskError> {
-        self.disk.list()
-    }
-    fn sync_dir(&self) -> Result<(), DiskError> {
-        self.change()?.sync_dir()
-    }
-    fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        self.change()?.set_link(name, target)
-    }
-    fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        self.disk.read_link(name)
-    }
-    fn free_bytes(&self) -> Result<u64, DiskError> {
-        self.disk.free_bytes()
+    fn before(&self, call: Call<'_>) -> Result<(), DiskError> {
+        if call != Call::Read {
+            let mut left = self.left.lock().unwrap();
+            *left = left.checked_sub(1).ok_or_else(|| DiskError::Io {
+                verb: "change",
+                name: "a killed process".into(),
+                source: std::io::Error::other("killed"),
+            })?;
+        }
+        Ok(())
     }
 }
 

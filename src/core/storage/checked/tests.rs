@@ -2,6 +2,7 @@ use std::sync::atomic::AtomicBool;
 
 use super::*;
 use crate::storage::CHECK_BLOCK;
+use crate::storage::layer::{DiskLayer, FileLayer};
 use crate::storage::mem::MemDisk;
 
 const BLOCK: usize = CHECK_BLOCK as usize;
@@ -262,69 +263,33 @@ struct Armed {
     write: AtomicBool,
 }
 
-impl Disk for Odd {
-    fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        Ok(Arc::new(OddFile { file: self.disk.open(name)?, armed: self.armed.clone() }))
+impl DiskLayer for Odd {
+    fn disk(&self) -> &dyn Disk {
+        &self.disk
     }
-    fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        Ok(Arc::new(OddFile { file: self.disk.create(name)?, armed: self.armed.clone() }))
-    }
-    fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        self.disk.exists(name)
-    }
-    fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.disk.rename(from, to)
-    }
-    fn remove(&self, name: &str) -> Result<(), DiskError> {
-        self.disk.remove(name)
-    }
-    fn list(&self) -> Result<Vec<String>, DiskError> {
-        self.disk.list()
-    }
-    fn sync_dir(&self) -> Result<(), DiskError> {
-        self.disk.sync_dir()
-    }
-    fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        self.disk.set_link(name, target)
-    }
-    fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        self.disk.read_link(name)
-    }
-    fn free_bytes(&self) -> Result<u64, DiskError> {
-        self.disk.free_bytes()
+
+    fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+        Arc::new(OddFile { file, armed: self.armed.clone() })
     }
 }
 
-impl DiskFile for OddFile {
-    fn name(&self) -> &str {
-        self.file.name()
+impl FileLayer for OddFile {
+    fn file(&self) -> &dyn DiskFile {
+        &*self.file
     }
-    fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-        self.file.is_named(name)
-    }
-    fn lead_to(&self, name: &str) -> Result<(), DiskError> {
-        self.file.lead_to(name)
-    }
-    fn len(&self) -> Result<u64, DiskError> {
-        self.file.len()
-    }
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+
+    fn on_read(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let astray = self.armed.read.swap(false, Ordering::Relaxed);
         self.file.read_at(if astray { 0 } else { offset }, buf)
     }
-    fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+
+    fn on_write(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         if !self.armed.write.swap(false, Ordering::Relaxed) {
             return self.file.write_at(offset, data);
         }
         self.file.write_at(offset, &data[..data.len() / 2])?;
         let source = std::io::Error::other("no room");
         Err(DiskError::Io { verb: "write", name: self.file.name().to_owned(), source })
-    }
-    fn truncate(&self, len: u64) -> Result<(), DiskError> {
-        self.file.truncate(len)
-    }
-    fn sync(&self) -> Result<(), DiskError> {
-        self.file.sync()
     }
 }
 

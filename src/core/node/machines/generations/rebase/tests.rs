@@ -14,6 +14,7 @@ use crate::node::{Action, Core, FIRST, Input};
 use crate::pack::{Build, Built};
 use crate::replication::wire;
 use crate::shelf::testing::commit;
+use crate::storage::layer::{DiskLayer, FileLayer};
 use crate::storage::mem::MemDisk;
 use crate::storage::task::TaskDone;
 use crate::storage::{Disk, DiskError, DiskFile};
@@ -31,59 +32,22 @@ struct FlakyFile {
     fails: Arc<AtomicBool>,
 }
 
-impl Flaky {
-    fn file(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+impl DiskLayer for Flaky {
+    fn disk(&self) -> &dyn Disk {
+        &self.disk
+    }
+
+    fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         Arc::new(FlakyFile { file, fails: self.fails.clone() })
     }
 }
 
-impl Disk for Flaky {
-    fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        Ok(self.file(self.disk.open(name)?))
+impl FileLayer for FlakyFile {
+    fn file(&self) -> &dyn DiskFile {
+        &*self.file
     }
-    fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        Ok(self.file(self.disk.create(name)?))
-    }
-    fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        self.disk.exists(name)
-    }
-    fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.disk.rename(from, to)
-    }
-    fn remove(&self, name: &str) -> Result<(), DiskError> {
-        self.disk.remove(name)
-    }
-    fn list(&self) -> Result<Vec<String>, DiskError> {
-        self.disk.list()
-    }
-    fn sync_dir(&self) -> Result<(), DiskError> {
-        self.disk.sync_dir()
-    }
-    fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        self.disk.set_link(name, target)
-    }
-    fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        self.disk.read_link(name)
-    }
-    fn free_bytes(&self) -> Result<u64, DiskError> {
-        self.disk.free_bytes()
-    }
-}
 
-impl DiskFile for FlakyFile {
-    fn name(&self) -> &str {
-        self.file.name()
-    }
-    fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-        self.file.is_named(name)
-    }
-    fn lead_to(&self, name: &str) -> Result<(), DiskError> {
-        self.file.lead_to(name)
-    }
-    fn len(&self) -> Result<u64, DiskError> {
-        self.file.len()
-    }
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+    fn on_read(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         match self.fails.load(Ordering::Relaxed) {
             true => Err(DiskError::Io {
                 verb: "read",
@@ -92,15 +56,6 @@ impl DiskFile for FlakyFile {
             }),
             false => self.file.read_at(offset, buf),
         }
-    }
-    fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
-        self.file.write_at(offset, data)
-    }
-    fn truncate(&self, len: u64) -> Result<(), DiskError> {
-        self.file.truncate(len)
-    }
-    fn sync(&self) -> Result<(), DiskError> {
-        self.file.sync()
     }
 }
 
