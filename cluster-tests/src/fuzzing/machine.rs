@@ -11,7 +11,6 @@ use packmaster::pack::{Job, Step};
 use packmaster::proto::admin::AdminRequest;
 use packmaster::proto::control::{Member, PeerMessage, RaftRecord};
 use packmaster::raft::RaftLog;
-use packmaster::replication::transfer::Pacing;
 use packmaster::storage::mem::MemDisk;
 use packmaster::storage::task::{CURRENT, DiskTask, perform};
 use packmaster::storage::{Disk, DiskFile};
@@ -84,16 +83,9 @@ fn setup(id: u64, nodes: u64, boots: u64, disk: &MemDisk) -> Setup {
         ..Member::default()
     };
     Setup {
-        id: NodeId(id),
         boot: BootId(1000 * boots + id),
-        disk_uuid: disk_uuid(id),
-        born: false,
         cluster: "fuzzed".into(),
         version: "fuzzed".into(),
-        command_level: packmaster::control::COMMAND_LEVEL,
-        process: Default::default(),
-        members: (1..=nodes).map(member).collect(),
-        me: member(id),
         timing: Timing { raft_election_ticks: 6, ..Timing::default() },
         limits: limits(),
         keep_generations: KEEP,
@@ -101,14 +93,9 @@ fn setup(id: u64, nodes: u64, boots: u64, disk: &MemDisk) -> Setup {
         fetch_bytes: 1 << 20,
         sent_again_bytes_max: 64 << 10,
         follow_bytes: 64,
-        found_after_ms: 0,
         record_cache_bytes: 4 << 10,
         invalidations_at_once: 256,
-        fetch_bytes_per_s_max: None,
-        pacing: Pacing::default(),
-        kept: Arc::new([]),
-        disk: Arc::new(disk.clone()),
-        log: slog::Logger::root(slog::Discard, slog::o!()),
+        ..Setup::simulated(member(id), (1..=nodes).map(member).collect(), Arc::new(disk.clone()))
     }
 }
 

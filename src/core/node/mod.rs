@@ -101,3 +101,36 @@ pub struct Setup {
     #[serde(skip, default = "crate::tape::no_log")]
     pub log: Logger,
 }
+
+impl Setup {
+    /// For a core that runs without a server: default settings, and no log. Boot and disk are numbered like the node.
+    pub fn simulated(me: Member, members: Vec<Member>, disk: Arc<dyn Disk>) -> Setup {
+        Setup {
+            id: NodeId(me.id),
+            boot: BootId(me.id),
+            disk_uuid: [me.id as u8; 16],
+            born: false,
+            cluster: "simulated".into(),
+            version: crate::versions::PROGRAM_VERSION.into(),
+            command_level: crate::control::COMMAND_LEVEL,
+            process: Process::default(),
+            members,
+            me,
+            timing: Timing::default(),
+            limits: Default::default(),
+            found_after_ms: 0,
+            keep_generations: 1,
+            block_bytes: crate::pack::BLOCK_BYTES,
+            fetch_bytes: FETCH_BYTES_MAX,
+            sent_again_bytes_max: u64::MAX,
+            follow_bytes: FOLLOW_BYTES,
+            record_cache_bytes: 0,
+            invalidations_at_once: durus::INVALIDATIONS_AT_ONCE,
+            fetch_bytes_per_s_max: None,
+            pacing: Pacing::default(),
+            kept: Arc::new([]),
+            disk,
+            log: crate::tape::no_log(),
+        }
+    }
+}

@@ -6,16 +6,13 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{
     Elect, FenceCommand, GenerationRecord, Member, PeerMessage, Reason, command,
 };
-use slog::{Discard, Logger, o};
 
 use crate::control::legacy::decided_on;
 use crate::control::{self, Applied};
-use crate::durus::Limits;
 use crate::node::machines::role::Role;
 use crate::node::machines::role::master::Master;
-use crate::node::{Action, Core, Input, Setup, Timing, start};
+use crate::node::{Action, Core, Input, Setup, start};
 use crate::raft::RaftLog;
-use crate::replication::transfer::Pacing;
 use crate::replication::wire;
 use crate::storage::mem::MemDisk;
 use crate::storage::{Disk, promise, task};
@@ -52,31 +49,16 @@ pub(super) fn setup_of(nodes: u64, disk: Arc<dyn Disk>, born: bool) -> Setup {
         ..Member::default()
     };
     Setup {
-        id: NodeId(1),
         boot: BootId(11),
-        disk_uuid: [1; 16],
         born,
         cluster: "c".into(),
         version: "v".into(),
-        command_level: control::COMMAND_LEVEL,
-        process: Default::default(),
-        members: (1..=nodes).map(member).collect(),
-        me: member(1),
-        timing: Timing::default(),
-        limits: Limits::default(),
-        keep_generations: 1,
         block_bytes: 64,
         fetch_bytes: 1 << 20,
         sent_again_bytes_max: 64 << 10,
         follow_bytes: 64,
-        found_after_ms: 0,
-        record_cache_bytes: 0,
         invalidations_at_once: 256,
-        fetch_bytes_per_s_max: None,
-        pacing: Pacing::default(),
-        kept: Arc::new([]),
-        disk,
-        log: Logger::root(Discard, o!()),
+        ..Setup::simulated(member(1), (1..=nodes).map(member).collect(), disk)
     }
 }
 

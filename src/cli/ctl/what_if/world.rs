@@ -7,14 +7,12 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::model::{NodeStatus, Status, Verdict};
-use packmaster_core::node::{
-    Action, Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Input, Setup, Timing, start,
-};
+use packmaster_core::node::{Action, Core, Input, Setup, Timing, start};
 use packmaster_core::raft::asks_for_vote;
 use packmaster_core::shelf::Shelf;
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_core::storage::task::{CURRENT, perform};
-use packmaster_core::types::{BootId, ConnId, NodeId, Now, Oid};
+use packmaster_core::types::{ConnId, NodeId, Now, Oid};
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
@@ -83,10 +81,11 @@ impl World {
             ..Member::default()
         };
         let members: Vec<Member> = live.nodes.iter().enumerate().map(member).collect();
-        let node = |(index, me): (usize, &Member)| {
+        let node = |me: &Member| {
             let disk = MemDisk::new();
+            let plain = Setup::simulated(me.clone(), members.clone(), Arc::new(disk.clone()));
             let started =
-                start(setup(index, &members, timing, &disk), Now { mono_us: 1, wall_us: 1 });
+                start(Setup { timing: timing.clone(), ..plain }, Now { mono_us: 1, wall_us: 1 });
             let core = started.ok().map(|(core, _)| core);
             Node {
                 name: me.name.clone(),
@@ -96,7 +95,7 @@ impl World {
                 client: Client::default(),
             }
         };
-        let nodes = members.iter().enumerate().map(node).collect();
+        let nodes = members.iter().map(node).collect();
         World {
             nodes,
             delays,
@@ -323,35 +322,5 @@ impl World {
     fn put(&mut self, node: usize, after_us: u64, input: Input) {
         self.queued += 1;
         self.queue.insert((self.now_us + after_us, self.queued), (node, input));
-    }
-}
-
-fn setup(index: usize, members: &[Member], timing: &Timing, disk: &MemDisk) -> Setup {
-    Setup {
-        id: id(index),
-        boot: BootId(id(index).0),
-        disk_uuid: uuid(index),
-        born: false,
-        cluster: "simulated".into(),
-        version: env!("CARGO_PKG_VERSION").into(),
-        command_level: packmaster_core::control::COMMAND_LEVEL,
-        process: Default::default(),
-        members: members.to_vec(),
-        me: members[index].clone(),
-        timing: timing.clone(),
-        limits: Default::default(),
-        found_after_ms: 0,
-        keep_generations: 1,
-        block_bytes: packmaster_core::pack::BLOCK_BYTES,
-        fetch_bytes: FETCH_BYTES_MAX,
-        sent_again_bytes_max: u64::MAX,
-        follow_bytes: FOLLOW_BYTES,
-        record_cache_bytes: 0,
-        invalidations_at_once: packmaster_core::durus::INVALIDATIONS_AT_ONCE,
-        fetch_bytes_per_s_max: None,
-        pacing: Default::default(),
-        kept: Arc::new([]),
-        disk: Arc::new(disk.clone()),
-        log: slog::Logger::root(slog::Discard, slog::o!()),
     }
 }
