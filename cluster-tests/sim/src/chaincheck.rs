@@ -1,76 +1,13 @@
 //! Checks a node's data file from its first byte to its last, without any code of packmaster.
 //!
-//! The checker is written from the description of the format alone, reads the whole file into memory, and verifies
-//! every length and every chain. It also checks that seqs have no gaps, that epochs and times never decrease, that each
-//! new epoch begins with an epoch start, and that no commit id occurs twice.
+//! `format` verifies every length and every chain. Beyond that, every transaction after a seal must have a chain, each new
+//! epoch must begin with an epoch start, and no commit id may occur twice.
 
 use std::collections::HashSet;
 use std::path::Path;
 
-use sha1::{Digest, Sha1};
-
-const MAGIC: &[u8] = b"SHELF-1\n";
-const CHAIN_OID: [u8; 8] = [0xff; 8];
-const PREAMBLE: &[u8] = b"\x80\x02cdurus.persistent\nPersistent\nq\x00.\x80\x02}q\x00.";
-/// Format version, kind, epoch, seq, time, commit id.
-const META_LEN: usize = 2 + 1 + 8 + 8 + 8 + 16;
-/// Generation, cut, and the chain of the previous generation at the cut.
-const SEAL_LEN: usize = 8 + 8 + 20;
-const FORMAT_VERSION: u16 = 1;
-
-pub type Hash = [u8; 20];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    Seal { generation: u64, cut: u64, previous_chain: Hash },
-    Commit,
-    EpochStart,
-}
-
-/// One chained transaction.
-#[derive(Clone, Debug)]
-pub struct Link {
-    /// Offsets of the transaction's length field and of its end, in bytes.
-    pub start: usize,
-    pub end: usize,
-    pub kind: Kind,
-    pub epoch: u64,
-    pub seq: u64,
-    pub time_us: u64,
-    pub commit_id: [u8; 16],
-    pub chain: Hash,
-    /// Oids of the objects that it stores, in order.
-    pub oids: Vec<u64>,
-}
-
-/// The content of a valid file.
-#[derive(Clone, Debug)]
-pub struct Checked {
-    /// The seal and everything after it.
-    pub links: Vec<Link>,
-}
-
-impl Checked {
-    pub fn seal(&self) -> &Link {
-        &self.links[0]
-    }
-
-    pub fn tip(&self) -> &Link {
-        self.links.last().expect("a checked file has a seal")
-    }
-
-    pub fn generation(&self) -> u64 {
-        match self.seal().kind {
-            Kind::Seal { generation, .. } => generation,
-            _ => unreachable!("the first link is the seal"),
-        }
-    }
-
-    /// Number of transactions that clients have committed.
-    pub fn commits(&self) -> usize {
-        self.links.iter().filter(|link| link.kind == Kind::Commit).count()
-    }
-}
+use crate::format;
+pub use crate::format::{Kind, Whole as Checked};
 
 /// Checks a data file.
 ///
@@ -105,179 +42,36 @@ pub fn assert_same_bytes(paths: &[&Path]) {
 
 /// Checks the bytes of a complete file.
 pub fn check(bytes: &[u8]) -> Result<Checked, String> {
-    if !bytes.starts_with(MAGIC) {
-        return Err("not a SHELF-1 file".to_string());
+    let whole = format::whole(bytes)?;
+    if let Some(at) = whole.unchained {
+        return Err(format!("the transaction at {at} has no chain"));
     }
-    let base = transaction(bytes, MAGIC.len())?;
-    if base.link(bytes)?.is_some() {
-        return Err("the base contains a chain record".to_string());
-    }
-    let map_len = length(bytes, base.end)?;
-    let mut at = base.end + 8 + map_len;
-    let mut links: Vec<Link> = Vec::new();
+    let links = || whole.earlier.iter().chain(&whole.links);
     let mut commit_ids = HashSet::new();
-    while at < bytes.len() {
-        let tx = transaction(bytes, at)?;
-        let link = match (tx.link(bytes)?, links.last()) {
-            (Some(link), _) => link,
-            (None, None) => {
-                // A transaction of the plain Durus file to which packmaster has added the chain.
-                at = tx.end;
-                continue;
-            }
-            (None, Some(_)) => return Err(format!("the transaction at {at} has no chain")),
-        };
-        if let Kind::Seal { .. } = link.kind {
-            expect_chain(&link, Sha1::digest(&bytes[..at]).into(), bytes)?;
-            links.clear();
-        } else {
-            let before = links
-                .last()
-                .ok_or(format!("a chained transaction at {at} without a seal before it"))?;
-            expect_chain(&link, before.chain, bytes)?;
-            follows(before, &link)?;
-        }
-        if link.kind != Kind::Commit && !link.oids.is_empty() {
-            return Err(format!("seq {} stores objects but is not a commit", link.seq));
+    for (before, link) in links().zip(links().skip(1)) {
+        let seq = link.seq;
+        if (link.kind == Kind::EpochStart) != (link.epoch > before.epoch) {
+            return Err(format!(
+                "seq {seq} is of epoch {}, after epoch {}",
+                link.epoch, before.epoch
+            ));
         }
         if link.kind == Kind::Commit
             && (link.commit_id == [0; 16] || !commit_ids.insert(link.commit_id))
         {
-            return Err(format!("seq {} has a commit id that is zero or not new", link.seq));
+            return Err(format!("seq {seq} has a commit id that is zero or not new"));
         }
-        at = tx.end;
-        links.push(link);
     }
-    if links.is_empty() {
-        return Err("no seal".to_string());
-    }
-    Ok(Checked { links })
-}
-
-fn expect_chain(link: &Link, before: Hash, bytes: &[u8]) -> Result<(), String> {
-    let mut sha = Sha1::new();
-    sha.update(before);
-    sha.update(&bytes[link.start + 8..link.end - 20]);
-    let expected: Hash = sha.finalize().into();
-    if expected == link.chain {
-        return Ok(());
-    }
-    Err(format!("the chain of seq {} at {} does not match", link.seq, link.start))
-}
-
-fn follows(before: &Link, link: &Link) -> Result<(), String> {
-    let seq = link.seq;
-    if seq != before.seq + 1 {
-        return Err(format!("seq {seq} follows seq {}", before.seq));
-    }
-    if link.epoch < before.epoch || link.time_us < before.time_us {
-        return Err(format!("epoch or time goes back at seq {seq}: {before:?}, {link:?}"));
-    }
-    let starts = link.kind == Kind::EpochStart;
-    if starts != (link.epoch > before.epoch) {
-        return Err(format!("seq {seq} is of epoch {}, after epoch {}", link.epoch, before.epoch));
-    }
-    Ok(())
-}
-
-/// Offsets of a transaction and of its records.
-struct Transaction {
-    start: usize,
-    end: usize,
-    /// Start of each record's length field, and end of the record.
-    records: Vec<(usize, usize)>,
-}
-
-fn transaction(bytes: &[u8], start: usize) -> Result<Transaction, String> {
-    let end = start + 8 + length(bytes, start)?;
-    let mut records = Vec::new();
-    let mut at = start + 8;
-    while at < end {
-        let record_end = at + 8 + length(bytes, at)?;
-        if record_end > end || record_end < at + 16 {
-            return Err(format!("the record at {at} does not fit its transaction at {start}"));
-        }
-        records.push((at, record_end));
-        at = record_end;
-    }
-    Ok(Transaction { start, end, records })
-}
-
-impl Transaction {
-    /// Parses the transaction's chain record. `None` if it has none.
-    fn link(&self, bytes: &[u8]) -> Result<Option<Link>, String> {
-        let oid = |&(at, _): &(usize, usize)| -> [u8; 8] { array(bytes, at + 8) };
-        let chained = self.records.iter().position(|record| oid(record) == CHAIN_OID);
-        let Some(position) = chained else { return Ok(None) };
-        let wrong = |what: &str| {
-            Err(format!("the chain record of the transaction at {}: {what}", self.start))
-        };
-        if position + 1 != self.records.len() {
-            return wrong("it is not the last record");
-        }
-        let (at, end) = self.records[position];
-        let record = &bytes[at + 16..end];
-        let data_at = 12;
-        if record.len() < data_at || record[..8] != CHAIN_OID {
-            return wrong("wrong inner oid");
-        }
-        let data = &record[data_at..];
-        if u32::from_be_bytes(array(record, 8)) as usize != data.len() {
-            return wrong("wrong data length");
-        }
-        let Some(meta) = data.strip_prefix(PREAMBLE) else { return wrong("wrong preamble") };
-        let seal = match meta.len() {
-            len if len == META_LEN + 20 => false,
-            len if len == META_LEN + SEAL_LEN + 20 => true,
-            _ => return wrong("wrong length"),
-        };
-        if u16::from_be_bytes(array(meta, 0)) != FORMAT_VERSION {
-            return wrong("wrong format version");
-        }
-        let kind = match (meta[2], seal) {
-            (1, true) => Kind::Seal {
-                generation: u64::from_be_bytes(array(meta, META_LEN)),
-                cut: u64::from_be_bytes(array(meta, META_LEN + 8)),
-                previous_chain: array(meta, META_LEN + 16),
-            },
-            (2, false) => Kind::Commit,
-            (3, false) => Kind::EpochStart,
-            _ => return wrong("wrong kind"),
-        };
-        let objects = &self.records[..position];
-        Ok(Some(Link {
-            start: self.start,
-            end: self.end,
-            kind,
-            epoch: u64::from_be_bytes(array(meta, 3)),
-            seq: u64::from_be_bytes(array(meta, 11)),
-            time_us: u64::from_be_bytes(array(meta, 19)),
-            commit_id: array(meta, 27),
-            chain: array(meta, meta.len() - 20),
-            oids: objects.iter().map(|record| u64::from_be_bytes(oid(record))).collect(),
-        }))
-    }
-}
-
-/// Reads a length field, and checks that the file has as many bytes after it.
-fn length(bytes: &[u8], at: usize) -> Result<usize, String> {
-    let field =
-        bytes.get(at..at + 8).ok_or(format!("the file ends inside the length field at {at}"))?;
-    let len = u64::from_be_bytes(array(field, 0));
-    let left = bytes.len() - at - 8;
-    match usize::try_from(len) {
-        Ok(len) if len <= left => Ok(len),
-        _ => Err(format!("the length at {at} is {len}, but only {left} bytes follow")),
-    }
-}
-
-fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("N bytes")
+    Ok(whole)
 }
 
 #[cfg(test)]
 mod tests {
+    use sha1::{Digest, Sha1};
+
     use super::*;
+    use crate::format::PREAMBLE;
+    use crate::parse::Hash;
 
     fn meta(kind: u8, epoch: u64, seq: u64, id: u8) -> Vec<u8> {
         let mut bytes = vec![0, 1, kind];
@@ -296,7 +90,7 @@ mod tests {
     fn append(file: &mut Vec<u8>, meta: &[u8], oids: &[u64]) {
         let before: Hash = match meta[2] {
             1 => Sha1::digest(&*file).into(),
-            _ => array(file, file.len() - 20),
+            _ => *file.last_chunk().unwrap(),
         };
         let mut data = Vec::new();
         for oid in oids {
@@ -319,7 +113,7 @@ mod tests {
 
     /// An adopted plain file, then the start of epoch 1 and a commit.
     fn sample() -> Vec<u8> {
-        let mut file = MAGIC.to_vec();
+        let mut file = b"SHELF-1\n".to_vec();
         file.extend(0u64.to_be_bytes());
         for number in [16u64, 1, 0] {
             file.extend(number.to_be_bytes());
@@ -378,13 +172,21 @@ mod tests {
             let error = check(&file).unwrap_err();
             assert!(error.contains(why), "{error}");
         };
-        refused(&meta(2, 1, 4, 8), "seq 4 follows seq 2");
+        refused(&meta(2, 1, 4, 8), "a gap in the seqs");
         refused(&meta(2, 2, 3, 8), "of epoch 2, after epoch 1");
         refused(&meta(3, 1, 3, 0), "of epoch 1, after epoch 1");
         refused(&meta(2, 1, 3, 7), "not new");
         refused(&meta(2, 1, 3, 0), "zero");
         let mut plain = sample();
         plain.extend(0u64.to_be_bytes());
+        assert!(check(&plain).unwrap_err().contains("stock Durus has appended"));
+        // The format lets a new seal cover it, but no node writes such a file.
+        let mut seal = meta(1, 1, 2, 0);
+        seal.truncate(43);
+        seal.extend([2u64, 2].map(u64::to_be_bytes).concat());
+        seal.extend(check(&sample()).unwrap().tip().chain);
+        append(&mut plain, &seal, &[]);
+        assert_eq!(format::whole(&plain).unwrap().generation(), 2);
         assert!(check(&plain).unwrap_err().contains("has no chain"));
     }
 }

@@ -14,6 +14,7 @@ pub mod crash;
 pub mod disk;
 pub mod faults;
 pub mod forge;
+pub mod format;
 pub mod history;
 pub mod judge;
 // Release builds cannot break rules.

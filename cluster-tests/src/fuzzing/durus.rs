@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use packmaster_sim::format;
 
-use super::judge;
 use super::machine::{Event, Machine, Word, limits};
 use super::recorded::record;
 use super::script::Script;
@@ -255,7 +255,7 @@ fn check_files(machine: &Machine, acknowledged: &[Vec<(u64, Vec<u8>)>], given: &
     let mut history = BTreeMap::new();
     let mut ids = BTreeSet::new();
     for (name, bytes) in machine.files() {
-        let whole = judge::whole(&bytes).unwrap_or_else(|why| panic!("{name}: {why}"));
+        let whole = format::whole(&bytes).unwrap_or_else(|why| panic!("{name}: {why}"));
         assert!(whole.map_is_right, "{name}: the offset map is wrong");
         let strict = packmaster_sim::chaincheck::check(&bytes);
         strict.unwrap_or_else(|why| panic!("{name}: {why}"));
@@ -274,12 +274,10 @@ fn check_files(machine: &Machine, acknowledged: &[Vec<(u64, Vec<u8>)>], given: &
             link.commit_id == [0; 16] || ids.insert(link.commit_id),
             "ExactlyOnce: a commit id occurs twice"
         );
-        assert!(
-            link.objects.iter().all(|(oid, _)| given.contains(oid)),
-            "an oid was never given out"
-        );
+        assert!(link.oids.iter().all(|oid| given.contains(oid)), "an oid was never given out");
     }
-    let mut stored: Vec<_> = history.values().map(|link| link.objects.clone()).collect();
+    let objects = |link: format::Link| Vec::from_iter(link.oids.into_iter().zip(link.records));
+    let mut stored: Vec<_> = history.into_values().map(objects).collect();
     for records in acknowledged {
         let found = stored.iter().position(|objects| objects == records);
         let found = found.unwrap_or_else(|| panic!("AckedIsDurable: {records:02x?} is missing"));
@@ -515,7 +513,7 @@ fn records_of(mut data: &[u8]) -> Option<Vec<(u64, Vec<u8>)>> {
         let len = be32(data)? as usize;
         let record = data[4..].get(..len)?;
         let oid = be64(record)?;
-        judge::check_object(oid, &record[8..]).ok()?;
+        format::check_object(oid, &record[8..]).ok()?;
         let again = records.iter().any(|(other, _)| *other == oid);
         let long = (len - 8) as u64 > limits().record_bytes_max;
         if again || long || records.len() == limits().objects_per_transaction_max {

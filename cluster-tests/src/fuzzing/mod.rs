@@ -6,7 +6,7 @@
 //!
 //! * `durus`: clients of a single node, compared with a model of the answers that each may get
 //! * `peer`: messages of peers to one node of three, at any moment of that cluster's recorded life
-//! * `shelf`: data files of any bytes, and damaged valid ones, compared with a separate reader (`judge`)
+//! * `shelf`: data files of any bytes, and damaged valid ones, compared with a separate reader (`packmaster_sim::format`)
 //! * `frames`: frames, hello, and every message by itself
 //! * `certificate`, `greeting`: whom a certificate names, and as whom its owner is accepted
 //! * `raft_log`: the two files of the Raft log and the promise, damaged
@@ -20,7 +20,6 @@ pub mod config;
 pub mod durus;
 pub mod frames;
 pub mod greeting;
-pub mod judge;
 pub mod machine;
 pub mod peer;
 pub mod raft_log;

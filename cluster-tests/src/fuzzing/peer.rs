@@ -21,9 +21,10 @@ use packmaster::proto::replication as pb;
 use packmaster::proto::replication::client_request::Ask;
 use packmaster::shelf::{self, Kind as TxKind, SealInfo, TxMeta};
 use packmaster::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
+use packmaster_sim::format::{self, Whole};
+use packmaster_sim::parse::Hash;
 use prost::Message;
 
-use super::judge::{self, Hash, Whole};
 use super::machine::{Event, Machine};
 use super::recorded::{NODES, Recorded, record, recorded};
 use super::script::{Script, damage};
@@ -132,7 +133,7 @@ impl Node {
 
     /// Checks the file. To be called whenever the disk has done something.
     fn look(&mut self) {
-        let whole = judge::whole(&self.machine.file());
+        let whole = format::whole(&self.machine.file());
         let whole = whole.unwrap_or_else(|why| panic!("the file is not valid: {why}"));
         let base = whole.links[0].chain;
         if base != self.base {
@@ -236,7 +237,7 @@ impl Node {
     // ---- plausible messages ----
 
     fn whole(&self) -> Whole {
-        judge::whole(&self.machine.file()).expect("the file was checked after its last change")
+        format::whole(&self.machine.file()).expect("the file was checked after its last change")
     }
 
     /// Sends transactions that follow the node's tip, or one shortly before it, with valid chains. The script chooses
@@ -268,10 +269,10 @@ impl Node {
             transactions.extend_from_slice(&built.bytes);
         }
         damage(&mut transactions, if odd & 4 != 0 { script.piece() } else { &[] });
-        let tip = |link: &judge::Link| pb::Tip {
+        let tip = |link: &format::Link| pb::Tip {
             epoch: link.epoch,
             seq: link.seq,
-            offset: link.end,
+            offset: link.end as u64,
             chain: Bytes::copy_from_slice(&link.chain),
         };
         let mut commit = tip(&whole.links[script.below(whole.links.len())]);
@@ -281,7 +282,7 @@ impl Node {
         // Sends all of it as a piece of a large transaction, from the beginning or from some offset.
         let piece = (odd & 128 != 0).then(|| {
             let data = Bytes::from(std::mem::take(&mut transactions));
-            let offset = prev.end.wrapping_add(data.len() as u64);
+            let offset = (prev.end as u64).wrapping_add(data.len() as u64);
             let end = pb::Tip { epoch, seq, offset, chain: Bytes::copy_from_slice(&chain.0) };
             let offset = if script.byte() & 1 == 0 { 0 } else { script.number() };
             Box::new(pb::Piece { end: Some(end), offset, data })
@@ -307,7 +308,7 @@ impl Node {
         let point = |script: &mut Script<'_>| {
             let link = &whole.links[script.below(whole.links.len())];
             let chain = Bytes::copy_from_slice(&link.chain);
-            pb::Tip { epoch: link.epoch, seq: link.seq, offset: link.end, chain }
+            pb::Tip { epoch: link.epoch, seq: link.seq, offset: link.end as u64, chain }
         };
         let common = pb::CommonPoint {
             epoch: self.ground.epoch,
@@ -535,7 +536,7 @@ mod tests {
         let tip = pb::Tip {
             epoch: last.epoch,
             seq: last.seq,
-            offset: last.end,
+            offset: last.end as u64,
             chain: Bytes::copy_from_slice(&last.chain),
         };
         let mut append = pb::Append {

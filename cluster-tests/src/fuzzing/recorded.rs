@@ -15,8 +15,8 @@ use packmaster::proto::admin::{AdminRequest, Promote};
 use packmaster::proto::control::PeerMessage;
 use packmaster::proto::control::peer_message::Kind;
 use packmaster::types::NodeId;
+use packmaster_sim::format;
 
-use super::judge;
 use super::machine::{Event, Machine, Word};
 
 pub const NODES: u64 = 3;
@@ -181,8 +181,8 @@ impl Cluster {
 
     fn generation(&self, node: u64) -> u64 {
         let whole =
-            judge::whole(&self.machines[node as usize - 1].file()).expect("the file is valid");
-        whole.links[0].generation
+            format::whole(&self.machines[node as usize - 1].file()).expect("the file is valid");
+        whole.generation()
     }
 
     fn live(&mut self) {

@@ -3,8 +3,8 @@
 //! The first byte says how the file is made: from the bytes that follow, or by a recipe. A recipe lets the production
 //! encoder chain whatever the script says, so that strange values have valid checksums.
 //!
-//! For every file: nothing panics. `Shelf::open` accepts it exactly if the judge finds it valid, and `verify` agrees.
-//! Loaded objects are those that the judge has read. After a torn or damaged tail is cut off, the file opens. Adopting
+//! For every file: nothing panics. `Shelf::open` accepts it exactly if `format` finds it valid, and `verify` agrees.
+//! Loaded objects are those that `format` has read. After a torn or damaged tail is cut off, the file opens. Adopting
 //! makes a readable file valid, and does not change any other.
 
 use packmaster::shelf::{
@@ -14,9 +14,9 @@ use packmaster::shelf::{
 use packmaster::storage::mem::MemDisk;
 use packmaster::tools::shelf::{Next, examine};
 use packmaster::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
+use packmaster_sim::format::{self, Whole};
 use packmaster_sim::parse::sha;
 
-use super::judge::{self, Whole};
 use super::machine::{disk_with, read};
 use super::script::{Script, damage};
 
@@ -36,7 +36,7 @@ pub fn run(bytes: &[u8]) {
 
 /// Checks everything that must hold for a file with any content.
 pub fn check(bytes: &[u8]) {
-    let judged = judge::whole(bytes);
+    let judged = format::whole(bytes);
     check_open(bytes, &judged);
     check_verify(bytes, &judged);
     check_mend(bytes);
@@ -61,16 +61,19 @@ fn check_contents(disk: &MemDisk, shelf: &Shelf, whole: &Whole) {
     let tip = whole.links.last().expect("a valid file has a seal");
     let found = shelf.tip();
     assert_eq!((found.epoch.0, found.seq.0), (tip.epoch, tip.seq));
-    assert_eq!((found.offset, found.chain.0), (tip.end, tip.chain));
-    assert_eq!(shelf.generation().0, whole.links[0].generation);
+    assert_eq!((found.offset, found.chain.0), (tip.end as u64, tip.chain));
+    assert_eq!(shelf.generation().0, whole.generation());
     for link in &whole.links {
         let tip = shelf.tip_at(Seq(link.seq)).expect("read the file").expect("the seq exists");
-        assert_eq!((tip.offset, tip.chain.0, tip.epoch.0), (link.end, link.chain, link.epoch));
+        assert_eq!(
+            (tip.offset, tip.chain.0, tip.epoch.0),
+            (link.end as u64, link.chain, link.epoch)
+        );
         assert!(shelf.find(&tip).expect("read the file"));
         let meta = shelf.meta_at(Seq(link.seq)).expect("read the file").expect("the seq exists");
         assert_eq!((meta.time_us, meta.commit_id.0), (link.time_us, link.commit_id));
-        if link.end != found.offset {
-            let next = shelf.read_range(link.end, 1).expect("read a transaction");
+        if link.end as u64 != found.offset {
+            let next = shelf.read_range(link.end as u64, 1).expect("read a transaction");
             parse(&next).expect("parse a transaction");
         }
     }
@@ -98,7 +101,7 @@ fn check_contents(disk: &MemDisk, shelf: &Shelf, whole: &Whole) {
     let seal = &whole.links[0];
     let Opened { mut shelf, .. } = Shelf::open(disk, NAME).expect("open the file again");
     shelf.cut_to(Seq(seal.seq)).expect("read the file");
-    assert_eq!((shelf.tip().offset, shelf.tip().chain.0), (seal.end, seal.chain));
+    assert_eq!((shelf.tip().offset, shelf.tip().chain.0), (seal.end as u64, seal.chain));
 }
 
 fn check_verify(bytes: &[u8], judged: &Result<Whole, String>) {
@@ -143,7 +146,7 @@ fn check_mend(bytes: &[u8]) {
     assert_eq!(read(&disk, KEPT), bytes[at..]);
     let Opened { shelf, torn } = Shelf::open(&disk, NAME).expect("open the rest of the file");
     assert_eq!((shelf.tip(), torn), (tip, None));
-    judge::whole(&bytes[..at]).expect("the rest of the file is valid");
+    format::whole(&bytes[..at]).expect("the rest of the file is valid");
 }
 
 fn check_tear(bytes: &[u8], torn: &Torn) {
@@ -159,7 +162,7 @@ fn check_adopt(bytes: &[u8], judged: &Result<Whole, String>) {
         Ok(adopted) => {
             assert!(judged.is_err(), "the file was valid already");
             assert_eq!(after[..bytes.len()], *bytes);
-            let whole = judge::whole(&after).expect("an adopted file is valid");
+            let whole = format::whole(&after).expect("an adopted file is valid");
             assert!(whole.map_is_right, "stock Durus would not find the objects of the base");
             assert_eq!(adopted.tip.chain.0, whole.links[0].chain);
             check_open(&after, &Ok(whole));
@@ -313,5 +316,24 @@ impl State {
         assert_eq!(split_transactions(&built.bytes).count(), 1);
         self.chain = built.chain;
         file.extend(&built.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_separate_reader_refuses_any_flipped_bit() {
+        let good = crate::fuzzing::seeds::sample_file();
+        let found = format::whole(&good).unwrap();
+        let kinds: Vec<_> = found.links[1..].iter().map(|link| link.kind).collect();
+        assert_eq!(kinds, [format::Kind::EpochStart, format::Kind::Commit, format::Kind::Commit]);
+        assert!(found.map_is_right && found.generation() == 1);
+        for at in 0..good.len() {
+            let mut bad = good.clone();
+            bad[at] ^= 0x40;
+            assert!(format::whole(&bad).is_err(), "a bit flipped at {at} passed");
+        }
     }
 }

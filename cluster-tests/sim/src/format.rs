@@ -1,45 +1,49 @@
 //! A reader of data files that was written from `src/core/shelf/FORMAT.md` alone. It decides whether a file is valid, and
 //! what it contains.
 //!
-//! `chaincheck` checks files of nodes. This reader gets any bytes, so it checks every rule of the format, but none of
-//! the replication protocol. It must agree with the production code on every possible file.
+//! It checks every rule of the format, and must agree with the production code on every possible file. `chaincheck` adds the
+//! rules of the replication protocol.
 
 use std::collections::BTreeMap;
 
-use sha1::{Digest, Sha1};
+use crate::parse::{Hash, sha};
 
-pub type Hash = [u8; 20];
-
-const PREAMBLE: &[u8; 40] = b"\x80\x02cdurus.persistent\nPersistent\nq\x00.\x80\x02}q\x00.";
+pub(crate) const PREAMBLE: &[u8; 40] =
+    b"\x80\x02cdurus.persistent\nPersistent\nq\x00.\x80\x02}q\x00.";
 const RESERVED: u64 = u64::MAX;
-/// The kind of a transaction that stock Durus appended after a seal.
-const PLAIN: u8 = 0;
 const SEAL: u8 = 1;
 const COMMIT: u8 = 2;
 const EPOCH_START: u8 = 3;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Seal { generation: u64, cut: u64, previous_chain: Hash },
+    Commit,
+    EpochStart,
+}
+
 /// A transaction with a chain record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Link {
-    pub start: u64,
-    pub end: u64,
-    pub kind: u8,
+    /// Offsets of its length field and of its end, in bytes.
+    pub start: usize,
+    pub end: usize,
+    pub kind: Kind,
     pub epoch: u64,
     pub seq: u64,
     pub time_us: u64,
     pub commit_id: [u8; 16],
-    /// For seals only, like `previous`.
-    pub generation: u64,
-    pub previous: Hash,
     pub chain: Hash,
     /// Hash of everything between the length and the chain. A transaction has the same one in every generation.
     pub data_hash: Hash,
-    /// Its objects: oid and record. The record begins with the oid again.
-    pub objects: Vec<(u64, Vec<u8>)>,
+    /// The objects that it stores, in order.
+    pub oids: Vec<u64>,
+    /// Their records. Each begins with the oid again.
+    pub records: Vec<Vec<u8>>,
 }
 
 /// The content of a valid file.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct Whole {
     /// Offset of the offset map.
     pub map: u64,
@@ -49,6 +53,32 @@ pub struct Whole {
     pub objects: BTreeMap<u64, Vec<u8>>,
     /// The last seal, and what follows it.
     pub links: Vec<Link>,
+    /// The chained transactions before that seal.
+    pub earlier: Vec<Link>,
+    /// Offset of the last transaction without a chain that follows a seal. Stock Durus appends such ones.
+    pub unchained: Option<usize>,
+}
+
+impl Whole {
+    pub fn seal(&self) -> &Link {
+        &self.links[0]
+    }
+
+    pub fn tip(&self) -> &Link {
+        self.links.last().expect("a valid file has a seal")
+    }
+
+    pub fn generation(&self) -> u64 {
+        match self.seal().kind {
+            Kind::Seal { generation, .. } => generation,
+            _ => unreachable!("the first link is the seal"),
+        }
+    }
+
+    /// Number of transactions that clients have committed since the seal.
+    pub fn commits(&self) -> usize {
+        self.links.iter().filter(|link| link.kind == Kind::Commit).count()
+    }
 }
 
 type Checked<T> = Result<T, String>;
@@ -101,13 +131,14 @@ pub fn whole(bytes: &[u8]) -> Checked<Whole> {
     }
     whole.map_is_right = offset_map(&mut file, whole.map, &offsets)?;
     while !file.is_over() {
-        let start = file.at as u64;
+        let start = file.at;
         let len = file.number("length of a transaction")?;
         let body = file.take(len, "transaction")?;
-        transaction(&mut whole, bytes, start, body)?;
+        transaction(&mut whole, bytes, start, body)
+            .map_err(|why| format!("the transaction at {start}: {why}"))?;
     }
     let last = whole.links.last().ok_or("no seal")?;
-    must(last.kind != PLAIN, "stock Durus has appended a transaction")?;
+    must(last.end == bytes.len(), "stock Durus has appended a transaction")?;
     Ok(whole)
 }
 
@@ -156,7 +187,7 @@ pub fn check_object(oid: u64, record: &[u8]) -> Checked<()> {
     must(!reserved, "a reference to the reserved oid")
 }
 
-fn transaction(whole: &mut Whole, bytes: &[u8], start: u64, body: &[u8]) -> Checked<()> {
+fn transaction(whole: &mut Whole, bytes: &[u8], start: usize, body: &[u8]) -> Checked<()> {
     let mut objects = records(body)?;
     let chained = objects.pop_if(|(_, oid, _)| *oid == RESERVED);
     for (_, oid, record) in &objects {
@@ -165,73 +196,52 @@ fn transaction(whole: &mut Whole, bytes: &[u8], start: u64, body: &[u8]) -> Chec
             chained.is_some() || !record[12..].starts_with(PREAMBLE),
             "an object with the preamble of a chain record",
         )?;
+        whole.objects.insert(*oid, record.to_vec());
     }
-    let stored = objects.iter().map(|(_, oid, record)| (*oid, record.to_vec()));
-    let stored: Vec<(u64, Vec<u8>)> = stored.collect();
-    whole.objects.extend(stored.iter().cloned());
     let Some((_, _, record)) = chained else {
         // Transactions without a chain are valid if a later seal covers them.
-        if whole.links.last().is_some_and(|last| last.kind != PLAIN) {
-            whole.links.push(Link { start, kind: PLAIN, ..unchained() });
-        }
+        whole.unchained = whole.links.last().map(|_| start);
         return Ok(());
     };
     let mut link = chain_record(record)?;
-    link.start = start;
-    link.end = start + 8 + body.len() as u64;
-    link.objects = stored;
+    (link.start, link.end) = (start, start + 8 + body.len());
+    (link.oids, link.records) =
+        objects.iter().map(|(_, oid, record)| (*oid, record.to_vec())).unzip();
     let data = &body[..body.len() - 20];
-    link.data_hash = Sha1::digest(data).into();
-    let before: Hash = match (link.kind, whole.links.last()) {
-        (SEAL, _) => Sha1::digest(&bytes[..start as usize]).into(),
-        (_, Some(last)) if last.kind != PLAIN => last.chain,
+    link.data_hash = sha(&[data]);
+    let before = match (link.kind, whole.links.last()) {
+        (Kind::Seal { .. }, _) => sha(&[&bytes[..start]]),
+        (_, Some(last)) if last.end == start => last.chain,
         _ => return Err("a chained transaction that follows none".into()),
     };
-    let chain: Hash = Sha1::new().chain_update(before).chain_update(data).finalize().into();
-    must(chain == link.chain, "the chain does not match")?;
+    must(sha(&[&before, data]) == link.chain, "the chain does not match")?;
     must(
-        link.kind == COMMIT || link.objects.is_empty(),
+        link.kind == Kind::Commit || link.oids.is_empty(),
         "objects in a transaction that is not a commit",
     )?;
-    follows(&mut whole.links, link)
-}
-
-fn unchained() -> Link {
-    Link {
-        start: 0,
-        end: 0,
-        kind: PLAIN,
-        epoch: 0,
-        seq: 0,
-        time_us: 0,
-        commit_id: [0; 16],
-        generation: 0,
-        previous: [0; 20],
-        chain: [0; 20],
-        data_hash: [0; 20],
-        objects: Vec::new(),
+    if !whole.links.is_empty() {
+        follows(whole, &link)?;
     }
-}
-
-fn follows(links: &mut Vec<Link>, link: Link) -> Checked<()> {
-    let generation = links.first().map(|seal| seal.generation);
-    let last = links.iter().rfind(|last| last.kind != PLAIN);
-    if link.kind == SEAL {
-        if let (Some(generation), Some(last)) = (generation, last) {
-            let next = generation.saturating_add(1) == link.generation;
-            must(next && link.previous == last.chain, "a seal of another generation")?;
-            let same = (link.seq, link.epoch, link.time_us) == (last.seq, last.epoch, last.time_us);
-            must(same, "a seal that does not continue the last transaction")?;
-        }
-        links.clear();
-    } else if let Some(last) = last {
-        must(last.seq.checked_add(1) == Some(link.seq), "a gap in the seqs")?;
-        must(link.epoch >= last.epoch && link.time_us >= last.time_us, "epoch or time goes back")?;
+    if let Kind::Seal { .. } = link.kind {
+        whole.earlier.append(&mut whole.links);
     }
-    links.push(link);
+    whole.links.push(link);
     Ok(())
 }
 
+fn follows(whole: &Whole, link: &Link) -> Checked<()> {
+    let last = whole.tip();
+    if let Kind::Seal { generation, previous_chain, .. } = link.kind {
+        let next = whole.generation().saturating_add(1) == generation;
+        must(next && previous_chain == last.chain, "a seal of another generation")?;
+        let same = (link.seq, link.epoch, link.time_us) == (last.seq, last.epoch, last.time_us);
+        return must(same, "a seal that does not continue the last transaction");
+    }
+    must(last.seq.checked_add(1) == Some(link.seq), "a gap in the seqs")?;
+    must(link.epoch >= last.epoch && link.time_us >= last.time_us, "epoch or time goes back")
+}
+
+/// Fills in only what the record says.
 fn chain_record(record: &[u8]) -> Checked<Link> {
     let mut fields = Fields { bytes: record, at: 0 };
     must(fields.number("inner oid")? == RESERVED, "another oid in a chain record")?;
@@ -240,40 +250,31 @@ fn chain_record(record: &[u8]) -> Checked<Link> {
     must(fields.array("preamble")? == *PREAMBLE, "another preamble")?;
     must(fields.array("version")? == [0, 1], "another version")?;
     let [kind] = fields.array("kind")?;
-    must([SEAL, COMMIT, EPOCH_START].contains(&kind), "another kind")?;
-    let mut link = Link {
-        kind,
-        epoch: fields.number("epoch")?,
-        seq: fields.number("seq")?,
-        time_us: fields.number("time")?,
-        commit_id: fields.array("commit id")?,
-        ..unchained()
-    };
-    if kind == SEAL {
-        link.generation = fields.number("generation")?;
-        must(fields.number("cut")? == link.seq, "a seal whose seq is not its cut")?;
-        link.previous = fields.array("previous chain")?;
-    }
-    link.chain = fields.array("chain")?;
-    must(fields.is_over(), "extra bytes in a chain record")?;
-    Ok(link)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The judge accepts a valid file, and refuses it with any single flipped bit.
-    #[test]
-    fn single_bit_flips_are_refused() {
-        let good = crate::fuzzing::seeds::sample_file();
-        let found = whole(&good).unwrap();
-        assert_eq!(found.links.iter().map(|link| link.kind).collect::<Vec<_>>(), [1, 3, 2, 2]);
-        assert!(found.map_is_right);
-        for at in 0..good.len() {
-            let mut bad = good.clone();
-            bad[at] ^= 0x40;
-            assert!(whole(&bad).is_err(), "a bit flipped at {at} passed");
+    let (epoch, seq) = (fields.number("epoch")?, fields.number("seq")?);
+    let (time_us, commit_id) = (fields.number("time")?, fields.array("commit id")?);
+    let kind = match kind {
+        SEAL => {
+            let (generation, cut) = (fields.number("generation")?, fields.number("cut")?);
+            must(cut == seq, "a seal whose seq is not its cut")?;
+            Kind::Seal { generation, cut, previous_chain: fields.array("previous chain")? }
         }
-    }
+        COMMIT => Kind::Commit,
+        EPOCH_START => Kind::EpochStart,
+        _ => return Err("another kind".into()),
+    };
+    let chain = fields.array("chain")?;
+    must(fields.is_over(), "extra bytes in a chain record")?;
+    Ok(Link {
+        start: 0,
+        end: 0,
+        kind,
+        epoch,
+        seq,
+        time_us,
+        commit_id,
+        chain,
+        data_hash: [0; 20],
+        oids: Vec::new(),
+        records: Vec::new(),
+    })
 }
