@@ -18,6 +18,10 @@ pub mod raft_voters;
 pub mod switch;
 
 use std::collections::BTreeSet;
+use std::fmt::{self, Debug, Display};
+use std::marker::PhantomData;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
@@ -25,10 +29,61 @@ use stateright::{Checker, HasDiscoveries, Model};
 /// Threads of one search.
 const THREADS: usize = 2;
 
-/// A model that can tell what it is and what happened in it.
-pub trait Checked: Model {
-    /// Which rule is off.
-    fn rule(&self) -> String;
+/// A model: how far its search goes, which of its rules are off, and which points of interest the search has reached.
+#[derive(Clone)]
+pub struct Protocol<Scope, Rule, Point = ()> {
+    scope: Scope,
+    off: Vec<Rule>,
+    /// A bit for each point. Clones share it.
+    seen: Arc<AtomicU32>,
+    point: PhantomData<Point>,
+}
+
+impl<Scope, Rule: PartialEq, Point> Protocol<Scope, Rule, Point> {
+    pub fn new(scope: Scope) -> Self {
+        Protocol { scope, off: Vec::new(), seen: Arc::default(), point: PhantomData }
+    }
+
+    pub fn without(mut self, rule: Rule) -> Self {
+        self.off.push(rule);
+        self
+    }
+
+    fn on(&self, rule: Rule) -> bool {
+        !self.off.contains(&rule)
+    }
+}
+
+impl<Scope, Rule, Point: Copy + Debug + Into<u32>> Protocol<Scope, Rule, Point> {
+    fn saw(&self, point: Point) {
+        // A write in every state would slow down the other thread.
+        if !self.has_seen(point) {
+            self.seen.fetch_or(1 << point.into(), Ordering::Relaxed);
+        }
+    }
+
+    fn has_seen(&self, point: Point) -> bool {
+        self.seen.load(Ordering::Relaxed) & 1 << point.into() != 0
+    }
+
+    /// Fails unless the search has reached all these points.
+    #[track_caller]
+    pub fn reached(&self, points: &[Point]) {
+        let missed: Vec<&Point> = points.iter().filter(|point| !self.has_seen(**point)).collect();
+        assert!(missed.is_empty(), "the search never reached {missed:?}");
+    }
+}
+
+/// Names the rules that are off.
+impl<Scope, Rule: Debug, Point> Display for Protocol<Scope, Rule, Point> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let off: Vec<String> = self.off.iter().map(|rule| format!("{rule:?}")).collect();
+        f.pad(&if off.is_empty() { "all rules".into() } else { off.join(" ") })
+    }
+}
+
+/// A model that can tell what happened in it.
+pub trait Checked: Model + Display {
     /// One line of a counterexample.
     fn trace(&self, state: &Self::State, step: Option<&Self::Action>) -> String;
 }
@@ -40,11 +95,15 @@ pub struct Searched {
     pub seconds: f64,
 }
 
-pub fn print_head() {
+/// Waits until no other test searches, since each search uses both cores. Then prints the head of the table.
+pub fn one_at_a_time() -> MutexGuard<'static, ()> {
+    static SEARCHING: Mutex<()> = Mutex::new(());
+    let guard = SEARCHING.lock().unwrap_or_else(PoisonError::into_inner);
     println!(
-        "{:<22} {:<22} {:>10} {:>6} {:>8}  killed by",
+        "\n{:<22} {:<22} {:>10} {:>6} {:>8}  killed by",
         "model", "rule off", "states", "depth", "seconds"
     );
+    guard
 }
 
 fn print_row(model: &str, rule: &str, searched: &Searched, by: &str) {
@@ -56,8 +115,8 @@ fn print_row(model: &str, rule: &str, searched: &Searched, by: &str) {
 pub fn hold<M>(name: &str, model: M) -> M
 where
     M: Checked + Clone + Send + Sync + 'static,
-    M::State: Clone + std::fmt::Debug + std::hash::Hash + PartialEq + Send + Sync,
-    M::Action: Clone + std::fmt::Debug + PartialEq + Send + Sync,
+    M::State: Clone + Debug + std::hash::Hash + PartialEq + Send + Sync,
+    M::Action: Clone + Debug + PartialEq + Send + Sync,
 {
     let begun = Instant::now();
     let search = model.clone().checker().threads(THREADS).finish_when(HasDiscoveries::AnyFailures);
@@ -67,7 +126,7 @@ where
         depth: search.max_depth(),
         seconds: begun.elapsed().as_secs_f64(),
     };
-    print_row(name, &model.rule(), &searched, "-");
+    print_row(name, &model.to_string(), &searched, "-");
     let found = search.discoveries();
     for property in model.properties() {
         let is_failure = property.expectation.discovery_is_failure();
@@ -84,8 +143,8 @@ where
 pub fn fall<M>(name: &str, model: M, property: &'static str)
 where
     M: Checked + Clone + Send + Sync + 'static,
-    M::State: Clone + std::fmt::Debug + std::hash::Hash + PartialEq + Send + Sync,
-    M::Action: Clone + std::fmt::Debug + PartialEq + Send + Sync,
+    M::State: Clone + Debug + std::hash::Hash + PartialEq + Send + Sync,
+    M::Action: Clone + Debug + PartialEq + Send + Sync,
 {
     let begun = Instant::now();
     let wanted = HasDiscoveries::AnyOf(BTreeSet::from([property]));
@@ -96,10 +155,15 @@ where
         seconds: begun.elapsed().as_secs_f64(),
     };
     let found = search.discovery(property);
-    print_row(name, &model.rule(), &searched, if found.is_some() { property } else { "NOTHING" });
+    print_row(
+        name,
+        &model.to_string(),
+        &searched,
+        if found.is_some() { property } else { "NOTHING" },
+    );
     let Some(path) = found else {
         let others: Vec<_> = search.discoveries().into_keys().collect();
-        panic!("{name} without {} keeps {property}; found: {others:?}", model.rule());
+        panic!("{name} without {model} keeps {property}; found: {others:?}");
     };
     if std::env::var_os("PACKMASTER_MODEL_TRACES").is_some() {
         println!("{}", story(&model, property, path));
@@ -114,5 +178,5 @@ fn story<M: Checked>(
     let lines = path.into_vec().into_iter();
     let lines: Vec<String> =
         lines.map(|(state, step)| model.trace(&state, step.as_ref())).collect();
-    format!("{property} is broken, with {}:\n  {}", model.rule(), lines.join("\n  "))
+    format!("{property} is broken, with {model}:\n  {}", lines.join("\n  "))
 }

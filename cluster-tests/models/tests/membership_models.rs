@@ -3,28 +3,13 @@
 //! `cargo test -p cluster-tests --test membership_models -- --nocapture` prints the tables. One search at a time: each takes
 //! both cores. `--ignored` runs the larger scopes. `PACKMASTER_MODEL_TRACES=1` prints each counterexample.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use packmaster_models::data_voters::DataVoters;
 use packmaster_models::identity::Identity;
 use packmaster_models::raft_rejoin::RaftRejoin;
 use packmaster_models::raft_voters::RaftVoters;
-use packmaster_models::{data_voters, fall, hold, identity, print_head, raft_rejoin, raft_voters};
-
-fn one_at_a_time() -> MutexGuard<'static, ()> {
-    static SEARCHING: Mutex<()> = Mutex::new(());
-    let guard = SEARCHING.lock().unwrap_or_else(PoisonError::into_inner);
-    println!();
-    print_head();
-    guard
-}
-
-fn hold_voters(name: &str, scope: data_voters::Scope, points: &[data_voters::Point]) {
-    let searched = hold(name, DataVoters::new(scope));
-    for point in points {
-        assert!(searched.has_seen(*point), "{name}: never: {point:?}");
-    }
-}
+use packmaster_models::{
+    data_voters, fall, hold, identity, one_at_a_time, raft_rejoin, raft_voters,
+};
 
 // ---- data voters ----
 
@@ -62,19 +47,23 @@ const TWO_LOST: data_voters::Scope = data_voters::Scope {
 fn any_voters_may_follow_the_settled_ones() {
     use data_voters::Point::*;
     let _guard = one_at_a_time();
-    hold_voters("voters", VOTERS, &[AllReplaced, UnopenedIgnored, ElectedAlone]);
-    hold_voters("two and a witness", WITNESS, &[Shrunk, Grown, UnopenedIgnored]);
-    hold_voters("a loss is accepted", GIVEN_UP, &[GivenUp, Grown]);
+    hold("voters", DataVoters::new(VOTERS)).reached(&[AllReplaced, UnopenedIgnored, ElectedAlone]);
+    hold("two and a witness", DataVoters::new(WITNESS)).reached(&[Shrunk, Grown, UnopenedIgnored]);
+    hold("a loss is accepted", DataVoters::new(GIVEN_UP)).reached(&[GivenUp, Grown]);
 }
 
 #[test]
 fn lost_disks_take_nothing_acknowledged_with_them() {
     use data_voters::Point::*;
     let _guard = one_at_a_time();
-    hold_voters("data lost", DATA_LOST, &[BoundCounted, FloorMissing, Recovered]);
-    hold_voters("Raft log lost", MEMORY_LOST, &[RetiredReplaced]);
-    hold_voters("promise lost", PROMISE_LOST, &[AllReplaced]);
-    hold_voters("any two of these", TWO_LOST, &[BoundCounted, FloorMissing, Recovered]);
+    hold("data lost", DataVoters::new(DATA_LOST)).reached(&[BoundCounted, FloorMissing, Recovered]);
+    hold("Raft log lost", DataVoters::new(MEMORY_LOST)).reached(&[RetiredReplaced]);
+    hold("promise lost", DataVoters::new(PROMISE_LOST)).reached(&[AllReplaced]);
+    hold("any two of these", DataVoters::new(TWO_LOST)).reached(&[
+        BoundCounted,
+        FloorMissing,
+        Recovered,
+    ]);
 }
 
 #[test]
@@ -160,26 +149,29 @@ const REPLACED: raft_rejoin::Scope =
 const REJOINS_OF_FIVE: raft_rejoin::Scope =
     raft_rejoin::Scope { nodes: 5, terms: 2, entries: 2, ..REJOINS };
 
-fn hold_rejoin(name: &str, scope: raft_rejoin::Scope, points: &[raft_rejoin::Point]) {
-    let searched = hold(name, RaftRejoin::new(scope));
-    for point in points {
-        assert!(searched.has_seen(*point), "{name}: never: {point:?}");
-    }
-}
-
 #[test]
 fn a_voter_rejoins_after_a_loss() {
     use raft_rejoin::Point::*;
     let _guard = one_at_a_time();
     let marked = raft_rejoin::Scope { marks: true, ..REJOINS };
-    hold_rejoin("three nodes", marked, &[VotedTwice, LateSnapshot, VotedAgain, AckedAgain]);
-    hold_rejoin("five nodes", REJOINS_OF_FIVE, &[VotedTwice, LateSnapshot, LostAckCounted]);
+    hold("three nodes", RaftRejoin::new(marked)).reached(&[
+        VotedTwice,
+        LateSnapshot,
+        VotedAgain,
+        AckedAgain,
+    ]);
+    hold("five nodes", RaftRejoin::new(REJOINS_OF_FIVE)).reached(&[
+        VotedTwice,
+        LateSnapshot,
+        LostAckCounted,
+    ]);
 }
 
 #[test]
 fn a_replaced_disk_that_still_runs_does_no_harm() {
     let _guard = one_at_a_time();
-    hold_rejoin("old and new disk", REPLACED, &[raft_rejoin::Point::OldDiskHeard]);
+    hold("old and new disk", RaftRejoin::new(REPLACED))
+        .reached(&[raft_rejoin::Point::OldDiskHeard]);
 }
 
 #[test]
@@ -187,17 +179,14 @@ fn voters_rejoin_after_two_losses() {
     use raft_rejoin::Point::*;
     let _guard = one_at_a_time();
     let marked = raft_rejoin::Scope { losses: 2, entries: 2, marks: true, ..REJOINS };
-    hold_rejoin("two losses, marked", marked, &[LostAgain]);
-    hold_rejoin(
-        "two losses",
-        raft_rejoin::Scope { losses: 2, ..REJOINS },
-        &[LostWhileRejoining, LateSnapshot],
-    );
-    hold_rejoin(
+    hold("two losses, marked", RaftRejoin::new(marked)).reached(&[LostAgain]);
+    hold("two losses", RaftRejoin::new(raft_rejoin::Scope { losses: 2, ..REJOINS }))
+        .reached(&[LostWhileRejoining, LateSnapshot]);
+    hold(
         "two losses of five",
-        raft_rejoin::Scope { losses: 2, ..REJOINS_OF_FIVE },
-        &[LostAckCounted],
-    );
+        RaftRejoin::new(raft_rejoin::Scope { losses: 2, ..REJOINS_OF_FIVE }),
+    )
+    .reached(&[LostAckCounted]);
 }
 
 #[test]
@@ -227,11 +216,13 @@ fn every_rule_of_rejoining_is_needed() {
 
 // ---- identities ----
 
+const ONE_FAULT: identity::Scope = identity::Scope { faults: 1 };
+
 #[test]
 fn nobody_is_taken_for_another() {
     use identity::Rule::*;
     let _guard = one_at_a_time();
-    hold("identity", Identity::new(1));
+    hold("identity", Identity::new(ONE_FAULT));
     let rules = [
         (AllAreBlank, "OneCluster"),
         (AnswerBinds, "OneCluster"),
@@ -241,14 +232,14 @@ fn nobody_is_taken_for_another() {
         (RescueNewId, "RescueFences"),
     ];
     for (rule, property) in rules {
-        fall("identity", Identity::new(1).without(rule), property);
+        fall("identity", Identity::new(ONE_FAULT).without(rule), property);
     }
 }
 
 #[test]
 fn every_state_has_a_way_out() {
     let _guard = one_at_a_time();
-    assert!(Identity::new(1).nothing_is_for_ever() > 1000);
+    assert!(Identity::new(ONE_FAULT).nothing_is_for_ever() > 1000);
 }
 
 // ---- larger scopes, for the long run ----
@@ -266,15 +257,10 @@ fn larger_scopes_of_voters() {
 fn a_voter_rejoins_in_larger_scopes() {
     use raft_rejoin::Point::*;
     let _guard = one_at_a_time();
-    hold_rejoin("from no leader", raft_rejoin::Scope { led: false, ..REJOINS }, &[LateSnapshot]);
-    hold_rejoin(
-        "four terms",
-        raft_rejoin::Scope { terms: 4, entries: 4, ..REJOINS },
-        &[LateSnapshot],
-    );
-    hold_rejoin(
-        "five, three terms",
-        raft_rejoin::Scope { terms: 3, ..REJOINS_OF_FIVE },
-        &[LostAckCounted],
-    );
+    hold("from no leader", RaftRejoin::new(raft_rejoin::Scope { led: false, ..REJOINS }))
+        .reached(&[LateSnapshot]);
+    hold("four terms", RaftRejoin::new(raft_rejoin::Scope { terms: 4, entries: 4, ..REJOINS }))
+        .reached(&[LateSnapshot]);
+    hold("five, three terms", RaftRejoin::new(raft_rejoin::Scope { terms: 3, ..REJOINS_OF_FIVE }))
+        .reached(&[LostAckCounted]);
 }

@@ -5,12 +5,10 @@
 //! uses both cores. The searches that take longer need `--ignored`. `PACKMASTER_MODEL_TRACES=1` prints each
 //! counterexample.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use packmaster_models::election::{Election, Step};
 use packmaster_models::packs::Packs;
 use packmaster_models::switch::Switch;
-use packmaster_models::{election, fall, hold, packs, print_head, switch};
+use packmaster_models::{election, fall, hold, one_at_a_time, packs, switch};
 
 /// Three nodes, three epochs, three transactions, two crashes.
 const WHOLE: election::Scope = election::Scope { writes: 3, crashes: 2, ..election::Scope::NONE };
@@ -22,24 +20,19 @@ const PACK: switch::Scope =
 /// Without a crash or a broken disk: the rules that need neither are searched faster.
 const SOUND_PACK: switch::Scope = switch::Scope { crashes: 0, broken_disks: 0, ..PACK };
 
-fn one_at_a_time() -> MutexGuard<'static, ()> {
-    static SEARCHING: Mutex<()> = Mutex::new(());
-    let guard = SEARCHING.lock().unwrap_or_else(PoisonError::into_inner);
-    println!();
-    print_head();
-    guard
-}
-
 // ---- election and commit ----
 
 #[test]
 fn elections_keep_every_acknowledged_commit() {
     use election::Point::*;
     let _guard = one_at_a_time();
-    let searched = hold("election", Election::new(WHOLE));
-    for point in [MasterFenced, ElectedBelowFloor, FloorFetched, TailCut, UnsyncedLost] {
-        assert!(searched.has_seen(point), "the search never reached {point:?}");
-    }
+    hold("election", Election::new(WHOLE)).reached(&[
+        MasterFenced,
+        ElectedBelowFloor,
+        FloorFetched,
+        TailCut,
+        UnsyncedLost,
+    ]);
 }
 
 /// Figure 8 of the Raft paper: the first master has a transaction that no other node has, the second wrote a different
@@ -94,8 +87,11 @@ const FOUR_EPOCHS: election::Scope =
 #[test]
 fn four_epochs_searched_from_late_states() {
     let _guard = one_at_a_time();
-    hold("election, 4 epochs", Election::new(FOUR_EPOCHS).seeded(&[FIGURE_8, OPENED]));
-    let figure_8 = Election::new(FOUR_EPOCHS).seeded(&[FIGURE_8]);
+    hold(
+        "election, 4 epochs",
+        Election::new(election::Scope { seeds: &[FIGURE_8, OPENED], ..FOUR_EPOCHS }),
+    );
+    let figure_8 = Election::new(election::Scope { seeds: &[FIGURE_8], ..FOUR_EPOCHS });
     fall("figure 8", figure_8.without(election::Rule::OwnEpochCommits), "LeaderCompleteness");
 }
 
@@ -138,8 +134,7 @@ fn nodes_that_lost_data_take_no_part_until_recovered() {
     use election::Rule::*;
     let _guard = one_at_a_time();
     let damage = election::Scope { writes: 1, damages: 1, ..election::Scope::NONE };
-    let searched = hold("damaged tail", Election::new(damage));
-    assert!(searched.has_seen(election::Point::Recovered));
+    hold("damaged tail", Election::new(damage)).reached(&[election::Point::Recovered]);
     let damage = || Election::new(election::Scope { writes: 2, ..damage });
     fall("damaged tail", damage().without(RecoveringNotCounted), "LeaderCompleteness");
     fall("damaged tail", damage().without(RecoveredWhole), "LeaderCompleteness");
@@ -168,21 +163,16 @@ const BOUNDS: election::Scope =
 fn the_known_end_of_a_lost_file_counts_in_elections() {
     use election::Rule::*;
     let _guard = one_at_a_time();
-    let searched = hold("bounds", Election::new(election::Scope { damages: 1, ..BOUNDS }));
-    for point in [election::Point::BoundCounted, election::Point::FloorMissing] {
-        assert!(searched.has_seen(point), "the search never reached {point:?}");
-    }
+    hold("bounds", Election::new(election::Scope { damages: 1, ..BOUNDS }))
+        .reached(&[election::Point::BoundCounted, election::Point::FloorMissing]);
     let one = || Election::new(election::Scope { writes: 2, damages: 1, ..BOUNDS });
     fall("bounds", one().without(RecoveringNotCounted), "LeaderCompleteness");
     fall("bounds", one().without(BoundIsEnd), "BoundHonest");
     fall("bounds", one().without(FloorHeld), "LeaderCompleteness");
     fall("bounds", one().without(RecoveredWhole), "LeaderCompleteness");
     let lives = election::Scope { crashes: 1, damages: 1, lives: true, ..BOUNDS };
-    let searched = hold("elected lives", Election::new(election::Scope { crashes: 0, ..lives }));
-    assert!(
-        searched.has_seen(election::Point::ElectedAlone),
-        "the search never reached ElectedAlone"
-    );
+    hold("elected lives", Election::new(election::Scope { crashes: 0, ..lives }))
+        .reached(&[election::Point::ElectedAlone]);
     fall("elected lives", Election::new(lives).without(BootCounts), "LeaderCompleteness");
 }
 
@@ -194,8 +184,7 @@ const VOTERS: election::Scope = election::Scope { nodes: 4, changes: 2, ..electi
 fn voters_change_by_one_node_at_a_time() {
     use election::Rule::*;
     let _guard = one_at_a_time();
-    let searched = hold("voters", Election::new(VOTERS));
-    assert!(searched.has_seen(election::Point::VotersChanged));
+    hold("voters", Election::new(VOTERS)).reached(&[election::Point::VotersChanged]);
     fall("voters", Election::new(VOTERS).without(DifferByOne), "LeaderCompleteness");
     fall("voters", Election::new(VOTERS).without(OpenedBeforeChange), "QuorumsOverlap");
     fall("voters", Election::new(VOTERS).without(NewVotersCommit), "AckedIsDurable");
@@ -207,12 +196,16 @@ fn voters_change_by_one_node_at_a_time() {
 fn a_switch_to_a_new_generation_loses_nothing() {
     use switch::Point::*;
     let _guard = one_at_a_time();
-    let searched = hold("switch", Switch::new(PACK));
-    let points =
-        [Switched, Cancelled, MarkExtended, BasesDiffered, Flipped, Rebased, Fetched, FlipUndone];
-    for point in points {
-        assert!(searched.has_seen(point), "the search never reached {point:?}");
-    }
+    hold("switch", Switch::new(PACK)).reached(&[
+        Switched,
+        Cancelled,
+        MarkExtended,
+        BasesDiffered,
+        Flipped,
+        Rebased,
+        Fetched,
+        FlipUndone,
+    ]);
 }
 
 #[test]
@@ -239,11 +232,26 @@ fn every_rule_of_the_switch_is_needed() {
 // ---- packs in the control log ----
 
 /// Two masterships, and packs that are started, cancelled, cancelled and started again.
-const LOG: packs::Scope =
-    packs::Scope { epochs: 3, starts: 3, cancels: 2, writes: 3, builds: false, broken_disk: false };
+const LOG: packs::Scope = packs::Scope {
+    epochs: 3,
+    starts: 3,
+    cancels: 2,
+    writes: 3,
+    builds: false,
+    broken_disk: false,
+    second_wall_only: false,
+};
+const SECOND_WALL: packs::Scope = packs::Scope { second_wall_only: true, ..LOG };
 /// Nodes build the base of one pack, and the first one builds wrong bytes.
-const BUILDS: packs::Scope =
-    packs::Scope { epochs: 1, starts: 1, cancels: 0, writes: 0, builds: true, broken_disk: true };
+const BUILDS: packs::Scope = packs::Scope {
+    epochs: 1,
+    starts: 1,
+    cancels: 0,
+    writes: 0,
+    builds: true,
+    broken_disk: true,
+    ..LOG
+};
 /// Nodes build for two packs of one epoch.
 const TWO_PACKS: packs::Scope =
     packs::Scope { starts: 2, cancels: 1, broken_disk: false, ..BUILDS };
@@ -252,18 +260,15 @@ const TWO_PACKS: packs::Scope =
 fn late_commands_about_packs_do_no_harm() {
     use packs::Point::*;
     let _guard = one_at_a_time();
-    let searched = hold("packs", Packs::new(LOG));
-    let points =
-        [CancelledAndStartedAgain, StartedAgainAfterElection, LateSealRefused, RepeatRefused];
-    for point in points {
-        assert!(searched.has_seen(point), "the search never reached {point:?}");
-    }
-    let searched = hold("packs, bases", Packs::new(BUILDS));
-    for point in [FirstBaseOutvoted, SwitchedWithoutTheOdd] {
-        assert!(searched.has_seen(point), "the search never reached {point:?}");
-    }
+    hold("packs", Packs::new(LOG)).reached(&[
+        CancelledAndStartedAgain,
+        StartedAgainAfterElection,
+        LateSealRefused,
+        RepeatRefused,
+    ]);
+    hold("packs, bases", Packs::new(BUILDS)).reached(&[FirstBaseOutvoted, SwitchedWithoutTheOdd]);
     // If the seal of another pack were agreed after all, the master would cancel the pack.
-    let second = Packs::new(LOG).without(packs::Rule::SealNamesPack).judge_the_second_wall();
+    let second = Packs::new(SECOND_WALL).without(packs::Rule::SealNamesPack);
     hold("packs, second wall", second);
 }
 
@@ -284,8 +289,8 @@ fn every_rule_of_packs_in_the_log_is_needed() {
         fall("packs", Packs::new(scope).without(rule), property);
     }
     // Without the first rule, the second one (`ForeignSealCancelled`) is needed.
-    let neither = Packs::new(LOG).without(SealNamesPack).without(ForeignSealCancelled);
-    fall("packs", neither.judge_the_second_wall(), "GenerationEquivalent");
+    let neither = Packs::new(SECOND_WALL).without(SealNamesPack).without(ForeignSealCancelled);
+    fall("packs", neither, "GenerationEquivalent");
 }
 
 // ---- larger scopes, for the long run ----

@@ -39,49 +39,19 @@ mod rules;
 mod state;
 mod steps;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-
 pub use rules::{Point, Rule, Scope};
 pub use state::{Broken, Disk, EPOCHS_MAX, NODES_MAX, Node, Step, World};
 use stateright::{Model, Property};
 use steps::bit;
 pub use steps::{read_quorum, write_quorum};
 
-use super::Checked;
 use super::election::Name;
 use super::log::Log;
+use super::{Checked, Protocol};
 
-#[derive(Clone)]
-pub struct DataVoters {
-    pub scope: Scope,
-    pub off: Option<Rule>,
-    seen: Arc<AtomicU32>,
-}
+pub type DataVoters = Protocol<Scope, Rule, Point>;
 
 impl DataVoters {
-    pub fn new(scope: Scope) -> DataVoters {
-        DataVoters { scope, off: None, seen: Arc::default() }
-    }
-
-    pub fn without(self, rule: Rule) -> DataVoters {
-        DataVoters { off: Some(rule), ..self }
-    }
-
-    pub fn on(&self, rule: Rule) -> bool {
-        self.off != Some(rule)
-    }
-
-    fn saw(&self, point: Point) {
-        if !self.has_seen(point) {
-            self.seen.fetch_or(1 << point as u32, Ordering::Relaxed);
-        }
-    }
-
-    pub fn has_seen(&self, point: Point) -> bool {
-        self.seen.load(Ordering::Relaxed) & 1 << point as u32 != 0
-    }
-
     // ---- which steps are possible ----
 
     fn elections(&self, w: &World, out: &mut Vec<Step>) {
@@ -324,10 +294,6 @@ impl DataVoters {
 }
 
 impl Checked for DataVoters {
-    fn rule(&self) -> String {
-        self.off.map_or("all rules".into(), |rule| format!("{rule:?}"))
-    }
-
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| world.describe(step));
         format!("{step:<45} in {world:?}")

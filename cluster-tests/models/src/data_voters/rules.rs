@@ -104,3 +104,9 @@ pub enum Point {
     /// Acknowledged transactions were given up.
     GivenUp,
 }
+
+impl From<Point> for u32 {
+    fn from(point: Point) -> u32 {
+        point as u32
+    }
+}

@@ -51,65 +51,26 @@ mod rules;
 mod state;
 mod steps;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-
 pub use rules::{Point, Rule, Scope};
 pub use state::{Broken, EPOCHS_MAX, Lost, NODES_MAX, Name, Node, Step, World};
 use stateright::{Model, Property};
 use steps::bit;
 
-use super::Checked;
+use super::{Checked, Protocol};
 
-#[derive(Clone)]
-pub struct Election {
-    pub scope: Scope,
-    pub off: Option<Rule>,
-    /// Where the search starts: after each of these sequences of steps. Empty: at the beginning.
-    pub seeds: Vec<Vec<Step>>,
-    seen: Arc<AtomicU32>,
-}
+pub type Election = Protocol<Scope, Rule, Point>;
 
 impl Election {
-    pub fn new(scope: Scope) -> Election {
-        Election { scope, off: None, seeds: Vec::new(), seen: Arc::default() }
-    }
-
-    pub fn without(self, rule: Rule) -> Election {
-        Election { off: Some(rule), ..self }
-    }
-
-    /// From the middle: `seeds` name nodes by number, and are walked by the model's own steps.
-    pub fn seeded(self, seeds: &[&[Step]]) -> Election {
-        Election { seeds: seeds.iter().map(|seed| seed.to_vec()).collect(), ..self }
-    }
-
-    pub fn on(&self, rule: Rule) -> bool {
-        self.off != Some(rule)
-    }
-
-    fn saw(&self, point: Point) {
-        if !self.has_seen(point) {
-            self.seen.fetch_or(1 << point as u32, Ordering::Relaxed);
-        }
-    }
-
-    pub fn has_seen(&self, point: Point) -> bool {
-        self.seen.load(Ordering::Relaxed) & 1 << point as u32 != 0
-    }
-
     /// Old messages may be forgotten, unless a rule is off that makes them harmless.
     fn forgets(&self) -> bool {
         !matches!(
-            self.off,
-            Some(
-                Rule::PromiseStopsAppends
-                    | Rule::PromiseDurable
-                    | Rule::FenceStopsMaster
-                    | Rule::AckCarriesEpoch
-                    | Rule::BootChecked
-                    | Rule::ElectOnce
-            )
+            self.off[..],
+            [Rule::PromiseStopsAppends
+                | Rule::PromiseDurable
+                | Rule::FenceStopsMaster
+                | Rule::AckCarriesEpoch
+                | Rule::BootChecked
+                | Rule::ElectOnce]
         )
     }
 
@@ -363,9 +324,9 @@ impl Model for Election {
     type Action = Step;
 
     fn init_states(&self) -> Vec<World> {
-        match self.seeds.is_empty() {
+        match self.scope.seeds.is_empty() {
             true => vec![self.beginning()],
-            false => self.seeds.iter().map(|seed| self.walk(seed)).collect(),
+            false => self.scope.seeds.iter().map(|seed| self.walk(seed)).collect(),
         }
     }
 
@@ -396,10 +357,6 @@ impl Model for Election {
 }
 
 impl Checked for Election {
-    fn rule(&self) -> String {
-        self.off.map_or("all rules".into(), |rule| format!("{rule:?}"))
-    }
-
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| {
             format!("{:?}", step.map(|place| world.nodes[usize::from(place)].name.0))

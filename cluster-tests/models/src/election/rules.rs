@@ -1,5 +1,7 @@
 //! What a search is told: which rule is off, how far it goes, and what must happen in it.
 
+use super::Step;
+
 /// What can be switched off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
@@ -93,6 +95,8 @@ pub struct Scope {
     pub roll_backs: u8,
     /// Changes of the voters.
     pub changes: u8,
+    /// The search starts after each of these sequences of steps, which name nodes by number. Empty: at the beginning.
+    pub seeds: &'static [&'static [Step]],
 }
 
 impl Scope {
@@ -109,6 +113,7 @@ impl Scope {
         wipes: 0,
         roll_backs: 0,
         changes: 0,
+        seeds: &[],
     };
 }
 
@@ -128,4 +133,10 @@ pub enum Point {
     /// One report was enough: that of the elected process.
     ElectedAlone,
     VotersChanged,
+}
+
+impl From<Point> for u32 {
+    fn from(point: Point) -> u32 {
+        point as u32
+    }
 }

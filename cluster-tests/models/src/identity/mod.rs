@@ -35,7 +35,7 @@ use std::collections::HashMap;
 pub use state::{Broken, CLUSTERS_MAX, Cluster, Disk, GONE, HOSTS, Member, Memory, Step, World};
 use stateright::{Model, Property};
 
-use super::Checked;
+use super::{Checked, Protocol};
 
 /// What can be switched off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,26 +54,15 @@ pub enum Rule {
     RescueNewId,
 }
 
-#[derive(Clone)]
-pub struct Identity {
+#[derive(Clone, Copy, Debug)]
+pub struct Scope {
     /// How many things go wrong, disks replaced and rescues too many included.
     pub faults: u8,
-    pub off: Option<Rule>,
 }
 
+pub type Identity = Protocol<Scope, Rule>;
+
 impl Identity {
-    pub fn new(faults: u8) -> Identity {
-        Identity { faults, off: None }
-    }
-
-    pub fn without(self, rule: Rule) -> Identity {
-        Identity { off: Some(rule), ..self }
-    }
-
-    pub fn on(&self, rule: Rule) -> bool {
-        self.off != Some(rule)
-    }
-
     fn add_cluster(&self, w: &mut World, cluster: Cluster) -> u8 {
         let place = w.clusters.iter().position(|cluster| cluster.id == 0).expect("enabled");
         w.clusters[place] = cluster;
@@ -334,7 +323,7 @@ impl Model for Identity {
             if !w.any_majority() && disk.cluster != 0 && has_room {
                 out.push(Step::Rescue(host as u8));
             }
-            if w.faults < self.faults {
+            if w.faults < self.scope.faults {
                 self.faults_of(w, host, has_room, out);
             }
         }
@@ -372,7 +361,7 @@ impl Model for Identity {
             Property::sometimes("a whole cluster", |_, w: &World| w.is_whole()),
             Property::sometimes(
                 "a whole cluster after every fault",
-                |model: &Identity, w: &World| w.is_whole() && w.faults == model.faults,
+                |model: &Identity, w: &World| w.is_whole() && w.faults == model.scope.faults,
             ),
             Property::sometimes("two clusters, one of them by a rescue", |_, w: &World| {
                 w.clusters.iter().filter(|cluster| cluster.served).count() > 1
@@ -428,10 +417,6 @@ impl Identity {
 }
 
 impl Checked for Identity {
-    fn rule(&self) -> String {
-        self.off.map_or("all rules".into(), |rule| format!("{rule:?}"))
-    }
-
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| format!("{step:?}"));
         format!("{step:<32} in {world:?}")

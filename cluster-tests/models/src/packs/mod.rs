@@ -14,12 +14,10 @@
 mod steps;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use stateright::{Model, Property};
 
-use super::Checked;
+use super::{Checked, Protocol};
 
 pub const NODES: usize = 3;
 /// The node whose disk is broken, in a scope with one: the first that builds.
@@ -57,6 +55,8 @@ pub struct Scope {
     /// Nodes build bases and say so; otherwise a sealed pack can be switched to at once.
     pub builds: bool,
     pub broken_disk: bool,
+    /// That a foreign seal is agreed is no failure by itself: is the second wall enough?
+    pub second_wall_only: bool,
 }
 
 /// A command that was proposed. It is there for ever.
@@ -109,6 +109,12 @@ pub enum Point {
     SwitchedWithoutTheOdd,
 }
 
+impl From<Point> for u32 {
+    fn from(point: Point) -> u32 {
+        point as u32
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Pack {
     /// 0: there is none.
@@ -157,44 +163,9 @@ pub fn base(seal_of: u8, wrong: bool) -> u8 {
     2 * seal_of + u8::from(wrong)
 }
 
-#[derive(Clone)]
-pub struct Packs {
-    pub scope: Scope,
-    pub off: Vec<Rule>,
-    /// A foreign seal may be agreed: is the second wall enough?
-    second_wall_only: bool,
-    seen: Arc<AtomicU32>,
-}
+pub type Packs = Protocol<Scope, Rule, Point>;
 
 impl Packs {
-    pub fn new(scope: Scope) -> Packs {
-        Packs { scope, off: Vec::new(), second_wall_only: false, seen: Arc::default() }
-    }
-
-    pub fn without(mut self, rule: Rule) -> Packs {
-        self.off.push(rule);
-        self
-    }
-
-    /// That a foreign seal is agreed is no failure by itself.
-    pub fn judge_the_second_wall(self) -> Packs {
-        Packs { second_wall_only: true, ..self }
-    }
-
-    pub fn on(&self, rule: Rule) -> bool {
-        !self.off.contains(&rule)
-    }
-
-    fn saw(&self, point: Point) {
-        if !self.has_seen(point) {
-            self.seen.fetch_or(1 << point as u32, Ordering::Relaxed);
-        }
-    }
-
-    pub fn has_seen(&self, point: Point) -> bool {
-        self.seen.load(Ordering::Relaxed) & 1 << point as u32 != 0
-    }
-
     // ---- which steps are possible ----
 
     fn of_people(&self, w: &World, out: &mut Vec<Step>) {
@@ -298,11 +269,11 @@ impl Model for Packs {
         vec![
             Property::always("GenerationEquivalent", |_, w| held(w, Broken::GenerationEquivalent)),
             Property::always("SealOfItsPack", |model: &Packs, w: &World| {
-                w.pack.seal_of == 0 || w.pack.seal_of == w.pack.id || model.second_wall_only
+                w.pack.seal_of == 0 || w.pack.seal_of == w.pack.id || model.scope.second_wall_only
             }),
             Property::always("BaseOfItsPack", |model: &Packs, w: &World| {
                 let of_this = w.pack.agreed == 0 || w.pack.agreed / 2 == w.pack.seal_of;
-                of_this || model.second_wall_only
+                of_this || model.scope.second_wall_only
             }),
             Property::always("CancelledStays", |_, w| held(w, Broken::CancelledStays)),
             Property::always("CancelEndsItsPack", |_, w| held(w, Broken::CancelEndsItsPack)),
@@ -314,13 +285,6 @@ impl Model for Packs {
 }
 
 impl Checked for Packs {
-    fn rule(&self) -> String {
-        match &self.off[..] {
-            [] => "all rules".into(),
-            off => off.iter().map(|rule| format!("{rule:?}")).collect::<Vec<_>>().join(" "),
-        }
-    }
-
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| format!("{step:?}"));
         format!("{step:<60} in {world:?}")

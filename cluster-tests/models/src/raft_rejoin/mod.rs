@@ -47,14 +47,11 @@
 mod state;
 mod steps;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-
 pub use state::{Broken, Entry, Log, NODES_MAX, Node, Role, Sent, Step, TERMS_MAX, World};
 use stateright::{Model, Property};
 use steps::bit;
 
-use super::Checked;
+use super::{Checked, Protocol};
 
 /// What can be switched off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -102,6 +99,12 @@ pub enum Point {
     OldDiskHeard,
 }
 
+impl From<Point> for u32 {
+    fn from(point: Point) -> u32 {
+        point as u32
+    }
+}
+
 /// How far the search goes.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
@@ -120,36 +123,9 @@ pub struct Scope {
     pub old_disk: bool,
 }
 
-#[derive(Clone)]
-pub struct RaftRejoin {
-    pub scope: Scope,
-    pub off: Option<Rule>,
-    seen: Arc<AtomicU32>,
-}
+pub type RaftRejoin = Protocol<Scope, Rule, Point>;
 
 impl RaftRejoin {
-    pub fn new(scope: Scope) -> RaftRejoin {
-        RaftRejoin { scope, off: None, seen: Arc::default() }
-    }
-
-    pub fn without(self, rule: Rule) -> RaftRejoin {
-        RaftRejoin { off: Some(rule), ..self }
-    }
-
-    pub fn on(&self, rule: Rule) -> bool {
-        self.off != Some(rule)
-    }
-
-    fn saw(&self, point: Point) {
-        if !self.has_seen(point) {
-            self.seen.fetch_or(1 << point as u32, Ordering::Relaxed);
-        }
-    }
-
-    pub fn has_seen(&self, point: Point) -> bool {
-        self.seen.load(Ordering::Relaxed) & 1 << point as u32 != 0
-    }
-
     /// All that run: the nodes, and then the replaced disk.
     fn running(&self, w: &World) -> std::ops::Range<u8> {
         0..self.scope.nodes + u8::from(w.old_disk_of != 0)
@@ -255,9 +231,9 @@ impl RaftRejoin {
                     .filter_map(|loss| applied.rejoin(loss))
                     .min(),
             };
-            let least = match self.off {
-                Some(Rule::EntryAwaited) => Some(0),
-                Some(Rule::SnapshotHasEntry) => entry.map(|_| 0),
+            let least = match self.off[..] {
+                [Rule::EntryAwaited] => Some(0),
+                [Rule::SnapshotHasEntry] => entry.map(|_| 0),
                 _ => entry,
             };
             let Some(least) = least else { continue };
@@ -358,10 +334,6 @@ fn keeps_acknowledged(w: &World) -> bool {
 }
 
 impl Checked for RaftRejoin {
-    fn rule(&self) -> String {
-        self.off.map_or("all rules".into(), |rule| format!("{rule:?}"))
-    }
-
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| step.to_string());
         format!("{step:<45} in {world:?}")

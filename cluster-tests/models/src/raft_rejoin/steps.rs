@@ -189,7 +189,7 @@ impl RaftRejoin {
         }
         // No node comes back to a term below this one. Without most of the rules, it may.
         let is_bound =
-            !self.scope.old_disk && matches!(self.off, None | Some(Rule::SnapshotHasEntry));
+            !self.scope.old_disk && matches!(self.off[..], [] | [Rule::SnapshotHasEntry]);
         let floor = if is_bound { self.floor(w) } else { 0 };
         if is_bound {
             (1..=TERMS_MAX).for_each(|term| self.tidy_votes(w, term, floor));

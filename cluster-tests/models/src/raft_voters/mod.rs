@@ -37,7 +37,7 @@ pub use state::{Broken, Entry, Kind, Log, NODES_MAX, Node, Role, Step, TERMS_MAX
 use stateright::{Model, Property};
 use steps::bit;
 
-use super::Checked;
+use super::{Checked, Protocol};
 
 /// What can be switched off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,25 +69,9 @@ pub struct Scope {
     pub crashes: u8,
 }
 
-#[derive(Clone)]
-pub struct RaftVoters {
-    pub scope: Scope,
-    pub off: Option<Rule>,
-}
+pub type RaftVoters = Protocol<Scope, Rule>;
 
 impl RaftVoters {
-    pub fn new(scope: Scope) -> RaftVoters {
-        RaftVoters { scope, off: None }
-    }
-
-    pub fn without(self, rule: Rule) -> RaftVoters {
-        RaftVoters { off: Some(rule), ..self }
-    }
-
-    pub fn on(&self, rule: Rule) -> bool {
-        self.off != Some(rule)
-    }
-
     fn of_a_leader(&self, w: &World, leader: u8, out: &mut Vec<Step>) {
         let it = &w.nodes[usize::from(leader)];
         if it.applied < it.commit {
@@ -225,10 +209,6 @@ fn held(w: &World, what: Broken) -> bool {
 }
 
 impl Checked for RaftVoters {
-    fn rule(&self) -> String {
-        self.off.map_or("all rules".into(), |rule| format!("{rule:?}"))
-    }
-
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| step.to_string());
         format!("{step:<45} in {world:?}")

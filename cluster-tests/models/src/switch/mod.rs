@@ -24,15 +24,12 @@
 mod state;
 mod steps;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
-
 pub use state::{Base, Broken, EPOCHS_MAX, NODES, Node, Pack, Step, World};
 use stateright::{Model, Property};
 use steps::{bit, relinks};
 
-use super::Checked;
 use super::election::Name;
+use super::{Checked, Protocol};
 
 /// What can be switched off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,36 +78,15 @@ pub enum Point {
     FlipUndone,
 }
 
-#[derive(Clone)]
-pub struct Switch {
-    pub scope: Scope,
-    pub off: Option<Rule>,
-    seen: Arc<AtomicU32>,
+impl From<Point> for u32 {
+    fn from(point: Point) -> u32 {
+        point as u32
+    }
 }
 
+pub type Switch = Protocol<Scope, Rule, Point>;
+
 impl Switch {
-    pub fn new(scope: Scope) -> Switch {
-        Switch { scope, off: None, seen: Arc::default() }
-    }
-
-    pub fn without(self, rule: Rule) -> Switch {
-        Switch { off: Some(rule), ..self }
-    }
-
-    pub fn on(&self, rule: Rule) -> bool {
-        self.off != Some(rule)
-    }
-
-    fn saw(&self, point: Point) {
-        if !self.has_seen(point) {
-            self.seen.fetch_or(1 << point as u32, Ordering::Relaxed);
-        }
-    }
-
-    pub fn has_seen(&self, point: Point) -> bool {
-        self.seen.load(Ordering::Relaxed) & 1 << point as u32 != 0
-    }
-
     // ---- which steps are possible ----
 
     fn of_the_agreed_state(&self, w: &World, out: &mut Vec<Step>) {
@@ -377,10 +353,6 @@ impl Model for Switch {
 }
 
 impl Checked for Switch {
-    fn rule(&self) -> String {
-        self.off.map_or("all rules".into(), |rule| format!("{rule:?}"))
-    }
-
     fn trace(&self, world: &World, step: Option<&Step>) -> String {
         let step = step.map_or(String::new(), |step| {
             format!("{:?}", step.map(|place| world.nodes[usize::from(place)].name.0))
