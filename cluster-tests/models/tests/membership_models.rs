@@ -1,7 +1,8 @@
 //! Models of live membership, searched: with all rules everything holds; with any rule off there is a counterexample.
 //!
-//! `cargo test -p cluster-tests --test membership_models -- --nocapture` prints the tables. One search at a time: each takes
-//! both cores. `--ignored` runs the larger scopes. `PACKMASTER_MODEL_TRACES=1` prints each counterexample.
+//! `cargo test -p packmaster-models -- --nocapture` prints the tables. Large scopes need `--ignored long_run_`, and the
+//! largest `--ignored larger_scopes`.
+//! `PACKMASTER_MODEL_TRACES=1` prints each counterexample.
 
 use packmaster_models::data_voters::DataVoters;
 use packmaster_models::identity::Identity;
@@ -47,23 +48,41 @@ const TWO_LOST: data_voters::Scope = data_voters::Scope {
 fn any_voters_may_follow_the_settled_ones() {
     use data_voters::Point::*;
     let _guard = one_at_a_time();
-    hold("voters", DataVoters::new(VOTERS)).reached(&[AllReplaced, UnopenedIgnored, ElectedAlone]);
-    hold("two and a witness", DataVoters::new(WITNESS)).reached(&[Shrunk, Grown, UnopenedIgnored]);
-    hold("a loss is accepted", DataVoters::new(GIVEN_UP)).reached(&[GivenUp, Grown]);
+    hold("voters", DataVoters::new(ONE_CHANGE)).reached(&[
+        AllReplaced,
+        UnopenedIgnored,
+        ElectedAlone,
+    ]);
+    hold(
+        "two and a witness",
+        DataVoters::new(data_voters::Scope { epochs: 4, writes: 1, changes: 3, ..WITNESS }),
+    )
+    .reached(&[Shrunk, Grown, UnopenedIgnored]);
+    hold(
+        "a loss is accepted",
+        DataVoters::new(data_voters::Scope { epochs: 4, changes: 3, ..GIVEN_UP }),
+    )
+    .reached(&[GivenUp, Grown]);
 }
 
 #[test]
 fn lost_disks_take_nothing_acknowledged_with_them() {
     use data_voters::Point::*;
     let _guard = one_at_a_time();
-    hold("data lost", DataVoters::new(DATA_LOST)).reached(&[BoundCounted, FloorMissing, Recovered]);
-    hold("Raft log lost", DataVoters::new(MEMORY_LOST)).reached(&[RetiredReplaced]);
-    hold("promise lost", DataVoters::new(PROMISE_LOST)).reached(&[AllReplaced]);
-    hold("any two of these", DataVoters::new(TWO_LOST)).reached(&[
+    hold("data lost", DataVoters::new(data_voters::Scope { nodes: 3, ..DATA_LOST })).reached(&[
         BoundCounted,
         FloorMissing,
         Recovered,
     ]);
+    hold(
+        "Raft log lost",
+        DataVoters::new(data_voters::Scope { epochs: 2, changes: 1, ..MEMORY_LOST }),
+    )
+    .reached(&[RetiredReplaced]);
+    hold(
+        "promise lost",
+        DataVoters::new(data_voters::Scope { epochs: 2, changes: 1, ..PROMISE_LOST }),
+    );
 }
 
 #[test]
@@ -108,8 +127,7 @@ const RAFT_ALONE: raft_voters::Scope = raft_voters::Scope { voters: 0b001, crash
 #[test]
 fn raft_voters_change_one_by_one() {
     let _guard = one_at_a_time();
-    hold("Raft's voters", RaftVoters::new(RAFT));
-    hold("from one", RaftVoters::new(raft_voters::Scope { changes: 3, crashes: 0, ..RAFT_ALONE }));
+    hold("Raft's voters", RaftVoters::new(raft_voters::Scope { terms: 2, ..RAFT }));
     hold("from one", RaftVoters::new(RAFT_ALONE));
 }
 
@@ -153,29 +171,23 @@ const REJOINS_OF_FIVE: raft_rejoin::Scope =
 fn a_voter_rejoins_after_a_loss() {
     use raft_rejoin::Point::*;
     let _guard = one_at_a_time();
-    let marked = raft_rejoin::Scope { marks: true, ..REJOINS };
-    hold("three nodes", RaftRejoin::new(marked)).reached(&[
-        VotedTwice,
-        LateSnapshot,
-        VotedAgain,
-        AckedAgain,
-    ]);
-    hold("five nodes", RaftRejoin::new(REJOINS_OF_FIVE)).reached(&[
-        VotedTwice,
-        LateSnapshot,
-        LostAckCounted,
-    ]);
+    hold(
+        "three nodes",
+        RaftRejoin::new(raft_rejoin::Scope { terms: 2, entries: 2, marks: true, ..REJOINS }),
+    )
+    .reached(&[VotedTwice, LateSnapshot, AckedAgain]);
 }
 
 #[test]
 fn a_replaced_disk_that_still_runs_does_no_harm() {
     let _guard = one_at_a_time();
-    hold("old and new disk", RaftRejoin::new(REPLACED))
+    hold("old and new disk", RaftRejoin::new(raft_rejoin::Scope { terms: 2, ..REPLACED }))
         .reached(&[raft_rejoin::Point::OldDiskHeard]);
 }
 
 #[test]
-fn voters_rejoin_after_two_losses() {
+#[ignore = "the long run"]
+fn long_run_voters_rejoin_after_two_losses() {
     use raft_rejoin::Point::*;
     let _guard = one_at_a_time();
     let marked = raft_rejoin::Scope { losses: 2, entries: 2, marks: true, ..REJOINS };
@@ -242,7 +254,62 @@ fn every_state_has_a_way_out() {
     assert!(Identity::new(ONE_FAULT).nothing_is_for_ever() > 1000);
 }
 
-// ---- larger scopes, for the long run ----
+// ---- large scopes, for the long run ----
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_any_voters_may_follow_the_settled_ones() {
+    use data_voters::Point::*;
+    let _guard = one_at_a_time();
+    hold("voters", DataVoters::new(VOTERS)).reached(&[AllReplaced, UnopenedIgnored, ElectedAlone]);
+    hold("two and a witness", DataVoters::new(WITNESS)).reached(&[Shrunk, Grown, UnopenedIgnored]);
+    hold("a loss is accepted", DataVoters::new(GIVEN_UP)).reached(&[GivenUp, Grown]);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_lost_disks_take_nothing_acknowledged_with_them() {
+    use data_voters::Point::*;
+    let _guard = one_at_a_time();
+    hold("data lost", DataVoters::new(DATA_LOST)).reached(&[BoundCounted, FloorMissing, Recovered]);
+    hold("Raft log lost", DataVoters::new(MEMORY_LOST)).reached(&[RetiredReplaced]);
+    hold("promise lost", DataVoters::new(PROMISE_LOST)).reached(&[AllReplaced]);
+    hold("any two of these", DataVoters::new(TWO_LOST)).reached(&[
+        BoundCounted,
+        FloorMissing,
+        Recovered,
+    ]);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_raft_voters_change_one_by_one() {
+    let _guard = one_at_a_time();
+    hold("Raft's voters", RaftVoters::new(RAFT));
+    hold("from one", RaftVoters::new(raft_voters::Scope { changes: 3, crashes: 0, ..RAFT_ALONE }));
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_voter_rejoins_after_a_loss() {
+    use raft_rejoin::Point::*;
+    let _guard = one_at_a_time();
+    let marked = raft_rejoin::Scope { marks: true, ..REJOINS };
+    hold("three nodes", RaftRejoin::new(marked)).reached(&[
+        VotedTwice,
+        LateSnapshot,
+        VotedAgain,
+        AckedAgain,
+    ]);
+    hold("five nodes", RaftRejoin::new(REJOINS_OF_FIVE)).reached(&[
+        VotedTwice,
+        LateSnapshot,
+        LostAckCounted,
+    ]);
+    hold("old and new disk", RaftRejoin::new(REPLACED)).reached(&[OldDiskHeard]);
+}
+
+// ---- still larger scopes ----
 
 #[test]
 #[ignore = "some minutes, 1 GB"]

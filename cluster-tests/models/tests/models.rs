@@ -1,8 +1,8 @@
 //! Exhaustive searches of the models: with all rules every property holds; without any single rule there is a
 //! counterexample.
 //!
-//! `cargo test --workspace --test models -- --nocapture` prints the tables. Only one search runs at a time, since each
-//! uses both cores. The searches that take longer need `--ignored`. `PACKMASTER_MODEL_TRACES=1` prints each
+//! `cargo test -p packmaster-models -- --nocapture` prints the tables. Large scopes need `--ignored long_run_`, and the
+//! largest `--ignored larger_scopes`. `PACKMASTER_MODEL_TRACES=1` prints each
 //! counterexample.
 
 use packmaster_models::election::{Election, Step};
@@ -26,7 +26,7 @@ const SOUND_PACK: switch::Scope = switch::Scope { crashes: 0, broken_disks: 0, .
 fn elections_keep_every_acknowledged_commit() {
     use election::Point::*;
     let _guard = one_at_a_time();
-    hold("election", Election::new(WHOLE)).reached(&[
+    hold("election", Election::new(election::Scope { writes: 1, ..MUTANT })).reached(&[
         MasterFenced,
         ElectedBelowFloor,
         FloorFetched,
@@ -85,12 +85,8 @@ const FOUR_EPOCHS: election::Scope =
     election::Scope { epochs: 4, writes: 2, crashes: 2, ..election::Scope::NONE };
 
 #[test]
-fn four_epochs_searched_from_late_states() {
+fn a_master_commits_by_a_transaction_of_its_own_epoch() {
     let _guard = one_at_a_time();
-    hold(
-        "election, 4 epochs",
-        Election::new(election::Scope { seeds: &[FIGURE_8, OPENED], ..FOUR_EPOCHS }),
-    );
     let figure_8 = Election::new(election::Scope { seeds: &[FIGURE_8], ..FOUR_EPOCHS });
     fall("figure 8", figure_8.without(election::Rule::OwnEpochCommits), "LeaderCompleteness");
 }
@@ -129,26 +125,30 @@ fn every_rule_of_elections_is_needed() {
 
 // ---- disks that lost something ----
 
+const DAMAGE: election::Scope = election::Scope { writes: 1, damages: 1, ..election::Scope::NONE };
+const WIPE: election::Scope =
+    election::Scope { writes: 1, crashes: 1, wipes: 1, ..election::Scope::NONE };
+const ROLL_BACK: election::Scope =
+    election::Scope { writes: 1, roll_backs: 1, ..election::Scope::NONE };
+
 #[test]
 fn nodes_that_lost_data_take_no_part_until_recovered() {
     use election::Rule::*;
     let _guard = one_at_a_time();
-    let damage = election::Scope { writes: 1, damages: 1, ..election::Scope::NONE };
-    hold("damaged tail", Election::new(damage)).reached(&[election::Point::Recovered]);
-    let damage = || Election::new(election::Scope { writes: 2, ..damage });
+    hold("damaged tail", Election::new(election::Scope { epochs: 2, ..DAMAGE }))
+        .reached(&[election::Point::Recovered]);
+    let damage = || Election::new(election::Scope { writes: 2, ..DAMAGE });
     fall("damaged tail", damage().without(RecoveringNotCounted), "LeaderCompleteness");
     fall("damaged tail", damage().without(RecoveredWhole), "LeaderCompleteness");
 
-    let wipe = election::Scope { writes: 1, crashes: 1, wipes: 1, ..election::Scope::NONE };
-    hold("empty disk", Election::new(wipe));
-    fall("empty disk", Election::new(wipe).without(WipedNotCounted), "LeaderCompleteness");
-    fall("empty disk", Election::new(wipe).without(WipedNotAcked), "LeaderCompleteness");
+    hold("empty disk", Election::new(election::Scope { epochs: 2, ..WIPE }));
+    fall("empty disk", Election::new(WIPE).without(WipedNotCounted), "LeaderCompleteness");
+    fall("empty disk", Election::new(WIPE).without(WipedNotAcked), "LeaderCompleteness");
 
-    let roll_back = election::Scope { writes: 1, roll_backs: 1, ..election::Scope::NONE };
-    hold("rolled-back disk", Election::new(roll_back));
+    hold("rolled-back disk", Election::new(election::Scope { epochs: 2, ..ROLL_BACK }));
     fall(
         "rolled-back disk",
-        Election::new(roll_back).without(RollBackNoticed),
+        Election::new(ROLL_BACK).without(RollBackNoticed),
         "LeaderCompleteness",
     );
 }
@@ -163,7 +163,7 @@ const BOUNDS: election::Scope =
 fn the_known_end_of_a_lost_file_counts_in_elections() {
     use election::Rule::*;
     let _guard = one_at_a_time();
-    hold("bounds", Election::new(election::Scope { damages: 1, ..BOUNDS }))
+    hold("bounds", Election::new(election::Scope { epochs: 2, damages: 1, ..BOUNDS }))
         .reached(&[election::Point::BoundCounted, election::Point::FloorMissing]);
     let one = || Election::new(election::Scope { writes: 2, damages: 1, ..BOUNDS });
     fall("bounds", one().without(RecoveringNotCounted), "LeaderCompleteness");
@@ -171,7 +171,7 @@ fn the_known_end_of_a_lost_file_counts_in_elections() {
     fall("bounds", one().without(FloorHeld), "LeaderCompleteness");
     fall("bounds", one().without(RecoveredWhole), "LeaderCompleteness");
     let lives = election::Scope { crashes: 1, damages: 1, lives: true, ..BOUNDS };
-    hold("elected lives", Election::new(election::Scope { crashes: 0, ..lives }))
+    hold("elected lives", Election::new(election::Scope { epochs: 2, crashes: 0, ..lives }))
         .reached(&[election::Point::ElectedAlone]);
     fall("elected lives", Election::new(lives).without(BootCounts), "LeaderCompleteness");
 }
@@ -184,7 +184,8 @@ const VOTERS: election::Scope = election::Scope { nodes: 4, changes: 2, ..electi
 fn voters_change_by_one_node_at_a_time() {
     use election::Rule::*;
     let _guard = one_at_a_time();
-    hold("voters", Election::new(VOTERS)).reached(&[election::Point::VotersChanged]);
+    hold("voters", Election::new(election::Scope { epochs: 2, changes: 1, ..VOTERS }))
+        .reached(&[election::Point::VotersChanged]);
     fall("voters", Election::new(VOTERS).without(DifferByOne), "LeaderCompleteness");
     fall("voters", Election::new(VOTERS).without(OpenedBeforeChange), "QuorumsOverlap");
     fall("voters", Election::new(VOTERS).without(NewVotersCommit), "AckedIsDurable");
@@ -196,15 +197,12 @@ fn voters_change_by_one_node_at_a_time() {
 fn a_switch_to_a_new_generation_loses_nothing() {
     use switch::Point::*;
     let _guard = one_at_a_time();
-    hold("switch", Switch::new(PACK)).reached(&[
+    hold("switch", Switch::new(switch::Scope { epochs: 2, packs: 1, ..SOUND_PACK })).reached(&[
         Switched,
         Cancelled,
         MarkExtended,
-        BasesDiffered,
         Flipped,
         Rebased,
-        Fetched,
-        FlipUndone,
     ]);
 }
 
@@ -293,7 +291,66 @@ fn every_rule_of_packs_in_the_log_is_needed() {
     fall("packs", neither, "GenerationEquivalent");
 }
 
-// ---- larger scopes, for the long run ----
+// ---- large scopes, for the long run ----
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_elections_keep_every_acknowledged_commit() {
+    use election::Point::*;
+    let _guard = one_at_a_time();
+    hold("election", Election::new(WHOLE)).reached(&[
+        MasterFenced,
+        ElectedBelowFloor,
+        FloorFetched,
+        TailCut,
+        UnsyncedLost,
+    ]);
+    hold(
+        "election, 4 epochs",
+        Election::new(election::Scope { seeds: &[FIGURE_8, OPENED], ..FOUR_EPOCHS }),
+    );
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_elections_survive_lost_data() {
+    use election::Point::*;
+    let _guard = one_at_a_time();
+    hold("damaged tail", Election::new(DAMAGE)).reached(&[Recovered]);
+    hold("empty disk", Election::new(WIPE));
+    hold("rolled-back disk", Election::new(ROLL_BACK));
+    hold("bounds", Election::new(election::Scope { damages: 1, ..BOUNDS }))
+        .reached(&[BoundCounted, FloorMissing]);
+    hold("elected lives", Election::new(election::Scope { damages: 1, lives: true, ..BOUNDS }))
+        .reached(&[ElectedAlone]);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_voters_change_by_one_node_at_a_time() {
+    use election::Point::*;
+    let _guard = one_at_a_time();
+    hold("voters", Election::new(VOTERS)).reached(&[VotersChanged]);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_switch_loses_nothing() {
+    use switch::Point::*;
+    let _guard = one_at_a_time();
+    hold("switch", Switch::new(PACK)).reached(&[
+        Switched,
+        Cancelled,
+        MarkExtended,
+        BasesDiffered,
+        Flipped,
+        Rebased,
+        Fetched,
+        FlipUndone,
+    ]);
+}
+
+// ---- still larger scopes ----
 
 #[test]
 #[ignore = "some minutes"]
