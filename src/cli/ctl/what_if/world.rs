@@ -18,6 +18,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Member, PeerMessage};
+use packmaster_server::telemetry::parse_status;
 
 use super::SECOND_US;
 use super::client::{Client, Seen, record};
@@ -218,7 +219,7 @@ impl World {
     }
 
     pub fn status(&mut self, node: usize) -> Result<Status> {
-        Ok(serde_json::from_slice(&self.ask(node, Verb::Status(admin::Status {}))?.json)?)
+        Ok(parse_status(&self.ask(node, Verb::Status(admin::Status {}))?.json)?)
     }
 
     /// Of the running nodes that know the most decisions, the master is preferred.

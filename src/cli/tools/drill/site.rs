@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_server::config::{OneOrMore, RawConfig, RawListen, RawTls};
+use packmaster_server::telemetry::parse_status;
 
 use super::shell::Shell;
 use crate::tools::playground::Stop;
@@ -209,7 +210,7 @@ impl Site {
         loop {
             self.check_processes()?;
             let ended = self.shell.try_line(&line)?;
-            let present = match serde_json::from_str::<Status>(&ended.stdout) {
+            let present = match parse_status(ended.stdout.as_bytes()) {
                 Ok(status) => match find(&status) {
                     Some(found) => return Ok(found),
                     None => status.summary,
