@@ -309,7 +309,13 @@ impl Schedule {
         }
         if options.rollbacks > 0 {
             weights[weight::ROT_MOST] = 0;
-            unlucky.clear();
+            if options.rot_in_snapshots {
+                for kind in [weight::IMAGE, weight::ROLLBACK, weight::REPLACE, weight::LOSE] {
+                    weights[kind] = 0;
+                }
+            } else {
+                unlucky.clear();
+            }
         }
         if options.two_stay {
             unlucky = vec![2];

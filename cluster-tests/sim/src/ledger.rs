@@ -174,10 +174,20 @@ impl Ledger {
         Ledger { disks, started, voters, members_change, ..Ledger::default() }
     }
 
-    /// All disks are put back, so seqs, epochs and Raft indexes will occur again. Only the transactions stay known.
-    pub fn begin_again(&mut self) {
-        let nodes = self.disks.len();
-        let old = std::mem::replace(self, Ledger::new(nodes, nodes, false));
+    /// A ledger for the disks as they are now, which knows only the voters, and which disks were damaged.
+    pub fn of_snapshots(&self) -> Ledger {
+        let mut ledger = Ledger::new(self.disks.len(), 0, self.members_change);
+        ledger.voters = self.voters.clone();
+        for (view, now) in ledger.disks.iter_mut().zip(&self.disks) {
+            view.fate = now.fate;
+        }
+        ledger
+    }
+
+    /// All disks are put back, so seqs, epochs and Raft indexes will occur again. Of what has happened since `snapshots`,
+    /// only the transactions stay known.
+    pub fn begin_again(&mut self, snapshots: Ledger) {
+        let old = std::mem::replace(self, snapshots);
         (self.txs, self.bases, self.tags, self.sometimes) =
             (old.txs, old.bases, old.tags, old.sometimes);
         self.forged = old.forged;

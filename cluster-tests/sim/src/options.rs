@@ -37,8 +37,10 @@ pub struct Options {
     pub proxies: usize,
     /// Silent proxies are forgotten sooner than some faults last.
     pub forgets_proxies: bool,
-    /// How often all disks are put back from snapshots during the faults. No other disk is damaged.
+    /// How often all disks are put back from snapshots during the faults. No single disk is reset or replaced.
     pub rollbacks: u64,
+    /// With `rollbacks`: the disks of a minority may rot, also before the snapshots.
+    pub rot_in_snapshots: bool,
     /// Simulated milliseconds with faults. Afterwards all faults end, and the cluster must settle.
     pub faults_ms: u64,
     /// Whether to print the trace while it grows.
@@ -101,6 +103,7 @@ impl Default for Options {
             proxies: 0,
             forgets_proxies: false,
             rollbacks: 0,
+            rot_in_snapshots: false,
             faults_ms: 8000,
             echo: false,
             maintenance: false,
@@ -153,6 +156,13 @@ impl Options {
     pub fn with_rollbacks() -> Options {
         let favour = vec![(weight::PACK, 2), (weight::PACK_AGAIN, 0), (weight::PROMOTE, 40)];
         Options { rollbacks: 2, favour, durability: Some("majority"), ..Options::with_proxies() }
+    }
+
+    /// The same, and bits often flip on one disk.
+    pub fn with_rotten_rollbacks() -> Options {
+        let mut options = Options { rot_in_snapshots: true, ..Options::with_rollbacks() };
+        options.favour.push((weight::ROT, 40));
+        options
     }
 
     /// One node of an older version, and many lost files: after those, the newest command would be proposed.
@@ -253,7 +263,8 @@ impl Options {
             }
             5 => Options { damages_sole_voter: true, faults_ms: 4000, ..Options::with_witness() },
             6 => Options { durability: Some(durability), ..Options::with_witness() },
-            _ => return Options::with_rollbacks(),
+            _ if !witness && rng.chance(500) => return Options::with_rotten_rollbacks(),
+            _ => return Options { witness, ..Options::with_rollbacks() },
         };
         Options { proxies: rng.index(2), ..options }
     }

@@ -13,7 +13,7 @@ use crate::parse::Hash;
 /// Nodes, numbered from 0.
 type Set = BTreeSet<usize>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Voters {
     /// The voters that were proposed for each epoch; at 0 the first ones.
     proposed: BTreeMap<u64, Vec<Set>>,

@@ -21,6 +21,15 @@ impl World {
         self.trace.line(format_args!("snapshots of all disks;{}", self.ledger.describe()));
         let images: Vec<Image> = self.hosts.iter().map(|host| host.medium.lock().image()).collect();
         let kept = self.ledger.committed_top.map_or(0, |(seq, _)| seq);
+        let ledger = self.ledger.of_snapshots();
+        let damage =
+            Vec::from_iter(self.hosts.iter().map(|host| (host.damage_unseen, host.out.clone())));
+        if self.any_recovers() {
+            self.count("snapshot of a damaged disk");
+        }
+        if (0..nodes).any(|node| self.ledger.is_alone(node)) && self.options.witness {
+            self.count("snapshot of a sole voter beside a witness");
+        }
         let known = (self.commands.clone(), self.raft_leaders.clone());
         let lost_us = [3000, 50_000, 300_000, 1_000_000, 2_000_000][self.rng.index(5)];
         self.until(self.now + lost_us, |_| false);
@@ -33,8 +42,11 @@ impl World {
         self.let_proxies_finish();
         self.give_up_history(kept);
         self.trace.line(format_args!("FAULT all disks are put back, to seq {kept} or later"));
-        self.ledger.begin_again();
+        self.ledger.begin_again(ledger);
         (self.commands, self.raft_leaders) = known;
+        for (host, (is_unseen, out)) in self.hosts.iter_mut().zip(damage) {
+            (host.damage_unseen, host.refused, host.out) = (is_unseen, out.is_some(), out);
+        }
         for (node, image) in images.iter().enumerate() {
             self.hosts[node].medium.lock().restore(image);
             self.look(node);

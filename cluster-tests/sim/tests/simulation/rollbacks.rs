@@ -5,6 +5,8 @@ use packmaster_sim::Options;
 use crate::seeds::{Length, short_and_long};
 
 short_and_long!(
+    disks_are_put_back_beside_a_witness,
+    rotten_disks_are_put_back,
     no_proxy_carries_a_lost_history_into_a_cluster_that_was_put_back,
     no_proxy_carries_a_lost_history_into_a_single_node_that_was_put_back
 );
@@ -26,5 +28,22 @@ fn no_proxy_carries_a_lost_history_into_a_single_node_that_was_put_back(length: 
         &options,
         16,
         &["acknowledged commit given up", "client of a forgotten proxy"],
+    );
+}
+
+fn disks_are_put_back_beside_a_witness(length: Length) {
+    let options = Options { witness: true, ..Options::with_rollbacks() };
+    length.all_happen(
+        &options,
+        16,
+        &["acknowledged commit given up", "snapshot of a sole voter beside a witness"],
+    );
+}
+
+fn rotten_disks_are_put_back(length: Length) {
+    length.all_happen(
+        &Options::with_rotten_rollbacks(),
+        16,
+        &["acknowledged commit given up", "snapshot of a damaged disk"],
     );
 }
