@@ -7,6 +7,7 @@ mod request;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render;
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin;
 use packmaster_proto::admin::AdminReply;
 use packmaster_proto::admin::admin_request::Verb as Request;
@@ -222,8 +223,8 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
 
 /// Whether the node has taken all steps to its role, and is in step.
 fn has_its_role(row: &NodeStatus) -> bool {
-    let counts = ["master", "slave", "witness"].contains(&&*row.role) && row.raft_voter;
-    row.in_step && (counts || row.role == "learner")
+    let counts = (row.is_data_voter() || row.is(NodeRole::Witness)) && row.raft_voter;
+    row.in_step && (counts || row.is(NodeRole::Learner))
 }
 
 fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
@@ -245,7 +246,7 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     follow(client, common, reply, "is changed, and in step", |row| {
         row.is_some_and(|row| {
             let has_role =
-                asked.role.is_none_or(|role| (role == Role::Learner) == (row.role == "learner"));
+                asked.role.is_none_or(|role| (role == Role::Learner) == row.is(NodeRole::Learner));
             let is_there = asked.peer.as_ref().is_none_or(|peer| row.addresses.peer == *peer);
             has_role && is_there && has_its_role(row)
         })
@@ -275,7 +276,7 @@ fn follow(
                 let json = serde_json::json!({"outcome": "done", "message": text});
                 return Ok(Answer { text, json, code: 0 });
             }
-            let is_silent = row.is_some_and(|row| !row.answering && row.role != "leaving");
+            let is_silent = row.is_some_and(|row| !row.answering && !row.is(NodeRole::Leaving));
             if is_silent && disk_checked.elapsed() >= SHOW_EVERY {
                 refuse_new_disk(client, node)?;
                 disk_checked = Instant::now();

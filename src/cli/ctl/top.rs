@@ -9,6 +9,7 @@ use packmaster_core::admin::model::NodeStatus;
 use packmaster_core::admin::render::{bytes, plain_table};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopObject};
+use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin::Top;
 use packmaster_proto::admin::admin_request::Verb;
 
@@ -55,7 +56,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     };
     let (mut tops, mut missing) = (Vec::new(), Vec::new());
     thread::scope(|scope| {
-        let serving = status.nodes.iter().filter(|node| node.role != "witness");
+        let serving = status.nodes.iter().filter(|node| !node.is(NodeRole::Witness));
         let asked: Vec<_> = serving.map(|node| (node, scope.spawn(|| ask(node)))).collect();
         for (node, asked) in asked {
             match asked.join().expect("a request does not panic") {

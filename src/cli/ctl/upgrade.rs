@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use packmaster_core::admin::model::{Formats, NodeStatus, Status, Verdict};
 use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::words::NodeRole;
 use packmaster_core::control::COMMAND_LEVEL;
 use packmaster_core::versions::{DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, Protocols};
 use serde::Serialize;
@@ -73,7 +74,7 @@ fn check(status: &Status, program: &str) -> Check {
     let mut others: Vec<&NodeStatus> =
         status.nodes.iter().filter(|node| node.version != program).collect();
     // Nodes without a vote first, since a fault of the new version does least harm there. The master last, so that it moves once.
-    others.sort_by_key(|node| (node.role == "master", node.raft_voter));
+    others.sort_by_key(|node| (node.is(NodeRole::Master), node.raft_voter));
     let mut obstacles: Vec<String> =
         others.iter().filter_map(|node| incompatibility(node, program)).collect();
     if status.command_level > COMMAND_LEVEL {

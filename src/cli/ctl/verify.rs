@@ -7,6 +7,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 
@@ -66,7 +67,7 @@ pub(super) fn wanted<'a>(
     node: Option<&str>,
 ) -> Result<Vec<&'a NodeStatus>, Failure> {
     let Some(name) = node else {
-        return Ok(status.nodes.iter().filter(|row| row.role != "witness").collect());
+        return Ok(status.nodes.iter().filter(|row| !row.is(NodeRole::Witness)).collect());
     };
     match status.node(name) {
         Some(row) => Ok(vec![row]),

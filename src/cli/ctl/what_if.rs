@@ -13,6 +13,7 @@ use packmaster_core::admin::config::Shown;
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::milliseconds;
+use packmaster_core::replication::quorum::Durability;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use serde::Serialize;
@@ -197,7 +198,9 @@ fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<F
     at_risk.push(
         match master.as_ref().map(|name| world.lost_commits(world.index(name))).transpose()? {
             None => "without a master, nothing is given up".into(),
-            Some(0) if live.durability != "local" => "no acknowledged commit is lost".into(),
+            Some(0) if !live.has_durability(Durability::Local) => {
+                "no acknowledged commit is lost".into()
+            }
             Some(lost) => format!(
                 "{lost} acknowledged commits of the simulated clients are lost; durability is {}",
                 live.durability

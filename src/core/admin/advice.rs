@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use packmaster_proto::control::{Member, Process, QuarantineCause};
+use packmaster_proto::control::{Member, OddityKind, Process, QuarantineCause};
 
 use super::model::{CertificateStatus, NodeStatus, PackNode, Status, Verdict};
 use super::shell::{printable, quoted};
@@ -453,7 +453,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     if let Some(pack) = &status.pack {
         // A pack continues without a node whose base was outvoted.
         let is_odd = |name: &str| status.node(name).is_some_and(|node| node.odd_build.is_some());
-        let failed = |node: &&PackNode| node.phase.starts_with("failed") && !is_odd(&node.name);
+        let failed = |node: &&PackNode| node.has_failed() && !is_odd(&node.name);
         given.push(match pack.nodes.iter().find(failed) {
             Some(it) => Advice::CancelPack { name: it.name.clone(), phase: it.phase.clone() },
             None => Advice::FollowPack,
@@ -493,7 +493,7 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
             return Some(Advice::SetAddress { at, peer });
         }
         let refused = view.refused.iter().any(|id| view.name(*id) == node.name);
-        let odd = node.disbelieved.iter().find(|it| it.kind == "turns away");
+        let odd = node.disbelieved.iter().find(|it| it.is(OddityKind::TurnsAway));
         if let Some(it) = odd.filter(|_| !refused && at.process.is_some()) {
             let why = format!("{} cannot connect to it: {}", it.seen_by, it.what);
             return Some(Advice::CheckConfiguration { at, why });

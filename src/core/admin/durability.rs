@@ -48,10 +48,9 @@ pub struct LossStatus {
 }
 
 pub(super) fn durability(view: &ClusterView) -> DurabilityStatus {
-    let setting = Durability::from_name(&view.durability).unwrap_or(Durability::Majority);
     let master = view.open_master().and_then(|id| view.fresh_beat(id)).cloned().unwrap_or_default();
     DurabilityStatus {
-        permits: setting.permits().to_owned(),
+        permits: view.durability().permits().to_owned(),
         only_on_master: master.acknowledged_seq.saturating_sub(master.committed_seq),
         only_on_master_ms: master.report().alone_ms,
         waits_for: waits_for(view, &master.report().waits_for)
@@ -66,7 +65,7 @@ pub(super) fn durability(view: &ClusterView) -> DurabilityStatus {
 
 /// The voters that commits wait for by the master's report, and those that the next commit would wait for.
 fn waits_for(view: &ClusterView, said: &[u64]) -> Vec<NodeId> {
-    if view.durability != Durability::All.name() || view.open_master().is_none() {
+    if view.durability() != Durability::All || view.open_master().is_none() {
         return Vec::new();
     }
     let away = |id: &NodeId| said.contains(&id.0) || !view.in_step(*id);

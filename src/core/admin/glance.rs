@@ -4,7 +4,9 @@ use super::model::{NodeStatus, Status, Verdict};
 use super::render::{milliseconds, seconds};
 use super::shell::printable;
 use super::summary::{is_alone, is_majority_damaged};
+use super::words::NodeRole;
 use super::wrap::split_advice;
+use crate::replication::quorum::Durability;
 
 /// The headings for [`row`]. `age` is that of the other figures in the row.
 pub const COLUMNS: [&str; 8] = ["node", "role", "seq", "lag", "clients", "commit", "age", "state"];
@@ -40,12 +42,12 @@ fn data(status: &Status) -> &'static str {
         status
             .nodes
             .iter()
-            .filter(|node| ["master", "slave", "becoming-learner"].contains(&node.role.as_str()))
+            .filter(|node| node.is_data_voter() || node.is(NodeRole::BecomingLearner))
     };
     let sound = voters()
         .filter(|node| node.answering && node.quarantined.is_none() && !node.has_no_votes)
         .count();
-    if status.durability == "local" || status.durability_now.only_on_master > 0 {
+    if status.has_durability(Durability::Local) || status.durability_now.only_on_master > 0 {
         "newest commits AT RISK"
     } else if status.verdict == Verdict::Unavailable
         && (status.generation.is_none() || 2 * sound < voters().count())
@@ -67,7 +69,7 @@ pub fn recent_latency_ms(node: &NodeStatus) -> Option<f64> {
 
 /// The cells for [`COLUMNS`]. `age_ms` is the age of the status itself.
 pub fn row(node: &NodeStatus, age_ms: u64) -> [String; 8] {
-    let has_data = node.role != "witness" && node.seen_ms_ago.is_some();
+    let has_data = !node.is(NodeRole::Witness) && node.seen_ms_ago.is_some();
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let age = |ms: u64| match ms.saturating_add(age_ms) {
         ms @ ..9950 => format!("{:.1} s", ms as f64 / 1000.0),
@@ -78,7 +80,9 @@ pub fn row(node: &NodeStatus, age_ms: u64) -> [String; 8] {
         printable(&node.role),
         or_dash(has_data.then(|| node.seq.to_string())),
         // The master's heartbeat can only be older than those of its slaves.
-        or_dash((has_data && node.role != "master").then(|| node.lag.transactions.to_string())),
+        or_dash(
+            (has_data && !node.is(NodeRole::Master)).then(|| node.lag.transactions.to_string()),
+        ),
         or_dash(node.answering.then(|| node.clients.to_string())),
         or_dash(recent_latency_ms(node).map(milliseconds)),
         or_dash(node.seen_ms_ago.map(age)),

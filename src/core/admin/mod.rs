@@ -32,6 +32,7 @@ mod summary;
 pub mod testing;
 pub mod top;
 pub mod view;
+pub mod words;
 pub mod wrap;
 
 use packmaster_proto::admin::{AdminReply, Outcome};

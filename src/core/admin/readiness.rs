@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::model::{NodeStatus, Status};
 use super::view::ClusterView;
+use super::words::NodeRole;
 use crate::delays::{CUT_OFF_MS, SWITCH_MS};
 use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
@@ -167,7 +168,7 @@ pub fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     if is_named_master(status) {
         return Err(Unavailable::IsMaster);
     }
-    if own.role == "witness" {
+    if own.is(NodeRole::Witness) {
         return Err(Unavailable::Witness);
     }
     if is_drained(status) {
@@ -189,7 +190,7 @@ pub fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
 pub fn is_ready(status: &Status) -> Judgement {
     let own = own(status)?;
     match status.readiness.isolation {
-        _ if own.role == "witness" => Err(Unavailable::Witness),
+        _ if own.is(NodeRole::Witness) => Err(Unavailable::Witness),
         _ if is_drained(status) => Err(Unavailable::Drained),
         Some(isolation) => Err(Unavailable::Isolated(isolation)),
         None if status.master.is_none() => Err(Unavailable::NoMaster),

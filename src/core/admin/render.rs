@@ -4,11 +4,14 @@ use comfy_table::presets::NOTHING;
 use comfy_table::{
     Attribute, Cell, Color, ColumnConstraint, ContentArrangement, Table, TableComponent,
 };
+use packmaster_proto::control::OddityKind;
 
 use super::generations::Generations;
 use super::history::{Decision, History};
 use super::model::{NodeStatus, PackNode, PackStatus, Status, Verdict};
+use super::words::NodeRole;
 use super::{glance, wrap};
+use crate::replication::quorum::Durability;
 
 /// Longest text in the `why` column of the history, in characters. `--explain` shows it in full.
 const WHY_CHARS_MAX: usize = 70;
@@ -77,13 +80,13 @@ pub fn line(status: &Status) -> String {
     if status.paused {
         line.push_str(" · PAUSED");
     }
-    if status.durability != "majority" {
+    if !status.has_durability(Durability::Majority) {
         line.push_str(&format!(" · durability {}", status.durability));
         match &status.durability_now {
             now if !now.waits_for.is_empty() => {
                 line.push_str(&format!(", commits wait for {}", now.awaited()));
             }
-            now if status.durability == "local" => {
+            now if status.has_durability(Durability::Local) => {
                 line.push_str(&format!(", {} transactions only on the master", now.only_on_master));
             }
             _ => {}
@@ -116,7 +119,7 @@ fn facts(status: &Status) -> String {
          data    generation {generation}{garbage}\n        durability {durability}\n"
     );
     let mut label = "hosts";
-    for node in status.nodes.iter().filter(|node| node.role != "witness") {
+    for node in status.nodes.iter().filter(|node| !node.is(NodeRole::Witness)) {
         out += &format!("{:8}{} {}", std::mem::take(&mut label), node.name, node.addresses.durus);
         if node.seen_ms_ago.is_some() {
             out += &format!(
@@ -207,7 +210,8 @@ fn held_back(status: &Status) -> String {
 }
 
 fn open_ports(status: &Status) -> String {
-    let is_open = |node: &&NodeStatus| node.disbelieved.iter().any(|it| it.kind == "unprotected");
+    let is_open =
+        |node: &&NodeStatus| node.disbelieved.iter().any(|it| it.is(OddityKind::Unprotected));
     let open: Vec<&str> =
         status.nodes.iter().filter(is_open).map(|node| node.name.as_str()).collect();
     if open.is_empty() {
@@ -244,7 +248,7 @@ pub fn pack_line(pack: &PackStatus) -> String {
 
 /// Up to where each file was verified, what was repaired, and what was found.
 fn scrubs(status: &Status) -> String {
-    let known = status.nodes.iter().filter(|node| node.answering && node.role != "witness");
+    let known = status.nodes.iter().filter(|node| node.answering && !node.is(NodeRole::Witness));
     let proved: Vec<String> = known
         .clone()
         .filter_map(|node| {
@@ -343,7 +347,7 @@ fn if_master_died(status: &Status) -> String {
         None => format!("if {master} died, NO node could take over"),
     };
     match fate.transactions_at_risk {
-        0 if status.nodes.iter().all(|node| node.role != "slave") => {
+        0 if status.nodes.iter().all(|node| !node.is(NodeRole::Slave)) => {
             line.push_str(", and commits would be LOST with its disk")
         }
         0 => line.push_str(", and no acknowledged commit would be lost"),

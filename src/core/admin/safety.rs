@@ -10,10 +10,12 @@ use super::durability;
 use super::lag::{lag, tip};
 use super::model::{IfMasterDied, Loser, Verdict};
 use super::view::ClusterView;
+use crate::control::Role;
 use crate::policy::eligible::{
     Candidate, Ineligible, best, counts, electable, eligible, harmful_damage, position_counts,
 };
 use crate::policy::quorums::{self, Voters};
+use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Seq};
 
 /// A slave that lacks more transactions than this counts as behind. A busy cluster commits some hundreds between two
@@ -72,7 +74,9 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
     // Members that are to vote, and do not yet.
     let is_awaited = |it: &&Member| {
         let id = NodeId(it.id);
-        it.role == "voter" && !view.state.leaving.contains(&it.id) && !view.voters().contains(&id)
+        Role::of(it) == Some(Role::Voter)
+            && !view.state.leaving.contains(&it.id)
+            && !view.voters().contains(&id)
     };
     let awaited = view.state.members.iter().filter(is_awaited).map(|it| NodeId(it.id));
     for node in awaited {
@@ -127,7 +131,7 @@ pub(super) fn survives_failures(view: &ClusterView) -> u32 {
         return 0;
     }
     // With durability `all`, the next failed voter stops commits.
-    if view.durability == "all" {
+    if view.durability() == Durability::All {
         return 0;
     }
     // Commits would wait for a node that lacks much.
@@ -148,7 +152,7 @@ pub(super) fn survives_failures(view: &ClusterView) -> u32 {
 /// The heartbeat that makes the member eligible, or the reason why it is not.
 pub(super) fn fit<'a>(view: &'a ClusterView, member: &Member) -> Result<&'a Beat, Ineligible> {
     let beat = view.fresh_beat(NodeId(member.id)).ok_or(Ineligible::Silent)?;
-    eligible(member, beat, &view.state).map(|()| beat)
+    eligible(&view.applicant(member), beat).map(|()| beat)
 }
 
 /// Predicts the next election from the newest heartbeats: the present one if an epoch is fenced, and otherwise the one
@@ -162,7 +166,7 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
     let mut others = Vec::new();
     for member in view.state.members.iter().filter(|member| Some(NodeId(member.id)) != master) {
         let beat = view.fresh_beat(NodeId(member.id)).ok_or(Ineligible::Silent);
-        match beat.and_then(|beat| electable(member, beat, &view.state).map(|()| beat)) {
+        match beat.and_then(|beat| electable(&view.applicant(member), beat).map(|()| beat)) {
             Ok(beat) => candidates.push(candidate(view, member, beat, greatest)),
             Err(why) => others.push(Loser { name: member.name.clone(), why: why.to_string() }),
         }
@@ -212,7 +216,7 @@ fn is_split_without(view: &ClusterView, master: Option<NodeId>) -> bool {
 fn reports(view: &ClusterView, master: Option<NodeId>) -> Option<Vec<(NodeId, &Beat)>> {
     let voters = view.voters().into_iter().filter(|&id| Some(id) != master);
     let fresh = voters.filter_map(|id| Some((id, view.fresh_beat(id)?)));
-    let all: Vec<_> = fresh.filter(|(_, beat)| counts(beat, &view.state)).collect();
+    let all: Vec<_> = fresh.filter(|(_, beat)| counts(beat, view.agreed_file())).collect();
     let sound: Vec<_> =
         all.iter().copied().filter(|(_, beat)| harmful_damage(beat).is_none()).collect();
     let raft = Voters::count(&view.raft_voters(), |id| Some(*id) != master && view.takes_part(*id));
@@ -263,8 +267,8 @@ fn at_risk(view: &ClusterView, master: Option<NodeId>, winner: Option<&Candidate
     let (Some(master), Some(winner)) = (master.and_then(|id| view.beat(id)), winner) else {
         return 0;
     };
-    let acknowledged = match view.durability.as_str() {
-        "local" => tip(master).seq.max(master.acknowledged_seq),
+    let acknowledged = match view.durability() {
+        Durability::Local => tip(master).seq.max(master.acknowledged_seq),
         _ if master.acknowledged_seq > master.committed_seq => master.acknowledged_seq,
         _ => return 0,
     };

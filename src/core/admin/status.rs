@@ -1,7 +1,7 @@
 //! The status of the cluster as one node sees it: a pure function of what that node knows.
 
 use packmaster_proto::control::{
-    Beat, DamageContent, Disbelief, FilesReport, GenerationRecord, Member, OddityKind, PackState,
+    Beat, DamageContent, Disbelief, FilesReport, GenerationRecord, Member, PackState,
     QuarantineCause, RebaseMethod, RebaseProgress, Rebases, Rot,
 };
 
@@ -15,7 +15,9 @@ use super::model::{
 };
 use super::safety::{self, fit};
 use super::view::{ClusterView, LastBeat};
+use super::words::{NodeRole, oddity_name};
 use super::{certificate, durability, generations, hex, maintenance, rfc3339, summary};
+use crate::control::Role;
 use crate::policy::disk_space;
 use crate::policy::eligible::undrained;
 use crate::types::NodeId;
@@ -101,7 +103,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
     let position = position(beat);
     let tip = tip(beat);
     let answering = view.fresh_beat(id).is_some();
-    let fit = fit(view, member).and_then(|_| undrained(member, &view.state));
+    let fit = fit(view, member).and_then(|_| undrained(id, &member.name, view.state.maintenance()));
     let latency = beat.report().commit_latency.as_ref().zip(view.heard.get(&id));
     NodeStatus {
         name: member.name.clone(),
@@ -160,7 +162,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         disk_id: non_empty(&hex(&member.disk_uuid)),
         raft_voter: view.raft_voters().contains(&id),
         has_no_votes: beat.rejoins,
-        may_be_master: member.may_be_master && member.role == "voter",
+        may_be_master: member.may_be_master && Role::of(member) == Some(Role::Voter),
         tip_time: rfc3339(beat.report().tip_wall_us),
         certificate: certificate::certificate(view, id),
         data_dir: beat.report().process.as_ref().and_then(|process| non_empty(&process.data_dir)),
@@ -227,14 +229,7 @@ fn odd_build(view: &ClusterView, member: &Member) -> Option<String> {
 fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<Disbelieved> {
     let told = |by: NodeId, age_ms: u64, it: &Disbelief| Disbelieved {
         seen_by: view.name(by),
-        kind: match it.kind() {
-            OddityKind::Number => "number",
-            OddityKind::Stranger => "stranger",
-            OddityKind::Configuration => "configuration",
-            OddityKind::Unprotected => "unprotected",
-            OddityKind::TurnsAway => "turns away",
-        }
-        .to_owned(),
+        kind: oddity_name(it.kind()).to_owned(),
         what: it.what.clone(),
         seconds_ago: it.age_ms.saturating_add(age_ms) as f64 / 1000.0,
         times: it.times,
@@ -298,16 +293,16 @@ fn method_name(method: RebaseMethod) -> &'static str {
 
 fn role(view: &ClusterView, member: &Member) -> String {
     let elected = view.mastership().is_some_and(|elect| elect.master == member.id);
-    match member.role.as_str() {
-        _ if elected => "master".to_owned(),
-        _ if view.state.leaving.contains(&member.id) => "leaving".to_owned(),
-        // Its vote still counts.
-        "learner" if counts(view, member.id) => "becoming-learner".to_owned(),
-        "voter" if is_dropped(view, NodeId(member.id)) => "dropped".to_owned(),
-        "voter" if !view.voters().contains(&NodeId(member.id)) => "joining".to_owned(),
-        "voter" => "slave".to_owned(),
-        other => other.to_owned(),
-    }
+    let role = match Role::of(member) {
+        _ if elected => NodeRole::Master,
+        _ if view.state.leaving.contains(&member.id) => NodeRole::Leaving,
+        Some(Role::Learner) if counts(view, member.id) => NodeRole::BecomingLearner,
+        Some(Role::Voter) if is_dropped(view, NodeId(member.id)) => NodeRole::Dropped,
+        Some(Role::Voter) if !view.voters().contains(&NodeId(member.id)) => NodeRole::Joining,
+        Some(Role::Voter) => NodeRole::Slave,
+        _ => return member.role.clone(),
+    };
+    role.name().to_owned()
 }
 
 /// The others continue without this voter, beside a witness.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use packmaster_proto::control::Imported;
+use packmaster_proto::control::{Imported, OddityKind};
 use packmaster_proto::first_clause;
 
 use super::advice::has_successor;
@@ -10,6 +10,7 @@ use super::model::{NodeStatus, Status, Verdict};
 use super::render;
 use super::safety::{self, Shortfall};
 use super::view::ClusterView;
+use super::words::NodeRole;
 use crate::types::NodeId;
 
 /// Whether the data is safe and how many more failures the cluster survives, in one line.
@@ -63,7 +64,7 @@ fn different(status: &Status) -> String {
     let mut pairs = BTreeSet::new();
     let mut told = String::new();
     for node in &status.nodes {
-        for it in node.disbelieved.iter().filter(|it| it.kind == "configuration") {
+        for it in node.disbelieved.iter().filter(|it| it.is(OddityKind::Configuration)) {
             let (one, other) = (&node.name, &it.seen_by);
             if pairs.insert((one.min(other), one.max(other))) {
                 told += &format!(" {one} and {other} are configured differently: {}.", it.what);
@@ -110,7 +111,7 @@ fn healthy(status: &Status) -> String {
 
 /// Learners that do not follow the master. They do not change the verdict, since neither commits nor elections need them.
 fn learners(status: &Status) -> String {
-    let apart = status.nodes.iter().filter(|node| node.role == "learner" && !node.in_step);
+    let apart = status.nodes.iter().filter(|node| node.is(NodeRole::Learner) && !node.in_step);
     match apart.map(|node| node.name.as_str()).collect::<Vec<_>>()[..] {
         [] => String::new(),
         [name] => format!(" The learner {name} is not in step: its copy may lack commits."),
@@ -180,7 +181,7 @@ pub(super) fn is_majority_damaged(status: &Status) -> bool {
 
 /// The other members do not count yet.
 pub(super) fn is_alone(status: &Status) -> bool {
-    let counts = |node: &&NodeStatus| node.role == "master" || node.role == "slave";
+    let counts = |node: &&NodeStatus| node.is_data_voter();
     status.nodes.len() > 1 && status.nodes.iter().filter(counts).count() == 1
 }
 

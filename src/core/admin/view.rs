@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_proto::control::{Beat, ControlState, Elect, Member};
 
+use crate::control::Role;
+use crate::policy::eligible::{AgreedFile, Applicant};
 use crate::policy::{eligible, quorums};
-use crate::types::NodeId;
+use crate::replication::quorum::Durability;
+use crate::types::{Chain, Generation, NodeId};
 
 /// Everything that a status is made of: plain data, filled in by the core.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +55,26 @@ pub struct LastBeat {
 }
 
 impl ClusterView {
+    pub(super) fn durability(&self) -> Durability {
+        Durability::from_name(&self.durability).unwrap_or(Durability::Majority)
+    }
+
+    pub(super) fn agreed_file(&self) -> AgreedFile {
+        let current = self.state.generations.last()?;
+        Some((Generation(current.number), Chain::from_slice(&current.base_hash)))
+    }
+
+    pub(super) fn applicant(&self, member: &Member) -> Applicant {
+        let settled = &self.state.settled_voters;
+        Applicant {
+            role: Role::of(member).unwrap_or(Role::Learner),
+            is_counted: settled.is_empty() || settled.contains(&member.id),
+            may_be_master: member.may_be_master,
+            is_alone: self.state.members.len() <= 1,
+            file: self.agreed_file(),
+        }
+    }
+
     /// For how long `by` has heard nothing from `of`, in milliseconds; None if `by` does not answer.
     pub(super) fn silent_ms(&self, by: NodeId, of: NodeId) -> Option<u64> {
         Some(self.fresh_beat(by)?.views.iter().find(|it| it.node == of.0)?.silent_ms)
@@ -125,7 +148,11 @@ impl ClusterView {
                 elect.voters.iter().copied().map(NodeId).collect()
             }
             _ => {
-                let voters = self.state.members.iter().filter(|member| member.role == "voter");
+                let voters = self
+                    .state
+                    .members
+                    .iter()
+                    .filter(|member| Role::of(member) == Some(Role::Voter));
                 voters.map(|member| NodeId(member.id)).collect()
             }
         }
@@ -140,17 +167,17 @@ impl ClusterView {
     }
 
     pub(super) fn is_witness(&self, id: NodeId) -> bool {
-        self.member(id).is_some_and(|member| member.role == "witness")
+        self.member(id).is_some_and(|member| Role::of(member) == Some(Role::Witness))
     }
 
     /// The members that keep the data.
     pub(super) fn data_members(&self) -> impl Iterator<Item = &Member> {
-        self.state.members.iter().filter(|member| member.role != "witness")
+        self.state.members.iter().filter(|member| Role::of(member) != Some(Role::Witness))
     }
 
     /// Whether half of the data voters may continue without the others.
     pub(super) fn may_shrink(&self) -> bool {
-        self.has_witness() && self.durability != "all"
+        self.has_witness() && self.durability() != Durability::All
     }
 
     pub(super) fn has_witness(&self) -> bool {

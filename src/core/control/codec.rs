@@ -62,7 +62,11 @@ pub enum FieldError {
 impl State {
     /// As an encoded `ControlState`.
     pub fn encode(&self) -> Vec<u8> {
-        let state = pb::ControlState {
+        self.message().encode_to_vec()
+    }
+
+    pub(crate) fn message(&self) -> pb::ControlState {
+        pb::ControlState {
             format: STATE_FORMAT,
             members: self.members.values().map(put_member).collect(),
             epoch: self.epoch.0,
@@ -104,8 +108,7 @@ impl State {
             command_level: self.command_level,
             replacements: Some(self.replacements.clone()),
             rescues: self.rescues.iter().map(|id| Bytes::copy_from_slice(id)).collect(),
-        };
-        state.encode_to_vec()
+        }
     }
 
     /// Reads what `encode` has returned, and checks every field.
@@ -315,7 +318,7 @@ pub(super) fn get_member(member: &pb::Member) -> Result<Member, FieldError> {
         [] => None,
         uuid => Some(uuid.try_into().map_err(|_| FieldError::DiskUuid(uuid.len()))?),
     };
-    let role = Role::from_name(&member.role);
+    let role = Role::of(member);
     Ok(Member {
         id: some_node(member.id).ok_or(FieldError::Absurd("node 0 does not exist"))?,
         name: member.name.clone(),

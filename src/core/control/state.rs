@@ -45,6 +45,11 @@ impl Role {
         let roles = [Role::Voter, Role::Learner, Role::Witness];
         roles.into_iter().find(|role| role.name() == name)
     }
+
+    /// The role in a member's description; None if this version does not know it.
+    pub fn of(member: &packmaster_proto::control::Member) -> Option<Role> {
+        Role::from_name(&member.role)
+    }
 }
 
 /// A node that belongs to the cluster. Apart from id and role, it reports all of this itself when it starts.

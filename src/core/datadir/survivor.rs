@@ -4,8 +4,10 @@ use super::identity;
 use super::orphans::{Cut, FOLDER, HEAD_BYTES};
 use crate::admin::model::{NodeStatus, Phase, Status};
 use crate::admin::rfc3339;
+use crate::admin::words::NodeRole;
 use crate::control::State;
 use crate::datadir::rescue;
+use crate::replication::quorum::Durability;
 use crate::shelf;
 use crate::shelf::{Opened, Shelf, ShelfError};
 use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING, generation_of};
@@ -125,13 +127,13 @@ pub fn running(place: &str, status: &Status) -> Survivor {
             .iter()
             .map(|node| (node.name.clone(), node.addresses.peer.clone()))
             .collect(),
-        voters: names(|node| node.role == "master" || node.role == "slave"),
+        voters: names(|node| node.is_data_voter()),
         raft_voters: names(|node| node.raft_voter),
-        witnesses: names(|node| node.role == "witness"),
-        is_local: status.durability == "local",
+        witnesses: names(|node| node.is(NodeRole::Witness)),
+        is_local: status.has_durability(Durability::Local),
     };
     let own = status.own();
-    let tip = own.filter(|own| own.role != "witness" && own.seq > 0).map(|own| Tip {
+    let tip = own.filter(|own| !own.is(NodeRole::Witness) && own.seq > 0).map(|own| Tip {
         epoch: Epoch(own.tip_epoch),
         seq: Seq(own.seq),
         offset: own.offset,

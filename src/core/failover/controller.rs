@@ -7,9 +7,7 @@
 use std::collections::BTreeMap;
 
 use packmaster_proto::control::command::Kind;
-use packmaster_proto::control::{
-    Beat, ControlState, FenceCommand, Opened, PromoteProgress, Reason,
-};
+use packmaster_proto::control::{Beat, FenceCommand, Opened, PromoteProgress, Reason};
 use serde::{Deserialize, Serialize};
 
 use super::election::{self, ElectionOutcome, Report};
@@ -27,7 +25,7 @@ use crate::control::{Phase, Refusal, Role};
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
-use crate::policy::eligible::{eligible, undrained};
+use crate::policy::eligible::{Applicant, eligible, undrained};
 use crate::policy::quorums::reports_needed;
 use crate::types::{BootId, Epoch, Generation, NodeId, Now, PackId};
 
@@ -530,12 +528,7 @@ pub(super) fn name(view: &View<'_>, id: NodeId) -> String {
 }
 
 /// Checks whether `target` can take over now. `ctl promote`, its dry run and the promote itself use this rule.
-pub fn may_promote(
-    view: &View<'_>,
-    message: &ControlState,
-    target: NodeId,
-    force: bool,
-) -> Result<(), Refusal> {
+pub fn may_promote(view: &View<'_>, target: NodeId, force: bool) -> Result<(), Refusal> {
     let Some(member) = view.state.member(target) else {
         return Err(format!("node {target} is not a member").into());
     };
@@ -560,14 +553,14 @@ pub fn may_promote(
         .into());
     }
     let beat = view.beat(target).expect("alive nodes have said something");
-    let described = message.members.iter().find(|member| member.id == target.0).expect("a member");
     // No election would choose it, so a forced one would only make clients wait.
     if force && member.role == Role::Voter && !member.may_be_master {
         let name = &member.name;
         return Err(format!("{name} may not be master. To allow it: packmaster ctl member set {name} --may-be-master yes").into());
     }
-    undrained(described, message).map_err(|why| format!("{}: {why}", member.name))?;
-    match eligible(described, beat, message) {
+    undrained(target, &member.name, view.state.maintenance())
+        .map_err(|why| format!("{}: {why}", member.name))?;
+    match eligible(&Applicant::of(member, view.state), beat) {
         Err(why) if !force => Err(format!("{}: {why}", member.name).into()),
         _ => Ok(()),
     }

@@ -20,20 +20,18 @@
 
 use std::cmp::{Ordering, Reverse};
 
-use packmaster_proto::control::{
-    BadBlocks, Beat, ControlState, DamageContent, Maintenance, Member, Reason,
-};
+use packmaster_proto::control::{BadBlocks, Beat, DamageContent, Maintenance, Reason};
 
-use crate::control::State;
-use crate::types::{Epoch, NodeId, Seq};
+use crate::control::{Member, Role, State};
+use crate::types::{Chain, Epoch, Generation, NodeId, Seq};
 
 /// Why a node cannot become master. The texts are ends of sentences such as "n2 cannot be master: ...".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Ineligible {
     #[error("it does not answer")]
     Silent,
-    #[error("it is a {0}, not a voter")]
-    Role(String),
+    #[error("it is a learner, not a voter")]
+    Learner,
     #[error("it is a witness, and has no data")]
     Witness,
     #[error("it does not count as a voter at present, so it may lack acknowledged commits")]
@@ -63,14 +61,36 @@ pub enum Ineligible {
     OtherBase(u64),
 }
 
-/// Whether this member may be elected at all. The state decides, and not what the node knows of it, since the node may be behind.
-pub fn is_meant_to_lead(state: &State, id: NodeId) -> bool {
-    state.member(id).is_some_and(|member| permitted(&member.message()).is_ok())
+/// The current generation, and its base if that is agreed. None before the first election.
+pub type AgreedFile = Option<(Generation, Option<Chain>)>;
+
+/// What the cluster has decided about a member, as far as it matters for becoming master.
+#[derive(Clone, Copy)]
+pub struct Applicant {
+    pub role: Role,
+    /// It is among the settled voters.
+    pub is_counted: bool,
+    pub may_be_master: bool,
+    /// The cluster has no other member.
+    pub is_alone: bool,
+    pub file: AgreedFile,
 }
 
-/// The rules about a member itself. Elections, the choice of an heir, `ctl promote` and the status all ask here.
-fn permitted(member: &Member) -> Result<(), Ineligible> {
-    if member.may_be_master { Ok(()) } else { Err(Ineligible::Barred) }
+impl Applicant {
+    pub fn of(member: &Member, state: &State) -> Applicant {
+        Applicant {
+            role: member.role,
+            is_counted: state.voters().contains(&member.id),
+            may_be_master: member.may_be_master,
+            is_alone: state.members().count() == 1,
+            file: state.generation().map(|current| (current.number, Some(current.base_hash))),
+        }
+    }
+}
+
+/// Whether this member may be elected at all. The state decides, and not what the node knows of it, since the node may be behind.
+pub fn is_meant_to_lead(state: &State, id: NodeId) -> bool {
+    state.member(id).is_some_and(|member| member.may_be_master)
 }
 
 /// Whether the node reports nothing that would keep it from taking over.
@@ -82,8 +102,8 @@ pub fn is_ready(beat: &Beat) -> bool {
 ///
 /// `beat` is its newest heartbeat; the caller checks first that it is recent enough. A node that only lags is eligible,
 /// since it fetches what it lacks before it opens.
-pub fn eligible(member: &Member, beat: &Beat, state: &ControlState) -> Result<(), Ineligible> {
-    electable(member, beat, state)?;
+pub fn eligible(member: &Applicant, beat: &Beat) -> Result<(), Ineligible> {
+    electable(member, beat)?;
     match beat.failing.is_empty() {
         true => Ok(()),
         false => Err(Ineligible::Failing(beat.failing.clone())),
@@ -91,26 +111,23 @@ pub fn eligible(member: &Member, beat: &Beat, state: &ControlState) -> Result<()
 }
 
 /// A drained node is never promoted, since it would hand over again.
-pub fn undrained(member: &Member, state: &ControlState) -> Result<(), Ineligible> {
-    match state.maintenance().is_drained(NodeId(member.id)) {
-        true => Err(Ineligible::Drained(member.name.clone())),
+pub fn undrained(id: NodeId, name: &str, maintenance: &Maintenance) -> Result<(), Ineligible> {
+    match maintenance.is_drained(id) {
+        true => Err(Ineligible::Drained(name.to_owned())),
         false => Ok(()),
     }
 }
 
 /// Whether an election can choose `member`. In contrast to [`eligible`], a node that reports a failure can be elected,
 /// if no better one has its position.
-pub fn electable(member: &Member, beat: &Beat, state: &ControlState) -> Result<(), Ineligible> {
-    if member.role == "witness" {
-        return Err(Ineligible::Witness);
+pub fn electable(member: &Applicant, beat: &Beat) -> Result<(), Ineligible> {
+    match member.role {
+        Role::Witness => return Err(Ineligible::Witness),
+        Role::Learner => return Err(Ineligible::Learner),
+        Role::Voter if !member.is_counted => return Err(Ineligible::NotCounted),
+        Role::Voter if !member.may_be_master => return Err(Ineligible::Barred),
+        Role::Voter => {}
     }
-    if member.role != "voter" {
-        return Err(Ineligible::Role(member.role.clone()));
-    }
-    if !state.settled_voters.is_empty() && !state.settled_voters.contains(&member.id) {
-        return Err(Ineligible::NotCounted);
-    }
-    permitted(member)?;
     if let Some(it) = &beat.quarantined {
         let why = it.why.clone();
         return Err(match it.is_recovery() {
@@ -118,21 +135,20 @@ pub fn electable(member: &Member, beat: &Beat, state: &ControlState) -> Result<(
             false => Ineligible::Quarantined(why),
         });
     }
-    if let Some(bad) = harmful_damage(beat)
-        && state.members.len() > 1
+    if let Some(&BadBlocks { blocks, offset, .. }) =
+        harmful_damage(beat).filter(|_| !member.is_alone)
     {
-        let BadBlocks { blocks, offset, .. } = *bad;
         return Err(Ineligible::Damaged { blocks, offset });
     }
     if beat.leaving {
         return Err(Ineligible::Leaving);
     }
-    right_file(beat, state)
+    right_file(beat, member.file)
 }
 
 /// Whether the node's report counts for the majority that an election needs.
-pub fn counts(beat: &Beat, state: &ControlState) -> bool {
-    beat.quarantined.is_none() && right_file(beat, state).is_ok()
+pub fn counts(beat: &Beat, file: AgreedFile) -> bool {
+    beat.quarantined.is_none() && right_file(beat, file).is_ok()
 }
 
 /// Unrepaired damage in the node's current file.
@@ -147,25 +163,18 @@ pub fn harmful_damage(beat: &Beat) -> Option<&BadBlocks> {
 }
 
 /// A node with another generation must rebase first, since its position cannot be compared with the others.
-fn right_file(beat: &Beat, state: &ControlState) -> Result<(), Ineligible> {
+fn right_file(beat: &Beat, file: AgreedFile) -> Result<(), Ineligible> {
     let Some(position) = &beat.position else {
         return Err(Ineligible::NoPosition);
     };
     // Before the first election there is no agreed file. The node that has data brings it in.
-    let Some(current) = state.generations.last() else {
-        return Ok(());
-    };
-    let (has, current_number) = (position.generation, current.number);
-    match has.cmp(&current_number) {
-        Ordering::Less => Err(Ineligible::OldGeneration { has, current: current_number }),
-        Ordering::Greater => Err(Ineligible::UnknownGeneration { has, current: current_number }),
-        // An empty hash means that the base of the first generation is not agreed yet.
-        Ordering::Equal
-            if !current.base_hash.is_empty() && position.base_hash != current.base_hash =>
-        {
-            Err(Ineligible::OtherBase(current_number))
-        }
-        Ordering::Equal => Ok(()),
+    let Some((Generation(current), base)) = file else { return Ok(()) };
+    let has = position.generation;
+    match has.cmp(&current) {
+        Ordering::Less => Err(Ineligible::OldGeneration { has, current }),
+        Ordering::Greater => Err(Ineligible::UnknownGeneration { has, current }),
+        Ordering::Equal if base.is_none_or(|base| position.base_hash == base.0[..]) => Ok(()),
+        Ordering::Equal => Err(Ineligible::OtherBase(current)),
     }
 }
 
@@ -267,13 +276,20 @@ impl Candidate {
 
 #[cfg(test)]
 mod tests {
-    use packmaster_proto::control::GenerationRecord;
+
     use packmaster_proto::replication::{Position, Tip};
 
     use super::*;
 
-    fn member() -> Member {
-        Member { id: 2, role: "voter".into(), may_be_master: true, ..Default::default() }
+    fn member() -> Applicant {
+        let file = Some((Generation(2), Some(Chain([7; 20]))));
+        Applicant {
+            role: Role::Voter,
+            is_counted: true,
+            may_be_master: true,
+            is_alone: false,
+            file,
+        }
     }
 
     fn beat() -> Beat {
@@ -282,26 +298,20 @@ mod tests {
         Beat { position: Some(position), ..Default::default() }
     }
 
-    fn state() -> ControlState {
-        let current =
-            GenerationRecord { number: 2, base_hash: vec![7; 20].into(), ..Default::default() };
-        ControlState { generations: vec![current], ..Default::default() }
-    }
-
-    fn why_not(member: &Member, beat: &Beat) -> String {
-        eligible(member, beat, &state()).unwrap_err().to_string()
+    fn why_not(member: &Applicant, beat: &Beat) -> String {
+        eligible(member, beat).unwrap_err().to_string()
     }
 
     #[test]
     fn a_clean_voter_in_the_current_generation_is_eligible() {
-        assert_eq!(eligible(&member(), &beat(), &state()), Ok(()));
+        assert_eq!(eligible(&member(), &beat()), Ok(()));
     }
 
     #[test]
     fn membership_rules_come_first() {
-        let learner = Member { role: "learner".into(), ..member() };
+        let learner = Applicant { role: Role::Learner, ..member() };
         assert_eq!(why_not(&learner, &beat()), "it is a learner, not a voter");
-        let barred = Member { may_be_master: false, ..member() };
+        let barred = Applicant { may_be_master: false, ..member() };
         assert!(why_not(&barred, &beat()).contains("may_be_master"));
     }
 
@@ -311,7 +321,7 @@ mod tests {
         assert_eq!(why_not(&member(), &quarantined), "it is quarantined: bad chain at 9");
         let failing = Beat { failing: "disk full".into(), ..beat() };
         assert_eq!(why_not(&member(), &failing), "it is failing: disk full");
-        assert_eq!(electable(&member(), &failing, &state()), Ok(()), "if no better one is left");
+        assert_eq!(electable(&member(), &failing), Ok(()), "if no better one is left");
         let leaving = Beat { leaving: true, ..beat() };
         assert_eq!(why_not(&member(), &leaving), "it is shutting down");
     }
@@ -332,7 +342,7 @@ mod tests {
 
     #[test]
     fn before_the_first_election_any_file_is_accepted() {
-        assert_eq!(eligible(&member(), &beat(), &ControlState::default()), Ok(()));
+        assert_eq!(eligible(&Applicant { file: None, ..member() }, &beat()), Ok(()));
     }
 
     fn candidate(node: u64, order: (u64, u64)) -> Candidate {

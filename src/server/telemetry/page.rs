@@ -14,6 +14,7 @@ use packmaster_core::admin::config::Shown;
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::admin::proxies::clients;
+use packmaster_core::replication::quorum::Durability;
 
 use super::timeline::Sample;
 
@@ -106,9 +107,9 @@ fn verdict(status: &Status) -> Markup {
                 (fact("Epoch", status.epoch))
                 @if let Some(generation) = &status.generation { (fact("Generation", generation.number)) }
                 (fact("Raft leader", status.raft_leader.as_deref().unwrap_or("none")))
-                @if status.durability == "local" { (fact("Transactions at risk", fate.transactions_at_risk)) }
+                @if status.has_durability(Durability::Local) { (fact("Transactions at risk", fate.transactions_at_risk)) }
             }
-            @if status.durability != "majority" { p.note { (status.durability_now.permits) } }
+            @if !status.has_durability(Durability::Majority) { p.note { (status.durability_now.permits) } }
             @for loss in &status.durability_now.losses {
                 p {
                     b { "Lost: " } "up to " (loss.transactions) " acknowledged transactions of epoch " (loss.epoch) ", kept on "

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_core::admin::words::NodeRole;
 
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 pub const KEPT_US: u64 = 3_600_000_000;
@@ -43,8 +44,10 @@ impl Timeline {
         // The clock may have been set back.
         while self.0.pop_back_if(|sample| sample.wall_us >= wall_us).is_some() {}
         while self.0.pop_front_if(|sample| sample.wall_us + KEPT_US <= wall_us).is_some() {}
-        let known =
-            status.nodes.iter().filter(|node| node.role != "witness" && node.seen_ms_ago.is_some());
+        let known = status
+            .nodes
+            .iter()
+            .filter(|node| !node.is(NodeRole::Witness) && node.seen_ms_ago.is_some());
         let lag = known.map(|node| node.lag.transactions).max().unwrap_or(0);
         self.0.push_back(Sample { wall_us, verdict: status.verdict, latency, lag });
     }

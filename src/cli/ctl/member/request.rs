@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::{NEW_DISK, NodeStatus};
+use packmaster_core::admin::words::NodeRole;
 use packmaster_core::raft::BUSY;
 use packmaster_proto::admin::admin_request::Verb as Request;
 use packmaster_proto::admin::{AdminReply, TryAgain};
@@ -60,7 +61,7 @@ fn shows_change(client: &Client, change: &Request, may_be_starting: bool) -> boo
             && (row.state == NEW_DISK || (may_be_starting && !row.answering))
     };
     let is_changing = |row: &NodeStatus| {
-        is_awaited(row) || (row.answering && row.role != "learner" && !has_its_role(row))
+        is_awaited(row) || (row.answering && !row.is(NodeRole::Learner) && !has_its_role(row))
     };
     client.statuses().iter().flat_map(|status| &status.nodes).any(is_changing)
 }

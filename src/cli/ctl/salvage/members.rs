@@ -4,6 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::words::NodeRole;
 use packmaster_core::control::disk_of;
 use packmaster_core::replication::quorum::majority;
 use packmaster_core::types::NodeId;
@@ -71,7 +72,8 @@ impl Members {
                 Ok(own) if own.answered_by == row.name && own.cluster == status.cluster => {
                     let is_master =
                         own.master.as_ref() == Some(&row.name) && own.epoch >= status.epoch;
-                    let (id, name, is_witness) = (row.id, row.name.clone(), row.role == "witness");
+                    let (id, name, is_witness) =
+                        (row.id, row.name.clone(), row.is(NodeRole::Witness));
                     answering.push(Member {
                         id,
                         name,
@@ -113,8 +115,8 @@ impl Members {
             all.iter().filter(|row| missing.contains(&row.name.as_str())).count()
                 >= majority(all.len())
         };
-        let is_stuck = are_majority(|row| row.raft_voter)
-            || are_majority(|row| row.role == "master" || row.role == "slave");
+        let is_stuck =
+            are_majority(|row| row.raft_voter) || are_majority(|row| row.is_data_voter());
         is_stuck.then(|| {
             format!(
                 "Too few members answer: start {}. If their disks are gone for good, stop the other nodes, and give the data \
@@ -170,9 +172,8 @@ impl Members {
         chosen.ask(decide).map_err(interrupted)?;
         let is_whole = |status: Status| {
             let counts = |row: &NodeStatus| {
-                let votes =
-                    ["master", "slave", "witness"].contains(&row.role.as_str()) && row.raft_voter;
-                row.in_step && (votes || row.role == "learner")
+                let votes = (row.is_data_voter() || row.is(NodeRole::Witness)) && row.raft_voter;
+                row.in_step && (votes || row.is(NodeRole::Learner))
             };
             status.epoch > rescue.epoch
                 && status.master.is_some()

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::model::{NodeStatus, Status, Verdict};
+use packmaster_core::control::Role;
 use packmaster_core::node::{Action, Core, Input, Setup, Timing, start};
 use packmaster_core::raft::asks_for_vote;
 use packmaster_core::shelf::Shelf;
@@ -92,7 +93,7 @@ impl World {
                 name: me.name.clone(),
                 core,
                 disk,
-                is_witness: me.role == "witness",
+                is_witness: Role::of(me) == Some(Role::Witness),
                 client: Client::default(),
             }
         };

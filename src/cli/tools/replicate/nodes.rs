@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use packmaster_core::control::Role;
 use packmaster_core::replica::{Offered, Origin, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
 use packmaster_proto::control::Hello;
@@ -192,7 +193,8 @@ impl Nodes {
     fn learn(&mut self, address: &str, hello: &Hello) {
         let origin = origin_of(hello);
         if self.origin.is_none() && origin.is_some() {
-            let with_data = hello.members.iter().filter(|member| member.role != "witness");
+            let with_data =
+                hello.members.iter().filter(|member| Role::of(member) != Some(Role::Witness));
             self.learned = usable(address, with_data.map(|member| &member.peer));
             self.origin = origin;
         }

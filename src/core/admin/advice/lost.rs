@@ -5,6 +5,7 @@ use packmaster_proto::control::{Beat, Member, QuarantineCause};
 use super::{Advice, At};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
+use crate::admin::words::NodeRole;
 use crate::control::is_successor;
 use crate::policy::eligible;
 use crate::policy::quorums::{self, Voters};
@@ -66,7 +67,7 @@ pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
 
 /// For a cluster that is stuck: a shorter way than a rescue, if two data nodes and a witness still have a Raft leader.
 pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice> {
-    let dropped = status.nodes.iter().find(|node| node.role == "dropped")?;
+    let dropped = status.nodes.iter().find(|node| node.is(NodeRole::Dropped))?;
     let is_possible = view.raft_leader.is_some() && view.raft_voters().len() == 3;
     let has_more =
         |it: &NodeStatus| it.answering && (it.tip_epoch, it.seq) > (dropped.tip_epoch, dropped.seq);

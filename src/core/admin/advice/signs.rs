@@ -1,5 +1,7 @@
 //! Advice about signs of trouble that concern no single node's ability to vote.
 
+use packmaster_proto::control::OddityKind;
+
 use super::{Advice, At};
 use crate::admin::history::without_pack_id;
 use crate::admin::model::Status;
@@ -28,7 +30,7 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
         if let Some(it) = node
             .disbelieved
             .iter()
-            .find(|it| it.kind == "stranger" && it.seconds_ago < TWIN_SEEN_S_MAX)
+            .find(|it| it.is(OddityKind::Stranger) && it.seconds_ago < TWIN_SEEN_S_MAX)
         {
             let why =
                 format!("shows where a second process claims to be {}: stop that one", node.name);

@@ -1,8 +1,8 @@
 //! Tests of situations that an administrator meets.
 
 use packmaster_proto::control::{
-    BadBlocks, CertificateReport, Elect, FenceCommand, NodeReport, OddBuild, PackProgress,
-    PackSeal, Process, Quarantine, QuarantineCause,
+    BadBlocks, CertificateReport, Elect, FenceCommand, NodeReport, OddBuild, OddityKind,
+    PackProgress, PackSeal, Process, Quarantine, QuarantineCause,
 };
 use packmaster_proto::replication::{Position, Tip};
 

@@ -3,8 +3,8 @@
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::peer_message::Kind as MessageKind;
 use packmaster_proto::control::{
-    Beat, ControlState, DiskReplaced, LossAccepted, Member as MemberMessage, MemberChange,
-    MemberSet, OddityKind, PeerMessage,
+    Beat, DiskReplaced, LossAccepted, Member as MemberMessage, MemberChange, MemberSet, OddityKind,
+    PeerMessage,
 };
 
 use crate::control::{Member, PROVISIONAL_ID_MIN};
@@ -92,9 +92,9 @@ impl Context {
     /// Raft leader.
     fn connect(&mut self) {
         self.peers.hinted.retain(|id, _| self.control.may_be_newer(*id));
-        let ControlState { members: known, origin, .. } = self.control_message();
+        let origin = self.control.origin().map(|id| id.to_vec().into()).unwrap_or_default();
         let hinted = self.peers.hinted.values().cloned();
-        let members = known.into_iter().chain(hinted).collect();
+        let members = self.control.members().map(Member::message).chain(hinted).collect();
         let has_state = self.control.applied() > 0;
         let last_node = if has_state { self.control.last_node().0 } else { 0 };
         self.out.push(Action::Connect { members, origin, last_node });
@@ -352,7 +352,7 @@ mod tests {
         let elect = Elect {
             epoch,
             voters: voters.clone(),
-            ..core.cx.control_message().mastership.unwrap()
+            ..core.cx.control.message().mastership.unwrap()
         };
         decide(
             &mut core,

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::bytes;
+use packmaster_core::admin::words::NodeRole;
 
 use super::{count, fact, percent, span};
 
@@ -44,7 +45,7 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
                 }
             }
             p.state { (node.state) }
-            @if node.role != "witness" && node.seen_ms_ago.is_some() {
+            @if !node.is(NodeRole::Witness) && node.seen_ms_ago.is_some() {
                 (position(node, status))
                 dl.facts {
                     (fact("Clients", count(node.clients)))

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::words::NodeRole;
 use packmaster_core::replica::{Origin, Provenance, Source, SourceError};
 use packmaster_server::security::Credentials;
 
@@ -134,7 +135,7 @@ fn status_of(
 }
 
 fn provenance(node: &Node, status: &Status) -> Provenance {
-    let with_data = status.nodes.iter().filter(|row| row.role != "witness");
+    let with_data = status.nodes.iter().filter(|row| !row.is(NodeRole::Witness));
     // The id is the origin until a rescue, and after one the hello always has the origin.
     let by_id = || Origin::from_hex(status.cluster_id.as_ref()?);
     Provenance {

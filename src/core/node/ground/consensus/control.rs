@@ -3,8 +3,8 @@
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{
-    Asked, Command, ControlState, Member as MemberMessage, MemberUp, OddityKind, Propose,
-    QuarantineCause, RaftMessage, RaftRecord, SnapshotPlace,
+    Asked, Command, Member as MemberMessage, MemberUp, OddityKind, Propose, QuarantineCause,
+    RaftMessage, RaftRecord, SnapshotPlace,
 };
 use prost::Message;
 
@@ -550,11 +550,6 @@ impl Context {
         for message in messages {
             self.send(NodeId(message.to), Kind::Raft(message));
         }
-    }
-
-    /// The replicated state as a message.
-    pub fn control_message(&self) -> ControlState {
-        ControlState::decode(&self.control.encode()[..]).expect("what was just encoded")
     }
 }
 

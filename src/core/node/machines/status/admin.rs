@@ -261,12 +261,12 @@ fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<Admin
     match request.verb.as_ref() {
         Some(Verb::Status(_)) => Some(status_reply(request.id, &cluster_view(own, cx))),
         Some(Verb::History(history)) => {
-            let state = cx.control_message();
+            let state = cx.control.message();
             Some(history_reply(request.id, &cx.setup.cluster, &state, history.number))
         }
         Some(Verb::ConfigShow(_)) => {
             let (cluster, keep) = (&cx.setup.cluster, cx.setup.keep_generations);
-            Some(data_reply(request.id, &config::show(cluster, &cx.control_message(), keep)))
+            Some(data_reply(request.id, &config::show(cluster, &cx.control.message(), keep)))
         }
         Some(Verb::Generations(_)) => {
             let told = generations::generations(&cluster_view(own, cx));
@@ -286,7 +286,7 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         cluster: cx.setup.cluster.clone(),
         own: me,
         durability: cx.durability().name().to_string(),
-        state: cx.control_message(),
+        state: cx.control.message(),
         raft_leader: cx.raft.driver.leader(),
         silence_ms: cx.setup.timing.silence_ms,
         beat_ms: cx.setup.timing.beat_ms,
@@ -391,8 +391,7 @@ fn ask_promote(
     cx: &mut Context,
 ) -> Result<String, Refusal> {
     let target = member_named(&promote.node, cx)?.id;
-    let state = cx.control_message();
-    may_promote(&cx.view(own), &state, target, promote.force)?;
+    may_promote(&cx.view(own), target, promote.force)?;
     let (epoch, present) = (Epoch(seen.epoch), cx.control.epoch());
     if epoch != present && !mutants::broken(Mutant::LatePromoteTaken) {
         return Err(format!(

@@ -90,7 +90,7 @@ fn a_node_without_its_raft_log_believes_only_the_leader_about_its_disk() {
 fn a_state_of_the_previous_version_has_its_replacements_in_the_history() {
     let upgraded = || {
         let mut core = replaced();
-        let old = ControlState { replacements: None, ..core.cx.control_message() };
+        let old = ControlState { replacements: None, ..core.cx.control.message() };
         core.cx.control = State::decode(&old.encode_to_vec()).unwrap();
         core
     };

@@ -1,0 +1,85 @@
+//! The words in the JSON of a status, as types. Its fields are texts, since a newer node may use other words.
+
+use packmaster_proto::control::OddityKind;
+
+use super::model::{Disbelieved, NodeStatus, PackNode, Status};
+use crate::replication::quorum::Durability;
+
+/// What a member does at present.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeRole {
+    /// The elected voter.
+    Master,
+    /// Any other data voter that counts.
+    Slave,
+    /// Has the data, and does not vote.
+    Learner,
+    /// Votes in Raft, and has no data.
+    Witness,
+    /// Is to vote, and does not count yet.
+    Joining,
+    /// The other voters continue without it, beside a witness.
+    Dropped,
+    /// Is to be a learner, and its vote still counts.
+    BecomingLearner,
+    /// Is being removed.
+    Leaving,
+}
+
+impl NodeRole {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            NodeRole::Master => "master",
+            NodeRole::Slave => "slave",
+            NodeRole::Learner => "learner",
+            NodeRole::Witness => "witness",
+            NodeRole::Joining => "joining",
+            NodeRole::Dropped => "dropped",
+            NodeRole::BecomingLearner => "becoming-learner",
+            NodeRole::Leaving => "leaving",
+        }
+    }
+}
+
+pub(super) fn oddity_name(kind: OddityKind) -> &'static str {
+    match kind {
+        OddityKind::Number => "number",
+        OddityKind::Stranger => "stranger",
+        OddityKind::Configuration => "configuration",
+        OddityKind::Unprotected => "unprotected",
+        OddityKind::TurnsAway => "turns away",
+    }
+}
+
+impl Status {
+    /// Whether the setting `durability` has this value.
+    pub fn has_durability(&self, durability: Durability) -> bool {
+        self.durability == durability.name()
+    }
+}
+
+impl NodeStatus {
+    /// Whether it has this role.
+    pub fn is(&self, role: NodeRole) -> bool {
+        self.role == role.name()
+    }
+
+    /// Whether it is the master or a slave.
+    pub fn is_data_voter(&self) -> bool {
+        self.is(NodeRole::Master) || self.is(NodeRole::Slave)
+    }
+}
+
+impl Disbelieved {
+    /// Whether it is of this kind.
+    pub fn is(&self, kind: OddityKind) -> bool {
+        self.kind == oddity_name(kind)
+    }
+}
+
+impl PackNode {
+    /// Heartbeats have the phase and the reason of a failure in one text.
+    pub(super) fn has_failed(&self) -> bool {
+        self.phase.starts_with("failed")
+    }
+}
