@@ -11,6 +11,7 @@ use super::history::{Decision, History};
 use super::model::{NodeStatus, PackNode, PackStatus, Status, Verdict};
 use super::words::NodeRole;
 use super::{glance, wrap};
+pub use crate::policy::disk_space::bytes;
 use crate::replication::quorum::Durability;
 
 /// Longest text in the `why` column of the history, in characters. `--explain` shows it in full.
@@ -486,21 +487,6 @@ pub fn seconds(ms: u64) -> String {
         s @ 120..7200 => format!("{} min", s / 60),
         s => format!("{} h", s / 3600),
     }
-}
-
-/// "17 B", "1.5 MiB".
-pub fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut value = bytes as f64 / 1024.0;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    format!("{value:.1} {}", UNITS[unit])
 }
 
 /// The text, or its beginning and an ellipsis.

@@ -5,10 +5,9 @@
 
 use std::io::{self, Read};
 
-use crate::node::FIRST;
 use crate::shelf::{self, Shelf, ShelfError};
 use crate::storage::checked::IMPORTED;
-use crate::storage::task::CURRENT;
+use crate::storage::task::{CURRENT, FIRST};
 use crate::storage::{Disk, DiskError, disk_space};
 
 const CHUNK_BYTES: usize = 1 << 20;

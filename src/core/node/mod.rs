@@ -3,134 +3,27 @@
 //! Nothing here reads a clock, opens a socket, starts a thread or draws a random number. The core uses the disk only
 //! through the trait of `storage`, and after its start it only reads. So the simulator runs this same code.
 //!
-//! `Core` (`router`) delivers each input to those of the `machines` that handle it. They share the `ground`. `timers`
-//! calculates when the core must be called next, `heartbeat` collects what the machines report, and `start` creates a
-//! core from a data directory.
+//! `Core` (`router`) delivers each input to those of the `machines` that handle it. They share the `ground`. `start`
+//! creates a core from a data directory.
 
 mod ground;
-mod heartbeat;
 mod machines;
 mod router;
 mod start;
 #[cfg(test)]
 mod testing;
-mod timers;
-
-use std::sync::Arc;
 
 pub use ground::io::{self, Action, Input, Poll, lane};
-pub use ground::local_file::FIRST;
+
 pub use ground::local_file::follow::FOLLOW_BYTES;
 pub use ground::local_file::served::FETCH_BYTES_MAX;
 pub use ground::members::REMOVED;
+pub use ground::setup::Setup;
 pub(crate) use machines::clients::startup_queue::StartupQueue;
 pub use machines::generations::base_fetch::partial_name;
 pub use machines::generations::file_name;
-use packmaster_proto::control::{Member, Process};
 pub use router::Core;
-use serde::{Deserialize, Serialize};
-use slog::Logger;
 pub use start::{StartError, start, start_with, untouched_file};
 
-use crate::durus;
 pub use crate::failover::controller::Timing;
-use crate::replication::transfer::Pacing;
-use crate::storage::Disk;
-use crate::storage::names::Kept;
-use crate::types::{BootId, NodeId};
-
-/// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
-/// after a full stop.
-const REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a Raft leader. If it \
-    does not although they have one, move its data directory away, start the node with an empty one, and let it in with \
-    `packmaster ctl member replace`. If they have none, see `packmaster ctl status`";
-
-/// What a node needs to start.
-#[derive(Serialize, Deserialize)]
-pub struct Setup {
-    /// Identifies this node in Raft and in messages.
-    pub id: NodeId,
-    /// Identifies this process: a random number, never 0.
-    pub boot: BootId,
-    /// Identifies the data directory, so that the others notice if it is replaced.
-    pub disk_uuid: [u8; 16],
-    /// All files of a node were durable on this disk once. So a file that is missing now was lost.
-    pub born: bool,
-    /// The cluster's name.
-    pub cluster: String,
-    /// The program's version, for status.
-    pub version: String,
-    /// The highest level of commands that this node applies: `control::COMMAND_LEVEL`, or less for a simulated older version.
-    pub command_level: u32,
-    /// Where and how this process runs, for advice to administrators.
-    pub process: Process,
-    /// The first members of the cluster. They are the same on all nodes, and count until the Raft log says otherwise.
-    pub members: Vec<Member>,
-    /// What the configuration says about this node.
-    pub me: Member,
-    /// The time limits of failure detection and elections.
-    pub timing: Timing,
-    /// What a Durus client may ask for, and how long it may wait.
-    pub limits: durus::Limits,
-    /// A node with a new disk first listens for this long for members of an existing cluster, in milliseconds.
-    pub found_after_ms: u64,
-    /// How many files of older generations to keep.
-    pub keep_generations: u32,
-    /// Size of the blocks in which bases are fetched, in bytes. It must be the same on all nodes.
-    pub block_bytes: u64,
-    /// Bytes of transactions to request from a peer at a time, at most [`FETCH_BYTES_MAX`].
-    pub fetch_bytes: u32,
-    /// A commit with more bytes of records than this is not sent to the same master twice, unless the master says that
-    /// it does not have it: a second copy would only delay the first one.
-    pub sent_again_bytes_max: u64,
-    /// Bytes of transactions that are re-chained for the next generation's file in one step.
-    pub follow_bytes: u64,
-    /// Memory for the records of recently loaded objects, in bytes.
-    pub record_cache_bytes: usize,
-    /// How many changed objects a client is told of in one share of its session's work.
-    pub invalidations_at_once: usize,
-    /// Greatest rate at which a base is fetched, in bytes per second. None: no limit.
-    pub fetch_bytes_per_s_max: Option<u64>,
-    /// How transactions are divided and paced on their way to slaves.
-    pub pacing: Pacing,
-    /// Small files that never change, and are restored if they are removed.
-    pub kept: Arc<[Kept]>,
-    /// The data directory.
-    pub disk: Arc<dyn Disk>,
-    /// Gets all log records of the core.
-    #[serde(skip, default = "crate::tape::no_log")]
-    pub log: Logger,
-}
-
-impl Setup {
-    /// For a core that runs without a server: default settings, and no log. Boot and disk are numbered like the node.
-    pub fn simulated(me: Member, members: Vec<Member>, disk: Arc<dyn Disk>) -> Setup {
-        Setup {
-            id: NodeId(me.id),
-            boot: BootId(me.id),
-            disk_uuid: [me.id as u8; 16],
-            born: false,
-            cluster: "simulated".into(),
-            version: crate::versions::PROGRAM_VERSION.into(),
-            command_level: crate::control::COMMAND_LEVEL,
-            process: Process::default(),
-            members,
-            me,
-            timing: Timing::default(),
-            limits: Default::default(),
-            found_after_ms: 0,
-            keep_generations: 1,
-            block_bytes: crate::pack::BLOCK_BYTES,
-            fetch_bytes: FETCH_BYTES_MAX,
-            sent_again_bytes_max: u64::MAX,
-            follow_bytes: FOLLOW_BYTES,
-            record_cache_bytes: 0,
-            invalidations_at_once: durus::INVALIDATIONS_AT_ONCE,
-            fetch_bytes_per_s_max: None,
-            pacing: Pacing::default(),
-            kept: Arc::new([]),
-            disk,
-            log: crate::tape::no_log(),
-        }
-    }
-}
+pub use crate::storage::task::FIRST;

@@ -3,6 +3,9 @@
 //!
 //! It decides nothing. If several machines must act in a certain order, that order is defined here and nowhere else.
 
+pub(super) mod heartbeat;
+mod timers;
+
 use std::mem;
 
 use packmaster_proto::admin::AdminRequest;
@@ -14,12 +17,13 @@ use packmaster_proto::proxy::LinkMessage;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use self::heartbeat::{full_beat, own_beat};
 use super::ground::context::{BadMessage, Context, FromUs};
 use super::ground::events::{Event, Rebased};
+use super::ground::io::{Action, Input, Poll};
 use super::ground::jobs::JobPurpose;
 use super::ground::local_file::tasks::Purpose;
 use super::ground::members::Ignored;
-use super::heartbeat::{full_beat, own_beat};
 use super::machines::clients::Clients;
 use super::machines::generations;
 use super::machines::generations::Generations;
@@ -31,7 +35,6 @@ use super::machines::restore::Restoring;
 use super::machines::role::Role;
 use super::machines::scrub::Scrub;
 use super::machines::status::{admin, beats, copies};
-use super::{Action, Input, Poll, timers};
 use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::machines::role::serve;

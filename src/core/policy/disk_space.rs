@@ -5,8 +5,6 @@
 
 use packmaster_proto::control::Beat;
 
-use crate::admin::render;
-
 /// Bytes that must stay free on a disk, whatever a node fetches, builds or keeps. With less, a node hands over its
 /// mastership, while there is still space for commits in progress.
 pub const FREE_BYTES_MIN: u64 = 16 << 20;
@@ -32,8 +30,8 @@ pub fn garbage_percent(file_bytes: u64, garbage_bytes: u64) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "has {} free and needs {} for a pack: free space on its disk",
-    render::bytes(*free_bytes),
-    render::bytes(*needed_bytes)
+    bytes(*free_bytes),
+    bytes(*needed_bytes)
 )]
 pub struct TooLittle {
     free_bytes: u64,
@@ -51,6 +49,21 @@ pub fn enough(free_bytes: u64, needed_bytes: u64) -> Result<(), TooLittle> {
         true => Ok(()),
         false => Err(TooLittle { free_bytes, needed_bytes }),
     }
+}
+
+/// "17 B", "1.5 MiB".
+pub fn bytes(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
+    if bytes < 1024 {
+        return format!("{bytes} B");
+    }
+    let mut value = bytes as f64 / 1024.0;
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    format!("{value:.1} {}", UNITS[unit])
 }
 
 #[cfg(test)]

@@ -6,12 +6,9 @@ use packmaster_proto::proxy as pb;
 
 use super::cache::Arrived;
 use crate::durus::Sessions;
+use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::types::{ConnId, Oid, Seq};
 
-/// Greatest number of unanswered loads at a node.
-pub const LOADS_MAX: usize = 256;
-/// A node answers no further load while this many bytes of records are on their way.
-pub const LOADED_WINDOW_BYTES: u64 = 8 << 20;
 /// After so many failed reads, the load fails. That is long enough to try several nodes.
 const FAILURES_MAX: u32 = 32;
 

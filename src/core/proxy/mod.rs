@@ -37,12 +37,13 @@ use self::block::Block;
 use self::cache::{Arrived, Cache, Position, ProxyView};
 pub use self::handover::{HandoverError, SAVED_FORMAT};
 use self::loads::Loads;
-pub use self::loads::{LOADED_WINDOW_BYTES, LOADS_MAX};
+
 use self::nodes::Nodes;
 pub use self::status::{CacheStatus, NodeStatus, Status};
 use crate::admin::data_reply;
 use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, Retry, STOP_PATIENCE_MS};
 use crate::durus::{CloseReason, Limits, SessionAction, Sessions};
+pub use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::node::{Action, Input, StartupQueue};
 use crate::replication::requests::Reply;
 use crate::replication::unanswered::Unanswered;

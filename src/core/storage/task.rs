@@ -19,6 +19,9 @@ use crate::types::{Epoch, Generation};
 /// Consecutive appends are joined up to this many bytes.
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
+/// The first generation's file.
+pub const FIRST: &str = "g00000001.durus";
+
 /// The link to the data file of the current generation.
 pub const CURRENT: &str = "current.durus";
 

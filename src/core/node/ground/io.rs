@@ -20,6 +20,11 @@ use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, TaskDone};
 use crate::types::{ConnId, LinkId, NodeId};
 
+/// A node answers no further load while this many bytes of records are on their way.
+pub const LOADED_WINDOW_BYTES: u64 = 8 << 20;
+/// Greatest number of unanswered loads at a node.
+pub const LOADS_MAX: usize = 256;
+
 /// Something that has happened outside the core.
 #[derive(Serialize, Deserialize)]
 pub enum Input {

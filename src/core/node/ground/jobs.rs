@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::Action;
 use crate::node::ground::context::Context;
+use crate::node::ground::io::Action;
 use crate::node::ground::local_file::garbage::Finding;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::shelf::ShelfError;

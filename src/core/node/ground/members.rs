@@ -10,8 +10,8 @@ use packmaster_proto::control::{
 use crate::control::{Member, PROVISIONAL_ID_MIN};
 use crate::delays::NEWCOMER_MS;
 use crate::mutants::{self, Mutant};
-use crate::node::Action;
 use crate::node::ground::context::Context;
+use crate::node::ground::io::Action;
 use crate::node::ground::peers::{Moved, NEWCOMERS_MAX, OtherDisk};
 use crate::policy::quorums;
 use crate::replication::quorum::majority;

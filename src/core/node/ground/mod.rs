@@ -10,5 +10,6 @@ pub(super) mod jobs;
 pub(super) mod local_file;
 pub(super) mod members;
 pub(super) mod peers;
+pub(super) mod setup;
 pub(super) mod stop;
 pub(super) mod voter;

@@ -11,9 +11,9 @@ use packmaster_proto::control::FilesReport;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{NAMES_EVERY_MS, Retry, SAY_AGAIN_MS};
-use crate::node::Action;
 use crate::node::ground::context::Context;
 use crate::node::ground::events::Event;
+use crate::node::ground::io::Action;
 use crate::node::ground::local_file::tasks::Purpose;
 use crate::storage::DiskError;
 use crate::storage::names::{Expected, Looked};

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
 use crate::delays::SCRUB_AGAIN_MS;
-use crate::node::Action;
 use crate::node::ground::context::Context;
+use crate::node::ground::io::Action;
 use crate::node::ground::jobs::{JobDone, JobPurpose};
 use crate::pack::{Job, JobError, JobOutcome, Rates};
 use crate::shelf::{ShelfError, Verified, Verify};

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use super::{StartError, at, links};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::local_file::FIRST;
 use crate::shelf::restore::flipped_bit;
 use crate::shelf::{self, Hashing, Opened, Shelf, ShelfError};
 use crate::storage::kept::{self, Kept, Piece};
 use crate::storage::loss::{self, LossBound};
 use crate::storage::mend::as_it_is;
-use crate::storage::task::{CURRENT, RECOVERING, generation_of};
+use crate::storage::task::{CURRENT, FIRST, RECOVERING, generation_of};
 use crate::storage::{Disk, DiskError, DiskFile, promise, synced};
 use crate::types::{Epoch, Generation, Now, Tip};
 

@@ -8,7 +8,6 @@ use prost::Message as _;
 
 use super::{StartError, start};
 use crate::control;
-use crate::node::ground::local_file::FIRST;
 use crate::node::testing::{
     asked_for, carry_out, elect_second, first_of, own_generation, setup_of,
 };
@@ -17,7 +16,7 @@ use crate::raft::RaftLog;
 use crate::shelf::testing::{append, commit, get, put};
 use crate::shelf::{Kind, Shelf};
 use crate::storage::mem::MemDisk;
-use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING};
+use crate::storage::task::{AMNESIAC, CURRENT, FIRST, RECOVERING, REJOINING};
 use crate::storage::{Disk, promise, synced};
 use crate::types::{Epoch, Generation, NodeId, Now, Seq};
 

@@ -26,9 +26,6 @@ use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
 
-/// The first generation's file.
-pub const FIRST: &str = "g00000001.durus";
-
 /// The current data file with its positions, and the open files of other generations.
 #[derive(Serialize, Deserialize)]
 pub struct LocalFile {

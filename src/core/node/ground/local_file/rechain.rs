@@ -122,10 +122,10 @@ fn rechain_long(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::ground::local_file::FIRST;
     use crate::shelf::testing::commit;
     use crate::storage::Disk;
     use crate::storage::mem::MemDisk;
+    use crate::storage::task::FIRST;
     use crate::types::{Oid, Seq};
     use crate::work;
 

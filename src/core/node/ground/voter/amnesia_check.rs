@@ -37,10 +37,10 @@ use packmaster_proto::control::{Beat, PeerView, QuarantineCause};
 use serde::{Deserialize, Serialize};
 
 use crate::mutants::{self, Mutant};
-use crate::node::REMEDY;
 use crate::node::ground::context::Context;
 use crate::node::ground::events::Event;
 use crate::node::ground::local_file::tasks::Purpose;
+use crate::node::ground::voter::REMEDY;
 use crate::plausible::{Claim, EPOCH_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::replication::quorum::majority;
 use crate::storage::task::{AMNESIAC, CONFIRMED, DiskTask};

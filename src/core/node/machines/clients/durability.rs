@@ -8,8 +8,8 @@
 
 use crate::durus::CloseReason;
 use crate::mutants::{self, Mutant};
-use crate::node::Action;
 use crate::node::ground::context::Context;
+use crate::node::ground::io::Action;
 use crate::node::machines::clients::Clients;
 use crate::types::Seq;
 

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::durus::Sessions;
 use crate::mutants::{self, Mutant};
-use crate::node::Setup;
 use crate::node::ground::context::Context;
+use crate::node::ground::setup::Setup;
 use crate::node::machines::clients::startup_queue::StartupQueue;
 use crate::replication::unanswered::Unanswered;
 use crate::shelf::{Kind, Shelf};

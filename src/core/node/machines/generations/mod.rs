@@ -22,7 +22,6 @@ use serde::{Deserialize, Serialize};
 use crate::delays::{OLD_FILES_EVERY_MS, Retry};
 use crate::node::ground::context::Context;
 use crate::node::ground::jobs::{GenerationJob, JobDone};
-use crate::node::ground::local_file::FIRST;
 use crate::node::ground::local_file::follow::Next;
 use crate::node::machines::generations::base_fetch::BaseFetch;
 use crate::node::machines::generations::fetch_server::FetchServer;
@@ -33,7 +32,7 @@ use crate::node::machines::generations::tail_fetch::TailFetch;
 use crate::pack::JobOutcome;
 use crate::policy::keep::{Old, Other, Rules, why_kept};
 use crate::replication::wire;
-use crate::storage::task::generation_of;
+use crate::storage::task::{FIRST, generation_of};
 use crate::types::{Chain, Generation};
 
 /// Prefix of the names of bases that are being built.

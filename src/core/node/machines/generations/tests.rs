@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::node::ground::local_file::FIRST;
 use crate::node::machines::generations::file_name;
 use crate::node::testing::{asked_for, elect_second, first_of_three, own_generation};
 use crate::node::{Action, Core};
@@ -10,7 +9,7 @@ use crate::shelf::Shelf;
 use crate::shelf::testing::{commit, put};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
-use crate::storage::task::{CURRENT, DiskTask};
+use crate::storage::task::{CURRENT, DiskTask, FIRST};
 use crate::types::Now;
 
 #[test]

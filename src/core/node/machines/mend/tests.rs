@@ -9,7 +9,6 @@ use prost::Message as _;
 
 use super::*;
 use crate::delays::DAMAGED_TAIL_PATIENCE_MS;
-use crate::node::ground::local_file::FIRST;
 use crate::node::machines::role::{Role, slave};
 use crate::node::testing::{asked_for, carry_out, first_of, says};
 use crate::node::{Action, Core, Input};
@@ -18,7 +17,7 @@ use crate::replication::wire;
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
 use crate::storage::mirror::MirrorDisk;
-use crate::storage::task::CURRENT;
+use crate::storage::task::{CURRENT, FIRST};
 use crate::storage::{CHECK_BLOCK, Disk};
 use crate::types::{BootId, ConnId, Epoch, Generation, Now, Seq, Tip};
 

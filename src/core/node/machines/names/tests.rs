@@ -1,15 +1,15 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::node::ground::local_file::FIRST;
-use crate::node::heartbeat::full_beat;
 use crate::node::machines::role::Role;
+use crate::node::router::heartbeat::full_beat;
 use crate::node::testing::{carry_out, first_of_three};
 use crate::node::{Core, Input};
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
+use crate::storage::task::FIRST;
 use crate::types::{Generation, Seq};
 
 fn at(ms: u64) -> Now {

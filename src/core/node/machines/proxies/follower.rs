@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::feed::{self, Feed, Flip};
 use super::proof::{Claim, Proof};
 use crate::durus::{Answer, Ask, Limits};
-use crate::node::Action;
 use crate::node::ground::context::{Context, Handled, bad};
+use crate::node::ground::io::Action;
 use crate::replication::requests::{self, Reply, Request};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 

@@ -4,13 +4,12 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminRequest, Outcome, Verify as VerifyVerb};
 
 use super::*;
-use crate::node::ground::local_file::FIRST;
 use crate::node::testing::{carry_out, elect_second, first_of, own_generation};
 use crate::node::{Core, Input};
 use crate::shelf::testing::{commit, get, put};
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::mem::MemDisk;
-use crate::storage::task::CURRENT;
+use crate::storage::task::{CURRENT, FIRST};
 use crate::storage::{Disk, DiskError};
 use crate::types::Seq;
 

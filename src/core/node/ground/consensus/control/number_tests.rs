@@ -9,7 +9,7 @@ use packmaster_proto::control::{
 use prost::Message;
 
 use crate::control::{Applied, COMMAND_LEVEL};
-use crate::node::heartbeat::full_beat;
+use crate::node::router::heartbeat::full_beat;
 use crate::node::testing::{carry_out, first_of_three, says};
 use crate::node::{Action, Core};
 use crate::plausible::{EPOCH_AHEAD_MAX, INDEX_AHEAD_MAX};

@@ -7,7 +7,7 @@ use packmaster_proto::control::{
 };
 use packmaster_proto::replication::{Append, CommonPoint, Confirm};
 
-use crate::node::heartbeat::full_beat;
+use crate::node::router::heartbeat::full_beat;
 use crate::node::testing::says;
 use crate::node::{Action, Core, Input, testing};
 use crate::plausible::CLAIM_STALE_MS;

@@ -7,14 +7,14 @@ use prost::Message;
 use super::*;
 use crate::control::State;
 use crate::node::testing::first_of_three;
-use crate::node::{Action, Core, FIRST, Input};
+use crate::node::{Action, Core, Input};
 use crate::pack::Build;
 use crate::pack::blocks::Lister;
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
-use crate::storage::task::perform;
+use crate::storage::task::{FIRST, perform};
 
 const BLOCK: u64 = 64;
 

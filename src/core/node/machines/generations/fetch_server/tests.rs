@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::node::ground::local_file::FIRST;
 use crate::node::machines::generations::file_name;
 use crate::node::testing::{first_of_three, says};
 use crate::node::{Action, Core};
@@ -9,7 +8,7 @@ use crate::pack::Build;
 use crate::shelf::testing::{commit, get, put};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
-use crate::storage::task::CURRENT;
+use crate::storage::task::{CURRENT, FIRST};
 use crate::types::{Chain, Now, Seq};
 
 const NOW: Now = Now { mono_us: 1, wall_us: 1 };

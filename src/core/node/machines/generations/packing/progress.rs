@@ -131,12 +131,12 @@ mod tests {
     use super::*;
     use crate::delays::Retry;
     use crate::node::Core;
-    use crate::node::ground::local_file::FIRST;
     use crate::node::ground::local_file::follow::Next;
     use crate::node::testing::first_of_three;
     use crate::shelf::Shelf;
     use crate::shelf::testing::commit;
     use crate::storage::mem::MemDisk;
+    use crate::storage::task::FIRST;
     use crate::types::{Generation, Now, PackId};
 
     const NOW: Now = Now { mono_us: 1, wall_us: 1 };

@@ -5,7 +5,6 @@ use packmaster_proto::control::{GenerationRecord, Opened, PackSeal, PackStart};
 use roaring::RoaringTreemap;
 
 use super::*;
-use crate::node::ground::local_file::FIRST;
 use crate::node::machines::generations::file_name;
 use crate::node::testing::{
     asked_for, carry_out, decide, elect_second, first_of_three, make_open_master, own_generation,
@@ -16,6 +15,7 @@ use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
+use crate::storage::task::FIRST;
 use crate::types::{Chain, Epoch};
 
 /// Bytes that one step re-chains here. A promise makes 16 steps at once.

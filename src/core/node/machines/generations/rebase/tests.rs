@@ -10,13 +10,13 @@ use packmaster_proto::replication::{ClientReply, ClientRequest, RegisterReply};
 use super::*;
 use crate::node::machines::generations::{building_name, file_name};
 use crate::node::testing::{asked_for, carry_out, elect_second, first_of, first_of_three, says};
-use crate::node::{Action, Core, FIRST, Input};
+use crate::node::{Action, Core, Input};
 use crate::pack::{Build, Built};
 use crate::replication::wire;
 use crate::shelf::testing::commit;
 use crate::storage::layer::{DiskLayer, FileLayer};
 use crate::storage::mem::MemDisk;
-use crate::storage::task::TaskDone;
+use crate::storage::task::{FIRST, TaskDone};
 use crate::storage::{Disk, DiskError, DiskFile};
 use crate::types::{Chain, ConnId, Epoch};
 

@@ -11,7 +11,6 @@ use roaring::RoaringTreemap;
 use super::known_ahead;
 use crate::delays::Retry;
 use crate::durus::Holder;
-use crate::node::ground::local_file::FIRST;
 use crate::node::ground::local_file::tasks::Purpose;
 use crate::node::testing::{asked_for, carry_out, first_of, open_master, says};
 use crate::node::{Action, Core, Input};
@@ -19,7 +18,7 @@ use crate::shelf::testing::commit;
 use crate::shelf::{Kind, Shelf};
 use crate::storage::DiskError;
 use crate::storage::mem::MemDisk;
-use crate::storage::task::DiskTask;
+use crate::storage::task::{DiskTask, FIRST};
 use crate::types::{Epoch, NodeId, Now, Oid, Seq};
 use crate::work::Work;
 

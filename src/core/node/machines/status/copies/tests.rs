@@ -3,14 +3,13 @@ use std::sync::Arc;
 use packmaster_proto::control::QuarantineCause;
 
 use super::*;
-use crate::node::ground::local_file::FIRST;
 use crate::node::testing::{elect_second, first_of_three, own_generation};
 use crate::node::{Action, Core, Input};
 use crate::shelf::Shelf;
 use crate::shelf::testing::{commit, get};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
-use crate::storage::task::CURRENT;
+use crate::storage::task::{CURRENT, FIRST};
 
 fn at(ms: u64) -> Now {
     Now { mono_us: 1 + ms * 1000, wall_us: 1 + ms * 1000 }

@@ -3,7 +3,7 @@
 use packmaster_proto::control::Beat;
 
 use super::Core;
-use super::machines::status::beats;
+use crate::node::machines::status::beats;
 
 /// The heartbeat that elections and packs need. Each machine fills in its own fields.
 pub(super) fn own_beat(core: &Core) -> Beat {
@@ -16,7 +16,7 @@ pub(super) fn own_beat(core: &Core) -> Beat {
 }
 
 /// The heartbeat with the report for people and scripts.
-pub(super) fn full_beat(core: &Core) -> Beat {
+pub fn full_beat(core: &Core) -> Beat {
     let cx = &core.cx;
     let mut report = beats::report(cx);
     core.role.put_report(&mut report, cx);
