@@ -1,7 +1,6 @@
 //! Reads the sources and checks that pure modules use no threads, sockets, files, clocks or randomness
 //! (ARCHITECTURE.md, "Modules").
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -88,165 +87,123 @@ fn pure_modules_are_pure() {
     assert!(wrong.is_empty(), "not allowed in a pure module: {wrong:#?}");
 }
 
-/// The table of pure modules in ARCHITECTURE.md says which others each of them uses.
-#[test]
-fn the_table_names_what_each_module_uses() {
-    const ALL_USE: [&str; 5] = ["delays", "milestones", "mutants", "tape", "work"];
-    let src = src();
-    let text = fs::read_to_string(src.join("ARCHITECTURE.md")).expect("the architecture");
-    let table = text.lines().skip_while(|line| !line.ends_with("| uses |")).skip(2);
-    let mut checked = 0;
-    for row in table.take_while(|line| line.starts_with('|')) {
-        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-        let [_, name, .., uses, _] = cells[..] else { panic!("{row}") };
-        let name = name.trim_matches('`');
-        if name == "node" {
-            continue;
-        }
-        let path =
-            [src.join(name), src.join(format!("{name}.rs"))].into_iter().find(|it| it.exists());
-        let mut files = Vec::new();
-        sources(&path.expect("a module"), &mut files);
-        let mut used = BTreeSet::new();
-        for file in files {
-            let text = fs::read_to_string(file).expect("read a source");
-            let code = text.lines().take_while(|line| *line != "mod tests {");
-            let code = code.filter(|line| !line.trim_start().starts_with("//"));
-            for part in code.flat_map(|line| line.split("crate::").skip(1)) {
-                let end = part.find(|c: char| !c.is_ascii_lowercase() && c != '_');
-                used.insert(part[..end.unwrap_or(part.len())].to_owned());
-            }
-        }
-        used.retain(|it| it != name && !ALL_USE.contains(&it.as_str()));
-        assert_eq!(Vec::from_iter(used).join(", "), uses, "used by {name}");
-        checked += 1;
-    }
-    assert!(checked > 15, "{checked} modules");
-}
-
-/// Only the router may use `Core`, since that gives access to all state machines (ARCHITECTURE.md, "The core").
-#[test]
-fn only_the_router_uses_the_core() {
-    const FEW: [&str; 1] = ["router.rs"];
-    let core = src().join("node");
-    let mut files = Vec::new();
-    sources(&core, &mut files);
-    assert!(files.len() > 30, "{} files", files.len());
-    let takes_it = |file: &PathBuf| {
-        let text = fs::read_to_string(file).expect("read a source");
-        let mut code = text.lines().take_while(|line| *line != "mod tests {");
-        code.any(|line| line.starts_with("impl Core ") || line.contains(": &mut Core"))
-    };
-    files.retain(|file| !FEW.iter().any(|it| file.ends_with(Path::new("core").join(it))));
-    files.retain(takes_it);
-    assert_eq!(files, <[PathBuf; 0]>::default());
-}
-
-const MACHINES: [&str; 10] = [
-    "clients",
-    "generations",
-    "leading",
-    "mend",
-    "names",
-    "proxies",
-    "restore",
-    "role",
-    "scrub",
-    "status",
-];
-/// The modules of the core that know all machines. What is in neither list is the ground.
-const ABOVE_MACHINES: [&str; 5] = ["heartbeat", "mod", "router", "start", "timers"];
-
-/// A source file of the core.
-struct CoreFile {
-    /// Its module's path below `core`.
+/// A source file of the node.
+struct NodeFile {
+    /// Its module's path below `node`.
     path: Vec<String>,
     /// Without comments and tests.
     code: String,
 }
 
-fn core_files() -> Vec<CoreFile> {
-    let core = src().join("node");
+/// The files in a folder of the node.
+fn node_files(folder: &str) -> Vec<NodeFile> {
+    let node = src().join("node");
     let mut files = Vec::new();
-    sources(&core, &mut files);
-    assert!(files.len() > 30, "{} files", files.len());
+    sources(&node.join(folder), &mut files);
+    assert!(files.len() > 20, "{} files", files.len());
     let read = |file: PathBuf| {
-        let name = file.strip_prefix(&core).expect("below the core").with_extension("");
+        let name = file.strip_prefix(&node).expect("below the node").with_extension("");
         let name = name.to_string_lossy();
         let text = fs::read_to_string(&file).expect("read a source");
         let code = text.lines().take_while(|line| *line != "mod tests {");
         let code: Vec<&str> = code.filter_map(|line| line.split("//").next()).collect();
         let path = name.trim_end_matches("/mod").split('/').map(str::to_owned).collect();
-        CoreFile { path, code: code.join("\n") }
+        NodeFile { path, code: code.join("\n") }
     };
     files.into_iter().map(read).collect()
 }
 
-/// The first names of the paths that begin with `prefix`. Of a group in braces, all names.
-fn names_after<'a>(code: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
-    code.split(prefix).skip(1).flat_map(|rest| {
-        let count = if rest.starts_with('{') { usize::MAX } else { 1 };
-        let statement = rest.split(';').next().unwrap_or_default();
-        statement.split(|c: char| !c.is_alphanumeric() && c != '_').take(count)
-    })
-}
-
-#[test]
-fn neither_the_ground_nor_a_machine_uses_a_machine() {
-    let mut wrong = Vec::new();
-    for CoreFile { path, code } in core_files() {
-        if ABOVE_MACHINES.contains(&path[0].as_str()) {
-            continue;
-        }
-        let up = "super::".repeat(path.len());
-        for used in names_after(&code, "core::").chain(names_after(&code, &up)) {
-            let is_above =
-                MACHINES.contains(&used) || ABOVE_MACHINES.contains(&used) || used == "Core";
-            if is_above && used != path[0] {
-                wrong.push(format!("{} uses {used}", path.join("::")));
-            }
-        }
-    }
-    assert_eq!(wrong, <[String; 0]>::default());
-}
-
-/// The lines of machines for which `is_it` is true. It also gets the depth of the module, which is 1 for a machine.
-fn lines_of_machines(is_it: impl Fn(&str, usize) -> bool) -> Vec<String> {
+/// The lines in a folder of the node for which `is_it` is true. It also gets the path of their module.
+fn lines_in(folder: &str, is_it: impl Fn(&str, &[String]) -> bool) -> Vec<String> {
     let mut found = Vec::new();
-    for CoreFile { path, code } in core_files() {
-        if MACHINES.contains(&path[0].as_str()) {
-            let lines = code.lines().map(str::trim).filter(|line| is_it(line, path.len()));
-            found.extend(lines.map(|line| format!("{}: {line}", path.join("::"))));
-        }
+    for NodeFile { path, code } in node_files(folder) {
+        let lines = code.lines().map(str::trim).filter(|line| is_it(line, &path));
+        found.extend(lines.map(|line| format!("{}: {line}", path.join("::"))));
     }
     found
 }
 
-/// Other modules could call such a method without naming the machine.
+const NO_LINES: [String; 0] = [];
+
+/// `Core` gives access to all machines (ARCHITECTURE.md, "The core").
 #[test]
-fn no_machine_adds_methods_to_the_context() {
-    let is_impl = |line: &str, _| line.starts_with("impl") && line.contains("Context {");
-    assert_eq!(lines_of_machines(is_impl), <[String; 0]>::default());
+fn only_the_router_uses_the_core() {
+    let takes_it = |line: &str| line.starts_with("impl Core ") || line.contains(": &mut Core");
+    assert_eq!(lines_in("", |line, path| takes_it(line) && path[0] != "router"), NO_LINES);
+}
+
+#[test]
+fn the_ground_and_each_machine_use_only_the_ground_and_themselves() {
+    let mut wrong = Vec::new();
+    for NodeFile { path, code } in node_files("ground").into_iter().chain(node_files("machines")) {
+        let own = &path[..path.len().min(if path[0] == "ground" { 1 } else { 2 })];
+        let allowed = ["ground::".to_owned(), format!("{}::", own.join("::"))];
+        let used = code.split("crate::node::").skip(1).filter_map(|rest| rest.lines().next());
+        let is_allowed =
+            |used: &&str| allowed.iter().any(|begin| used.replace(';', "::").starts_with(begin));
+        wrong.extend(used.filter(|used| !is_allowed(used)).map(|used| format!("{path:?}: {used}")));
+        if code.contains(&"super::".repeat(path.len() - own.len() + 1)) {
+            wrong.push(format!("{path:?}: super"));
+        }
+    }
+    assert_eq!(wrong, NO_LINES);
+}
+
+/// Every module could call a method of the context, and would not show what it depends on.
+#[test]
+fn the_context_has_one_small_block_of_methods() {
+    let is_impl = |line: &str| line.starts_with("impl") && line.contains("Context {");
+    assert_eq!(lines_in("", |line, _| is_impl(line)), ["ground::context: impl Context {"]);
+    let methods = lines_in("ground", |line, path| {
+        path.ends_with(&["context".into()]) && line.contains("self") && line.contains("fn ")
+    });
+    assert!((10..=24).contains(&methods.len()), "{methods:#?}");
+}
+
+#[test]
+fn the_fields_of_the_contexts_parts_are_private() {
+    let ground: String = node_files("ground").into_iter().map(|file| file.code).collect();
+    let fields = |name: &str| {
+        let (_, rest) = ground.split_once(&format!("pub struct {name} {{"))?;
+        Some(rest.split_once("\n}")?.0.lines().filter_map(|line| line.trim().split_once(": ")))
+    };
+    let types = fields("Context").expect("the context").map(|(_, part)| part.trim_end_matches(','));
+    let parts: Vec<_> = types.filter(|part| *part != "Setup").filter_map(fields).collect();
+    assert!(parts.len() > 10, "{} parts", parts.len());
+    let is_visible = |name: &str| name.starts_with("pub") && !name.starts_with("pub(super)");
+    let visible: Vec<_> =
+        parts.into_iter().flatten().filter(|(name, _)| is_visible(name)).collect();
+    assert_eq!(visible, []);
+}
+
+#[test]
+fn no_machine_assigns_to_the_context() {
+    let assigns = |line: &str| {
+        let target = [" = ", " += ", " -= ", " |= "].iter().find_map(|sign| line.split_once(sign));
+        target.is_some_and(|(target, _)| target.trim_start_matches(['*', '(']).starts_with("cx."))
+    };
+    assert!(assigns("cx.file.committed = seq;") && assigns("*cx.file.shelf_mut() = shelf;"));
+    assert_eq!(lines_in("machines", |line, _| assigns(line)), NO_LINES);
 }
 
 #[test]
 fn the_fields_of_machines_are_private() {
-    let is_visible_field = |line: &str, depth: usize| {
+    let is_visible_field = |line: &str, path: &[String]| {
         let Some((before, _)) = line.split_once(": ") else { return false };
         match before.rsplit_once(' ') {
             Some(("pub" | "pub(crate)", _)) => true,
-            Some(("pub(super)", _)) => depth == 1,
-            Some((scope, _)) => scope.ends_with("core)"),
+            Some(("pub(super)", _)) => path.len() == 2,
+            Some((scope, _)) => scope.ends_with("node)"),
             None => false,
         }
     };
-    assert_eq!(lines_of_machines(is_visible_field), <[String; 0]>::default());
+    assert_eq!(lines_in("machines", is_visible_field), NO_LINES);
 }
 
 /// The walks in ARCHITECTURE.md name functions as "`file.rs` `function`, `function`": all of them exist.
 #[test]
 fn the_walks_name_what_is_there() {
-    let src = src();
+    let src = src().join("..");
     let text = fs::read_to_string(src.join("ARCHITECTURE.md")).expect("the architecture");
     let mut files = Vec::new();
     files_below(&src, &mut files);
@@ -274,7 +231,7 @@ fn the_walks_name_what_is_there() {
         }
     }
     assert!(named > 50, "{named} functions");
-    assert_eq!(missing, <[String; 0]>::default(), "named in ARCHITECTURE.md");
+    assert_eq!(missing, NO_LINES, "named in ARCHITECTURE.md");
 }
 
 fn files_below(path: &Path, found: &mut Vec<PathBuf>) {

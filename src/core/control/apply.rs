@@ -390,7 +390,8 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn name_of(&self, node: NodeId) -> String {
+    /// The member's name, or "node" and its number if it is not a member.
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
         self.members.get(&node).map_or_else(|| format!("node {node}"), |it| it.name.clone())
     }
 

@@ -15,8 +15,8 @@ mod testing;
 
 pub use ground::io::{self, Action, Input, Poll, lane};
 
-pub use ground::local_file::follow::FOLLOW_BYTES;
-pub use ground::local_file::served::FETCH_BYTES_MAX;
+pub use ground::local_file::FETCH_BYTES_MAX;
+pub use ground::local_file::FOLLOW_BYTES;
 pub use ground::members::REMOVED;
 pub use ground::setup::Setup;
 pub(crate) use machines::clients::startup_queue::StartupQueue;

@@ -18,12 +18,6 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use self::heartbeat::{full_beat, own_beat};
-use super::ground::context::{BadMessage, Context, FromUs};
-use super::ground::events::{Event, Rebased};
-use super::ground::io::{Action, Input, Poll};
-use super::ground::jobs::JobPurpose;
-use super::ground::local_file::tasks::Purpose;
-use super::ground::members::Ignored;
 use super::machines::clients::Clients;
 use super::machines::generations;
 use super::machines::generations::Generations;
@@ -37,6 +31,10 @@ use super::machines::scrub::Scrub;
 use super::machines::status::{admin, beats, copies};
 use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
+use crate::node::ground::{
+    Action, BadMessage, Context, Event, FromUs, Ignored, Input, JobPurpose, Poll, Purpose, Rebased,
+    consensus, jobs, local_file, members, peers, stop, voter,
+};
 use crate::node::machines::role::serve;
 use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
@@ -75,7 +73,7 @@ pub struct Core {
 impl Core {
     /// Whether its serialized form would have everything that a replay needs.
     pub(crate) fn can_be_recorded(&self) -> bool {
-        self.cx.raft.driver.is_at_rest()
+        self.cx.raft.driver().is_at_rest()
     }
 
     pub(crate) fn log_to(&mut self, log: slog::Logger) {
@@ -97,7 +95,7 @@ impl Core {
         work::take();
         mem::swap(&mut self.cx.out, out);
         self.cx.now = now;
-        self.cx.file.shelf.keep_reads(true);
+        self.cx.file.shelf().keep_reads(true);
         let cx = &mut self.cx;
         match input {
             Input::Tick => {
@@ -109,15 +107,17 @@ impl Core {
             Input::PeerDown { peer, refused } => self.on_peer_down(peer, refused),
             Input::PeerUnusable { peer } => {
                 self.on_peer_down(peer, false);
-                self.cx.peers.health.on_accepted(peer);
+                self.cx.peers.health_mut().on_accepted(peer);
             }
-            Input::PeerOdd { peer, kind, what } => cx.on_peer_odd(peer, kind, &what),
-            Input::Certificate(report) => cx.on_certificate(report),
-            Input::Newcomer { member, last_node } => cx.on_newcomer(member, last_node),
+            Input::PeerOdd { peer, kind, what } => consensus::on_peer_odd(peer, kind, &what, cx),
+            Input::Certificate(report) => peers::on_certificate(report, cx),
+            Input::Newcomer { member, last_node } => members::on_newcomer(member, last_node, cx),
             Input::Moved { node, disk, peer, certified } => {
-                cx.on_moved(node, disk, peer, certified)
+                members::on_moved(node, disk, peer, certified, cx)
             }
-            Input::MembersTold { members, last_node } => cx.on_members_told(members, last_node),
+            Input::MembersTold { members, last_node } => {
+                members::on_members_told(members, last_node, cx)
+            }
             Input::ClientOpened { .. }
             | Input::ClientData { .. }
             | Input::ClientDrained { .. }
@@ -132,7 +132,7 @@ impl Core {
             Input::Prefetched { conn, read } => self.clients.on_prefetched(conn, read, cx),
             Input::Admin { request, message } => self.on_request(request, message),
             Input::DiskDone { task, result } => self.on_disk_done(task, result),
-            Input::RaftDone { number, result } => cx.on_raft_done(number, result),
+            Input::RaftDone { number, result } => consensus::on_raft_done(number, result, cx),
             Input::RaftLooked { result } => self.names.on_raft_checked(result, cx),
             Input::JobProgress { job, permille, moved } => {
                 self.generations.on_job_progress(job, permille, moved, cx);
@@ -140,16 +140,16 @@ impl Core {
             }
             Input::JobDone { job, result } => self.on_job_done(job, result),
             Input::Hold(_) => {}
-            Input::Stop => cx.on_stop(),
+            Input::Stop => stop::on_stop(cx),
         }
         self.on_events();
         match poll {
             Poll::Now => self.poll(),
             Poll::Later => self.goes_on = true,
         }
-        self.cx.file.shelf.keep_reads(false);
+        self.cx.file.shelf().keep_reads(false);
         if let Some(end) = self.cx.ends() {
-            if self.cx.stopped().is_some() {
+            if self.cx.stopping.stopped().is_some() {
                 // The other nodes show the reason until the next process of this node reports, and replace a master at
                 // once.
                 self.send_beats();
@@ -179,7 +179,7 @@ impl Core {
 
     /// The setting, as this node has applied it.
     pub fn durability(&self) -> Durability {
-        self.cx.durability()
+        self.cx.settings.durability
     }
 
     /// What an administrator's request acts on, as this node knows it now.
@@ -189,22 +189,22 @@ impl Core {
 
     /// The generation of the current file.
     pub fn generation(&self) -> Generation {
-        self.cx.file.shelf.generation()
+        self.cx.file.generation()
     }
 
     /// Lets every machine continue that can: first the state, then data, then clients, and at the end the messages to
     /// other nodes.
     fn poll(&mut self) {
         const POLLS: [fn(&mut Core); 23] = [
-            |core| core.cx.poll_durable(),
+            |core| local_file::poll_durable(&mut core.cx),
             Core::poll_raft,
-            |core| core.cx.poll_amnesia_check(),
-            |core| core.cx.poll_new_disk(),
-            |core| core.cx.poll_barrier(),
-            |core| core.cx.poll_rejoins(),
-            |core| core.cx.poll_outdated(),
-            |core| core.cx.poll_removed(),
-            |core| core.cx.poll_connections(),
+            |core| voter::poll_amnesia_check(&mut core.cx),
+            |core| voter::poll_new_disk(&mut core.cx),
+            |core| voter::poll_barrier(&mut core.cx),
+            |core| voter::poll_rejoins(&mut core.cx),
+            |core| voter::poll_outdated(&mut core.cx),
+            |core| members::poll_removed(&mut core.cx),
+            |core| members::poll_connections(&mut core.cx),
             |core| {
                 if !core.restoring.needs_old_file(&core.cx) {
                     core.generations.poll_rebase(&mut core.cx);
@@ -220,7 +220,7 @@ impl Core {
                 core.copies.poll_lists(&files, &mut core.cx);
             },
             |core| core.proxies.poll_expiry(core.role.root_blocker(), &mut core.cx),
-            |core| core.cx.poll_losses(),
+            |core| local_file::poll_losses(&mut core.cx),
             |core| {
                 if core.admin.has_open() {
                     let own = full_beat(core);
@@ -239,16 +239,16 @@ impl Core {
                 self.on_events();
             }
             let has_delivered = self.poll_loopback();
-            mem::take(&mut self.cx.raft.proposed) || has_delivered
+            self.cx.raft.take_proposed() || has_delivered
         });
         self.proxies.poll(self.clients.is_serving(), self.clients.is_counting(), &mut self.cx);
         self.role.poll_transfer(&mut self.cx);
         self.names.poll_names(&mut self.cx);
         self.poll_beats();
-        self.cx.poll_stop();
+        stop::poll_stop(&mut self.cx);
         // Nothing is left over for the next step.
         self.on_events();
-        self.cx.assert_frontiers();
+        local_file::assert_frontiers(&self.cx);
     }
 
     /// Makes the decisions of the Raft leader.
@@ -271,7 +271,7 @@ impl Core {
                 }
                 Event::Durable => {
                     self.role.on_durable(cx);
-                    cx.note_synced();
+                    local_file::note_synced(cx);
                     self.generations.go_on_with_tail(cx);
                 }
                 Event::Committed => self.apply_committed(),
@@ -323,15 +323,15 @@ impl Core {
 
     pub(super) fn on_disk_done(&mut self, task: u64, result: Result<TaskDone, DiskError>) {
         let cx = &mut self.cx;
-        let Some(purpose) = cx.end_task(task) else { return };
+        let Some(purpose) = local_file::end_task(task, cx) else { return };
         let done = match result {
             Ok(done) => done,
             Err(_) if mutants::broken(Mutant::FailedSyncIgnored) => TaskDone::Nothing,
-            Err(error) => return cx.on_disk_failed(&error),
+            Err(error) => return stop::on_disk_failed(&error, cx),
         };
         match purpose {
-            Purpose::Append { generation, tip } => cx.on_appended(generation, tip),
-            Purpose::AppendNext { generation, tip } => cx.on_next_appended(generation, tip),
+            Purpose::Append { generation, tip } => cx.file.on_appended(generation, tip),
+            Purpose::AppendNext { generation, tip } => cx.file.on_next_appended(generation, tip),
             Purpose::Promise { epoch } => self.role.on_promise_durable(epoch, cx),
             Purpose::CutBack => cx.tell(Event::CutDone),
             Purpose::Flip => cx.beat_soon(),
@@ -341,9 +341,9 @@ impl Core {
                 self.generations.on_block_written(fetch, block, cx)
             }
             Purpose::Recovered => self.role.on_recovered(cx),
-            Purpose::Rejoined => cx.on_rejoining_ended(),
-            Purpose::Founded => cx.on_founded(),
-            Purpose::Outdated => cx.on_outdated_marked(),
+            Purpose::Rejoined => voter::on_rejoining_ended(cx),
+            Purpose::Founded => voter::on_founded(cx),
+            Purpose::Outdated => voter::on_outdated_marked(cx),
             Purpose::Mend => self.mending.on_mended(task, done, cx),
             Purpose::Restore => self.restoring.on_written(task, done, cx),
             Purpose::Names => {
@@ -357,8 +357,8 @@ impl Core {
 
     pub(super) fn on_job_done(&mut self, job: u64, result: Result<JobOutcome, JobError>) {
         let cx = &mut self.cx;
-        let Some(done) = cx.check_job(job, result) else { return };
-        match cx.end_job(job) {
+        let Some(done) = jobs::check_job(job, result, cx) else { return };
+        match cx.jobs.end_job(job) {
             Some(JobPurpose::Generations(purpose)) => self.generations.on_job(purpose, done, cx),
             Some(JobPurpose::Repair) => self.mending.on_mend_job(job, done.result, cx),
             Some(JobPurpose::Examine) => self.mending.on_examined(done, cx),
@@ -373,7 +373,7 @@ impl Core {
     // ---- other nodes ----
 
     fn on_peer(&mut self, from: NodeId, from_disk: [u8; 16], message: PeerMessage) {
-        match self.cx.admit(from, from_disk, message) {
+        match members::admit(from, from_disk, message, &mut self.cx) {
             Ok(message) => self.route(from, message),
             Err(Ignored::OtherDisk) => self.beats.complain_about_disk(from, &self.cx),
             Err(Ignored::NoMember | Ignored::InSuccessor) => {}
@@ -384,13 +384,13 @@ impl Core {
         let Some(kind) = message.kind else { return };
         let cx = &mut self.cx;
         let refused = match kind {
-            Kind::Raft(message) => cx.on_raft_message(from, message),
+            Kind::Raft(message) => consensus::on_raft_message(from, message, cx),
             Kind::Beat(beat) => beats::on_beat(from, *beat, cx),
             Kind::Pulse(_) => Ok(()),
             Kind::FenceRequest(request) => self.role.on_fence_request(from, request, cx),
-            Kind::FenceReport(report) => cx.on_fence_report(from, report),
-            Kind::Propose(propose) => cx.on_propose(from, propose),
-            Kind::Rejoined(rejoined) => cx.on_rejoined(from, rejoined),
+            Kind::FenceReport(report) => voter::on_fence_report(from, report, cx),
+            Kind::Propose(propose) => consensus::on_propose(from, propose, cx),
+            Kind::Rejoined(rejoined) => voter::on_rejoined(from, rejoined, cx),
             Kind::PackTurn(turn) => self.generations.on_pack_turn(turn, cx),
             Kind::AdminForward(forward) => {
                 let own = full_beat(self);
@@ -463,7 +463,7 @@ impl Core {
     }
 
     fn on_peer_up(&mut self, peer: NodeId) {
-        self.cx.peers.health.on_up(peer);
+        self.cx.peers.health_mut().on_up(peer);
         self.beats.on_peer_up(peer);
         self.cx.beat_soon();
         self.generations.fetch_connection(peer, true);
@@ -475,8 +475,8 @@ impl Core {
         self.beats.on_peer_down(peer, refused);
         self.generations.fetch_connection(peer, false);
         self.mending.mend_connection(peer, false, &mut self.cx);
-        if self.cx.peers.health.on_down(peer, refused, self.cx.now) {
-            self.cx.raft.driver.report_unreachable(peer);
+        if self.cx.peers.health_mut().on_down(peer, refused, self.cx.now) {
+            self.cx.raft.driver_mut().report_unreachable(peer);
             self.cx.beat_soon();
         }
     }
@@ -484,14 +484,14 @@ impl Core {
     // ---- Raft ----
 
     fn poll_raft(&mut self) {
-        self.cx.poll_raft_clock();
-        if self.cx.raft.driver.has_just_won() {
+        consensus::poll_raft_clock(&mut self.cx);
+        if self.cx.raft.driver().has_just_won() {
             // A fence that is proposed now needs no syncs of its own.
             self.cx.decide_soon();
             self.poll_leading();
         }
         loop {
-            let polled = self.cx.poll_driver();
+            let polled = consensus::poll_driver(&mut self.cx);
             if polled.is_empty() {
                 break;
             }
@@ -504,21 +504,21 @@ impl Core {
                     return;
                 }
             }
-            self.cx.keep_and_send(polled.persist, polled.messages);
+            consensus::keep_and_send(polled.persist, polled.messages, &mut self.cx);
         }
-        self.cx.compact_raft();
-        self.cx.poll_member_up();
+        consensus::compact_raft(&mut self.cx);
+        consensus::poll_member_up(&mut self.cx);
     }
 
     fn restore_control(&mut self, snapshot: &[u8]) {
-        if let Some(before) = self.cx.restore_control(snapshot) {
+        if let Some(before) = consensus::restore_control(snapshot, &mut self.cx) {
             self.admin.on_log_skipped(&mut self.cx);
             self.on_control_changed(&before);
         }
     }
 
     pub(super) fn apply_command(&mut self, index: u64, bytes: &[u8]) {
-        let Some(command) = self.cx.known_command(index, bytes) else { return };
+        let Some(command) = consensus::known_command(index, bytes, &mut self.cx) else { return };
         let before = self.cx.control.clone();
         let outdated = command.on_epoch != before.epoch().0;
         let applied = self.cx.control.apply(index, &command);
@@ -528,8 +528,10 @@ impl Core {
                 self.on_control_changed(&before);
                 match &command.kind {
                     Some(CommandKind::Barrier(it)) => self.role.on_barrier(it, &mut self.cx),
-                    Some(CommandKind::Rejoin(it)) => self.cx.on_rejoin(it),
-                    Some(CommandKind::LossAccepted(it)) => self.cx.on_loss_accepted(it),
+                    Some(CommandKind::Rejoin(it)) => self.cx.voter.on_rejoin(it),
+                    Some(CommandKind::LossAccepted(it)) => {
+                        members::on_loss_accepted(it, &mut self.cx)
+                    }
                     _ => {}
                 }
             }
@@ -544,27 +546,27 @@ impl Core {
     fn on_control_changed(&mut self, before: &State) {
         let is_formed = before.mastership().is_none() && self.cx.control.mastership().is_some();
         if is_formed || before.members_changed() != self.cx.control.members_changed() {
-            self.cx.on_members_changed();
+            members::on_members_changed(&mut self.cx);
         }
         self.leading.on_state_changed();
         self.cx.decide_soon();
         self.cx.beat_soon();
         self.role.on_control_changed(before, &mut self.cx);
-        self.cx.tell_of_decisions(before);
-        self.cx.check_elected_on_me();
+        consensus::tell_of_decisions(before, &self.cx);
+        voter::check_elected_on_me(&mut self.cx);
         self.adopt_phase(before.mastership().map(|old| old.epoch));
         self.generations.on_pack_changed(&mut self.cx);
     }
 
     /// `known`: the epoch of the election that this node has already acted upon.
     pub(super) fn adopt_phase(&mut self, known: Option<Epoch>) {
-        if self.cx.is_unproved() {
+        if self.cx.voter.is_unproved() {
             return;
         }
         match self.cx.control.phase() {
             Phase::None => {}
             Phase::Fencing { epoch } => {
-                if epoch > self.cx.voter.promised {
+                if epoch > self.cx.voter.promised() {
                     self.role.promise(epoch, &mut self.cx);
                     self.on_events();
                 }
@@ -580,10 +582,10 @@ impl Core {
     }
 
     fn on_elected(&mut self, elected: &Mastership) {
-        if elected.epoch < self.cx.voter.promised {
+        if elected.epoch < self.cx.voter.promised() {
             return; // this node has promised a newer epoch
         }
-        if elected.epoch > self.cx.voter.promised {
+        if elected.epoch > self.cx.voter.promised() {
             self.role.promise(elected.epoch, &mut self.cx);
             self.on_events();
         }
@@ -602,7 +604,7 @@ impl Core {
 
     /// If the new generation was elected and its file is complete, that becomes the current file.
     fn flip_if_ready(&mut self) {
-        self.cx.follow_at_once();
+        local_file::follow_at_once(&mut self.cx);
         self.flip_if_complete();
     }
 
@@ -610,7 +612,8 @@ impl Core {
         let Some(next) = self.generations.take_elected(&mut self.cx) else { return false };
         // This must be computed when the next file has what came after the cut. Otherwise those objects would count as
         // removed.
-        let removed = next.removed.unwrap_or_else(|| self.cx.file.shelf.oids() - next.shelf.oids());
+        let removed =
+            next.removed.unwrap_or_else(|| self.cx.file.shelf().oids() - next.shelf.oids());
         self.flip_to(next.shelf, next.durable, removed, true);
         true
     }
@@ -620,8 +623,8 @@ impl Core {
         let generation = shelf.generation();
         slog::info!(self.cx.log, "changed to a new generation"; "generation" => generation.0,
             "base_hash" => %shelf.base_hash(), "removed" => removed.len());
-        let from = self.cx.file.shelf.generation();
-        self.cx.take_file(shelf, durable);
+        let from = self.cx.file.generation();
+        local_file::take_file(shelf, durable, &mut self.cx);
         self.proxies.on_flipped(
             from,
             Some(&removed).filter(|_| continues && self.clients.is_serving()),
@@ -637,37 +640,36 @@ impl Core {
     fn on_rebased(&mut self, rebased: Rebased) {
         let Rebased { shelf, durable, removed, built, shares_cut } = rebased;
         let end = shelf.tip().seq;
-        let old = self.cx.file.shelf.name().to_owned();
-        let is_given_up = !shares_cut && !self.cx.file.shelf.is_blank();
+        let old = self.cx.file.shelf().name().to_owned();
+        let is_given_up = !shares_cut && !self.cx.file.shelf().is_blank();
         let removed = if shares_cut {
             // The sessions must learn what is committed before the new file shows it.
             self.apply_committed();
             // This node's clients must be told what the pack has removed.
-            removed.unwrap_or_else(|| self.cx.file.shelf.oids() - shelf.oids())
+            removed.unwrap_or_else(|| self.cx.file.shelf().oids() - shelf.oids())
         } else {
-            self.clients.drop_shown(self.cx.file.committed, end, &mut self.cx);
-            self.cx.file.committed = end;
-            self.cx.file.checker.jumped(end);
+            self.clients.drop_shown(self.cx.file.committed(), end, &mut self.cx);
+            self.cx.file.jump_to(end);
             self.clients.on_jumped(end);
             removed.unwrap_or_default()
         };
         self.flip_to(shelf, durable, removed, shares_cut);
         if is_given_up {
-            self.cx.keep_given_up(old);
+            voter::keep_given_up(old, &mut self.cx);
         }
         self.after_flip(built);
     }
 
     /// The new generation was elected before this node was ready. Now it is.
     fn on_next_complete(&mut self) {
-        let built = self.cx.file.next.as_ref().is_some_and(|next| next.removed.is_some());
+        let built = self.cx.file.next().is_some_and(|next| next.removed.is_some());
         if self.flip_if_complete() {
             self.after_flip(built);
         }
     }
 
     fn after_flip(&mut self, built: bool) {
-        let generation = self.cx.file.shelf.generation();
+        let generation = self.cx.file.generation();
         self.generations.note_rebased(generation, built, &mut self.cx);
         self.role.hello_master(&mut self.cx);
         self.role.report_to_leader(&mut self.cx);

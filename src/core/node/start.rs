@@ -45,20 +45,12 @@ use sha1::{Digest, Sha1};
 use slog::o;
 
 use crate::control::{Member, Role as MemberRole, Settings, State};
-use crate::delays::Retry;
 use crate::durus::CommitChecker;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::consensus::Consensus;
-use crate::node::ground::context::{Context, Own};
-use crate::node::ground::jobs::Jobs;
-use crate::node::ground::local_file::acknowledged::Acknowledged;
-use crate::node::ground::local_file::damage::Damage;
-use crate::node::ground::local_file::losses::Losses;
-use crate::node::ground::local_file::{LocalFile, losses};
-use crate::node::ground::peers::Peers;
-use crate::node::ground::setup::Setup;
-use crate::node::ground::voter::amnesia_check::AmnesiaCheck;
-use crate::node::ground::voter::{LostPromise, REMEDY, Voter};
+use crate::node::ground::{
+    AmnesiaCheck, Consensus, Context, LocalFile, Losses, Peers, REMEDY, RaftMemory, Setup, Trust,
+    Voter, cut_before,
+};
 use crate::node::machines::clients::Clients;
 use crate::node::machines::generations::Generations;
 use crate::node::machines::leading::Leading;
@@ -245,7 +237,7 @@ pub fn start_with(
     })?;
     write_again(&*disk, &shelf, ended, &log)?;
     disk_space::begin(&*disk)?;
-    let cut_before = losses::cut_before(&*disk, setup.id)?;
+    let cut_before = cut_before(&*disk, setup.id)?;
     let is_promise_lost = lost.promise && !mutants::broken(Mutant::PromiseWithoutBarrier);
     let recovering = still_lost(&*disk, &shelf, loss::read(&*disk, promised)?, restored)?;
     put_back::forget(&*disk)?;
@@ -275,8 +267,17 @@ pub fn start_with(
     let blank = recovered.fresh && promised == Epoch(0);
     let amnesia_check =
         ((!blank || rejoins) && others).then(|| AmnesiaCheck::new(now, shelf.tip().seq));
-    let lost_promise =
-        is_promise_lost.then(|| LostPromise::Unknown { barrier_proposed: Retry::default() });
+    let memory = match (is_new, rejoins) {
+        (true, _) => RaftMemory::New,
+        (false, true) => RaftMemory::Lost,
+        (false, false) => RaftMemory::Kept,
+    };
+    let trust = match quarantined {
+        None => Trust::Sound,
+        Some(why) if amnesia_confirmed => Trust::Amnesiac(why),
+        Some(why) if amnesiac => Trust::Suspected(why),
+        Some(why) => Trust::Quarantined(why),
+    };
     let raft = Driver::new(setup.id, &founders, recovered, election_ticks, &log)?;
     let checker =
         remember(&shelf).map_err(|error| StartError::Shelf { name: shelf.name().into(), error })?;
@@ -308,32 +309,18 @@ pub fn start_with(
             settings: Settings::of(&control),
             control,
             raft: Consensus::new(raft, now),
-            voter: Voter {
-                promised,
-                promise_durable: promised,
-                fence_asked_by: None,
-                quarantined,
-                amnesiac,
-                amnesia_confirmed,
-                succeeded: false,
-                rejoins,
-                is_new,
-                cluster_found: false,
-                lost_promise,
-                amnesia_check,
-                recovering,
-                awaits_epoch: None,
-                unrestored_at: None,
-            },
+            voter: Voter::new(promised, trust, memory, is_promise_lost, amnesia_check, recovering),
             peers: Peers::new(peers, now),
             file: LocalFile::new(shelf, checker, is_verified.then_some(now.wall_us)),
-            acknowledged: Acknowledged::default(),
+            acknowledged: Default::default(),
             losses: Losses::new(cut_before),
-            damage: Damage::default(),
-            free_bytes: None,
+            damage: Default::default(),
+            members: Default::default(),
+            tasks: Default::default(),
+            stopping: Default::default(),
             out: Vec::new(),
-            jobs: Jobs::default(),
-            own: Own::default(),
+            jobs: Default::default(),
+            own: Default::default(),
             setup,
         },
     };
@@ -343,13 +330,7 @@ pub fn start_with(
 /// The file of a core that has ended, if it is exactly as its start has verified it, and no job can still be at work. This is so when a
 /// node finds at its start that its disk is an older copy.
 pub fn untouched_file(core: Core) -> Option<Shelf> {
-    let Context { file, jobs, .. } = core.cx;
-    let tip = file.shelf.tip();
-    let is_unused =
-        file.applied_epoch == Epoch(0) && file.fetched_bytes == 0 && jobs.has_begun_none();
-    let is_same = (file.durable, file.verified.0, file.shelf.indexed()) == (tip, tip.seq, tip.seq);
-    let is_sound = file.verified.1 != 0 && !file.shelf.has_doubts() && file.nameless.is_none();
-    (is_unused && is_same && is_sound).then_some(file.shelf)
+    core.cx.file.into_untouched().filter(|_| core.cx.jobs.has_begun_none())
 }
 
 /// After this, the whole file counts as durable. `ended` is the note of the previous process, if everything was durable

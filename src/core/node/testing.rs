@@ -9,6 +9,7 @@ use packmaster_proto::control::{
 
 use crate::control::legacy::decided_on;
 use crate::control::{self, Applied};
+use crate::node::ground::voter;
 use crate::node::machines::role::Role;
 use crate::node::machines::role::master::Master;
 use crate::node::{Action, Core, Input, Setup, start};
@@ -30,10 +31,10 @@ pub(super) fn first_of(nodes: u64, disk: Arc<dyn Disk>, now: Now) -> Core {
         drop(RaftLog::open(disk.clone()).expect("a good disk"));
     }
     let mut core = start(setup_of(nodes, disk, false), now).expect("a good disk").0;
-    if core.cx.voter.is_new {
+    if core.cx.voter.is_new() {
         // The other members are new, too.
         promise::write(&*core.cx.setup.disk, Epoch(0)).expect("a good disk");
-        core.cx.on_founded();
+        voter::on_founded(&mut core.cx);
         core.on_events();
     }
     core
@@ -70,8 +71,8 @@ pub(super) fn open_master(epoch: u64, now: Now) -> Core {
 }
 
 pub(super) fn make_open_master(core: &mut Core, epoch: u64) {
-    core.cx.voter.promised = Epoch(epoch);
-    let (floor, voters) = (core.cx.position(), [1, 2, 3].map(NodeId).to_vec());
+    core.cx.voter.promise(Epoch(epoch));
+    let (floor, voters) = (core.cx.file.position(), [1, 2, 3].map(NodeId).to_vec());
     let mut master = Master::new(NodeId(1), Epoch(epoch), voters, floor, NodeId(1), core.cx.now);
     master.set_open();
     core.role = Role::Master(Box::new(master));
@@ -108,7 +109,7 @@ pub(super) fn elect_second(core: &mut Core, epoch: u64, generation: GenerationRe
         boot: 22,
         voters: vec![1, 2, 3],
         generation: Some(generation),
-        floor: Some(wire::put_position(&core.cx.position())),
+        floor: Some(wire::put_position(&core.cx.file.position())),
         floor_holder: 2,
         ..Elect::default()
     };
@@ -117,8 +118,8 @@ pub(super) fn elect_second(core: &mut Core, epoch: u64, generation: GenerationRe
 
 /// The record of this node's generation.
 pub(super) fn own_generation(core: &Core) -> GenerationRecord {
-    let base_hash = wire::put_chain(core.cx.file.shelf.base_hash());
-    GenerationRecord { number: core.cx.file.shelf.generation().0, base_hash, ..Default::default() }
+    let base_hash = wire::put_chain(core.cx.file.base_hash());
+    GenerationRecord { number: core.cx.file.generation().0, base_hash, ..Default::default() }
 }
 
 /// Carries out the tasks for the disk and the Raft log, and what follows from them. Returns the other actions.

@@ -11,7 +11,7 @@ use crate::shelf::Shelf;
 use crate::types::{Epoch, NodeId, Seq, Tip};
 
 #[derive(Serialize, Deserialize)]
-pub(in crate::node) enum Event {
+pub enum Event {
     /// The node has heard enough of the others after its start, and takes part now.
     TakesPart,
     /// A newer promise has ended this node's role.
@@ -51,21 +51,21 @@ pub(in crate::node) enum Event {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(in crate::node) struct Rebased {
-    pub(in crate::node) shelf: Shelf,
-    pub(in crate::node) durable: Tip,
+pub struct Rebased {
+    pub shelf: Shelf,
+    pub durable: Tip,
     /// Objects that the pack has removed. None if the base was fetched, since a fetched base does not contain that.
-    pub(in crate::node) removed: Option<RoaringTreemap>,
+    pub removed: Option<RoaringTreemap>,
     /// The base was built here instead of fetched.
-    pub(in crate::node) built: bool,
+    pub built: bool,
     /// The base continues the old file. If not, the old data was never part of the cluster's history: the file was
     /// blank, or had another history.
-    pub(in crate::node) shares_cut: bool,
+    pub shares_cut: bool,
 }
 
 /// What other machines need to know of this node's mastership.
 #[derive(Clone, Copy)]
-pub(in crate::node) struct MasterOf {
+pub struct MasterOf {
     pub epoch: Epoch,
     pub open: bool,
 }

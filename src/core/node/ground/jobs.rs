@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::ground::context::Context;
-use crate::node::ground::io::Action;
-use crate::node::ground::local_file::garbage::Finding;
+use crate::node::ground::{Action, Context, Finding, local_file, stop};
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::shelf::ShelfError;
 
@@ -66,58 +64,55 @@ impl Jobs {
     pub fn has_begun_none(&self) -> bool {
         self.begun == 0
     }
-}
 
-impl Context {
     /// Returns a number for a new job.
     pub fn next_job(&mut self) -> u64 {
-        self.jobs.begun += 1;
-        self.jobs.begun
-    }
-
-    /// Starts a job. Returns its number.
-    pub fn start_job(&mut self, purpose: impl Into<JobPurpose>, work: Job) -> u64 {
-        let job = self.next_job();
-        self.start_job_as(job, purpose, work);
-        job
-    }
-
-    /// The same with a number from `next_job`, for work that contains the number.
-    pub fn start_job_as(&mut self, job: u64, purpose: impl Into<JobPurpose>, work: Job) {
-        self.jobs.running.insert(job, purpose.into());
-        self.out.push(Action::Job { job, work });
-    }
-
-    /// The job stops and removes its file. If it has just ended, its result still arrives.
-    pub fn cancel_job(&mut self, job: u64) {
-        self.jobs.running.remove(&job);
-        self.out.push(Action::CancelJob { job });
-    }
-
-    /// Drops a value that grows with the database, outside of this step.
-    pub fn free(&mut self, large: impl Send + 'static) {
-        self.out.push(Action::Free(Box::new(large)));
+        self.begun += 1;
+        self.begun
     }
 
     /// Returns why the job was started; None if it was cancelled.
     pub fn end_job(&mut self, job: u64) -> Option<JobPurpose> {
-        self.jobs.running.remove(&job)
+        self.running.remove(&job)
     }
+}
 
-    /// Handles the errors that mean the same for every job. None if this process ends.
-    pub fn check_job(&mut self, job: u64, result: Result<JobOutcome, JobError>) -> Option<JobDone> {
-        // After a failed sync, data and file names may exist in memory only. So nothing that follows could be trusted.
-        if let Err(JobError::Disk(error) | JobError::Shelf(ShelfError::Io(error))) = &result
-            && error.is_failed_sync()
-        {
-            self.on_disk_failed(error);
-            return None;
-        }
-        // A client may have linked an object again that was garbage when the damage was examined.
-        if let Err(error @ JobError::Lost { .. }) = &result {
-            self.note_finding(Finding::Needed(error.to_string()));
-        }
-        let damaged = result.as_ref().err().is_some_and(|error| self.doubted(error));
-        Some(JobDone { job, result, damaged })
+/// Starts a job. Returns its number.
+pub fn start_job(purpose: impl Into<JobPurpose>, work: Job, cx: &mut Context) -> u64 {
+    let job = cx.jobs.next_job();
+    start_job_as(job, purpose, work, cx);
+    job
+}
+
+/// The same with a number from `next_job`, for work that contains the number.
+pub fn start_job_as(job: u64, purpose: impl Into<JobPurpose>, work: Job, cx: &mut Context) {
+    cx.jobs.running.insert(job, purpose.into());
+    cx.out.push(Action::Job { job, work });
+}
+
+/// The job stops and removes its file. If it has just ended, its result still arrives.
+pub fn cancel_job(job: u64, cx: &mut Context) {
+    cx.jobs.running.remove(&job);
+    cx.out.push(Action::CancelJob { job });
+}
+
+/// Handles the errors that mean the same for every job. None if this process ends.
+pub fn check_job(
+    job: u64,
+    result: Result<JobOutcome, JobError>,
+    cx: &mut Context,
+) -> Option<JobDone> {
+    // After a failed sync, data and file names may exist in memory only. So nothing that follows could be trusted.
+    if let Err(JobError::Disk(error) | JobError::Shelf(ShelfError::Io(error))) = &result
+        && error.is_failed_sync()
+    {
+        stop::on_disk_failed(error, cx);
+        return None;
     }
+    // A client may have linked an object again that was garbage when the damage was examined.
+    if let Err(error @ JobError::Lost { .. }) = &result {
+        local_file::note_finding(Finding::Needed(error.to_string()), cx);
+    }
+    let damaged = result.as_ref().err().is_some_and(|error| local_file::doubted(error, cx));
+    Some(JobDone { job, result, damaged })
 }

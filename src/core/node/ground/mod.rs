@@ -1,15 +1,44 @@
-//! What all machines share. The `Context` holds it: the time, the current file (`local_file`), Raft and the replicated
-//! state (`consensus`), this node's promises (`voter`), what is known of the other nodes (`peers`, `members`), running
-//! `jobs`, and the actions of this step. Nothing here knows a machine.
+//! What all machines share. Nothing here knows a machine.
+//!
+//! The `Context` holds the parts: the current file (`local_file`), Raft (`consensus`), this node's promises (`voter`), what is known
+//! of the other nodes (`peers`, `members`), running `jobs`, and why the process ends (`stop`). The fields of a part are private. What
+//! concerns one part is a method of it. What needs more is a function in that part's module, which takes the context last.
 
-pub(super) mod consensus;
-pub(super) mod context;
-pub(super) mod events;
+/// Lets others read private fields, by methods of the same names: as a `copy`, by `ref`, or the content of an option `as_ref`.
+macro_rules! getters {
+    (copy $($field:ident: $type:ty),+) => {
+        $(pub fn $field(&self) -> $type { self.$field })+
+    };
+    (ref $($field:ident: $type:ty),+) => {
+        $(pub fn $field(&self) -> &$type { &self.$field })+
+    };
+    (as_ref $($field:ident: $type:ty),+) => {
+        $(pub fn $field(&self) -> Option<&$type> { self.$field.as_ref() })+
+    };
+}
+
+pub mod consensus;
+mod context;
+mod events;
 pub mod io;
-pub(super) mod jobs;
-pub(super) mod local_file;
-pub(super) mod members;
-pub(super) mod peers;
-pub(super) mod setup;
-pub(super) mod stop;
-pub(super) mod voter;
+pub mod jobs;
+pub mod local_file;
+pub mod members;
+pub mod peers;
+pub mod setup;
+pub mod stop;
+pub mod voter;
+
+pub use consensus::Consensus;
+pub use context::{BadMessage, Context, FromUs, Handled, bad};
+pub use events::{Event, MasterOf, Rebased};
+pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, Poll};
+pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};
+pub use local_file::{
+    Damage, Examination, Extent, FETCH_BYTES_MAX, Finding, Given, Listed, LocalFile, Losses, Next,
+    Piece, Purpose, Why, cut_before, rechain_onto,
+};
+pub use members::Ignored;
+pub use peers::Peers;
+pub use setup::Setup;
+pub use voter::{AmnesiaCheck, Change, LostPromise, REMEDY, RaftMemory, Trust, Voter};

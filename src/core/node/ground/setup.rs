@@ -8,8 +8,8 @@ use slog::Logger;
 
 use crate::durus;
 use crate::failover::controller::Timing;
-use crate::node::ground::local_file::follow::FOLLOW_BYTES;
-use crate::node::ground::local_file::served::FETCH_BYTES_MAX;
+use crate::node::ground::FETCH_BYTES_MAX;
+use crate::node::ground::local_file::FOLLOW_BYTES;
 use crate::replication::transfer::Pacing;
 use crate::storage::Disk;
 use crate::storage::names::Kept;

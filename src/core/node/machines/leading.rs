@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::delays::CONTROLLER_EVERY_US;
 use crate::failover::controller::{Controller, ControllerAction, PromoteAsked, preflight};
 use crate::failover::election::Report;
-use crate::node::ground::context::Context;
+use crate::node::ground::{Context, consensus, members};
 use crate::types::{Epoch, NodeId};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -20,9 +20,9 @@ pub(in crate::node) struct Leading {
 impl Leading {
     /// Whether the controller must run now. A node that is no longer the leader forgets what it knew as leader.
     pub(in crate::node) fn is_due(&mut self, cx: &mut Context) -> bool {
-        if !cx.raft.driver.is_leader() || cx.voter.quarantined.is_some() {
+        if !cx.raft.driver().is_leader() || cx.voter.quarantined().is_some() {
             self.controller.forget();
-            cx.raft.packs_asked.clear();
+            cx.raft.take_packs_asked();
             return false;
         }
         let is_asked = cx.take_decide_soon();
@@ -30,18 +30,18 @@ impl Leading {
         if due {
             self.due_us = cx.now.mono_us + CONTROLLER_EVERY_US;
         }
-        due || !cx.raft.packs_asked.is_empty()
+        due || !cx.raft.packs_asked().is_empty()
     }
 
     pub(in crate::node) fn decide(&mut self, own: &Beat, cx: &mut Context) {
-        for decision in self.controller.decide(&cx.view(own)) {
+        for decision in self.controller.decide(&consensus::view(own, cx)) {
             carry_out(decision, cx);
         }
-        cx.let_moved_in();
-        cx.let_new_disk_in(own);
-        for command in std::mem::take(&mut cx.raft.packs_asked) {
-            match preflight(&cx.view(own)) {
-                Ok(()) => cx.try_propose(&command),
+        members::let_moved_in(cx);
+        members::let_new_disk_in(own, cx);
+        for command in cx.raft.take_packs_asked() {
+            match preflight(&consensus::view(own, cx)) {
+                Ok(()) => consensus::try_propose(&command, cx),
                 Err(why) => slog::info!(cx.log, "no pack now"; "why" => %why),
             }
         }
@@ -70,7 +70,7 @@ impl Leading {
 
 fn carry_out(decision: ControllerAction, cx: &mut Context) {
     match decision {
-        ControllerAction::Propose(kind) => cx.propose(kind),
+        ControllerAction::Propose(kind) => consensus::propose(kind, cx),
         ControllerAction::AskFence { voter, epoch } => {
             cx.send(voter, Kind::FenceRequest(FenceRequest { epoch: epoch.0 }));
         }
@@ -90,7 +90,7 @@ fn carry_out(decision: ControllerAction, cx: &mut Context) {
             slog::warn!(cx.log, "promote: cancelled; the present master continues"; "target" => target.0,
                 "asked_by" => asked_by, "why" => why);
         }
-        ControllerAction::LeadRaft(heir) => cx.raft.driver.transfer_leader(heir),
+        ControllerAction::LeadRaft(heir) => cx.raft.driver_mut().transfer_leader(heir),
         ControllerAction::Alarm(why) => {
             slog::crit!(cx.log, "election stopped: a person must look"; "why" => &why);
         }

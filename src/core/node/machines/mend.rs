@@ -38,9 +38,7 @@ use lend::Lending;
 use lend::REPAIR_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::node::ground::context::Context;
-use crate::node::ground::events::Event;
-use crate::node::ground::local_file::damage::Why;
+use crate::node::ground::{Context, Event, Why, local_file};
 use crate::types::NodeId;
 
 /// The present repair, and the reads for other nodes.
@@ -56,7 +54,7 @@ impl Mending {
     pub(in crate::node) fn mend_due_us(&self, cx: &Context) -> Option<u64> {
         match &self.case {
             Some(case) => case.due_us(),
-            None => cx.damage.first_due(cx.file.committed).map(|(_, due_us)| due_us),
+            None => cx.damage.first_due(cx.file.committed()).map(|(_, due_us)| due_us),
         }
     }
 
@@ -78,7 +76,7 @@ fn after_repair(cx: &mut Context) {
 impl Mending {
     /// Begins a case with the block that is due first. Returns whether there is a case.
     fn begin_case(&mut self, cx: &mut Context) -> bool {
-        let first = cx.damage.first_due(cx.file.committed);
+        let first = cx.damage.first_due(cx.file.committed());
         let Some(((generation, block), _)) = first.filter(|(_, due_us)| *due_us <= cx.now.mono_us)
         else {
             return false;
@@ -88,9 +86,12 @@ impl Mending {
                 self.case = Some(case);
                 self.judge_ours(cx);
             }
-            Err(why) => {
-                cx.put_off(generation, &BTreeSet::from([block]), Why::Soon(why.to_string()))
-            }
+            Err(why) => local_file::put_off(
+                generation,
+                &BTreeSet::from([block]),
+                Why::Soon(why.to_string()),
+                cx,
+            ),
         }
         self.case.is_some()
     }
@@ -100,8 +101,8 @@ impl Mending {
     // ---- progress ----
 
     pub(in crate::node) fn poll_mend(&mut self, cx: &mut Context) {
-        cx.note_doubts();
-        cx.forget_gone();
+        local_file::note_doubts(cx);
+        local_file::forget_gone(cx);
         self.poll_examination(cx);
         if self.case.is_none() && !self.begin_case(cx) {
             return;

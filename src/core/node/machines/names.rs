@@ -11,10 +11,7 @@ use packmaster_proto::control::FilesReport;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{NAMES_EVERY_MS, Retry, SAY_AGAIN_MS};
-use crate::node::ground::context::Context;
-use crate::node::ground::events::Event;
-use crate::node::ground::io::Action;
-use crate::node::ground::local_file::tasks::Purpose;
+use crate::node::ground::{Action, Context, Event, Purpose, local_file};
 use crate::storage::DiskError;
 use crate::storage::names::{Expected, Looked};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
@@ -46,22 +43,22 @@ impl Names {
 /// The files as they must be after the disk has done all its present tasks.
 fn expected(cx: &Context) -> Expected {
     // A lost promise must not be replaced by a smaller one.
-    let trusted = cx.voter.quarantined.is_none() && cx.voter.lost_promise.is_none();
+    let trusted = cx.voter.quarantined().is_none() && cx.voter.lost_promise().is_none();
     // The mark is being removed.
-    let recovered = cx.has_task(|purpose| matches!(purpose, Purpose::Recovered));
-    let rejoined = cx.has_task(|purpose| matches!(purpose, Purpose::Rejoined));
-    let rejoins = cx.voter.rejoins && !cx.voter.is_new && !rejoined;
+    let recovered = cx.tasks.has(|purpose| matches!(purpose, Purpose::Recovered));
+    let rejoined = cx.tasks.has(|purpose| matches!(purpose, Purpose::Rejoined));
+    let rejoins = cx.voter.rejoins() && !cx.voter.is_new() && !rejoined;
     let marks = [
-        (CONFIRMED, cx.voter.amnesia_confirmed),
-        (AMNESIAC, cx.voter.amnesiac),
+        (CONFIRMED, cx.voter.is_amnesia_confirmed()),
+        (AMNESIAC, cx.voter.is_amnesiac()),
         (REJOINING, rejoins),
     ];
     Expected {
-        file: cx.file.shelf.file(),
-        name: cx.file.shelf.name().to_owned(),
-        synced: (!cx.file.cutting).then(|| (cx.file.shelf.generation(), cx.file.durable.offset)),
-        promised: trusted.then_some(cx.voter.promised),
-        loss: cx.voter.recovering.filter(|_| !recovered),
+        file: cx.file.shelf().file(),
+        name: cx.file.shelf().name().to_owned(),
+        synced: (!cx.file.cutting()).then(|| (cx.file.generation(), cx.file.durable().offset)),
+        promised: trusted.then_some(cx.voter.promised()),
+        loss: cx.voter.recovering().filter(|_| !recovered),
         marks: marks.into_iter().filter(|it| it.1).map(|it| it.0).collect(),
         kept: cx.setup.kept.clone(),
         aside: cx.now.wall_us.to_string(),
@@ -120,7 +117,7 @@ impl Names {
         let Names { restored, failed, .. } = self;
         let report = FilesReport {
             restored: *restored,
-            nameless: cx.file.nameless.clone().unwrap_or_default(),
+            nameless: cx.file.nameless().cloned().unwrap_or_default(),
             failed: failed.join("; "),
         };
         (report != FilesReport::default()).then_some(report)
@@ -128,20 +125,17 @@ impl Names {
 }
 
 fn on_nameless(nameless: Option<String>, cx: &mut Context) {
-    let was = cx.file.nameless.is_some();
+    let was = cx.file.is_nameless();
     if was != nameless.is_some() {
         cx.beat_soon();
     }
     if let Some(why) = nameless.as_ref().filter(|_| !was) {
         slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node runs, and can't be restored: \
             nothing that is written counts until it is. Do not stop this node: its open file may be the last \
-            copy"; "file" => cx.file.shelf.name(), "why" => why);
+            copy"; "file" => cx.file.shelf().name(), "why" => why);
     }
-    cx.file.nameless = nameless;
-    if cx.file.nameless.is_none()
-        && let Some((generation, tip)) = cx.file.held_nameless.take()
-    {
-        cx.on_appended(generation, tip);
+    if let Some((generation, tip)) = cx.file.note_nameless(nameless) {
+        cx.file.on_appended(generation, tip);
     }
 }
 
@@ -151,13 +145,13 @@ impl Names {
         self.due_us = cx.now.mono_us + 1000 * NAMES_EVERY_MS;
         let Looked { restored, failed, nameless } = looked;
         restored.iter().for_each(|name| self.on_restored(name, cx));
-        if restored.iter().any(|name| name == cx.file.shelf.name() || name == CURRENT) {
+        if restored.iter().any(|name| name == cx.file.shelf().name() || name == CURRENT) {
             cx.tell(Event::VerifyAgain);
         }
         self.note_failed(failed, cx);
         on_nameless(nameless, cx);
         // After the last append before a pause, only this notes how far the file is synced.
-        cx.note_synced();
+        local_file::note_synced(cx);
     }
 }
 

@@ -24,10 +24,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{LENDER_PATIENCE_MS, RESTORE_AFTER_MS, RESTORE_AGAIN_MS_MAX};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled, bad};
-use crate::node::ground::events::Event;
-use crate::node::ground::jobs::JobPurpose;
-use crate::node::ground::local_file::tasks::Purpose;
+use crate::node::ground::{
+    Context, Event, Handled, JobPurpose, Purpose, bad, jobs, local_file, peers, voter,
+};
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::policy::eligible;
@@ -106,7 +105,7 @@ impl Attempt {
 
     fn ask(&mut self, sums: Bytes, repeats: u32, cx: &mut Context) {
         let Some(peer) = self.peers.last() else { return };
-        let id = cx.next_job();
+        let id = cx.jobs.next_job();
         let request = pb::CompareRequest {
             id,
             generation: self.damaged.generation().0,
@@ -120,20 +119,20 @@ impl Attempt {
 }
 
 fn start(work: Work, cx: &mut Context) -> u64 {
-    cx.start_job(JobPurpose::Restore, Job::Restore(Box::new(work)))
+    jobs::start_job(JobPurpose::Restore, Job::Restore(Box::new(work)), cx)
 }
 
 /// The running processes of the other nodes that keep the data.
 fn others(cx: &Context) -> BTreeSet<(NodeId, u64)> {
     let ids = cx.control.data_members().map(|member| member.id);
-    let running = ids.filter(|id| *id != cx.setup.id && cx.is_heard(*id));
-    running.filter_map(|id| Some((id, cx.peers.health.beat(id)?.boot))).collect()
+    let running = ids.filter(|id| *id != cx.setup.id && peers::is_heard(*id, cx));
+    running.filter_map(|id| Some((id, cx.peers.health().beat(id)?.boot))).collect()
 }
 
 /// Whether a master with an undamaged file sends this node what it lacks.
 fn has_sound_master(cx: &Context) -> bool {
-    let master = cx.control.master().map(|(id, _)| id).filter(|id| cx.is_heard(*id));
-    let beat = master.and_then(|id| cx.peers.health.beat(id));
+    let master = cx.control.master().map(|(id, _)| id).filter(|id| peers::is_heard(*id, cx));
+    let beat = master.and_then(|id| cx.peers.health().beat(id));
     beat.is_some_and(|beat| beat.open && eligible::damage(beat).is_none())
 }
 
@@ -143,7 +142,7 @@ impl Restoring {
     }
 
     pub(in crate::node) fn poll_restore(&mut self, cx: &mut Context) {
-        self.kept.take_if(|_| cx.voter.recovering.is_none());
+        self.kept.take_if(|_| cx.voter.recovering().is_none());
         let Some(damaged) = self.damaged(cx) else { return self.rest(cx) };
         let pause = self.pause.get_or_insert_with(|| Pause {
             since: cx.now,
@@ -178,18 +177,18 @@ impl Restoring {
     /// Whether a rebase must wait for the first attempt. It would leave out the transactions that were put aside.
     pub(in crate::node) fn needs_old_file(&self, cx: &Context) -> bool {
         self.kept.is_some()
-            && !cx.file.shelf.is_placeholder()
+            && !cx.file.shelf().is_placeholder()
             && self.pause.as_ref().is_none_or(|pause| pause.failures == 0)
             && matches!(self.damaged(cx), Some(Damaged::Kept(_)))
     }
 
     /// The file to restore, if the usual ways do not work at present.
     fn damaged(&self, cx: &Context) -> Option<Damaged> {
-        if cx.voter.quarantined.is_some() || mutants::broken(Mutant::DamagedWaitForSound) {
+        if cx.voter.quarantined().is_some() || mutants::broken(Mutant::DamagedWaitForSound) {
             return None;
         }
-        let shelf = &cx.file.shelf;
-        let (generation, tip) = (shelf.generation(), cx.file.durable);
+        let shelf = cx.file.shelf();
+        let (generation, tip) = (shelf.generation(), cx.file.durable());
         if let Some(kept) = &self.kept
             && kept.is_all
             && (kept.generation == generation || shelf.is_placeholder())
@@ -197,17 +196,18 @@ impl Restoring {
         {
             return Some(Damaged::Kept(kept.clone()));
         }
-        let waits = cx.nobody_repairs() || cx.uncommitted_damage(0, 0).is_some();
-        (waits && !cx.file.cutting && cx.control.data_members().count() > 1)
+        let waits =
+            local_file::nobody_repairs(cx) || local_file::uncommitted_damage(0, 0, cx).is_some();
+        (waits && !cx.file.cutting() && cx.control.data_members().count() > 1)
             .then(|| Damaged::InUse { name: shelf.name().to_owned(), generation, tip })
     }
 
     fn rest(&mut self, cx: &mut Context) {
         if let Some(job) = self.attempt.take().and_then(|attempt| attempt.job()) {
-            cx.cancel_job(job);
+            jobs::cancel_job(job, cx);
         }
         self.pause = None;
-        cx.voter.unrestored_at = None;
+        cx.voter.note_unrestored_at(None);
     }
 
     /// Ends the attempt without success.
@@ -277,7 +277,7 @@ impl Restoring {
         }
         let copy = attempt.copies.entry(from).or_default();
         for block in reply.blocks {
-            cx.file.fetched_bytes += block.data.len() as u64;
+            cx.file.count_fetched(block.data.len() as u64);
             copy.insert(block.offset, block.data);
         }
         let is_full = copy.len() * CHECK_BLOCK as usize >= DIFFERING_BYTES_MAX;
@@ -329,7 +329,7 @@ impl Restoring {
             && let (Stage::Merging { checksum, .. }, Some(pause)) = (stage, &mut self.pause)
         {
             pause.useless = Some(*checksum);
-            if cx.voter.unrestored_at.replace(offset) != Some(offset) {
+            if cx.voter.note_unrestored_at(Some(offset)) {
                 slog::crit!(cx.log, "the damaged file cannot be restored: no node that answers has these bytes intact. \
                     Nothing is deleted; `packmaster ctl status` says what to do";
                     "offset" => offset, "kept_as" => &kept.pieces[0].name);
@@ -341,18 +341,19 @@ impl Restoring {
 
     fn on_whole(&mut self, restored: Restored, cx: &mut Context) {
         let Some(attempt) = &mut self.attempt else { return };
-        let (shelf, tip) = (&cx.file.shelf, restored.tip);
+        let (shelf, tip) = (cx.file.shelf(), restored.tip);
         let has_it = shelf.tip() == tip || shelf.find(&tip).unwrap_or(false);
         let stage = match &attempt.damaged {
             // If others have heard of more, the file was too short before it was damaged.
             Damaged::Kept(kept) => {
-                let epochs = [kept.epoch, cx.voter.promised];
-                let is_short = epochs.iter().any(|epoch| cx.is_remembered_beyond(*epoch, tip.seq));
+                let epochs = [kept.epoch, cx.voter.promised()];
+                let is_short =
+                    epochs.iter().any(|epoch| voter::is_remembered_beyond(*epoch, tip.seq, cx));
                 let continues = (!has_it && !shelf.is_placeholder()).then(|| shelf.tip());
                 let save = Work::Save { kept: kept.clone(), restored, continues };
                 (!is_short).then(|| Stage::Saving { job: start(save, cx) })
             }
-            Damaged::InUse { name, .. } if has_it && name == shelf.name() && !cx.file.cutting => {
+            Damaged::InUse { name, .. } if has_it && name == shelf.name() && !cx.file.cutting() => {
                 write(restored.blocks, cx)
             }
             Damaged::InUse { .. } => None,
@@ -377,8 +378,8 @@ impl Restoring {
         }
         slog::warn!(cx.log, "damaged blocks are restored from the damaged files of other nodes; the old bytes are kept \
             in orphans/"; "generation" => damaged.generation().0, "offset" => blocks.first(), "blocks" => blocks.len());
-        cx.damage.repaired += blocks.len() as u64;
-        cx.made_right(damaged.generation(), blocks.iter().copied());
+        cx.damage.count_repaired(blocks.len() as u64);
+        cx.damage.made_right(damaged.generation(), blocks.iter().copied(), cx.now);
         cx.damage.retry_now(cx.now);
         cx.tell(Event::Repaired);
         self.rest(cx);
@@ -392,7 +393,7 @@ fn write(blocks: Patches, cx: &mut Context) -> Option<Stage> {
     if free < blocks.len() as u64 * CHECK_BLOCK + FREE_BYTES_MIN {
         return None;
     }
-    let (shelf, now) = (&cx.file.shelf, cx.now.wall_us);
+    let (shelf, now) = (cx.file.shelf(), cx.now.wall_us);
     let generation = shelf.generation();
     let keep_as = format!("orphans/rot-g{:08}-at-{first}-{now}", generation.0);
     let places = blocks.iter().map(|(at, bytes)| format!("block {at} {}\n", bytes.len()));

@@ -13,9 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
 use crate::delays::SCRUB_AGAIN_MS;
-use crate::node::ground::context::Context;
-use crate::node::ground::io::Action;
-use crate::node::ground::jobs::{JobDone, JobPurpose};
+use crate::node::ground::{Action, Context, JobDone, JobPurpose, jobs, local_file, members};
 use crate::pack::{Job, JobError, JobOutcome, Rates};
 use crate::shelf::{ShelfError, Verified, Verify};
 use crate::types::{Generation, Now, Tip};
@@ -63,7 +61,7 @@ impl Scrub {
 impl Scrub {
     /// Another file has become current. It was verified when it was opened.
     pub(in crate::node) fn scrubbed(&mut self, cx: &mut Context) {
-        cx.file.verified = (cx.file.durable.seq, cx.now.wall_us);
+        cx.file.note_verified(cx.file.durable().seq, cx.now);
         self.last = Some(cx.now);
         self.found = None;
     }
@@ -97,9 +95,9 @@ impl Scrub {
         match result {
             Ok(JobOutcome::Verified(Verified { generation, tip })) => {
                 self.failed = false;
-                if generation == cx.file.shelf.generation() {
+                if generation == cx.file.generation() {
                     self.found = None;
-                    cx.file.verified = (tip.seq, cx.now.wall_us);
+                    cx.file.note_verified(tip.seq, cx.now);
                 }
                 slog::info!(cx.log, "scrub: the file is undamaged"; "generation" => generation.0,
                     "seq" => tip.seq.0, "bytes" => tip.offset);
@@ -115,7 +113,7 @@ impl Scrub {
 
     fn on_scrub_failed(&mut self, running: &Running, error: &JobError, cx: &mut Context) {
         self.failed = true;
-        if running.generation != cx.file.shelf.generation() {
+        if running.generation != cx.file.generation() {
             return;
         }
         self.found = Some(error.to_string());
@@ -137,7 +135,7 @@ impl Scrub {
     /// For this node's report.
     pub(in crate::node) fn scrubbing(&self, cx: &Context) -> Scrubbing {
         let running = self.running.as_ref();
-        let waits = self.waits.as_ref().filter(|_| cx.nobody_repairs());
+        let waits = self.waits.as_ref().filter(|_| local_file::nobody_repairs(cx));
         Scrubbing {
             running: running.is_some() || self.asked || self.waits.is_some(),
             permille: running.map_or(0, |running| running.permille),
@@ -157,40 +155,40 @@ impl Scrub {
 impl Scrub {
     pub(in crate::node) fn poll_scrub(&mut self, is_moving: bool, cx: &mut Context) {
         self.tell_rates(cx);
-        let current = cx.file.shelf.generation();
+        let current = cx.file.generation();
         if let Some(running) = &self.running {
             let outrun = self.asked && running.paced;
             if running.generation == current && !outrun {
                 return;
             }
-            cx.cancel_job(running.job);
+            jobs::cancel_job(running.job, cx);
             self.running = None;
         }
         if !self.scrub_is_due(is_moving, cx) {
             return;
         }
-        let seq = cx.file.committed.min(cx.file.durable.seq);
-        let Ok(Some(until)) = cx.file.shelf.tip_at(seq) else { return };
+        let seq = cx.file.committed().min(cx.file.durable().seq);
+        let Ok(Some(until)) = cx.file.shelf().tip_at(seq) else { return };
         let paced = !std::mem::take(&mut self.asked);
         self.waits = None;
-        let verify = Box::new(Verify::new(cx.file.shelf.name().to_owned(), until));
-        let job = cx.start_job(JobPurpose::Scrub, Job::Verify { verify, paced });
+        let verify = Box::new(Verify::new(cx.file.shelf().name().to_owned(), until));
+        let job = jobs::start_job(JobPurpose::Scrub, Job::Verify { verify, paced }, cx);
         self.running = Some(Running { job, generation: current, until, paced, permille: 0 });
         self.last = Some(cx.now);
         cx.beat_soon();
     }
 
     fn scrub_is_due(&self, is_moving: bool, cx: &Context) -> bool {
-        let settled = cx.is_current_file()
-            && cx.voter.quarantined.is_none()
-            && cx.voter.recovering.is_none()
+        let settled = local_file::is_current_file(cx)
+            && cx.voter.quarantined().is_none()
+            && cx.voter.recovering().is_none()
             && !is_moving
-            && !cx.file.cutting
-            && !cx.is_leaving()
-            && cx.bad_from().is_none();
+            && !cx.file.cutting()
+            && !cx.stopping.is_leaving()
+            && local_file::bad_from(cx).is_none();
         // For a moment after a flip, the committed position can be before the file's seal.
         settled
-            && cx.file.committed.min(cx.file.durable.seq) >= cx.file.shelf.cut()
+            && cx.file.committed().min(cx.file.durable().seq) >= cx.file.shelf().cut()
             && (self.asked
                 || self.waits.is_some()
                 || self.scrub_due_us(cx).is_some_and(|due| due <= cx.now.mono_us))
@@ -202,13 +200,13 @@ impl Scrub {
         is_rebasing: bool,
         cx: &mut Context,
     ) -> Result<String, Refusal> {
-        if cx.voter.quarantined.is_some() {
+        if cx.voter.quarantined().is_some() {
             return Err(format!("this node is quarantined: {}", cx.voter.why_quarantined()).into());
         }
-        if cx.is_witness() {
+        if members::is_witness(cx) {
             return Err("this node is a witness, and has no data to verify".into());
         }
-        if cx.voter.recovering.is_some() || is_rebasing {
+        if cx.voter.recovering().is_some() || is_rebasing {
             return Err("this node is fetching what its file lacks, which also verifies it: \
                 `packmaster ctl status` shows when that is done"
                 .into());
@@ -216,7 +214,7 @@ impl Scrub {
         if self.running.as_ref().is_none_or(|running| running.paced) {
             self.asked = true;
         }
-        let (generation, len) = (cx.file.shelf.generation(), cx.file.shelf.tip().offset);
+        let (generation, len) = (cx.file.generation(), cx.file.tip().offset);
         Ok(format!("verifying generation {generation}, {len} bytes"))
     }
 }

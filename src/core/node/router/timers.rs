@@ -1,6 +1,7 @@
 //! Calculates when the core must be called although there is no input.
 
 use super::Core;
+use crate::node::ground::{local_file, voter};
 
 /// In microseconds of the monotonic clock. None if there is nothing to wait for.
 type Due = fn(&Core) -> Option<u64>;
@@ -9,14 +10,14 @@ type Due = fn(&Core) -> Option<u64>;
 /// is not tried again at once.
 const TIMERS: [(Due, u64); 17] = [
     (|core| core.goes_on.then_some(0), 0),
-    (|core| Some(core.cx.raft.tick_due_us), 0),
-    (|core| core.cx.raft.campaign_due_us.filter(|_| !core.cx.is_silent()), 0),
+    (|core| Some(core.cx.raft.tick_due_us()), 0),
+    (|core| core.cx.raft.campaign_due_us().filter(|_| !voter::is_silent(&core.cx)), 0),
     (|core| Some(core.beats.due_us(&core.cx)), 0),
     (|core| core.clients.due_us(&core.cx), 0),
     (|core| core.proxies.due_us(), 0),
     (|core| core.role.is_preparing().then_some(0), 0),
     (|core| core.clients.requests_due_us(), 1000),
-    (|core| core.cx.follow_due_us(), 1000),
+    (|core| local_file::follow_due_us(&core.cx), 1000),
     (|core| core.role.handover_due_us(), 1000),
     (|core| core.role.reservation_due_us(), 1000),
     (|core| core.role.first_root_due_us(), 1000),

@@ -8,6 +8,7 @@ use prost::Message as _;
 
 use super::{StartError, start};
 use crate::control;
+use crate::node::ground::{Change, local_file, voter};
 use crate::node::testing::{
     asked_for, carry_out, elect_second, first_of, own_generation, setup_of,
 };
@@ -47,8 +48,8 @@ fn a_node_alone_cuts_off_damaged_data_that_was_never_synced() {
     let (disk, ends) = with_a_hole();
     synced::write(&*disk, Generation(1), ends[0]).unwrap();
     let core = first_of(1, disk.clone(), NOW);
-    assert_eq!(core.cx.file.shelf.tip().seq, Seq(1));
-    assert!(core.cx.voter.recovering.is_none());
+    assert_eq!(core.cx.file.tip().seq, Seq(1));
+    assert!(core.cx.voter.recovering().is_none());
     let kept = |name: &String| name.starts_with("orphans/");
     assert!(disk.list().unwrap().iter().any(kept), "what was cut off is kept");
     assert_eq!(synced::noted(&*disk, Generation(1)).unwrap(), ends[0]);
@@ -60,7 +61,7 @@ fn damage_counts_as_a_loss_except_for_unsynced_data_of_a_node_alone() {
         let (disk, ends) = with_a_hole();
         synced::write(&*disk, Generation(1), ends[upto]).unwrap();
         let core = first_of(nodes, disk.clone(), NOW);
-        assert!(core.cx.voter.recovering.is_some(), "{nodes} nodes, synced up to {upto}");
+        assert!(core.cx.voter.recovering().is_some(), "{nodes} nodes, synced up to {upto}");
         assert!(disk.exists(RECOVERING).unwrap());
     }
 }
@@ -76,14 +77,16 @@ fn used() -> Arc<MemDisk> {
     let disk = Arc::new(MemDisk::default());
     for born in [false, true] {
         let voter = on(&disk, born).cx.voter;
-        assert!(voter.is_new && voter.quarantined.is_none() && !disk.exists("promise").unwrap());
+        assert!(
+            voter.is_new() && voter.quarantined().is_none() && !disk.exists("promise").unwrap()
+        );
     }
     promise::write(&*disk, Epoch(0)).unwrap();
     let entry = RaftEntry { index: 1, term: 1, ..Default::default() };
     let record = RaftRecord { entries: vec![entry], ..Default::default() };
     RaftLog::open(disk.clone()).unwrap().0.append(&record).unwrap();
     let voter = on(&disk, true).cx.voter;
-    assert!(!voter.is_new && !voter.rejoins && voter.quarantined.is_none());
+    assert!(!voter.is_new() && !voter.rejoins() && voter.quarantined().is_none());
     disk
 }
 
@@ -102,8 +105,8 @@ fn a_missing_raft_log_is_a_loss_if_anything_shows_that_there_was_one() {
             lose(&disk, &beside);
             for process in ["first", "next"] {
                 let core = on(&disk, born);
-                assert!(core.cx.voter.rejoins, "{process}, born {born}, {beside:?}");
-                assert!(core.cx.is_silent() && disk.exists(REJOINING).unwrap());
+                assert!(core.cx.voter.rejoins(), "{process}, born {born}, {beside:?}");
+                assert!(voter::is_silent(&core.cx) && disk.exists(REJOINING).unwrap());
             }
         }
     }
@@ -115,13 +118,13 @@ fn a_raft_log_that_is_put_back_is_used() {
     let kept = LOGS.map(|name| get(&disk, name));
     lose(&disk, &LOGS);
     for _ in 0..2 {
-        assert!(on(&disk, true).cx.voter.rejoins);
+        assert!(on(&disk, true).cx.voter.rejoins());
     }
     put(&disk, LOGS[1], &kept[1]);
     lose(&disk, &LOGS[..1]);
     for _ in 0..2 {
         let core = on(&disk, true);
-        assert!(!core.cx.voter.rejoins && !disk.exists(REJOINING).unwrap());
+        assert!(!core.cx.voter.rejoins() && !disk.exists(REJOINING).unwrap());
     }
 }
 
@@ -129,12 +132,12 @@ fn a_raft_log_that_is_put_back_is_used() {
 fn an_interrupted_first_start_continues() {
     let disk = used();
     lose(&disk, &["promise"]);
-    assert!(on(&disk, false).cx.voter.quarantined.is_none());
+    assert!(on(&disk, false).cx.voter.quarantined().is_none());
     lose(&disk, &["promise", CURRENT]);
     let core = on(&disk, false);
-    assert!(core.cx.voter.quarantined.is_none() && core.cx.voter.recovering.is_none());
+    assert!(core.cx.voter.quarantined().is_none() && core.cx.voter.recovering().is_none());
     lose(&disk, &["promise", CURRENT, LOGS[0], LOGS[1]]);
-    assert!(on(&disk, false).cx.voter.quarantined.is_none());
+    assert!(on(&disk, false).cx.voter.quarantined().is_none());
 }
 
 /// The data stays, and everything that could make the node vote twice or acknowledge wrongly is put aside.
@@ -144,7 +147,7 @@ fn an_outdated_disk_begins_with_an_empty_raft_log_once_it_is_marked_for_that() {
     put(&disk, AMNESIAC, &[]);
     let quarantined = on(&disk, true).cx.voter;
     assert!(
-        quarantined.quarantined.is_some() && !quarantined.rejoins,
+        quarantined.quarantined().is_some() && !quarantined.rejoins(),
         "the others must go on first"
     );
     assert!(disk.exists("promise").unwrap());
@@ -152,9 +155,9 @@ fn an_outdated_disk_begins_with_an_empty_raft_log_once_it_is_marked_for_that() {
     for process in ["first", "next"] {
         let core = on(&disk, true);
         let voter = &core.cx.voter;
-        assert!(voter.rejoins && voter.lost_promise.is_some() && !voter.is_new, "{process}");
-        assert_eq!(voter.quarantined, None, "{process}");
-        assert!(core.cx.is_silent() && core.cx.file.shelf.tip().seq == Seq(3), "{process}");
+        assert!(voter.rejoins() && voter.lost_promise().is_some() && !voter.is_new(), "{process}");
+        assert_eq!(voter.quarantined(), None, "{process}");
+        assert!(voter::is_silent(&core.cx) && core.cx.file.tip().seq == Seq(3), "{process}");
         assert!(!disk.exists(AMNESIAC).unwrap() && disk.exists("raft-a.lost").unwrap());
     }
 }
@@ -179,19 +182,22 @@ fn a_lost_promise_is_restored_from_the_raft_log() {
         // The same in every later process, until it is restored.
         on(&disk, true);
         let mut core = on(&disk, true);
-        assert_eq!(core.cx.voter.quarantined, None);
-        core.cx.voter.amnesia_check = None;
+        assert_eq!(core.cx.voter.quarantined(), None);
+        core.cx.voter.change(Change::Checked);
         let generation = own_generation(&core);
         elect_second(&mut core, 5, generation);
-        assert!(core.cx.is_unproved() && !core.cx.is_silent(), "it votes in Raft only");
+        assert!(
+            core.cx.voter.is_unproved() && !voter::is_silent(&core.cx),
+            "it votes in Raft only"
+        );
         apply_barrier(&mut core, 10);
-        assert!(core.cx.is_unproved(), "another process has proposed that one");
+        assert!(core.cx.voter.is_unproved(), "another process has proposed that one");
         apply_barrier(&mut core, 11);
-        assert_eq!(core.cx.voter.promised, Epoch(5));
-        assert!(core.cx.is_unproved(), "the new promise is not durable yet");
+        assert_eq!(core.cx.voter.promised(), Epoch(5));
+        assert!(core.cx.voter.is_unproved(), "the new promise is not durable yet");
         let out = asked_for(&mut core);
         carry_out(&mut core, NOW, out);
-        assert!(!core.cx.is_unproved());
+        assert!(!core.cx.voter.is_unproved());
         assert_eq!(promise::read(&*disk).unwrap(), Some(Epoch(5)));
     }
 }
@@ -206,7 +212,7 @@ fn data_lost_together_with_the_promise_counts_as_lost_in_the_epoch_of_the_barrie
     let generation = own_generation(&core);
     elect_second(&mut core, 5, generation);
     apply_barrier(&mut core, 11);
-    assert_eq!(core.cx.voter.recovering.map(|loss| loss.epoch), Some(Epoch(5)));
+    assert_eq!(core.cx.voter.recovering().map(|loss| loss.epoch), Some(Epoch(5)));
 }
 
 #[test]
@@ -216,8 +222,8 @@ fn missing_data_is_fetched_again_and_not_taken_for_an_empty_database() {
         promise::write(&*disk, Epoch(4)).unwrap();
         lose(&disk, &[gone]);
         let core = on(&disk, false);
-        assert!(core.cx.voter.recovering.is_some(), "{gone}");
-        assert_eq!(core.cx.voter.quarantined, None, "{gone}");
+        assert!(core.cx.voter.recovering().is_some(), "{gone}");
+        assert_eq!(core.cx.voter.quarantined(), None, "{gone}");
         // It is not certain which file was current: none has a transaction of the promised epoch.
         let alone = used();
         promise::write(&*alone, Epoch(4)).unwrap();
@@ -284,7 +290,7 @@ fn a_missing_link_is_restored_if_it_is_certain_which_file_it_pointed_to() {
             match (started, nodes) {
                 (Err(StartError::DataLost(_)), 1) => return false,
                 (Ok((core, _)), _) => {
-                    assert_eq!(core.cx.voter.recovering.is_some(), link.as_deref() != Some(FIRST))
+                    assert_eq!(core.cx.voter.recovering().is_some(), link.as_deref() != Some(FIRST))
                 }
                 (Err(error), _) => panic!("{error}"),
             }
@@ -317,7 +323,7 @@ fn a_directory_that_was_copied_with_its_links_followed_opens() {
         lose(&disk, &[CURRENT]);
         put(&disk, CURRENT, &bytes);
         let core = start(setup_of(nodes, disk.clone(), true), NOW).unwrap().0;
-        assert_eq!((core.cx.file.shelf.tip().seq, core.cx.voter.recovering), (Seq(3), None));
+        assert_eq!((core.cx.file.tip().seq, core.cx.voter.recovering()), (Seq(3), None));
         assert_eq!(disk.read_link(CURRENT).unwrap().as_deref(), Some(FIRST));
         lose(&disk, &[CURRENT]);
         put(&disk, CURRENT, &bytes[..bytes.len() - 100]);
@@ -335,14 +341,14 @@ fn a_node_whose_file_has_the_bound_again_has_lost_nothing() {
     damaged[20] ^= 1;
     put(&disk, FIRST, &damaged);
     let core = on(&disk, true);
-    let bound = core.cx.voter.recovering.unwrap().bound.expect("its last transaction is whole");
+    let bound = core.cx.voter.recovering().unwrap().bound.expect("its last transaction is whole");
     assert_eq!((bound.epoch, bound.seq, bound.offset), (Epoch(1), Seq(3), bytes.len() as u64));
     let blank = disk.read_link(CURRENT).unwrap().unwrap();
     // A part of the file is not enough.
     put(&disk, &blank, &bytes[..bytes.len() - 1]);
-    assert_eq!(on(&disk, true).cx.voter.recovering.unwrap().bound, Some(bound));
+    assert_eq!(on(&disk, true).cx.voter.recovering().unwrap().bound, Some(bound));
     put(&disk, &blank, &bytes);
-    assert_eq!(on(&disk, true).cx.voter.recovering, None);
+    assert_eq!(on(&disk, true).cx.voter.recovering(), None);
     assert!(!disk.exists(RECOVERING).unwrap());
 }
 
@@ -369,12 +375,12 @@ fn a_file_that_lacks_synced_data_is_damaged_even_if_the_rest_is_sound() {
         let (disk, _) = in_use();
         put(&disk, FIRST, &bytes);
         let core = on(&disk, true);
-        let loss = core.cx.voter.recovering.unwrap_or_else(|| panic!("{what}: it takes part"));
-        assert_eq!((loss.bound, core.cx.file.shelf.tip().seq), (None, Seq(2)), "{what}");
+        let loss = core.cx.voter.recovering().unwrap_or_else(|| panic!("{what}: it takes part"));
+        assert_eq!((loss.bound, core.cx.file.tip().seq), (None, Seq(2)), "{what}");
         // If the length is unknown, nothing can prove in this epoch that everything is restored.
         assert_eq!(loss.end == u64::MAX, bytes.len() < ends_at, "{what}");
         assert!(
-            on(&disk, true).cx.voter.recovering.is_some(),
+            on(&disk, true).cx.voter.recovering().is_some(),
             "{what}: the next start knows it, too"
         );
     }
@@ -382,7 +388,7 @@ fn a_file_that_lacks_synced_data_is_damaged_even_if_the_rest_is_sound() {
     let (disk, _) = in_use();
     synced::begin(&*disk, Generation(1), second as u64).unwrap();
     put(&disk, FIRST, &whole[..ends_at - 30]);
-    assert!(on(&disk, true).cx.voter.recovering.is_none());
+    assert!(on(&disk, true).cx.voter.recovering().is_none());
 }
 
 /// Its base is damaged, too.
@@ -393,7 +399,7 @@ fn a_damaged_file_that_was_cut_short_has_no_bound() {
     bytes.truncate(second as usize);
     bytes[20] ^= 1;
     put(&disk, FIRST, &bytes);
-    let loss = on(&disk, true).cx.voter.recovering.expect("it is damaged");
+    let loss = on(&disk, true).cx.voter.recovering().expect("it is damaged");
     assert_eq!((loss.end, loss.bound), (u64::MAX, None));
 }
 
@@ -412,15 +418,15 @@ fn appends_before_a_pause_are_noted_as_synced() {
     };
     look(&mut core, 600);
     let before = synced::noted(&*disk, Generation(1)).unwrap();
-    assert_eq!(before, core.cx.file.shelf.tip().offset);
-    let bytes = append(&mut core.cx.file.shelf, Kind::Commit, &[(0, &[9; 900], &[])]);
-    core.cx.write_appended(before, bytes);
+    assert_eq!(before, core.cx.file.tip().offset);
+    let bytes = append(core.cx.file.shelf_mut(), Kind::Commit, &[(0, &[9; 900], &[])]);
+    local_file::write_appended(before, bytes, &mut core.cx);
     let out = asked_for(&mut core);
     carry_out(&mut core, NOW, out);
     assert_eq!(synced::noted(&*disk, Generation(1)).unwrap(), before, "not with every append");
     look(&mut core, 600);
     look(&mut core, 600);
-    assert_eq!(synced::noted(&*disk, Generation(1)).unwrap(), core.cx.file.shelf.tip().offset);
+    assert_eq!(synced::noted(&*disk, Generation(1)).unwrap(), core.cx.file.tip().offset);
 }
 
 #[test]
@@ -431,7 +437,7 @@ fn with_a_damaged_end_or_a_file_shorter_than_noted_the_bound_is_unknown() {
         bytes[end - at_end] ^= 1;
         put(&disk, FIRST, &bytes);
         synced::write(&*disk, Generation(1), (end as u64).max(noted)).unwrap();
-        let loss = on(&disk, true).cx.voter.recovering.expect("it is damaged");
+        let loss = on(&disk, true).cx.voter.recovering().expect("it is damaged");
         assert_eq!(loss.bound.is_some(), known, "{at_end} before the end, noted {noted}");
     }
 }
@@ -442,7 +448,7 @@ fn a_raft_log_that_is_damaged_in_both_copies_is_lost_and_kept_aside() {
     LOGS.iter().for_each(|name| put(&disk, name, &[7; 500]));
     for _ in 0..3 {
         let core = on(&disk, true);
-        assert!(core.cx.voter.rejoins && core.cx.is_silent());
+        assert!(core.cx.voter.rejoins() && voter::is_silent(&core.cx));
         assert_eq!(get(&disk, "raft-a.lost"), [7; 500], "an administrator may want to examine it");
         assert!(RaftLog::exists(&*disk).unwrap());
     }

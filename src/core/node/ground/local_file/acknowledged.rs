@@ -15,8 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::mutants;
 use crate::mutants::Mutant;
-use crate::node::ground::context::Context;
-use crate::replication::quorum::Durability;
+use crate::node::ground::Context;
 use crate::types::{Now, Seq};
 
 /// The times of acknowledged and uncommitted transactions are kept separately if they are at least this far apart.
@@ -27,48 +26,59 @@ const TIMES_APART_MS: u64 = 20;
 pub struct Acknowledged {
     /// Clients may be told of transactions up to here. It can only be above `committed` with durability `local`, on a
     /// node that is or was master.
-    pub upto: Seq,
+    upto: Seq,
     /// Acknowledged transactions above the committed position: the last one of each moment, and when it was
     /// acknowledged.
-    pub alone: VecDeque<(Seq, Now)>,
+    alone: VecDeque<(Seq, Now)>,
     /// When `upto` last increased, or when the first commit began to wait for that.
-    pub moved: Now,
+    moved: Now,
 }
 
-impl Context {
-    pub fn durability(&self) -> Durability {
-        self.settings.durability
+impl Acknowledged {
+    getters!(copy upto: Seq, moved: Now);
+    getters!(ref alone: VecDeque<(Seq, Now)>);
+
+    /// On the master: clients may be told of transactions at least up to `mark`.
+    pub fn advance(&mut self, mark: Seq, now: Now) {
+        if mark > self.upto {
+            (self.upto, self.moved) = (mark, now);
+        }
     }
 
-    /// On a slave: the master has announced up to where clients may be told of committed transactions.
-    pub fn learn_acknowledged(&mut self, announced: Seq) {
-        let committed = match mutants::broken(Mutant::AnnouncedBelieved) {
-            true => announced,
-            false => self.file.committed,
-        };
-        self.acknowledged.upto = self.acknowledged.upto.max(announced.min(committed));
+    /// A commit begins to wait, and no other one does.
+    pub fn begin_wait(&mut self, now: Now) {
+        self.moved = now;
     }
 
-    /// The position that the master announces to its slaves.
-    pub fn acknowledged(&self) -> Seq {
-        self.acknowledged.upto
+    /// The file was cut back to `point`.
+    pub fn on_cut(&mut self, point: Seq) {
+        self.upto = self.upto.min(point);
+        self.alone.clear();
     }
+}
 
-    /// Notes since when the newest transactions have been acknowledged without being committed (durability `local`).
-    pub fn note_alone(&mut self) {
-        let (committed, acknowledged, now) =
-            (self.file.committed, self.acknowledged.upto, self.now);
-        let alone = &mut self.acknowledged.alone;
-        while alone.front().is_some_and(|(seq, _)| *seq <= committed) {
-            alone.pop_front();
-        }
-        if acknowledged <= committed {
-            return;
-        }
-        match alone.back_mut() {
-            Some((seq, at)) if now.since_ms(*at) < TIMES_APART_MS => *seq = acknowledged,
-            Some((seq, _)) if *seq >= acknowledged => {}
-            _ => alone.push_back((acknowledged, now)),
-        }
+/// On a slave: the master has announced up to where clients may be told of committed transactions.
+pub fn learn_acknowledged(announced: Seq, cx: &mut Context) {
+    let committed = match mutants::broken(Mutant::AnnouncedBelieved) {
+        true => announced,
+        false => cx.file.committed,
+    };
+    cx.acknowledged.upto = cx.acknowledged.upto.max(announced.min(committed));
+}
+
+/// Notes since when the newest transactions have been acknowledged without being committed (durability `local`).
+pub fn note_alone(cx: &mut Context) {
+    let (committed, acknowledged, now) = (cx.file.committed, cx.acknowledged.upto, cx.now);
+    let alone = &mut cx.acknowledged.alone;
+    while alone.front().is_some_and(|(seq, _)| *seq <= committed) {
+        alone.pop_front();
+    }
+    if acknowledged <= committed {
+        return;
+    }
+    match alone.back_mut() {
+        Some((seq, at)) if now.since_ms(*at) < TIMES_APART_MS => *seq = acknowledged,
+        Some((seq, _)) if *seq >= acknowledged => {}
+        _ => alone.push_back((acknowledged, now)),
     }
 }

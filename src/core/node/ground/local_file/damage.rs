@@ -6,14 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use packmaster_proto::control as pb;
 use serde::{Deserialize, Serialize};
 
+use super::LocalFile;
 use crate::delays::{
     DAMAGE_RETURNS_MS, REPAIR_AGAIN_MS, REPAIR_AGAIN_MS_MAX, REPAIR_BEFORE_REPORT_MS,
     REPAIR_SOON_MS,
 };
 use crate::durus::Unread;
-use crate::node::ground::context::Context;
-use crate::node::ground::events::Event;
-use crate::node::ground::local_file::garbage::Examination;
+use crate::node::ground::{Context, Event, Examination, local_file};
 use crate::shelf::{Doubtful, Shelf, ShelfError, blocks_of};
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
@@ -65,14 +64,17 @@ pub struct Damage {
     bad: BTreeMap<(Generation, u64), Bad>,
     /// Blocks that were recently found right, or were repaired: when, and how often.
     returned: BTreeMap<(Generation, u64), (Now, u32)>,
-    /// Of the current file. It may be outdated: see `Context::examination`.
-    pub examination: Option<Examination>,
-    pub found: u64,
-    pub repaired: u64,
-    pub vouched: u64,
+    /// Of the current file. It may be outdated: see `garbage::examination`.
+    pub(super) examination: Option<Examination>,
+    found: u64,
+    repaired: u64,
+    vouched: u64,
 }
 
 impl Damage {
+    #[cfg(test)]
+    getters!(copy found: u64, repaired: u64, vouched: u64);
+
     pub fn of(&self, generation: Generation) -> BTreeSet<u64> {
         self.blocks(generation).collect()
     }
@@ -122,249 +124,264 @@ impl Damage {
             (bad.due_us, bad.pause_ms) = (bad.due_us.min(now.mono_us), REPAIR_AGAIN_MS);
         }
     }
+
+    pub fn count_repaired(&mut self, blocks: u64) {
+        self.repaired += blocks;
+    }
+
+    pub fn count_vouched(&mut self, blocks: u64) {
+        self.vouched += blocks;
+    }
+
+    pub fn has_examination(&self) -> bool {
+        self.examination.is_some()
+    }
+
+    /// Returns the one before.
+    pub fn replace_examination(&mut self, new: Option<Examination>) -> Option<Examination> {
+        std::mem::replace(&mut self.examination, new)
+    }
+
+    /// Adds a block that may be damaged. If it was repaired only recently, it is tried after a pause.
+    pub fn add_doubt(&mut self, generation: Generation, block: u64, now: Now) {
+        let key = (generation, block);
+        if self.bad.contains_key(&key) {
+            return;
+        }
+        let returned = self.returned.get(&key);
+        let again = returned.filter(|(at, _)| now.since_ms(*at) < DAMAGE_RETURNS_MS);
+        let times = again.map_or(0, |(_, times)| *times);
+        let pause_ms = (REPAIR_AGAIN_MS << times.min(7)).min(REPAIR_AGAIN_MS_MAX);
+        let due_us = now.mono_us + if times == 0 { 0 } else { 1000 * pause_ms };
+        self.bad.insert(key, Bad { since: now, due_us, pause_ms: REPAIR_AGAIN_MS, why: Why::New });
+    }
+
+    /// These blocks are right now.
+    pub fn made_right(
+        &mut self,
+        generation: Generation,
+        blocks: impl Iterator<Item = u64>,
+        now: Now,
+    ) {
+        self.returned.retain(|_, (at, _)| now.since_ms(*at) < DAMAGE_RETURNS_MS);
+        for block in blocks {
+            self.bad.remove(&(generation, block));
+            let (at, times) = self.returned.entry((generation, block)).or_insert((now, 0));
+            (*at, *times) = (now, *times + 1);
+        }
+    }
 }
 
-impl Context {
+impl LocalFile {
     /// The open file of a generation.
     pub fn shelf_of(&self, generation: Generation) -> Option<&Shelf> {
-        match generation == self.file.shelf.generation() {
-            true => Some(&self.file.shelf),
-            false => self.file.old.get(&generation),
+        match generation == self.shelf.generation() {
+            true => Some(&self.shelf),
+            false => self.old.get(&generation),
         }
     }
 
     fn shelves(&self) -> impl Iterator<Item = &Shelf> {
-        std::iter::once(&self.file.shelf).chain(self.file.old.values())
+        std::iter::once(&self.shelf).chain(self.old.values())
     }
+}
 
-    /// Notes the damaged blocks that a job has found. False if its error has another reason, or if the file is not open
-    /// here.
-    pub fn doubted(&mut self, error: &impl Doubtful) -> bool {
-        let Some(name) = error.doubted() else { return false };
-        let is_it = |shelf: &&Shelf| shelf.name() == name || shelf.file().name() == name;
-        let found = self.shelves().find(is_it).map(|shelf| (shelf.generation(), shelf.tip()));
-        let Some((generation, tip)) = found else { return false };
-        let blocks: Vec<u64> = error.blocks().into_iter().filter(|at| *at < tip.offset).collect();
-        blocks.iter().for_each(|block| self.doubt(generation, *block));
-        !blocks.is_empty()
+/// Notes the damaged blocks that a job has found. False if its error has another reason, or if the file is not open
+/// here.
+pub fn doubted(error: &impl Doubtful, cx: &mut Context) -> bool {
+    let Some(name) = error.doubted() else { return false };
+    let is_it = |shelf: &&Shelf| shelf.name() == name || shelf.file().name() == name;
+    let found = cx.file.shelves().find(is_it).map(|shelf| (shelf.generation(), shelf.tip()));
+    let Some((generation, tip)) = found else { return false };
+    let blocks: Vec<u64> = error.blocks().into_iter().filter(|at| *at < tip.offset).collect();
+    blocks.iter().for_each(|block| doubt(generation, *block, cx));
+    !blocks.is_empty()
+}
+
+pub fn doubt(generation: Generation, block: u64, cx: &mut Context) {
+    let key = (generation, block);
+    if cx.damage.bad.contains_key(&key) || cx.damage.bad.len() >= BAD_MAX {
+        return;
     }
+    cx.damage.found += 1;
+    slog::warn!(cx.log, "a block of the data file is damaged: it is repaired from the other nodes, and requests that \
+        need it wait"; "generation" => generation.0, "offset" => block);
+    cx.damage.add_doubt(generation, block, cx.now);
+    cx.beat_soon();
+}
 
-    pub fn doubt(&mut self, generation: Generation, block: u64) {
-        let key = (generation, block);
-        if self.damage.bad.contains_key(&key) || self.damage.bad.len() >= BAD_MAX {
-            return;
-        }
-        self.damage.found += 1;
-        slog::warn!(self.log, "a block of the data file is damaged: it is repaired from the other nodes, and requests that \
-            need it wait"; "generation" => generation.0, "offset" => block);
-        self.add_doubt(generation, block);
-        self.beat_soon();
+/// Notes several blocks, with a single line in the log.
+pub fn doubt_more(generation: Generation, blocks: &BTreeSet<u64>, cx: &mut Context) {
+    let is_new = |block: &&u64| !cx.damage.bad.contains_key(&(generation, **block));
+    let new = blocks.iter().filter(is_new).count() as u64;
+    if new == 0 {
+        return;
     }
+    cx.damage.found += new;
+    slog::warn!(cx.log, "blocks of the data file are damaged: they are repaired from the other nodes, and requests that \
+        need them wait";
+        "generation" => generation.0, "offset" => blocks.first().copied().unwrap_or(0), "blocks" => new);
+    blocks.iter().for_each(|block| cx.damage.add_doubt(generation, *block, cx.now));
+    cx.beat_soon();
+}
 
-    /// Notes several blocks, with a single line in the log.
-    pub fn doubt_more(&mut self, generation: Generation, blocks: &BTreeSet<u64>) {
-        let is_new = |block: &&u64| !self.damage.bad.contains_key(&(generation, **block));
-        let new = blocks.iter().filter(is_new).count() as u64;
-        if new == 0 {
-            return;
-        }
-        self.damage.found += new;
-        slog::warn!(self.log, "blocks of the data file are damaged: they are repaired from the other nodes, and requests that \
-            need them wait";
-            "generation" => generation.0, "offset" => blocks.first().copied().unwrap_or(0), "blocks" => new);
-        blocks.iter().for_each(|block| self.add_doubt(generation, *block));
-        self.beat_soon();
+/// Collects the doubts that the core's own reads have noted since the last call.
+pub fn note_doubts(cx: &mut Context) {
+    if !cx.file.shelves().any(Shelf::has_doubts) {
+        return;
     }
-
-    /// Adds a block that may be damaged. If it was repaired only recently, it is tried after a pause.
-    pub fn add_doubt(&mut self, generation: Generation, block: u64) {
-        let key = (generation, block);
-        if self.damage.bad.contains_key(&key) {
-            return;
-        }
-        let returned = self.damage.returned.get(&key);
-        let again = returned.filter(|(at, _)| self.now.since_ms(*at) < DAMAGE_RETURNS_MS);
-        let times = again.map_or(0, |(_, times)| *times);
-        let pause_ms = (REPAIR_AGAIN_MS << times.min(7)).min(REPAIR_AGAIN_MS_MAX);
-        let due_us = self.now.mono_us + if times == 0 { 0 } else { 1000 * pause_ms };
-        self.damage
-            .bad
-            .insert(key, Bad { since: self.now, due_us, pause_ms: REPAIR_AGAIN_MS, why: Why::New });
-    }
-
-    /// Collects the doubts that the core's own reads have noted since the last call.
-    pub fn note_doubts(&mut self) {
-        if !self.shelves().any(Shelf::has_doubts) {
-            return;
-        }
-        let found: Vec<(Generation, BTreeSet<u64>)> =
-            self.shelves().map(|shelf| (shelf.generation(), shelf.take_doubts())).collect();
-        for (generation, blocks) in found {
-            match blocks.first() {
-                Some(block) if blocks.len() == 1 => self.doubt(generation, *block),
-                _ => self.doubt_more(generation, &blocks),
-            }
+    let found: Vec<(Generation, BTreeSet<u64>)> =
+        cx.file.shelves().map(|shelf| (shelf.generation(), shelf.take_doubts())).collect();
+    for (generation, blocks) in found {
+        match blocks.first() {
+            Some(block) if blocks.len() == 1 => doubt(generation, *block, cx),
+            _ => doubt_more(generation, &blocks, cx),
         }
     }
+}
 
-    /// Removes doubts about files that are closed, and about ends of files that were cut off. Also those about
-    /// older files that no node can repair: the current file does not depend on them, and each read of them still fails.
-    pub fn forget_gone(&mut self) {
-        if self.damage.bad.is_empty() {
-            return;
+/// Removes doubts about files that are closed, and about ends of files that were cut off. Also those about
+/// older files that no node can repair: the current file does not depend on them, and each read of them still fails.
+pub fn forget_gone(cx: &mut Context) {
+    if cx.damage.bad.is_empty() {
+        return;
+    }
+    // Two open files can have the same generation: a blank one, and the one that was fetched to replace it.
+    let mut ends: BTreeMap<Generation, u64> = BTreeMap::new();
+    for shelf in cx.file.shelves() {
+        let end = ends.entry(shelf.generation()).or_default();
+        *end = shelf.tip().offset.max(*end);
+    }
+    let before = cx.damage.bad.len();
+    let current = cx.file.shelf.generation();
+    cx.damage.bad.retain(|(generation, block), bad| {
+        ends.get(generation).is_some_and(|end| block < end)
+            && (*generation == current || !bad.is_beyond_repair())
+    });
+    if cx.damage.bad.len() < before {
+        // What has waited for these blocks finds its data in the current file.
+        cx.tell(Event::Repaired);
+    }
+}
+
+/// The repair of these blocks must wait.
+pub fn put_off(generation: Generation, blocks: &BTreeSet<u64>, why: Why, cx: &mut Context) {
+    let now = cx.now;
+    let mut has_changed = false;
+    for block in blocks {
+        let Some(bad) = cx.damage.bad.get_mut(&(generation, *block)) else { continue };
+        let soon = matches!(why, Why::Uncommitted(_) | Why::Soon(_));
+        let ms = if soon { REPAIR_SOON_MS } else { bad.pause_ms };
+        if !soon {
+            bad.pause_ms = (2 * bad.pause_ms).min(REPAIR_AGAIN_MS_MAX);
         }
-        // Two open files can have the same generation: a blank one, and the one that was fetched to replace it.
-        let mut ends: BTreeMap<Generation, u64> = BTreeMap::new();
-        for shelf in self.shelves() {
-            let end = ends.entry(shelf.generation()).or_default();
-            *end = shelf.tip().offset.max(*end);
+        bad.due_us = now.mono_us + 1000 * ms;
+        has_changed |= bad.why != why;
+        bad.why = why.clone();
+    }
+    if has_changed {
+        let text = why_text(&why, cx);
+        slog::warn!(cx.log, "a damaged block is not repaired yet"; "generation" => generation.0,
+            "offset" => blocks.first().copied().unwrap_or(0), "blocks" => blocks.len(), "why" => text);
+        cx.beat_soon();
+    }
+}
+
+/// The first damaged block of the current file, from offset `from` on, that cannot be repaired before more is
+/// committed, and has waited for that for at least `waited_ms`.
+pub fn uncommitted_damage(from: u64, waited_ms: u64, cx: &Context) -> Option<u64> {
+    let generation = cx.file.shelf.generation();
+    let mut bad = cx.damage.bad.range((generation, from)..=(generation, u64::MAX));
+    let stands = |bad: &Bad| {
+        matches!(bad.why, Why::Uncommitted(_)) && cx.now.since_ms(bad.since) >= waited_ms
+    };
+    bad.find(|(_, bad)| stands(bad)).map(|((_, block), _)| *block)
+}
+
+/// The offset of the first doubtful block in the current file.
+pub fn bad_from(cx: &Context) -> Option<u64> {
+    cx.damage.first_in(cx.file.shelf.generation(), 0, u64::MAX)
+}
+
+/// Whether damage was found just now. Usually it is repaired in a moment, and then the node is sound again.
+pub fn is_just_damaged(cx: &Context) -> bool {
+    let generation = cx.file.shelf.generation();
+    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
+    all.any(|(_, bad)| bad.why == Why::New && cx.now.since_ms(bad.since) < REPAIR_BEFORE_REPORT_MS)
+}
+
+/// Whether no peer could send one of the blocks.
+pub fn nobody_repairs(cx: &Context) -> bool {
+    let generation = cx.file.shelf.generation();
+    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
+    all.any(|(_, bad)| bad.is_beyond_repair())
+}
+
+/// Whether the current file is damaged, and no peer could send any of the blocks.
+pub fn is_beyond_repair(cx: &Context) -> bool {
+    let generation = cx.file.shelf.generation();
+    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
+    bad_from(cx).is_some() && all.all(|(_, bad)| bad.is_beyond_repair())
+}
+
+fn why_text(why: &Why, cx: &Context) -> String {
+    match why {
+        Why::New => "being repaired".into(),
+        Why::Uncommitted(_) => {
+            "its data is not known to be committed: it waits for that, or for an election".into()
         }
-        let before = self.damage.bad.len();
-        let current = self.file.shelf.generation();
-        self.damage.bad.retain(|(generation, block), bad| {
-            ends.get(generation).is_some_and(|end| block < end)
-                && (*generation == current || !bad.is_beyond_repair())
+        Why::Nobody(said) if said.is_empty() => "no other node can be reached".into(),
+        Why::Nobody(said) => {
+            let each = said.iter().map(|(id, why)| format!("{}: {why}", cx.control.name_of(*id)));
+            each.collect::<Vec<_>>().join("; ")
+        }
+        Why::Alone => "this node is alone, and only a backup has the same bytes".into(),
+        Why::Soon(what) | Why::Here(what) => what.clone(),
+    }
+}
+
+pub fn rot_report(cx: &Context) -> Option<pb::Rot> {
+    let Damage { bad, found, repaired, vouched, .. } = &cx.damage;
+    if *found == 0 {
+        return None;
+    }
+    let mut report = pb::Rot {
+        found_blocks: *found,
+        repaired_blocks: *repaired,
+        vouched_blocks: *vouched,
+        bad: Vec::new(),
+    };
+    for ((generation, offset), it) in bad {
+        if let Some(last) = report.bad.last_mut().filter(|last| last.generation == generation.0) {
+            last.blocks += 1;
+            continue;
+        }
+        let me = cx.setup.id;
+        let others = cx.control.data_members().map(|it| it.id.0).filter(|id| *id != me.0);
+        let waits_for = match &it.why {
+            Why::New | Why::Nobody(_) => others.collect(),
+            _ => Vec::new(),
+        };
+        let is_current = *generation == cx.file.shelf.generation();
+        let (content, words) =
+            if is_current { local_file::damage_content(cx) } else { Default::default() };
+        report.bad.push(pb::BadBlocks {
+            generation: generation.0,
+            offset: *offset,
+            blocks: 1,
+            why: why_text(&it.why, cx) + &words,
+            waits_for,
+            content: content.into(),
         });
-        if self.damage.bad.len() < before {
-            // What has waited for these blocks finds its data in the current file.
-            self.tell(Event::Repaired);
-        }
     }
+    Some(report)
+}
 
-    /// The repair of these blocks must wait.
-    pub fn put_off(&mut self, generation: Generation, blocks: &BTreeSet<u64>, why: Why) {
-        let now = self.now;
-        let mut has_changed = false;
-        for block in blocks {
-            let Some(bad) = self.damage.bad.get_mut(&(generation, *block)) else { continue };
-            let soon = matches!(why, Why::Uncommitted(_) | Why::Soon(_));
-            let ms = if soon { REPAIR_SOON_MS } else { bad.pause_ms };
-            if !soon {
-                bad.pause_ms = (2 * bad.pause_ms).min(REPAIR_AGAIN_MS_MAX);
-            }
-            bad.due_us = now.mono_us + 1000 * ms;
-            has_changed |= bad.why != why;
-            bad.why = why.clone();
-        }
-        if has_changed {
-            let text = self.why_text(&why);
-            slog::warn!(self.log, "a damaged block is not repaired yet"; "generation" => generation.0,
-                "offset" => blocks.first().copied().unwrap_or(0), "blocks" => blocks.len(), "why" => text);
-            self.beat_soon();
-        }
-    }
-
-    /// These blocks are right now.
-    pub fn made_right(&mut self, generation: Generation, blocks: impl Iterator<Item = u64>) {
-        let now = self.now;
-        self.damage.returned.retain(|_, (at, _)| now.since_ms(*at) < DAMAGE_RETURNS_MS);
-        for block in blocks {
-            self.damage.bad.remove(&(generation, block));
-            let (at, times) = self.damage.returned.entry((generation, block)).or_insert((now, 0));
-            (*at, *times) = (now, *times + 1);
-        }
-    }
-
-    /// The first damaged block of the current file, from offset `from` on, that cannot be repaired before more is
-    /// committed, and has waited for that for at least `waited_ms`.
-    pub fn uncommitted_damage(&self, from: u64, waited_ms: u64) -> Option<u64> {
-        let generation = self.file.shelf.generation();
-        let mut bad = self.damage.bad.range((generation, from)..=(generation, u64::MAX));
-        let stands = |bad: &Bad| {
-            matches!(bad.why, Why::Uncommitted(_)) && self.now.since_ms(bad.since) >= waited_ms
-        };
-        bad.find(|(_, bad)| stands(bad)).map(|((_, block), _)| *block)
-    }
-
-    /// The offset of the first doubtful block in the current file.
-    pub fn bad_from(&self) -> Option<u64> {
-        self.damage.first_in(self.file.shelf.generation(), 0, u64::MAX)
-    }
-
-    /// Whether damage was found just now. Usually it is repaired in a moment, and then the node is sound again.
-    pub fn is_just_damaged(&self) -> bool {
-        let generation = self.file.shelf.generation();
-        let mut all = self.damage.bad.range((generation, 0)..=(generation, u64::MAX));
-        all.any(|(_, bad)| {
-            bad.why == Why::New && self.now.since_ms(bad.since) < REPAIR_BEFORE_REPORT_MS
-        })
-    }
-
-    /// Whether no peer could send one of the blocks.
-    pub fn nobody_repairs(&self) -> bool {
-        let generation = self.file.shelf.generation();
-        let mut all = self.damage.bad.range((generation, 0)..=(generation, u64::MAX));
-        all.any(|(_, bad)| bad.is_beyond_repair())
-    }
-
-    /// Whether the current file is damaged, and no peer could send any of the blocks.
-    pub fn is_beyond_repair(&self) -> bool {
-        let generation = self.file.shelf.generation();
-        let mut all = self.damage.bad.range((generation, 0)..=(generation, u64::MAX));
-        self.bad_from().is_some() && all.all(|(_, bad)| bad.is_beyond_repair())
-    }
-
-    fn why_text(&self, why: &Why) -> String {
-        match why {
-            Why::New => "being repaired".into(),
-            Why::Uncommitted(_) => {
-                "its data is not known to be committed: it waits for that, or for an election"
-                    .into()
-            }
-            Why::Nobody(said) if said.is_empty() => "no other node can be reached".into(),
-            Why::Nobody(said) => {
-                let each = said.iter().map(|(id, why)| format!("{}: {why}", self.name_of(*id)));
-                each.collect::<Vec<_>>().join("; ")
-            }
-            Why::Alone => "this node is alone, and only a backup has the same bytes".into(),
-            Why::Soon(what) | Why::Here(what) => what.clone(),
-        }
-    }
-
-    pub fn rot_report(&self) -> Option<pb::Rot> {
-        let Damage { bad, found, repaired, vouched, .. } = &self.damage;
-        if *found == 0 {
-            return None;
-        }
-        let mut report = pb::Rot {
-            found_blocks: *found,
-            repaired_blocks: *repaired,
-            vouched_blocks: *vouched,
-            bad: Vec::new(),
-        };
-        for ((generation, offset), it) in bad {
-            if let Some(last) = report.bad.last_mut().filter(|last| last.generation == generation.0)
-            {
-                last.blocks += 1;
-                continue;
-            }
-            let me = self.setup.id;
-            let others = self.control.data_members().map(|it| it.id.0).filter(|id| *id != me.0);
-            let waits_for = match &it.why {
-                Why::New | Why::Nobody(_) => others.collect(),
-                _ => Vec::new(),
-            };
-            let is_current = *generation == self.file.shelf.generation();
-            let (content, words) =
-                if is_current { self.damage_content() } else { Default::default() };
-            report.bad.push(pb::BadBlocks {
-                generation: generation.0,
-                offset: *offset,
-                blocks: 1,
-                why: self.why_text(&it.why) + &words,
-                waits_for,
-                content: content.into(),
-            });
-        }
-        Some(report)
-    }
-
-    /// A slave reports that the data after this transaction has a wrong chain.
-    pub fn doubt_after(&mut self, tip: &Tip) {
-        if tip.offset < self.file.durable.offset && self.file.shelf.find(tip).unwrap_or(false) {
-            let generation = self.file.shelf.generation();
-            let first = blocks_of(tip.offset, tip.offset + 1).next();
-            first.into_iter().for_each(|block| self.doubt(generation, block));
-        }
+/// A slave reports that the data after this transaction has a wrong chain.
+pub fn doubt_after(tip: &Tip, cx: &mut Context) {
+    if tip.offset < cx.file.durable.offset && cx.file.shelf.find(tip).unwrap_or(false) {
+        let generation = cx.file.shelf.generation();
+        let first = blocks_of(tip.offset, tip.offset + 1).next();
+        first.into_iter().for_each(|block| doubt(generation, block, cx));
     }
 }

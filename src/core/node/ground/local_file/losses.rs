@@ -8,7 +8,7 @@ use packmaster_proto::control::command::Kind as CommandKind;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{LOSS_AGAIN_MS, Retry};
-use crate::node::ground::context::Context;
+use crate::node::ground::{Context, consensus};
 use crate::shelf::Kind;
 use crate::storage::{Disk, DiskError};
 use crate::types::{Epoch, NodeId, Seq};
@@ -54,65 +54,62 @@ impl Losses {
     }
 }
 
-impl Context {
-    /// Counts the clients' transactions after `point`. The file is about to be cut back to there, or to be replaced by
-    /// one that has nothing of it after `point`. `kept` is the file that keeps the removed part. Returns lines for the
-    /// header of that file, which tell the node's next process what it may still have to report.
-    pub fn note_lost(&mut self, point: Seq, kept: &str) -> String {
-        let mut lost: BTreeMap<Epoch, (u64, Seq)> = BTreeMap::new();
-        let tip = self.file.shelf.tip();
-        let first = Seq(point.0.max(tip.seq.0.saturating_sub(COUNTED_MAX)) + 1);
-        for seq in (first.0..=tip.seq.0).map(Seq) {
-            let Ok(Some(meta)) = self.file.shelf.meta_at(seq) else { continue };
-            if let Kind::Commit = meta.kind {
-                let (count, newest) = lost.entry(meta.epoch).or_default();
-                *count += 1;
-                *newest = seq;
-            }
+/// Counts the clients' transactions after `point`. The file is about to be cut back to there, or to be replaced by
+/// one that has nothing of it after `point`. `kept` is the file that keeps the removed part. Returns lines for the
+/// header of that file, which tell the node's next process what it may still have to report.
+pub fn note_lost(point: Seq, kept: &str, cx: &mut Context) -> String {
+    let mut lost: BTreeMap<Epoch, (u64, Seq)> = BTreeMap::new();
+    let tip = cx.file.shelf.tip();
+    let first = Seq(point.0.max(tip.seq.0.saturating_sub(COUNTED_MAX)) + 1);
+    for seq in (first.0..=tip.seq.0).map(Seq) {
+        let Ok(Some(meta)) = cx.file.shelf.meta_at(seq) else { continue };
+        if let Kind::Commit = meta.kind {
+            let (count, newest) = lost.entry(meta.epoch).or_default();
+            *count += 1;
+            *newest = seq;
         }
-        let mut lines = String::new();
-        for (epoch, (transactions, newest)) in lost {
-            let (at_wall_us, after_seq) = (self.now.wall_us, point.0);
-            lines +=
-                &format!("{COMMITS}{epoch} {transactions} {after_seq} {newest} {at_wall_us}\n");
-            if self.losses.untold.len() < UNTOLD_MAX {
-                self.losses.untold.push(TailLost {
-                    node: self.setup.id.0,
-                    epoch: epoch.0,
-                    transactions,
-                    after_seq,
-                    to_seq: newest.0,
-                    kept: kept.to_string(),
-                    at_wall_us,
-                });
-            }
-        }
-        lines
     }
+    let mut lines = String::new();
+    for (epoch, (transactions, newest)) in lost {
+        let (at_wall_us, after_seq) = (cx.now.wall_us, point.0);
+        lines += &format!("{COMMITS}{epoch} {transactions} {after_seq} {newest} {at_wall_us}\n");
+        if cx.losses.untold.len() < UNTOLD_MAX {
+            cx.losses.untold.push(TailLost {
+                node: cx.setup.id.0,
+                epoch: epoch.0,
+                transactions,
+                after_seq,
+                to_seq: newest.0,
+                kept: kept.to_string(),
+                at_wall_us,
+            });
+        }
+    }
+    lines
+}
 
-    /// Reports what was cut off to the cluster, until the replicated state contains it. The state decides whether any
-    /// of it was acknowledged.
-    pub fn poll_losses(&mut self) {
-        // The orphan file that the report names must exist by then.
-        if self.losses.untold.is_empty() || self.file.cutting {
-            return;
-        }
-        let control = &self.control;
-        // This node's copy of the state may not have reached the end of that epoch yet.
-        let is_over = |lost: &TailLost| control.epoch().0 > lost.epoch;
-        self.losses.untold.retain(|lost| !is_over(lost) || control.may_be_lost(lost).is_ok());
-        let due = self.losses.sent.is_due(LOSS_AGAIN_MS, self.now);
-        if !due || self.raft.driver.leader().is_none() {
-            return;
-        }
-        let judged: Vec<TailLost> =
-            self.losses.untold.iter().filter(|lost| is_over(lost)).cloned().collect();
-        if !judged.is_empty() {
-            self.losses.sent = Retry::since(self.now);
-        }
-        for lost in judged {
-            self.propose(CommandKind::TailLost(lost));
-        }
+/// Reports what was cut off to the cluster, until the replicated state contains it. The state decides whether any
+/// of it was acknowledged.
+pub fn poll_losses(cx: &mut Context) {
+    // The orphan file that the report names must exist by then.
+    if cx.losses.untold.is_empty() || cx.file.cutting {
+        return;
+    }
+    let control = &cx.control;
+    // This node's copy of the state may not have reached the end of that epoch yet.
+    let is_over = |lost: &TailLost| control.epoch().0 > lost.epoch;
+    cx.losses.untold.retain(|lost| !is_over(lost) || control.may_be_lost(lost).is_ok());
+    let due = cx.losses.sent.is_due(LOSS_AGAIN_MS, cx.now);
+    if !due || cx.raft.driver().leader().is_none() {
+        return;
+    }
+    let judged: Vec<TailLost> =
+        cx.losses.untold.iter().filter(|lost| is_over(lost)).cloned().collect();
+    if !judged.is_empty() {
+        cx.losses.sent = Retry::since(cx.now);
+    }
+    for lost in judged {
+        consensus::propose(CommandKind::TailLost(lost), cx);
     }
 }
 

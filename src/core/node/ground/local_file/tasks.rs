@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::LocalFile;
 use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::Context;
-use crate::node::ground::events::Event;
+use crate::node::ground::{Context, Event};
 use crate::shelf::ParsedTx;
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, Generation, Now, Tip};
@@ -149,86 +149,39 @@ impl Tasks {
     }
 }
 
-impl Context {
+impl LocalFile {
     /// Appends a verified transaction to the current file in memory. `write_appended` then sends the bytes to the disk.
     pub fn extend(&mut self, tx: &ParsedTx, bytes: Bytes) {
         let oids: Vec<_> = tx.records.iter().map(|record| record.oid).collect();
-        self.file.checker.noted(tx.meta.seq, tx.meta.commit_id, &oids);
-        self.file.shelf.append(tx, bytes);
+        self.checker.noted(tx.meta.seq, tx.meta.commit_id, &oids);
+        self.shelf.append(tx, bytes);
         milestones::reach(Milestone::Appended(tx.meta.commit_id, tx.meta.seq));
     }
 
-    /// Writes `bytes`, which must be everything that was appended since `offset`.
-    pub fn write_appended(&mut self, offset: u64, bytes: Bytes) {
-        let tip = self.file.shelf.tip();
-        assert_eq!(offset + bytes.len() as u64, tip.offset, "all that was appended is written");
-        let purpose = Purpose::Append { generation: self.file.shelf.generation(), tip };
-        let file = self.file.shelf.file();
-        self.disk(purpose, DiskTask::Append { file, offset, bytes });
-    }
-
-    /// Notes how far the file is synced, at most once per `NOTE_SYNCED_MS`. The next start need not write these bytes
-    /// again (`storage::synced`). The disk's thread writes the note after the sync that it describes. The first note of
-    /// a generation is written at once, since without one the whole file would be written again.
-    pub fn note_synced(&mut self) {
-        let (generation, offset) = (self.file.shelf.generation(), self.file.durable.offset);
-        let is_enough = |noted: &SyncedNoted| {
-            noted.generation == generation
-                && (noted.offset == offset || self.now.since_ms(noted.at) < NOTE_SYNCED_MS)
-        };
-        // During a cut, the durable position is about to decrease.
-        if self.file.synced_noted.as_ref().is_some_and(is_enough) || self.file.cutting {
-            return;
-        }
-        self.file.synced_noted = Some(SyncedNoted { generation, offset, at: self.now });
-        let work = DiskTask::NoteSynced { generation, offset };
-        self.disk(Purpose::Housekeeping, work);
-    }
-}
-
-impl Context {
     /// The disk has everything up to `tip` in the file of `generation`, which may not be the current one any more.
     pub fn on_appended(&mut self, generation: Generation, tip: Tip) {
-        if generation != self.file.shelf.generation() {
+        if generation != self.shelf.generation() {
             // The bytes were written to the old file before the flip. The new file has its own copy.
-            if let Some(old) = self.file.old.get_mut(&generation) {
+            if let Some(old) = self.old.get_mut(&generation) {
                 old.written_to(tip.offset);
             }
             return;
         }
-        if tip.seq > self.file.shelf.tip().seq {
+        if tip.seq > self.shelf.tip().seq {
             return; // It was cut back in the meantime.
         }
         if self.hold_nameless(generation, tip) {
             return;
         }
-        self.file.shelf.written_to(tip.offset);
-        self.file.durable = tip;
+        self.shelf.written_to(tip.offset);
+        self.durable = tip;
         milestones::reach(Milestone::Durable(tip.seq));
-        self.file.durable_is_new = true;
-    }
-
-    /// Tells the machines once about all appends that the disk has finished in this round.
-    pub fn poll_durable(&mut self) {
-        if std::mem::take(&mut self.file.durable_is_new) {
-            self.tell(Event::Durable);
-        }
-    }
-
-    pub fn remove(&mut self, names: Vec<String>) {
-        self.disk(Purpose::Housekeeping, DiskTask::Remove { names });
-    }
-
-    /// How long the disk has not finished its tasks, if that is too long.
-    pub fn stuck_ms(&self) -> Option<u64> {
-        let log_ms = self.raft.persist_since.map_or(0, |since| self.now.since_ms(since));
-        let late_ms = self.disk_late_ms();
-        Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS)
+        self.durable_is_new = true;
     }
 
     /// The disk has everything up to `tip` in the next generation's file.
     pub fn on_next_appended(&mut self, generation: Generation, tip: Tip) {
-        match &mut self.file.next {
+        match &mut self.next {
             Some(next) if next.shelf.generation() == generation => {
                 next.shelf.written_to(tip.offset);
                 next.durable = tip;
@@ -237,6 +190,66 @@ impl Context {
             _ => self.on_appended(generation, tip),
         }
     }
+}
+
+/// Writes `bytes`, which must be everything that was appended since `offset`.
+pub fn write_appended(offset: u64, bytes: Bytes, cx: &mut Context) {
+    let tip = cx.file.shelf.tip();
+    assert_eq!(offset + bytes.len() as u64, tip.offset, "all that was appended is written");
+    let purpose = Purpose::Append { generation: cx.file.shelf.generation(), tip };
+    let file = cx.file.shelf.file();
+    cx.disk(purpose, DiskTask::Append { file, offset, bytes });
+}
+
+/// Notes how far the file is synced, at most once per `NOTE_SYNCED_MS`. The next start need not write these bytes
+/// again (`storage::synced`). The disk's thread writes the note after the sync that it describes. The first note of
+/// a generation is written at once, since without one the whole file would be written again.
+pub fn note_synced(cx: &mut Context) {
+    let (generation, offset) = (cx.file.shelf.generation(), cx.file.durable.offset);
+    let is_enough = |noted: &SyncedNoted| {
+        noted.generation == generation
+            && (noted.offset == offset || cx.now.since_ms(noted.at) < NOTE_SYNCED_MS)
+    };
+    // During a cut, the durable position is about to decrease.
+    if cx.file.synced_noted.as_ref().is_some_and(is_enough) || cx.file.cutting {
+        return;
+    }
+    cx.file.synced_noted = Some(SyncedNoted { generation, offset, at: cx.now });
+    let work = DiskTask::NoteSynced { generation, offset };
+    cx.disk(Purpose::Housekeeping, work);
+}
+
+pub fn note_synced_at_once(cx: &mut Context) {
+    cx.file.synced_noted = None;
+    note_synced(cx);
+}
+
+/// Tells the machines once about all appends that the disk has finished in this round.
+pub fn poll_durable(cx: &mut Context) {
+    if std::mem::take(&mut cx.file.durable_is_new) {
+        cx.tell(Event::Durable);
+    }
+}
+
+pub fn remove(names: Vec<String>, cx: &mut Context) {
+    cx.disk(Purpose::Housekeeping, DiskTask::Remove { names });
+}
+
+/// How long the disk has not finished its tasks, if that is too long.
+pub fn stuck_ms(cx: &Context) -> Option<u64> {
+    let log_ms = cx.raft.persist_since().map_or(0, |since| cx.now.since_ms(since));
+    let late_ms = cx.tasks.late_ms(cx.now, cx.setup.timing.disk_bytes_per_s_min);
+    Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS)
+}
+
+/// The disk has finished a task, or failed. None: it belongs to nobody.
+pub fn end_task(task: u64, cx: &mut Context) -> Option<Purpose> {
+    cx.tasks.end(task, cx.now, cx.setup.timing.disk_bytes_per_s_min)
+}
+
+/// How long appends take, if that is worth a report.
+pub fn slow_disk_ms(cx: &Context) -> Option<u64> {
+    cx.tasks.slow_ms(cx.now).filter(|_| cx.setup.timing.reports_times)
 }
 
 #[cfg(test)]

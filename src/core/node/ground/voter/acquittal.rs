@@ -14,66 +14,60 @@
 
 use packmaster_proto::control::Beat;
 
-use crate::node::ground::context::Context;
-use crate::node::ground::events::Event;
-use crate::node::ground::local_file::tasks::Purpose;
+use crate::node::ground::{Change, Context, Purpose, members, peers, voter};
 use crate::replication::wire::{self, Position};
 use crate::storage::loss::LossBound;
 use crate::storage::task::{AMNESIAC, DiskTask};
 use crate::types::NodeId;
 
-impl Context {
-    /// Ends the quarantine if its mark is not confirmed, and is disproved.
-    pub(super) fn acquit_if_disproved(&mut self) {
-        if self.voter.amnesia_confirmed || self.is_unproved() || self.is_accused() {
-            return;
-        }
-        let me = self.setup.id;
-        let bound = self.control.member(me).and_then(|member| member.disk_uuid);
-        if bound != Some(self.setup.disk_uuid) || !self.control.replacements().may_concern(me) {
-            return;
-        }
-        let Some(beats) = self.beats_of_voters() else { return };
-        if beats.iter().any(|beat| beat.raft_applied > self.raft.driver.last_index()) {
-            return;
-        }
-        let counting = beats.iter().filter(|beat| beat.quarantined.is_none() && !beat.rejoins);
-        let positions =
-            counting.filter_map(|beat| wire::position("position", beat.position.as_ref()).ok());
-        if let Some(greatest) = positions.max_by_key(|position| position.tip.order()) {
-            self.recover_up_to(greatest);
-        }
-        slog::warn!(
-            self.log,
-            "the quarantine of this node ends: its disk has replaced another one, and no voter knows of anything that it lacks"
-        );
-        (self.voter.quarantined, self.voter.amnesiac) = (None, false);
-        self.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![AMNESIAC.into()] });
-        self.raft.tick_due_us = self.now.mono_us;
-        self.tell(Event::TakesPart);
-        self.beat_soon();
+/// Ends the quarantine if its mark is not confirmed, and is disproved.
+pub fn acquit_if_disproved(cx: &mut Context) {
+    if cx.voter.is_amnesia_confirmed() || cx.voter.is_unproved() || voter::is_accused(cx) {
+        return;
     }
+    let me = cx.setup.id;
+    let bound = cx.control.member(me).and_then(|member| member.disk_uuid);
+    if bound != Some(cx.setup.disk_uuid) || !cx.control.replacements().may_concern(me) {
+        return;
+    }
+    let Some(beats) = beats_of_voters(cx) else { return };
+    if beats.iter().any(|beat| beat.raft_applied > cx.raft.driver().last_index()) {
+        return;
+    }
+    let counting = beats.iter().filter(|beat| beat.quarantined.is_none() && !beat.rejoins);
+    let positions =
+        counting.filter_map(|beat| wire::position("position", beat.position.as_ref()).ok());
+    if let Some(greatest) = positions.max_by_key(|position| position.tip.order()) {
+        recover_up_to(greatest, cx);
+    }
+    slog::warn!(
+        cx.log,
+        "the quarantine of this node ends: its disk has replaced another one, and no voter knows of anything that it lacks"
+    );
+    cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![AMNESIAC.into()] });
+    voter::take_part(Change::Acquitted, cx);
+    cx.beat_soon();
+}
 
-    /// The heartbeats of all other voters; None unless all answer. The only voter asks all other members.
-    fn beats_of_voters(&self) -> Option<Vec<&Beat>> {
-        let mut asked: Vec<NodeId> = self.control.raft_voters();
-        if asked == [self.setup.id] {
-            asked = self.control.members().map(|member| member.id).collect();
-        }
-        asked.retain(|id| *id != self.setup.id);
-        let beat = |id: &NodeId| self.peers.health.beat(*id).filter(|_| self.is_heard(*id));
-        asked.iter().map(beat).collect::<Option<Vec<_>>>().filter(|beats| !beats.is_empty())
+/// The heartbeats of all other voters; None unless all answer. The only voter asks all other members.
+fn beats_of_voters(cx: &Context) -> Option<Vec<&Beat>> {
+    let mut asked: Vec<NodeId> = cx.control.raft_voters();
+    if asked == [cx.setup.id] {
+        asked = cx.control.members().map(|member| member.id).collect();
     }
+    asked.retain(|id| *id != cx.setup.id);
+    let beat = |id: &NodeId| cx.peers.health().beat(*id).filter(|_| peers::is_heard(*id, cx));
+    asked.iter().map(beat).collect::<Option<Vec<_>>>().filter(|beats| !beats.is_empty())
+}
 
-    fn recover_up_to(&mut self, Position { generation, tip, .. }: Position) {
-        let own = self.voter.recovering.map_or(Some(self.file.durable), |loss| loss.bound);
-        // A loss without a bound covers everything already.
-        if self.is_witness() || own.is_none_or(|own| own.order() >= tip.order()) {
-            return;
-        }
-        let epoch = self.voter.promised.max(tip.epoch);
-        let loss = LossBound { epoch, generation, end: tip.offset, bound: Some(tip) };
-        self.voter.recovering = Some(loss);
-        self.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
+fn recover_up_to(Position { generation, tip, .. }: Position, cx: &mut Context) {
+    let own = cx.voter.recovering.map_or(Some(cx.file.durable()), |loss| loss.bound);
+    // A loss without a bound covers everything already.
+    if members::is_witness(cx) || own.is_none_or(|own| own.order() >= tip.order()) {
+        return;
     }
+    let epoch = cx.voter.promised.max(tip.epoch);
+    let loss = LossBound { epoch, generation, end: tip.offset, bound: Some(tip) };
+    cx.voter.begin_recovery(loss);
+    cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
 }

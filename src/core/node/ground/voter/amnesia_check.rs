@@ -33,14 +33,12 @@
 
 use std::collections::BTreeMap;
 
-use packmaster_proto::control::{Beat, PeerView, QuarantineCause};
+use packmaster_proto::control::{Beat, PeerView};
 use serde::{Deserialize, Serialize};
 
+use super::Voter;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::Context;
-use crate::node::ground::events::Event;
-use crate::node::ground::local_file::tasks::Purpose;
-use crate::node::ground::voter::REMEDY;
+use crate::node::ground::{Change, Context, Purpose, REMEDY, Trust, consensus, voter};
 use crate::plausible::{Claim, EPOCH_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::replication::quorum::majority;
 use crate::storage::task::{AMNESIAC, CONFIRMED, DiskTask};
@@ -72,213 +70,205 @@ enum View {
     Below(String),
 }
 
-impl Context {
+impl Voter {
     /// Whether the amnesia check after the start has not ended yet, so that this node takes no part.
     pub fn is_unproved(&self) -> bool {
-        self.is_checking() || self.voter.lost_promise.is_some() || self.voter.rejoins
+        self.is_checking() || self.lost_promise.is_some() || self.rejoins()
     }
 
     fn is_checking(&self) -> bool {
-        self.voter.amnesia_check.is_some() && !mutants::broken(Mutant::AmnesiacTakesPart)
-    }
-
-    /// Whether another node claims that this node has forgotten something, and the claim is not settled.
-    pub fn is_accused(&self) -> bool {
-        [Claim::DiskForgotten, Claim::Unsettled, Claim::RaftLogForgotten]
-            .iter()
-            .any(|claim| self.peers.claims.is_made(*claim, self.now))
-            && !mutants::broken(Mutant::AmnesiacTakesPart)
-            && !mutants::broken(Mutant::AccusedTakesPart)
-    }
-
-    /// Whether this node must not send anything that counts: no vote, report, acknowledgement or confirmation.
-    pub fn is_silent(&self) -> bool {
-        self.voter.quarantined.is_some()
-            || self.voter.rejoins
-            || self.is_checking()
-            || self.is_accused()
-    }
-
-    /// Whether a peer has heard that this node's file went beyond `durable` in the history of `epoch`.
-    pub fn is_remembered_beyond(&self, epoch: Epoch, durable: Seq) -> bool {
-        let me = self.setup.id;
-        let others = self.control.members().filter(|member| member.id != me);
-        others.filter_map(|member| Some((member.id, self.peers.health.beat(member.id)?))).any(
-            |(id, beat)| {
-                beat.views.iter().filter(|view| view.node == me.0).any(|view| {
-                    view.acked_epoch == epoch.0
-                    && view.acked_seq > durable.0
-                    // A peer that has heard of a transaction also has it, unless it is a witness. Other claims are wrong.
-&& (view.acked_seq <= beat.written_seq || self.control.is_witness(id))
-                })
-            },
-        )
-    }
-
-    /// What this node knows of the others, from their messages and from the replicated state.
-    pub fn views(&self) -> Vec<PeerView> {
-        let mut views = self.peers.health.views(self.now);
-        for view in &mut views {
-            let id = NodeId(view.node);
-            view.promised = view.promised.max(self.control.promise_of(id).0);
-            self.bind_to_disk(view);
-        }
-        views
-    }
-
-    /// Compares this node's disk with a peer's view of this node.
-    pub fn on_view_of_me(&mut self, from: NodeId, beat: &Beat) {
-        let me = self.setup.id.0;
-        let view = beat.views.iter().find(|view| view.node == me).cloned();
-        let view = view.map_or(View::Fine, |view| self.judge_view(from, beat, &view));
-        match view {
-            View::Fine => {
-                self.peers.claims.withdraw(from, Claim::DiskForgotten);
-                self.peers.claims.withdraw(from, Claim::Unsettled);
-            }
-            View::Unsettled => {
-                self.peers.claims.make(from, Claim::Unsettled, self.now);
-            }
-            View::Below(why) => {
-                self.peers.claims.withdraw(from, Claim::Unsettled);
-                let stands = self.peers.claims.make(from, Claim::DiskForgotten, self.now);
-                if stands || mutants::broken(Mutant::ViewBelieved) {
-                    self.quarantine_amnesiac(&why);
-                }
-            }
-        }
-        if let Some(proof) = &mut self.voter.amnesia_check {
-            proof.heard.insert(from, beat.raft_applied);
-        }
-    }
-
-    fn judge_view(&mut self, from: NodeId, beat: &Beat, view: &PeerView) -> View {
-        if self.voter.lost_promise.is_some() {
-            return View::Fine; // this node knows that it has lost its promise
-        }
-        let (promised, fenced) = (self.voter.promise_durable.0, self.control.epoch().0);
-        let name = self.name_of(from);
-        if !view.disk_uuid.is_empty() && view.disk_uuid[..] != self.setup.disk_uuid {
-            if self.is_about_former_disk(beat, view) {
-                self.find_leader_for(beat);
-                return View::Fine;
-            }
-            // Without a Raft log, this node cannot tell an old state. The leader either sends the log, or makes the same claim.
-            if self.voter.rejoins && beat.raft_leader != from.0 {
-                return View::Unsettled;
-            }
-            return View::Below(format!("{name} knows another disk under its id"));
-        }
-        if view.promised > promised {
-            if view.promised <= fenced || mutants::broken(Mutant::ViewBelieved) {
-                return View::Below(format!(
-                    "{name} has heard that it promised epoch {}; its disk has {promised}",
-                    view.promised
-                ));
-            }
-            let far = within("epoch that we promised", view.promised, fenced, EPOCH_AHEAD_MAX);
-            if let Err(number) = far {
-                self.disbelieve(from, &number.to_string());
-            }
-            return View::Unsettled;
-        }
-        let tip =
-            self.voter.amnesia_check.as_ref().map_or(self.file.shelf.tip().seq, |proof| proof.had);
-        let below = view.acked_epoch == promised
-            // This uses the written position instead of the durable one: at a flip, the new file can be a few writes
-            // behind the old one, which has what was acknowledged (simulator, seed 543).
-            && view.acked_seq > tip.0
-            && (self.voter.recovering.is_none() || mutants::broken(Mutant::RecoveringAccused))
-            && !self.file.cutting
-            && !mutants::broken(Mutant::LostAcknowledged);
-        if !below {
-            return View::Fine;
-        }
-        // A node remembers an acknowledgement only if its own file has the same chain there, or it is a witness.
-        if view.acked_seq > beat.written_seq
-            && !self.control.is_witness(from)
-            && !mutants::broken(Mutant::ViewBelieved)
-        {
-            let (theirs, ours) = (view.acked_seq, beat.written_seq);
-            if let Err(number) = within("seq that we had", theirs, ours, SEQ_AHEAD_MAX) {
-                self.disbelieve(from, &number.to_string());
-            }
-            return View::Fine;
-        }
-        View::Below(format!(
-            "{name} has heard that it had seq {} of epoch {promised}; its disk has {tip}",
-            view.acked_seq
-        ))
-    }
-
-    /// Checks whether an election has counted a promise of this node that its disk lacks.
-    pub fn check_elected_on_me(&mut self) {
-        let counted = self.control.promise_of(self.setup.id);
-        if counted > self.voter.promise_durable && self.voter.lost_promise.is_none() {
-            let why = format!(
-                "the election of epoch {counted} counted its promise; its disk has {}",
-                self.voter.promise_durable
-            );
-            self.quarantine_amnesiac(&why);
-        }
-    }
-
-    /// The disk lacks something that this node has promised or acknowledged. `why` names it.
-    pub fn quarantine_amnesiac(&mut self, why: &str) {
-        let is_unconfirmed = self.voter.amnesiac && !self.voter.amnesia_confirmed;
-        let is_known = self.voter.quarantined.is_some() && !is_unconfirmed;
-        if is_known || mutants::broken(Mutant::AmnesiacTakesPart) {
-            return;
-        }
-        let text = format!("this disk does not hold what this node has promised ({why}). {REMEDY}");
-        self.voter.quarantine(QuarantineCause::Forgotten, text);
-        slog::warn!(self.log, "this node has forgotten what it promised or acknowledged; it is quarantined"; "why" => why,
-            "what_to_do" => REMEDY);
-        self.mark_amnesiac();
-    }
-
-    /// Also tells the next process of this node. By then, the nodes that remember may have been restarted.
-    pub fn mark_amnesiac(&mut self) {
-        (self.voter.amnesiac, self.voter.amnesia_confirmed) = (true, true);
-        for name in [CONFIRMED, AMNESIAC] {
-            self.disk(Purpose::Housekeeping, DiskTask::Create { name: name.into() });
-        }
-        self.beat_soon();
+        self.amnesia_check.is_some() && !mutants::broken(Mutant::AmnesiacTakesPart)
     }
 }
 
-impl Context {
-    /// Ends the amnesia check if this node may take part.
-    pub fn poll_amnesia_check(&mut self) {
-        let Some(proof) = &self.voter.amnesia_check else { return };
-        let heard = |id: NodeId| id == self.setup.id || proof.heard.contains_key(&id);
-        let heard_all = self.control.members().all(|member| heard(member.id))
-            || mutants::broken(Mutant::ProvedUnheard);
-        let applied = self.raft.driver.applied();
-        let caught_up = proof.heard.values().all(|theirs| applied >= *theirs)
-            || mutants::broken(Mutant::ProvedWithoutLog);
-        let known = heard_all && caught_up;
-        let silence_ms = self.setup.timing.silence_ms;
-        let waited = self.now.since_ms(proof.since) >= silence_ms;
-        // Learners cannot elect a leader. If they counted, two of three voters could wait for each other.
-        let voters = self.control.raft_voters();
-        let most = majority(voters.len());
-        let others: Vec<NodeId> =
-            proof.heard.keys().copied().filter(|id| voters.contains(id)).collect();
-        let mine = usize::from(voters.contains(&self.setup.id));
-        let majority_heard =
-            others.len() + mine >= most || mutants::broken(Mutant::ProvedByTimeAlone);
-        let is_needed = !self.peers.health.elect_among(&others, most, silence_ms, self.now)
-            || mutants::broken(Mutant::LogNotAwaited);
-        let waited_enough = waited && majority_heard && (caught_up || is_needed);
-        if self.is_accused() || !(known || waited_enough) {
-            return;
-        }
-        self.voter.amnesia_check = None;
-        slog::debug!(self.log, "the amnesia check has ended; this node takes part"; "heard_all" => heard_all);
-        self.raft.tick_due_us = self.now.mono_us;
-        self.tell(Event::TakesPart);
+/// Whether another node claims that this node has forgotten something, and the claim is not settled.
+pub fn is_accused(cx: &Context) -> bool {
+    [Claim::DiskForgotten, Claim::Unsettled, Claim::RaftLogForgotten]
+        .iter()
+        .any(|claim| cx.peers.claims().is_made(*claim, cx.now))
+        && !mutants::broken(Mutant::AmnesiacTakesPart)
+        && !mutants::broken(Mutant::AccusedTakesPart)
+}
+
+/// Whether this node must not send anything that counts: no vote, report, acknowledgement or confirmation.
+pub fn is_silent(cx: &Context) -> bool {
+    cx.voter.quarantined().is_some()
+        || cx.voter.rejoins()
+        || cx.voter.is_checking()
+        || is_accused(cx)
+}
+
+/// Whether a peer has heard that this node's file went beyond `durable` in the history of `epoch`.
+pub fn is_remembered_beyond(epoch: Epoch, durable: Seq, cx: &Context) -> bool {
+    let me = cx.setup.id;
+    let others = cx.control.members().filter(|member| member.id != me);
+    others.filter_map(|member| Some((member.id, cx.peers.health().beat(member.id)?))).any(
+        |(id, beat)| {
+            beat.views.iter().filter(|view| view.node == me.0).any(|view| {
+                view.acked_epoch == epoch.0
+                && view.acked_seq > durable.0
+                // A peer that has heard of a transaction also has it, unless it is a witness. Other claims are wrong.
+&& (view.acked_seq <= beat.written_seq || cx.control.is_witness(id))
+            })
+        },
+    )
+}
+
+/// What this node knows of the others, from their messages and from the replicated state.
+pub fn views(cx: &Context) -> Vec<PeerView> {
+    let mut views = cx.peers.health().views(cx.now);
+    for view in &mut views {
+        let id = NodeId(view.node);
+        view.promised = view.promised.max(cx.control.promise_of(id).0);
+        voter::bind_to_disk(view, cx);
     }
+    views
+}
+
+/// Compares this node's disk with a peer's view of this node.
+pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
+    let me = cx.setup.id.0;
+    let view = beat.views.iter().find(|view| view.node == me).cloned();
+    let view = view.map_or(View::Fine, |view| judge_view(from, beat, &view, cx));
+    match view {
+        View::Fine => {
+            cx.peers.claims_mut().withdraw(from, Claim::DiskForgotten);
+            cx.peers.claims_mut().withdraw(from, Claim::Unsettled);
+        }
+        View::Unsettled => {
+            cx.peers.claims_mut().make(from, Claim::Unsettled, cx.now);
+        }
+        View::Below(why) => {
+            cx.peers.claims_mut().withdraw(from, Claim::Unsettled);
+            let stands = cx.peers.claims_mut().make(from, Claim::DiskForgotten, cx.now);
+            if stands || mutants::broken(Mutant::ViewBelieved) {
+                quarantine_amnesiac(&why, cx);
+            }
+        }
+    }
+    if let Some(proof) = &mut cx.voter.amnesia_check {
+        proof.heard.insert(from, beat.raft_applied);
+    }
+}
+
+fn judge_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context) -> View {
+    if cx.voter.lost_promise.is_some() {
+        return View::Fine; // this node knows that it has lost its promise
+    }
+    let (promised, fenced) = (cx.voter.promise_durable.0, cx.control.epoch().0);
+    let name = cx.control.name_of(from);
+    if !view.disk_uuid.is_empty() && view.disk_uuid[..] != cx.setup.disk_uuid {
+        if voter::is_about_former_disk(beat, view, cx) {
+            voter::find_leader_for(beat, cx);
+            return View::Fine;
+        }
+        // Without a Raft log, this node cannot tell an old state. The leader either sends the log, or makes the same claim.
+        if cx.voter.rejoins() && beat.raft_leader != from.0 {
+            return View::Unsettled;
+        }
+        return View::Below(format!("{name} knows another disk under its id"));
+    }
+    if view.promised > promised {
+        if view.promised <= fenced || mutants::broken(Mutant::ViewBelieved) {
+            return View::Below(format!(
+                "{name} has heard that it promised epoch {}; its disk has {promised}",
+                view.promised
+            ));
+        }
+        let far = within("epoch that we promised", view.promised, fenced, EPOCH_AHEAD_MAX);
+        if let Err(number) = far {
+            consensus::disbelieve(from, &number.to_string(), cx);
+        }
+        return View::Unsettled;
+    }
+    let tip = cx.voter.amnesia_check.as_ref().map_or(cx.file.tip().seq, |proof| proof.had);
+    let below = view.acked_epoch == promised
+        // This uses the written position instead of the durable one: at a flip, the new file can be a few writes
+        // behind the old one, which has what was acknowledged (simulator, seed 543).
+        && view.acked_seq > tip.0
+        && (cx.voter.recovering.is_none() || mutants::broken(Mutant::RecoveringAccused))
+        && !cx.file.cutting()
+        && !mutants::broken(Mutant::LostAcknowledged);
+    if !below {
+        return View::Fine;
+    }
+    // A node remembers an acknowledgement only if its own file has the same chain there, or it is a witness.
+    if view.acked_seq > beat.written_seq
+        && !cx.control.is_witness(from)
+        && !mutants::broken(Mutant::ViewBelieved)
+    {
+        let (theirs, ours) = (view.acked_seq, beat.written_seq);
+        if let Err(number) = within("seq that we had", theirs, ours, SEQ_AHEAD_MAX) {
+            consensus::disbelieve(from, &number.to_string(), cx);
+        }
+        return View::Fine;
+    }
+    View::Below(format!(
+        "{name} has heard that it had seq {} of epoch {promised}; its disk has {tip}",
+        view.acked_seq
+    ))
+}
+
+/// Checks whether an election has counted a promise of this node that its disk lacks.
+pub fn check_elected_on_me(cx: &mut Context) {
+    let counted = cx.control.promise_of(cx.setup.id);
+    if counted > cx.voter.promise_durable && cx.voter.lost_promise.is_none() {
+        let why = format!(
+            "the election of epoch {counted} counted its promise; its disk has {}",
+            cx.voter.promise_durable
+        );
+        quarantine_amnesiac(&why, cx);
+    }
+}
+
+/// The disk lacks something that this node has promised or acknowledged. `why` names it.
+pub fn quarantine_amnesiac(why: &str, cx: &mut Context) {
+    let is_known = !matches!(cx.voter.trust, Trust::Sound | Trust::Suspected(_));
+    if is_known || mutants::broken(Mutant::AmnesiacTakesPart) {
+        return;
+    }
+    let text = format!("this disk does not hold what this node has promised ({why}). {REMEDY}");
+    cx.voter.change(Change::Forgot(text));
+    slog::warn!(cx.log, "this node has forgotten what it promised or acknowledged; it is quarantined"; "why" => why,
+        "what_to_do" => REMEDY);
+    mark_amnesiac(cx);
+}
+
+/// Also tells the next process of this node. By then, the nodes that remember may have been restarted.
+pub fn mark_amnesiac(cx: &mut Context) {
+    for name in [CONFIRMED, AMNESIAC] {
+        cx.disk(Purpose::Housekeeping, DiskTask::Create { name: name.into() });
+    }
+    cx.beat_soon();
+}
+
+/// Ends the amnesia check if this node may take part.
+pub fn poll_amnesia_check(cx: &mut Context) {
+    let Some(proof) = &cx.voter.amnesia_check else { return };
+    let heard = |id: NodeId| id == cx.setup.id || proof.heard.contains_key(&id);
+    let heard_all = cx.control.members().all(|member| heard(member.id))
+        || mutants::broken(Mutant::ProvedUnheard);
+    let applied = cx.raft.driver().applied();
+    let caught_up = proof.heard.values().all(|theirs| applied >= *theirs)
+        || mutants::broken(Mutant::ProvedWithoutLog);
+    let known = heard_all && caught_up;
+    let silence_ms = cx.setup.timing.silence_ms;
+    let waited = cx.now.since_ms(proof.since) >= silence_ms;
+    // Learners cannot elect a leader. If they counted, two of three voters could wait for each other.
+    let voters = cx.control.raft_voters();
+    let most = majority(voters.len());
+    let others: Vec<NodeId> =
+        proof.heard.keys().copied().filter(|id| voters.contains(id)).collect();
+    let mine = usize::from(voters.contains(&cx.setup.id));
+    let majority_heard = others.len() + mine >= most || mutants::broken(Mutant::ProvedByTimeAlone);
+    let is_needed = !cx.peers.health().elect_among(&others, most, silence_ms, cx.now)
+        || mutants::broken(Mutant::LogNotAwaited);
+    let waited_enough = waited && majority_heard && (caught_up || is_needed);
+    if is_accused(cx) || !(known || waited_enough) {
+        return;
+    }
+    slog::debug!(cx.log, "the amnesia check has ended; this node takes part"; "heard_all" => heard_all);
+    voter::take_part(Change::Checked, cx);
 }
 
 #[cfg(test)]

@@ -15,30 +15,23 @@ use packmaster_proto::control::Barrier;
 use packmaster_proto::control::command::Kind as CommandKind;
 
 use crate::delays::PROPOSE_AGAIN_MS;
-use crate::node::ground::context::Context;
-use crate::node::ground::local_file::tasks::Purpose;
-use crate::node::ground::voter::LostPromise;
+use crate::node::ground::{Context, LostPromise, Purpose, consensus, members};
 use crate::storage::task::{DiskTask, RECOVERING};
 
-impl Context {
-    /// Proposes a barrier if this node has lost its promise.
-    pub fn poll_barrier(&mut self) {
-        // A witness has acknowledged no data, so it has none to recover.
-        if self.voter.recovering.is_some()
-            && self.control.mastership().is_some()
-            && self.is_witness()
-        {
-            self.voter.recovering = None;
-            self.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![RECOVERING.into()] });
-        }
-        let Some(LostPromise::Unknown { barrier_proposed }) = &mut self.voter.lost_promise else {
-            return;
-        };
-        if self.voter.amnesia_check.is_some() || !barrier_proposed.take(PROPOSE_AGAIN_MS, self.now)
-        {
-            return;
-        }
-        let (node, boot) = (self.setup.id.0, self.setup.boot.0);
-        self.propose(CommandKind::Barrier(Barrier { node, boot }));
+/// Proposes a barrier if this node has lost its promise.
+pub fn poll_barrier(cx: &mut Context) {
+    // A witness has acknowledged no data, so it has none to recover.
+    if cx.voter.recovering.is_some() && cx.control.mastership().is_some() && members::is_witness(cx)
+    {
+        cx.voter.recovering = None;
+        cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![RECOVERING.into()] });
     }
+    let Some(LostPromise::Unknown { barrier_proposed }) = &mut cx.voter.lost_promise else {
+        return;
+    };
+    if cx.voter.amnesia_check.is_some() || !barrier_proposed.take(PROPOSE_AGAIN_MS, cx.now) {
+        return;
+    }
+    let (node, boot) = (cx.setup.id.0, cx.setup.boot.0);
+    consensus::propose(CommandKind::Barrier(Barrier { node, boot }), cx);
 }

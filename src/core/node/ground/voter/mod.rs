@@ -1,21 +1,27 @@
 //! This node's promises, and whether it may vote and acknowledge.
 
 mod acquittal;
-pub mod amnesia_check;
-pub mod barrier;
+mod amnesia_check;
+mod barrier;
 mod disks;
-pub mod fence;
-pub mod new_disk;
-pub mod outdated;
-pub mod rejoin;
+mod fence;
+mod new_disk;
+mod outdated;
+mod rejoin;
+mod standing;
 
-use packmaster_proto::control::{Quarantine, QuarantineCause};
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::{
+    acquittal::*, amnesia_check::*, barrier::*, disks::*, fence::*, new_disk::*, outdated::*,
+    rejoin::*, standing::*,
+};
 use crate::delays::Retry;
-use crate::node::ground::voter::amnesia_check::AmnesiaCheck;
+use crate::node::ground::{Context, Event};
 use crate::storage::loss::LossBound;
-use crate::types::{Epoch, NodeId};
+use crate::types::{BootId, Epoch, NodeId};
 
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
 /// after a full stop.
@@ -28,59 +34,111 @@ pub const REMEDY: &str = "Leave this node running: it usually comes back by itse
 pub struct Voter {
     /// The newest epoch that this node has promised: it takes nothing of older epochs. A crash can undo everything
     /// after `promise_durable`.
-    pub promised: Epoch,
-    pub promise_durable: Epoch,
+    promised: Epoch,
+    promise_durable: Epoch,
     /// The Raft leader that waits for this node's position in this epoch. It gets the report when the promise is
     /// durable.
-    pub fence_asked_by: Option<(Epoch, NodeId)>,
-    /// This node cannot trust its own file or promises, so it neither votes nor acknowledges.
-    pub quarantined: Option<Quarantine>,
-    /// This node has forgotten what it promised or acknowledged. A mark on its disk (`AMNESIAC`) tells later processes.
-    pub amnesiac: bool,
-    /// That mark cannot be a mistake of 0.2.0 (`acquittal`).
-    pub amnesia_confirmed: bool,
-    /// This node's cluster was given up, and has a successor.
-    pub succeeded: bool,
-    /// The disk has no Raft log that remembers what this node has voted for. Until the leader has sent the state after this node's
-    /// `Rejoin`, this node takes no part.
-    pub rejoins: bool,
-    /// The reason is that the disk has never taken part in a cluster (`new_disk`).
-    pub is_new: bool,
-    /// Somebody belongs to a cluster already, so this node must not form another one.
-    pub cluster_found: bool,
+    fence_asked_by: Option<(Epoch, NodeId)>,
+    trust: Trust,
+    raft_log: RaftMemory,
     /// The disk has lost the promise. Until there is a new one, this node takes no part in replicating data. It does vote in Raft.
-    pub lost_promise: Option<LostPromise>,
+    lost_promise: Option<LostPromise>,
     /// Runs after a start. Until it has ended, this node takes no part, since the others may know of promises that this
     /// disk lacks.
-    pub amnesia_check: Option<AmnesiaCheck>,
+    amnesia_check: Option<AmnesiaCheck>,
     /// This disk has lost data that this node may have acknowledged. Until all of it is restored, nothing that this
     /// node acknowledges counts.
-    pub recovering: Option<LossBound>,
+    recovering: Option<LossBound>,
     /// While recovering: this node has everything that the master of this epoch has announced. Only a later epoch
     /// proves that nothing is missing.
-    pub awaits_epoch: Option<Epoch>,
+    awaits_epoch: Option<Epoch>,
     /// While recovering without a master: no node that answers has intact bytes for the damaged file at this offset.
-    pub unrestored_at: Option<u64>,
-}
-
-/// How far the replacement of a lost promise has come (`barrier`).
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum LostPromise {
-    /// Raft has not yet shown which epoch it can have been for.
-    Unknown { barrier_proposed: Retry },
-    /// A new one is being written.
-    Written,
+    unrestored_at: Option<u64>,
+    /// Members that have lost their Raft log: the process whose `Rejoin` was applied here.
+    rejoined: BTreeMap<NodeId, BootId>,
+    /// On the leader: when each of them was last helped.
+    rejoin_helped: BTreeMap<NodeId, Retry>,
+    /// Members whose disks were replaced by commands that this node has not applied yet.
+    newer_disks: BTreeMap<NodeId, NewerDisk>,
+    /// When this node last gave up leading Raft, since a member did not know its disk.
+    led_for_stale: Retry,
 }
 
 impl Voter {
-    /// From now on this node neither votes nor acknowledges. `why` is a text for administrators. Its part before the
-    /// first colon or full stop must name the cause, since it is also shown alone.
-    pub fn quarantine(&mut self, cause: QuarantineCause, why: String) {
-        self.quarantined = Some(Quarantine { cause: cause.into(), why });
+    /// As the start has found the disk.
+    pub fn new(
+        promised: Epoch,
+        trust: Trust,
+        raft_log: RaftMemory,
+        is_promise_lost: bool,
+        amnesia_check: Option<AmnesiaCheck>,
+        recovering: Option<LossBound>,
+    ) -> Voter {
+        let lost = LostPromise::Unknown { barrier_proposed: Retry::default() };
+        Voter {
+            promised,
+            promise_durable: promised,
+            fence_asked_by: None,
+            trust,
+            raft_log,
+            lost_promise: is_promise_lost.then_some(lost),
+            amnesia_check,
+            recovering,
+            awaits_epoch: None,
+            unrestored_at: None,
+            rejoined: BTreeMap::new(),
+            rejoin_helped: BTreeMap::new(),
+            newer_disks: BTreeMap::new(),
+            led_for_stale: Retry::default(),
+        }
     }
 
-    /// The reason, for administrators. Empty if this node is not quarantined.
-    pub fn why_quarantined(&self) -> &str {
-        self.quarantined.as_ref().map_or("", |it| &it.why)
+    getters!(copy promised: Epoch, promise_durable: Epoch, lost_promise: Option<LostPromise>);
+    getters!(copy recovering: Option<LossBound>, awaits_epoch: Option<Epoch>);
+    getters!(copy unrestored_at: Option<u64>);
+
+    pub fn promise(&mut self, epoch: Epoch) {
+        self.promised = epoch;
     }
+
+    /// `leader` gets a report as soon as the promise of `epoch` is durable.
+    pub fn report_later(&mut self, epoch: Epoch, leader: NodeId) {
+        self.fence_asked_by = Some((epoch, leader));
+    }
+
+    /// Until all of this loss is restored, nothing that this node acknowledges counts.
+    pub fn begin_recovery(&mut self, loss: LossBound) {
+        self.recovering = Some(loss);
+    }
+
+    pub fn end_recovery(&mut self) {
+        (self.recovering, self.awaits_epoch) = (None, None);
+    }
+
+    /// Returns whether that is news.
+    pub fn note_awaits_epoch(&mut self, epoch: Option<Epoch>) -> bool {
+        std::mem::replace(&mut self.awaits_epoch, epoch) != epoch
+    }
+
+    /// Returns whether that is news.
+    pub fn note_unrestored_at(&mut self, offset: Option<u64>) -> bool {
+        std::mem::replace(&mut self.unrestored_at, offset) != offset
+    }
+}
+
+/// The disk has the promise of `epoch`. Returns the Raft leader that waits for this node's position in that epoch.
+pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
+    cx.voter.promise_durable = epoch;
+    if matches!(cx.voter.lost_promise, Some(LostPromise::Written)) {
+        cx.voter.change(Change::PromiseReplaced);
+        cx.tell(Event::TakesPart);
+    }
+    cx.voter.fence_asked_by.take_if(|(asked, _)| *asked == epoch).map(|(_, leader)| leader)
+}
+
+/// Applies a change that ends a reason for silence.
+fn take_part(change: Change, cx: &mut Context) {
+    cx.voter.change(change);
+    cx.raft.tick_now(cx.now);
+    cx.tell(Event::TakesPart);
 }

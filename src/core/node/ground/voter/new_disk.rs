@@ -17,67 +17,66 @@
 //! answers vote requests. So even if all nodes are killed in between, either a majority can elect a leader, or all members still
 //! report that they are new.
 
-use crate::node::ground::context::Context;
-use crate::node::ground::events::Event;
-use crate::node::ground::local_file::tasks::Purpose;
+use crate::node::ground::{Change, Context, Purpose, RaftMemory, voter};
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, NodeId};
 
-impl Context {
-    /// Whether this node has never voted nor acknowledged anything in Raft, and no earlier process has either.
-    pub fn is_blank_in_raft(&self) -> bool {
-        self.raft.driver.is_blank() && (self.voter.is_new || !self.voter.rejoins)
-    }
+/// Whether this node has never voted nor acknowledged anything in Raft, and no earlier process has either.
+pub fn is_blank_in_raft(cx: &Context) -> bool {
+    cx.raft.driver().is_blank() && cx.voter.raft_log != RaftMemory::Lost
+}
 
-    /// Takes part in forming a cluster if all members are new.
-    pub fn poll_new_disk(&mut self) {
-        if !self.voter.is_new || self.has_task(|purpose| matches!(purpose, Purpose::Founded)) {
-            return;
-        }
-        let is_early = self.now.since_ms(self.peers.begun) < self.setup.found_after_ms;
-        if is_early || self.voter.cluster_found {
-            return;
-        }
-        let others = self.control.members().filter(|member| member.id != self.setup.id);
-        let founders = self.founders();
-        let is_blank = |id| {
-            let beat = self.peers.health.beat(id);
-            beat.is_some_and(|beat| beat.raft_blank && beat.founders == founders)
-        };
-        if others.map(|member| member.id).all(is_blank) {
-            self.disk(Purpose::Founded, DiskTask::Promise { epoch: Epoch(0) });
-        }
+/// Takes part in forming a cluster if all members are new.
+pub fn poll_new_disk(cx: &mut Context) {
+    if !cx.voter.is_new() || cx.tasks.has(|purpose| matches!(purpose, Purpose::Founded)) {
+        return;
     }
-
-    /// The first members, if the cluster is new.
-    pub fn founders(&self) -> Vec<u64> {
-        self.control.members().map(|member| member.id.0).collect()
+    let is_early = cx.now.since_ms(cx.peers.begun()) < cx.setup.found_after_ms;
+    if is_early || cx.voter.raft_log == RaftMemory::Newcomer {
+        return;
     }
-
-    /// For the status: why the cluster cannot begin, if that is the configuration's fault.
-    pub fn other_founders(&self) -> Option<String> {
-        let ours = self.founders();
-        let differs = |id: &NodeId| {
-            let beat = self.peers.health.beat(*id);
-            beat.is_some_and(|beat| beat.raft_blank && beat.founders != ours)
-        };
-        let other = self.control.members().map(|member| member.id).find(differs)?;
-        let theirs = &self.peers.health.beat(other)?.founders;
-        let name = self.name_of(other);
-        Some(format!(
-            "new: {name} lists the members {theirs:?}, and this node {ours:?}; correct the configurations"
-        ))
+    let others = cx.control.members().filter(|member| member.id != cx.setup.id);
+    let founders = founders(cx);
+    let is_blank = |id| {
+        let beat = cx.peers.health().beat(id);
+        beat.is_some_and(|beat| beat.raft_blank && beat.founders == founders)
+    };
+    if others.map(|member| member.id).all(is_blank) {
+        cx.disk(Purpose::Founded, DiskTask::Promise { epoch: Epoch(0) });
     }
+}
 
-    /// The cluster is new, and this node remembers that it belongs to it.
-    pub fn on_founded(&mut self) {
-        self.voter.is_new = false;
-        self.voter.rejoins = false;
-        self.voter.lost_promise = None;
-        self.voter.amnesia_check = None;
-        self.raft.tick_due_us = self.now.mono_us;
-        self.tell(Event::TakesPart);
-        self.beat_soon();
+/// The first members, if the cluster is new.
+pub fn founders(cx: &Context) -> Vec<u64> {
+    cx.control.members().map(|member| member.id.0).collect()
+}
+
+/// For the status: why the cluster cannot begin, if that is the configuration's fault.
+pub fn other_founders(cx: &Context) -> Option<String> {
+    let ours = founders(cx);
+    let differs = |id: &NodeId| {
+        let beat = cx.peers.health().beat(*id);
+        beat.is_some_and(|beat| beat.raft_blank && beat.founders != ours)
+    };
+    let other = cx.control.members().map(|member| member.id).find(differs)?;
+    let theirs = &cx.peers.health().beat(other)?.founders;
+    let name = cx.control.name_of(other);
+    Some(format!(
+        "new: {name} lists the members {theirs:?}, and this node {ours:?}; correct the configurations"
+    ))
+}
+
+/// The cluster is new, and this node remembers that it belongs to it.
+pub fn on_founded(cx: &mut Context) {
+    voter::take_part(Change::Founded, cx);
+    cx.beat_soon();
+}
+
+/// A new disk does not begin a second cluster beside one that exists.
+pub fn on_cluster_found(name: &str, cx: &mut Context) {
+    if cx.voter.raft_log == RaftMemory::New {
+        cx.voter.change(Change::ClusterFound);
+        slog::warn!(cx.log, "this node has a new disk, and there is a cluster already: it waits to be let in"; "found" => name);
     }
 }
 

@@ -8,8 +8,7 @@
 
 use crate::durus::CloseReason;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::Context;
-use crate::node::ground::io::Action;
+use crate::node::ground::{Action, Context};
 use crate::node::machines::clients::Clients;
 use crate::types::Seq;
 
@@ -18,11 +17,11 @@ impl Clients {
 
     /// Holds the clients if they were shown more than is committed, until that is committed or cut off.
     pub fn hold_if_ahead(&mut self, cx: &mut Context) {
-        let ahead = cx.file.shelf.indexed() > cx.file.committed;
+        let ahead = cx.file.shelf().indexed() > cx.file.committed();
         if self.serving && ahead && !mutants::broken(Mutant::LostStillServed) {
             slog::warn!(cx.log, "mastership ended with transactions that were acknowledged here and are not known to be \
                 committed (durability local): this node's clients wait until that is decided";
-                "acknowledged" => cx.acknowledged.upto.0, "committed" => cx.file.committed.0);
+                "acknowledged" => cx.acknowledged.upto().0, "committed" => cx.file.committed().0);
             self.held = true;
             self.serving = false;
         }
@@ -55,8 +54,7 @@ impl Clients {
     /// disconnected, and told why. This node serves clients again when everything that its file shows is committed.
     pub fn drop_shown(&mut self, point: Seq, applied: Seq, cx: &mut Context) {
         let shown = self.sessions.newest_shown();
-        cx.acknowledged.upto = cx.acknowledged.upto.min(point);
-        cx.acknowledged.alone.clear();
+        cx.acknowledged.on_cut(point);
         if mutants::broken(Mutant::LostStillServed) && point < shown {
             return self.sessions.jumped(applied);
         }
@@ -77,7 +75,7 @@ impl Clients {
 impl Clients {
     /// Lets the held clients continue if everything that they were shown is committed.
     pub fn go_on_if_committed(&mut self, cx: &mut Context) {
-        let shows_more = cx.file.committed < cx.file.shelf.indexed();
+        let shows_more = cx.file.committed() < cx.file.shelf().indexed();
         if shows_more && !mutants::broken(Mutant::HeldGoOnEarly) {
             return;
         }

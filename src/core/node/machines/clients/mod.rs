@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::durus::Sessions;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::Context;
-use crate::node::ground::setup::Setup;
+use crate::node::ground::{Context, Setup};
 use crate::node::machines::clients::startup_queue::StartupQueue;
 use crate::replication::unanswered::Unanswered;
 use crate::shelf::{Kind, Shelf};
@@ -53,9 +52,9 @@ impl Clients {
     /// Shows everything up to `visible`, and tells the sessions what has changed. Proxies may still read the state `kept`.
     pub fn show(&mut self, visible: Seq, kept: Option<Seq>, cx: &mut Context) {
         let all = mutants::broken(Mutant::VisibleBeforeCommit);
-        let visible = if all { cx.file.shelf.tip().seq } else { visible };
-        cx.file.shelf.keep_before(self.sessions.reads_before().into_iter().chain(kept).min());
-        let applied = cx.file.shelf.index_to(visible);
+        let visible = if all { cx.file.tip().seq } else { visible };
+        cx.file.shelf_mut().keep_before(self.sessions.reads_before().into_iter().chain(kept).min());
+        let applied = cx.file.shelf_mut().index_to(visible);
         if !self.serving && !self.is_holding() {
             self.serve_queued(cx);
             return;
@@ -65,7 +64,7 @@ impl Clients {
         }
         for tx in &applied {
             if let Kind::EpochStart = tx.meta.kind {
-                cx.file.applied_epoch = tx.meta.epoch;
+                cx.file.note_applied_epoch(tx.meta.epoch);
                 self.on_epoch_applied();
             }
             self.sessions.applied(tx.seq, &tx.oids, tx.meta.commit_id);
@@ -79,7 +78,7 @@ impl Clients {
     /// The current file was cut back to `seq`.
     pub fn on_cut(&mut self, seq: Seq, cx: &mut Context) {
         self.sessions.truncated(seq);
-        let applied = cx.file.shelf.indexed();
+        let applied = cx.file.shelf().indexed();
         self.drop_shown(seq, applied, cx);
     }
 

@@ -14,10 +14,7 @@ use packmaster_proto::replication as pb;
 
 use crate::durus::{self, Ahead, CommitChecker, SessionAction, Unread};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled};
-use crate::node::ground::io::{Action, Input};
-use crate::node::ground::local_file::LocalFile;
-use crate::node::ground::local_file::damage::Damage;
+use crate::node::ground::{Action, Context, Damage, Handled, Input, members, peers, stop};
 use crate::node::machines::clients::Clients;
 use crate::replication::requests::{Reply, Request, put_still_cached};
 use crate::replication::wire;
@@ -74,7 +71,7 @@ impl durus::View for ShelfView<'_> {
 /// Rejects new clients, since a quarantined node will not serve them. They should connect to another node.
 fn turn_away(input: Input, cx: &mut Context) {
     if let Input::ClientOpened { conn, .. } = input {
-        let reason = match cx.is_witness() {
+        let reason = match members::is_witness(cx) {
             true => "this node is a witness, and has no data: connect to another node".to_owned(),
             false => format!("this node is quarantined: {}", cx.voter.why_quarantined()),
         };
@@ -89,8 +86,8 @@ impl Clients {
         cx: &mut Context,
         call: impl FnOnce(&mut durus::Sessions, Now, &ShelfView<'_>, &mut Vec<SessionAction>),
     ) {
-        let LocalFile { shelf, checker, .. } = &cx.file;
-        let (applied, acknowledged) = (shelf.indexed(), cx.acknowledged());
+        let (shelf, checker) = (cx.file.shelf(), cx.file.checker());
+        let (applied, acknowledged) = (shelf.indexed(), cx.acknowledged.upto());
         let view = ShelfView { shelf, damage: &cx.damage, checker, applied, acknowledged };
         let mut actions = Vec::new();
         call(&mut self.sessions, cx.now, &view, &mut actions);
@@ -99,7 +96,7 @@ impl Clients {
 
     /// Rejects the clients in the startup queue if this node is quarantined.
     pub fn turn_away_queued(&mut self, cx: &mut Context) {
-        if cx.voter.quarantined.is_some() || cx.is_witness() {
+        if cx.voter.quarantined().is_some() || members::is_witness(cx) {
             for input in self.startup_queue.take() {
                 turn_away(input, cx);
             }
@@ -141,12 +138,12 @@ impl Clients {
             match Action::for_client(action) {
                 Ok(action) => cx.out.push(action),
                 Err(SessionAction::Prefetch { conn, oids, as_of }) => {
-                    let read = cx.file.shelf.prefetch(&oids, as_of);
+                    let read = cx.file.shelf().prefetch(&oids, as_of);
                     cx.out.push(Action::Prefetch { conn, read });
                 }
                 Err(SessionAction::Quit { conn }) => {
                     slog::info!(cx.log, "a client asked the server to stop"; "connection" => conn.0);
-                    cx.on_stop();
+                    stop::on_stop(cx);
                 }
                 Err(SessionAction::Release { id, session, asked }) => {
                     self.requests.release(id, session, asked)
@@ -163,7 +160,7 @@ impl Clients {
         if self.is_holding() && !mutants::broken(Mutant::HeldStillAsks) {
             return None;
         }
-        cx.followed_master()
+        peers::followed_master(cx)
     }
 
     fn send_register(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
@@ -212,7 +209,7 @@ impl Clients {
     /// Sends the requests that this master has not received yet, or has not answered for too long.
     pub fn send_open(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
         // If an earlier master has left a commit in the history, it is found there and need not be sent again.
-        let earlier = cx.file.applied_epoch >= epoch || mutants::broken(Mutant::CarriedSentAgain);
+        let earlier = cx.file.applied_epoch() >= epoch || mutants::broken(Mutant::CarriedSentAgain);
         let again_max = cx.setup.sent_again_bytes_max;
         for (id, ask) in self.requests.take_due(epoch, earlier, again_max, &self.sessions, cx.now) {
             cx.ask(master, Request { epoch, boot: cx.setup.boot, incarnation: 0, id, ask });
@@ -230,7 +227,7 @@ impl Clients {
 
     /// Takes any input from a client's socket. While this node does not serve, it goes to the startup queue.
     pub fn on_client(&mut self, input: Input, cx: &mut Context) {
-        if !self.serving && (cx.voter.quarantined.is_some() || cx.is_witness()) {
+        if !self.serving && (cx.voter.quarantined().is_some() || members::is_witness(cx)) {
             return turn_away(input, cx);
         }
         if !self.serving {
@@ -261,7 +258,7 @@ impl Clients {
             return;
         }
         match input {
-            Input::ClientOpened { .. } if cx.voter.quarantined.is_some() => turn_away(input, cx),
+            Input::ClientOpened { .. } if cx.voter.quarantined().is_some() => turn_away(input, cx),
             Input::ClientOpened { conn, access } => self.on_client_opened(conn, access, cx),
             Input::ClientData { conn, bytes } => self.on_client_data(conn, bytes, cx),
             Input::ClientDrained { conn } => self.on_client_drained(conn, cx),
@@ -274,12 +271,12 @@ impl Clients {
     /// Begins to serve clients if everything in the file is known to be committed. After a start the file may show
     /// transactions that will be cut off.
     pub fn serve_queued(&mut self, cx: &mut Context) {
-        let shows_more = cx.file.committed < cx.file.shelf.indexed();
+        let shows_more = cx.file.committed() < cx.file.shelf().indexed();
         if shows_more && !mutants::broken(Mutant::ServedTooEarly) {
             return;
         }
         self.serving = true;
-        let (shown, generation) = (cx.file.shelf.indexed(), cx.file.shelf.generation());
+        let (shown, generation) = (cx.file.shelf().indexed(), cx.file.generation());
         if self.serves_first() {
             let (limits, boot) = (cx.setup.limits.clone(), cx.setup.boot);
             self.sessions = durus::Sessions::new(limits, boot, shown, generation)
@@ -321,7 +318,7 @@ impl Clients {
             self.sessions.prefetched_for_later(conn, &mut actions);
             return self.on_session_actions(actions, cx);
         }
-        cx.file.shelf.give(read);
+        cx.file.shelf().give(read);
         self.with_view(cx, |sessions, now, view, actions| {
             sessions.prefetched(conn, now, view, actions)
         });
@@ -373,7 +370,7 @@ impl Clients {
         let Reply { epoch, boot, id, answer } = reply;
         if boot != cx.setup.boot
             || !self.requests.awaits(epoch, id)
-            || !cx.believes_answer(from, &answer)
+            || !peers::believes_answer(from, &answer, cx)
         {
             return;
         }

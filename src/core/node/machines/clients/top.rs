@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopClient, TopObject, class_of};
 use crate::admin::{data_reply, refusal};
 use crate::durus::activity::Activity;
-use crate::node::ground::context::Context;
+use crate::node::ground::Context;
 use crate::node::machines::clients::Clients;
 use crate::types::{LinkId, Now};
 
@@ -76,7 +76,7 @@ impl Clients {
         };
         let activity = self.sessions.end_count();
         let mut top = NodeTop {
-            node: cx.name_of(cx.setup.id),
+            node: cx.control.name_of(cx.setup.id),
             seconds: cx.now.since_ms(since) as f64 / 1000.0,
             connected: self.count() as u64,
             objects: objects(&activity, cx),
@@ -126,7 +126,7 @@ fn objects(activity: &Activity, cx: &Context) -> Vec<TopObject> {
     let hot = [conflicts, loads, writes].into_iter().flat_map(|tally| tally.most(ROWS_MAX));
     let described = hot.filter(|oid| listed.insert(*oid)).map(|oid| {
         let record = if read_bytes < READ_BYTES_MAX {
-            cx.file.shelf.load_cached(oid).ok().flatten()
+            cx.file.shelf().load_cached(oid).ok().flatten()
         } else {
             None
         };

@@ -22,9 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
-use crate::node::ground::context::{Context, Handled, bad};
-use crate::node::ground::jobs::GenerationJob;
-use crate::node::ground::local_file::tasks::Purpose;
+use crate::node::ground::{Context, GenerationJob, Handled, Purpose, bad, jobs};
 use crate::node::machines::generations::Generations;
 use crate::node::machines::generations::new_base::NewBase;
 use crate::node::machines::generations::rebase::Rebase;
@@ -139,7 +137,7 @@ impl Generations {
             _ => Sources::new(cx.control.data_members().map(|it| it.id).filter(|id| *id != me)),
         };
         sources.begin_again();
-        let id = cx.next_job();
+        let id = cx.jobs.next_job();
         let stage = BaseFetchStage::Listing(Listing::default());
         self.base_fetch = Some(BaseFetch { id, record, sources, stage });
         self.past_fetches.tidied = false;
@@ -154,7 +152,7 @@ impl Generations {
         let is_begun = |record: &&GenerationRecord| {
             names.contains(&partial_name(record.number, record.base_hash))
                 && Some(record.number) != self.past_fetches.given_up
-                && (record.number > cx.file.shelf.generation() || record.number == current.number)
+                && (record.number > cx.file.generation() || record.number == current.number)
         };
         cx.control.generations().rev().find(is_begun).cloned()
     }
@@ -288,9 +286,10 @@ impl Generations {
         }
         // A file that is longer than the base cannot be completed.
         if there.is_ok_and(|len| len > 0 && len <= base_len) {
-            let job = cx.start_job(
+            let job = jobs::start_job(
                 GenerationJob::CheckPartial,
                 Job::Check(Check::new(name, list.blocks.clone())),
+                cx,
             );
             self.rebase_stats.at("check", 0, base_len, now);
             self.set_stage(BaseFetchStage::Checking { job, list });
@@ -435,7 +434,7 @@ impl Generations {
     pub fn on_block(&mut self, from: NodeId, offset: u64, data: Bytes, cx: &mut Context) {
         let now = cx.now;
         let len = data.len() as u64;
-        cx.file.fetched_bytes += len;
+        cx.file.count_fetched(len);
         self.rebase_stats.took(len);
         let Some(fetch) = &mut self.base_fetch else { return };
         let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };

@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled};
-use crate::node::ground::jobs::GenerationJob;
-use crate::node::ground::local_file::served::{Extent, FETCH_BYTES_MAX, Given, Listed};
+use crate::node::ground::{
+    Context, Extent, FETCH_BYTES_MAX, GenerationJob, Given, Handled, Listed, jobs, local_file,
+};
 use crate::node::machines::generations::Generations;
 use crate::pack::blocks::{List, Read};
 use crate::pack::{Blocks, Job, JobError, JobOutcome};
@@ -43,32 +43,30 @@ pub struct FetchServer {
 fn durable_after(shelf: &Shelf, seq: Seq, cx: &Context) -> Handled<Option<pb::Tip>> {
     let next = seq.0.checked_add(1).map(|next| shelf.tip_at(Seq(next))).transpose();
     let next = next?.flatten();
-    let is_current = shelf.generation() == cx.file.shelf.generation();
-    let durable = |tip: &Tip| !is_current || tip.offset <= cx.file.durable.offset;
+    let is_current = shelf.generation() == cx.file.generation();
+    let durable = |tip: &Tip| !is_current || tip.offset <= cx.file.durable().offset;
     Ok(next.filter(durable).as_ref().map(wire::put_tip))
 }
 
 fn listing(job: u64, cx: &Context) -> Option<Generation> {
-    let mut lists = cx.file.lists.iter();
+    let mut lists = cx.file.lists().iter();
     let is_it = |listed: &Listed| matches!(listed, Listed::Counting { job: its } if *its == job);
     lists.find(|(_, (_, listed))| is_it(listed)).map(|(generation, _)| *generation)
 }
 
 fn on_listed(generation: Generation, blocks: Blocks, cx: &mut Context) {
-    let Some((base, listed)) = cx.file.lists.get_mut(&generation) else {
-        return;
-    };
+    let Some(&(base, _)) = cx.file.lists().get(&generation) else { return };
     let record = cx.control.generation_record(generation);
-    let agreed = record.filter(|it| it.base_hash == *base).and_then(|it| it.block_root);
+    let agreed = record.filter(|it| it.base_hash == base).and_then(|it| it.block_root);
     if agreed.is_some_and(|agreed| agreed != blocks.root()) {
-        *listed = Listed::Damaged(blocks);
+        cx.file.put_list(generation, base, Listed::Damaged(blocks));
         slog::error!(cx.log, "this node's own base is not what was agreed: it is repaired from the other nodes";
             "generation" => generation.0);
         // This makes the node fetch the agreed list, which shows where the damage is.
-        cx.doubt(generation, 0);
+        local_file::doubt(generation, 0, cx);
         return;
     }
-    *listed = Listed::Here(Arc::new(blocks));
+    cx.file.put_list(generation, base, Listed::Here(Arc::new(blocks)));
 }
 
 impl Generations {
@@ -77,7 +75,7 @@ impl Generations {
     pub fn on_probe(&mut self, from: NodeId, probe: pb::Probe, cx: &mut Context) -> Handled {
         let mut reply = pb::ProbeReply { id: probe.id, ..pb::ProbeReply::default() };
         let shown = wire::tips("points", &probe.points)?;
-        match cx.file_of(probe.generation, &probe.base_hash) {
+        match local_file::file_of(probe.generation, &probe.base_hash, cx) {
             Some(shelf) => {
                 let found = points::newest_match(&shown, |tip| shelf.find(tip));
                 let found = found?;
@@ -106,9 +104,9 @@ impl Generations {
     /// A peer asks for bytes of a file. A job reads those of a base; later ones are sent at once.
     pub fn on_fetch(&mut self, from: NodeId, fetch: pb::Fetch, cx: &mut Context) -> Handled {
         let len = u64::from(fetch.len.min(FETCH_BYTES_MAX));
-        let durable = cx.file.durable.offset;
+        let durable = cx.file.durable().offset;
         let mut reply = pb::FetchReply { id: fetch.id, offset: fetch.offset, data: Bytes::new() };
-        match cx.file_of(fetch.generation, &fetch.base_hash) {
+        match local_file::file_of(fetch.generation, &fetch.base_hash, cx) {
             None => {}
             Some(shelf) if fetch.offset < shelf.base_end() => {
                 let len = len.min(shelf.base_end() - fetch.offset);
@@ -120,7 +118,7 @@ impl Generations {
                 return Ok(());
             }
             Some(shelf) => {
-                let end = match shelf.generation() == cx.file.shelf.generation() {
+                let end = match shelf.generation() == cx.file.generation() {
                     true => durable,
                     false => shelf.tip().offset,
                 };
@@ -141,7 +139,7 @@ impl Generations {
             let Some((from, reply, read)) = self.fetch_server.waiting.pop_front() else {
                 return;
             };
-            let job = cx.start_job(GenerationJob::Serve, Job::Read(read));
+            let job = jobs::start_job(GenerationJob::Serve, Job::Read(read), cx);
             self.fetch_server.reads.insert(job, (from, reply));
         }
     }
@@ -156,11 +154,11 @@ impl Generations {
     ) -> Handled {
         let mut list = pb::BlockList { id: request.id, first: request.first, ..Default::default() };
         let generation = Generation(request.generation);
-        let found = cx.file_of(generation.0, &request.base_hash);
+        let found = local_file::file_of(generation.0, &request.base_hash, cx);
         match found.map(|shelf| (shelf.base_hash(), shelf.name().to_string(), shelf.base_end())) {
             Some((base, name, base_len)) => {
                 list.has_file = true;
-                match cx.file.lists.get(&generation).filter(|(of, _)| *of == base) {
+                match cx.file.lists().get(&generation).filter(|(of, _)| *of == base) {
                     Some((_, Listed::Here(blocks))) => {
                         list.base_len = blocks.base_len();
                         list.block_bytes = blocks.block_bytes();
@@ -171,8 +169,8 @@ impl Generations {
                     None => {
                         list.counting = true;
                         let work = Job::List(List::new(name, base_len, cx.setup.block_bytes));
-                        let job = cx.start_job(GenerationJob::Serve, work);
-                        cx.file.lists.insert(generation, (base, Listed::Counting { job }));
+                        let job = jobs::start_job(GenerationJob::Serve, work, cx);
+                        cx.file.put_list(generation, base, Listed::Counting { job });
                     }
                 }
             }
@@ -204,7 +202,7 @@ impl Generations {
             Ok(JobOutcome::Listed(blocks)) => on_listed(generation, blocks, cx),
             Ok(_) => {}
             Err(error) => {
-                cx.file.lists.remove(&generation);
+                cx.file.drop_list(generation);
                 slog::warn!(cx.log, "the blocks of a base can't be listed"; "generation" => generation.0, "error" => %error);
             }
         }
@@ -214,22 +212,26 @@ impl Generations {
 impl Generations {
     /// The files that tools may copy, newest generation first.
     pub fn given(&self, extent: Extent, cx: &Context) -> Result<Vec<Given>, Refusal> {
-        cx.may_give(extent)?;
+        local_file::may_give(extent, cx)?;
         let len = match extent {
-            Extent::Held if mutants::broken(Mutant::StaleOnlyCommitted) => cx.committed_end().1,
-            Extent::Held => cx.file.durable.offset,
-            Extent::Committed if mutants::broken(Mutant::CopyUncommitted) => cx.file.durable.offset,
+            Extent::Held if mutants::broken(Mutant::StaleOnlyCommitted) => {
+                cx.file.committed_end().1
+            }
+            Extent::Held => cx.file.durable().offset,
+            Extent::Committed if mutants::broken(Mutant::CopyUncommitted) => {
+                cx.file.durable().offset
+            }
             Extent::Committed => {
                 // A copy goes on while this node is on its way to a newer generation.
-                let record = cx.control.generation_record(cx.file.shelf.generation());
-                if record.is_none_or(|record| record.base_hash != cx.file.shelf.base_hash()) {
+                let record = cx.control.generation_record(cx.file.generation());
+                if record.is_none_or(|record| record.base_hash != cx.file.base_hash()) {
                     let name = &cx.setup.me.name;
                     return Err(format!("{name} lacks the cluster's file: ask another node").into());
                 }
-                cx.committed_end().1
+                cx.file.committed_end().1
             }
         };
-        let (generation, name) = (cx.file.shelf.generation(), cx.file.shelf.name().to_owned());
+        let (generation, name) = (cx.file.generation(), cx.file.shelf().name().to_owned());
         let mut given = vec![Given { generation, name, len }];
         let older = self.old_files.there().filter(|(its, ..)| *its < generation);
         given.extend(older.map(|(generation, name, len)| Given {

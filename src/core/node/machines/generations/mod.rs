@@ -20,9 +20,7 @@ use packmaster_proto::control::{Beat, NodeReport, OldFile};
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{OLD_FILES_EVERY_MS, Retry};
-use crate::node::ground::context::Context;
-use crate::node::ground::jobs::{GenerationJob, JobDone};
-use crate::node::ground::local_file::follow::Next;
+use crate::node::ground::{Context, GenerationJob, JobDone, Next, local_file, peers};
 use crate::node::machines::generations::base_fetch::BaseFetch;
 use crate::node::machines::generations::fetch_server::FetchServer;
 use crate::node::machines::generations::packing::PackRun;
@@ -47,7 +45,7 @@ pub fn building_name(job: u64) -> String {
 /// Nothing waits for this job any more. If it has built a base, the file is removed.
 pub fn discard(done: JobDone, cx: &mut Context) {
     if let Ok(JobOutcome::Built(_)) = done.result {
-        cx.remove(vec![building_name(done.job)]);
+        local_file::remove(vec![building_name(done.job)], cx);
     }
 }
 
@@ -132,8 +130,8 @@ impl Generations {
 
     /// Takes the next generation's file if it is complete and its generation was elected. It must become the current one.
     pub fn take_elected(&mut self, cx: &mut Context) -> Option<Next> {
-        let is_time = cx.next_is_elected() && cx.next_complete().is_some();
-        let next = cx.file.next.take_if(|_| is_time)?;
+        let is_time = local_file::next_is_elected(cx) && cx.file.next_complete().is_some();
+        let next = is_time.then(|| cx.file.take_next())??;
         self.pack.forget_building();
         Some(next)
     }
@@ -179,7 +177,7 @@ impl Generations {
 
     /// The current file was cut back. The file that followed it may be gone.
     pub fn on_cut(&mut self, cx: &Context) {
-        if cx.file.next.is_none() {
+        if cx.file.next().is_none() {
             self.pack.next_gone();
         }
     }
@@ -232,13 +230,13 @@ impl OldFiles {
 /// Removes leftovers of packs that were cancelled, perhaps while this node was not running. They are also removed
 /// from `names`.
 fn remove_leftovers(names: &mut Vec<String>, cx: &mut Context) {
-    let current = (cx.file.shelf.generation(), cx.file.shelf.name());
+    let current = (cx.file.generation(), cx.file.shelf().name());
     let agreed = |of| cx.control.generation_record(of).map(|record| record.base_hash);
     let left: Vec<String> = names.extract_if(.., |name| is_left(name, current, agreed)).collect();
     if !left.is_empty() {
-        cx.file.old.retain(|_, shelf| !left.iter().any(|name| name == shelf.name()));
+        cx.file.close_old(|old| left.iter().any(|name| name == old));
         slog::info!(cx.log, "removing what a pack has left"; "files" => left.join(" "));
-        cx.remove(left);
+        local_file::remove(left, cx);
     }
 }
 
@@ -246,9 +244,9 @@ impl Generations {
     /// Searches the directory from time to time, and removes files that nothing keeps. Waits while this node rebases.
     pub fn poll_generations(&mut self, cx: &mut Context) {
         let due = self.old_files.searched.is_due(OLD_FILES_EVERY_MS, cx.now);
-        let settled = cx.is_current_file()
-            && cx.voter.quarantined.is_none()
-            && cx.voter.recovering.is_none()
+        let settled = local_file::is_current_file(cx)
+            && cx.voter.quarantined().is_none()
+            && cx.voter.recovering().is_none()
             && self.rebase.is_none()
             && self.tail_fetch.is_none();
         if !due || !settled {
@@ -257,7 +255,7 @@ impl Generations {
         self.old_files.searched = Retry::since(cx.now);
         // Other code notices a disk that does not answer.
         let Ok(mut names) = cx.setup.disk.list() else { return };
-        if cx.control.pack().is_none() && cx.file.next.is_none() {
+        if cx.control.pack().is_none() && cx.file.next().is_none() {
             remove_leftovers(&mut names, cx);
         }
         self.list_old(&names, cx);
@@ -265,10 +263,10 @@ impl Generations {
     }
 
     fn list_old(&mut self, names: &[String], cx: &mut Context) {
-        let current = cx.file.shelf.generation();
+        let current = cx.file.generation();
         let before = std::mem::take(&mut self.old_files.files);
         // An imported file has the name of the first generation, whichever it is.
-        for name in names.iter().filter(|name| *name != cx.file.shelf.name()) {
+        for name in names.iter().filter(|name| *name != cx.file.shelf().name()) {
             let Some(generation) = generation_of(name).filter(|it| *it < current) else { continue };
             // An old file does not change any more.
             let known = before.iter().find(|file| file.name == *name).map(|file| file.bytes);
@@ -283,10 +281,14 @@ impl Generations {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
         let members: Vec<Other> = others
             .map(|member| {
-                let beat = cx.peers.health.beat(member.id);
+                let beat = cx.peers.health().beat(member.id);
                 let position = beat.and_then(|beat| beat.position.as_ref());
                 let generation = position.map(|position| position.generation);
-                Other { name: member.name.clone(), generation, answers: cx.is_heard(member.id) }
+                Other {
+                    name: member.name.clone(),
+                    generation,
+                    answers: peers::is_heard(member.id, cx),
+                }
             })
             .collect();
         let since = cx.control.generations().map(|it| (it.number.0, it.since_wall_us)).collect();
@@ -311,14 +313,14 @@ impl Generations {
         if gone.is_empty() {
             return;
         }
-        let open: Vec<_> = gone.iter().map(|file| cx.file.old.remove(&file.generation)).collect();
+        let open: Vec<_> = gone.iter().map(|file| cx.file.take_old(file.generation)).collect();
         cx.free(open);
         let oldest =
-            self.old_files.files.first().map_or(cx.file.shelf.generation(), |old| old.generation);
-        cx.drop_lists_below(oldest);
+            self.old_files.files.first().map_or(cx.file.generation(), |old| old.generation);
+        cx.file.drop_lists_below(oldest);
         let names: Vec<String> = gone.into_iter().map(|file| file.name).collect();
         slog::info!(cx.log, "removing older generations that nothing keeps"; "files" => names.join(" "));
-        cx.remove(names);
+        local_file::remove(names, cx);
     }
 }
 

@@ -13,9 +13,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
-use crate::node::ground::context::Context;
-use crate::node::ground::jobs::{GenerationJob, JobDone};
-use crate::node::ground::local_file::tasks::Purpose;
+use crate::node::ground::{Context, GenerationJob, JobDone, Purpose, jobs, local_file};
 use crate::node::machines::generations::base_fetch::partial_name;
 use crate::node::machines::generations::{building_name, file_name};
 use crate::pack::{Blocks, Build, Built, Job, JobError, JobOutcome};
@@ -80,11 +78,12 @@ pub enum Advanced {
 impl NewBase {
     /// Starts to build `generation`, which a pack has sealed with P and F. It goes around damage that was examined.
     pub fn begin(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBase {
-        let job = cx.next_job();
-        let file = cx.file.shelf.name().to_string();
-        let build = Build::new(file, generation, p, f, building_name(job)).around(cx.detour_at(p));
+        let job = cx.jobs.next_job();
+        let file = cx.file.shelf().name().to_string();
+        let build = Build::new(file, generation, p, f, building_name(job))
+            .around(local_file::detour_at(p, cx));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
-        cx.start_job_as(job, GenerationJob::NewBase, work);
+        jobs::start_job_as(job, GenerationJob::NewBase, work, cx);
         NewBase::Building { job }
     }
 
@@ -96,7 +95,11 @@ impl NewBase {
         cx: &mut Context,
     ) -> NewBase {
         let work = Job::Open(partial_name(record.number, record.base_hash));
-        NewBase::Verifying { job: cx.start_job(GenerationJob::NewBase, work), blocks, lister }
+        NewBase::Verifying {
+            job: jobs::start_job(GenerationJob::NewBase, work, cx),
+            blocks,
+            lister,
+        }
     }
 
     /// The job of this base has ended. `elected`: the record of its generation, which exists only after the pack.
@@ -144,7 +147,7 @@ impl NewBase {
     pub fn on_named(self, done: u64, cx: &mut Context) -> Advanced {
         match self {
             NewBase::Naming { task, name, removed } if task == done => {
-                let job = cx.start_job(GenerationJob::NewBase, Job::Open(name.clone()));
+                let job = jobs::start_job(GenerationJob::NewBase, Job::Open(name.clone()), cx);
                 Advanced::Pending(NewBase::Opening { job, name, removed })
             }
             NewBase::NamingFetched { task, shelf } if task == done => {
@@ -166,17 +169,19 @@ impl NewBase {
     /// The base is not needed any more: ends its job and removes its file.
     pub fn cancel(self, cx: &mut Context) {
         if let Some(job) = self.job() {
-            cx.cancel_job(job);
+            jobs::cancel_job(job, cx);
         }
         match self {
             // The job removes its unfinished file.
             NewBase::Building { .. } => {}
             // A later fetch continues with this file, or removes it.
             NewBase::Verifying { .. } => {}
-            NewBase::NamingFetched { shelf, .. } => cx.remove(vec![shelf.name().to_owned()]),
+            NewBase::NamingFetched { shelf, .. } => {
+                local_file::remove(vec![shelf.name().to_owned()], cx)
+            }
             NewBase::Built { file: name, .. }
             | NewBase::Naming { name, .. }
-            | NewBase::Opening { name, .. } => cx.remove(vec![name]),
+            | NewBase::Opening { name, .. } => local_file::remove(vec![name], cx),
         }
     }
 }
@@ -231,7 +236,7 @@ fn give_name(
     cx: &mut Context,
 ) -> (u64, String) {
     if let Some(blocks) = blocks {
-        cx.keep_list(generation, base_hash, blocks);
+        cx.file.keep_list(generation, base_hash, blocks);
     }
     let name = file_name(generation, base_hash);
     (cx.disk(Purpose::BaseNamed, DiskTask::Rename { from, to: name.clone() }), name)

@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use crate::control::{BuiltBase, Pack, Seal};
 use crate::delays::{PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled};
-use crate::node::ground::events::{Event, MasterOf};
-use crate::node::ground::local_file::follow::Next;
+use crate::node::ground::{
+    Context, Event, Handled, MasterOf, Next, consensus, jobs, local_file, members,
+};
 use crate::node::machines::generations::Generations;
 use crate::node::machines::generations::new_base::{Advanced, NewBase};
 use crate::pack::Built;
@@ -143,8 +143,8 @@ impl PackRun {
 /// Up to here a job can read the file: it is committed, and durable on this node.
 fn settled(cx: &Context) -> Seq {
     match mutants::broken(Mutant::UncommittedPacked) {
-        true => cx.file.durable.seq,
-        false => cx.file.committed.min(cx.file.durable.seq),
+        true => cx.file.durable().seq,
+        false => cx.file.committed().min(cx.file.durable().seq),
     }
 }
 
@@ -177,7 +177,7 @@ impl Generations {
                 Building::Making { base, proposed }
             }
             Advanced::Open { shelf, removed } => {
-                cx.file.next = Some(Next::new(*shelf, removed, cx.now));
+                cx.file.begin_next(Next::new(*shelf, removed, cx.now));
                 self.pack.begin(cx.now);
                 Building::Following { proposed: Retry::default() }
             }
@@ -193,22 +193,23 @@ impl Generations {
 impl Generations {
     /// Removes the next generation's file, since it is not needed any more.
     pub fn drop_next(&mut self, cx: &mut Context) {
-        if let Some(next) = cx.file.next.take() {
-            cx.remove(vec![next.shelf.name().to_string()]);
+        if let Some(next) = cx.file.take_next() {
+            local_file::remove(vec![next.shelf.name().to_string()], cx);
             cx.free(next);
             self.pack.next_gone();
         }
     }
 
     fn start_build(&mut self, pack: &Pack, seal: &Seal, cx: &mut Context) {
-        let mine = cx.file.shelf.tip_at(seal.cut_seq).ok().flatten().map(|tip| tip.chain);
+        let mine = cx.file.shelf().tip_at(seal.cut_seq).ok().flatten().map(|tip| tip.chain);
         if mine != Some(seal.cut_chain) {
             // This cannot happen below the committed position. But a wrong base must never be built.
             self.pack.building =
                 Building::Failed(format!("no chain {} at seq {}", seal.cut_chain, seal.cut_seq));
             return;
         }
-        if cx.bad_from().is_some() && cx.detour_at(seal.pack_seq).is_none() {
+        if local_file::bad_from(cx).is_some() && local_file::detour_at(seal.pack_seq, cx).is_none()
+        {
             return self.fail_for_damage(cx);
         }
         if let Err(why) = self.check_disk_space(pack, seal, cx) {
@@ -236,10 +237,10 @@ impl Generations {
     /// Checks that the disk has enough space for the build. A node whose disk is full cannot continue.
     fn check_disk_space(&self, pack: &Pack, seal: &Seal, cx: &Context) -> Result<(), TooLittle> {
         let needed = match pack.base_len.max(seal.kept_bytes) {
-            0 => disk_space::for_pack(cx.file.shelf.tip().offset, self.garbage_bytes(cx)),
+            0 => disk_space::for_pack(cx.file.tip().offset, self.garbage_bytes(cx)),
             base => disk_space::for_base(base),
         };
-        cx.free_bytes.map_or(Ok(()), |free| disk_space::enough(free, needed))
+        cx.file.free_bytes().map_or(Ok(()), |free| disk_space::enough(free, needed))
     }
 
     /// Another base than this node's is agreed. Drops the own base if it was outvoted, or if this node has already
@@ -281,22 +282,22 @@ impl Generations {
         }
         self.drop_pack(cx);
         self.pack.of = of;
-        self.pack.from = cx.file.committed.max(cx.acknowledged());
+        self.pack.from = cx.file.committed().max(cx.acknowledged.upto());
     }
 
     fn drop_pack(&mut self, cx: &mut Context) {
         if let Marking::Running { job, .. } = self.pack.marking {
-            cx.cancel_job(job);
+            jobs::cancel_job(job, cx);
         }
         if let Building::Making { base, .. } = std::mem::take(&mut self.pack.building) {
             base.cancel(cx);
         }
-        if !cx.next_is_elected() {
+        if !local_file::next_is_elected(cx) {
             self.drop_next(cx);
         }
         self.old_files.search_soon();
         self.pack = PackRun::default();
-        cx.file.dropped = None;
+        cx.file.note_dropped(None);
         cx.tell(Event::EndHold);
     }
 
@@ -316,7 +317,7 @@ impl Generations {
     /// Does the next step of the pack, if there is one. `master`: this node's mastership.
     pub fn poll_pack(&mut self, master: Option<MasterOf>, cx: &mut Context) {
         let Some(pack) = cx.control.pack().cloned() else { return };
-        if self.pack.id() != Some(pack.id) || cx.is_witness() {
+        if self.pack.id() != Some(pack.id) || members::is_witness(cx) {
             return;
         }
         match &pack.seal {
@@ -324,22 +325,22 @@ impl Generations {
             Some(seal) if self.is_foreign(&pack, seal, master) => self.cancel_foreign(seal, cx),
             Some(seal) => self.poll_build(&pack, seal, cx),
         }
-        cx.poll_follow();
+        local_file::poll_follow(cx);
     }
 
     fn poll_build(&mut self, pack: &Pack, seal: &Seal, cx: &mut Context) {
         if self.pack.mine.is_some() && pack.agreed() != self.pack.mine {
             self.give_up_other_base(pack, cx);
         }
-        let is_stuck = cx.file.next.as_ref().is_some_and(|next| next.stuck && !next.said_ready);
-        if is_stuck && cx.examination().is_some() && !cx.next_is_elected() {
+        let is_stuck = cx.file.next().is_some_and(|next| next.stuck && !next.said_ready);
+        if is_stuck && local_file::examination(cx).is_some() && !local_file::next_is_elected(cx) {
             return self.fail_for_damage(cx);
         }
         let due = match &self.pack.building {
             Building::Waiting => {
                 let has_cut =
                     settled(cx) >= seal.cut_seq || mutants::broken(Mutant::BuiltBeforeCut);
-                self.pack.may_build && has_cut && !cx.is_damage_open()
+                self.pack.may_build && has_cut && !local_file::is_damage_open(cx)
             }
             // The other nodes may have agreed on it by now.
             Building::Making { base: NewBase::Built { .. }, .. } => true,
@@ -356,7 +357,7 @@ impl Generations {
             }
             Building::Following { proposed } => {
                 let ready = pack.ready.contains(&cx.setup.id);
-                let complete = cx.next_complete().is_some();
+                let complete = cx.file.next_complete().is_some();
                 if !ready && complete {
                     let node = cx.setup.id.0;
                     let base_hash = pack.base_hash.unwrap_or_default();
@@ -366,8 +367,8 @@ impl Generations {
                         pack: pack.id.0,
                         base_hash: wire::put_chain(base_hash),
                     };
-                    cx.propose(CommandKind::PackReady(ready));
-                    cx.file.next.as_mut().expect("complete").said_ready = true;
+                    consensus::propose(CommandKind::PackReady(ready), cx);
+                    cx.file.note_said_ready();
                 }
                 let proposed = if complete { Retry::since(cx.now) } else { proposed };
                 self.pack.building = Building::Following { proposed };
@@ -415,7 +416,7 @@ impl Generations {
                 base_len: mine.base_len,
                 block_root: wire::put_root(mine.block_root),
             };
-            cx.propose(CommandKind::PackBase(base));
+            consensus::propose(CommandKind::PackBase(base), cx);
         }
         self.pack.building = Building::Making { base: NewBase::Built { file, built }, proposed };
     }

@@ -14,12 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::Context;
-use crate::node::ground::events::{Event, Rebased};
-use crate::node::ground::jobs::GenerationJob;
-use crate::node::ground::local_file::follow::Next;
-use crate::node::ground::local_file::rechain::rechain_onto;
-use crate::node::ground::local_file::tasks::Purpose;
+use crate::node::ground::{
+    Context, Event, GenerationJob, Next, Purpose, Rebased, jobs, local_file, members, rechain_onto,
+};
 use crate::node::machines::generations::new_base::{Advanced, NewBase};
 use crate::node::machines::generations::tail_fetch::Goal;
 use crate::node::machines::generations::{Generations, file_of_base};
@@ -52,15 +49,13 @@ pub enum Rebase {
 
 /// Whether this node's file is the one that the cluster had for this generation, as far as is known.
 fn descends(ours: Generation, cx: &Context) -> bool {
-    cx.control
-        .generation_record(ours)
-        .is_none_or(|record| record.base_hash == cx.file.shelf.base_hash())
+    cx.control.generation_record(ours).is_none_or(|record| record.base_hash == cx.file.base_hash())
 }
 
 /// Whether the cluster has begun with an older generation than this node's, by `ctl rescue`. Generations never go back otherwise.
 /// This is certain if this node knows the epoch of the open master.
 fn is_past_rescue(cx: &Context) -> bool {
-    let master = cx.control.master().and_then(|(id, _)| cx.peers.health.beat(id));
+    let master = cx.control.master().and_then(|(id, _)| cx.peers.health().beat(id));
     let is_present = |beat: &Beat| beat.open && beat.promised == cx.control.epoch().0;
     !cx.control.rescues().is_empty() && master.is_some_and(is_present)
 }
@@ -95,11 +90,11 @@ impl Generations {
 
     /// Continues as soon as the file is repaired. If no node can repair it, the base is fetched.
     fn poll_damaged(&mut self, since: Now, cx: &mut Context) {
-        if cx.bad_from().is_none() {
+        if local_file::bad_from(cx).is_none() {
             self.rebase = None;
-        } else if cx.nobody_repairs() && cx.now.since_ms(since) >= REBASE_AGAIN_MS {
+        } else if local_file::nobody_repairs(cx) && cx.now.since_ms(since) >= REBASE_AGAIN_MS {
             let current = cx.control.generation().cloned();
-            if let Some(current) = current.filter(|it| it.number > cx.file.shelf.generation()) {
+            if let Some(current) = current.filter(|it| it.number > cx.file.generation()) {
                 self.fetch_base(current, cx);
             }
         }
@@ -107,8 +102,8 @@ impl Generations {
 
     /// A read of this node's own file has failed.
     fn cannot_read(&mut self, why: String, cx: &mut Context) {
-        cx.note_doubts();
-        match cx.bad_from() {
+        local_file::note_doubts(cx);
+        match local_file::bad_from(cx) {
             Some(_) => {
                 self.rebase_stats.give_up();
                 self.rebase = Some(Rebase::Damaged { since: cx.now });
@@ -120,7 +115,7 @@ impl Generations {
     /// No peer has the missing transactions. The next attempt fetches the base instead.
     pub fn on_tail_fetch_failed(&mut self, goal: Goal, cx: &mut Context) {
         if let Goal::OldTail { .. } = goal {
-            self.tail_failed_for = Some(cx.file.shelf.generation().next());
+            self.tail_failed_for = Some(cx.file.generation().next());
         }
     }
 
@@ -160,17 +155,17 @@ impl Generations {
     /// if asking again is useless: there is no such file, it could not be opened at the last attempt, or it is open and
     /// not what the node wants.
     pub fn open_old(&mut self, generation: Generation, base_hash: &[u8], cx: &mut Context) -> bool {
-        if generation >= cx.file.shelf.generation() {
+        if generation >= cx.file.generation() {
             return false;
         }
         let names = cx.setup.disk.list().unwrap_or_default();
         let Some(name) = file_of_base(&names, generation, base_hash) else { return false };
-        if cx.file.old.get(&generation).is_some_and(|old| old.name() == name) {
+        if cx.file.old().get(&generation).is_some_and(|old| old.name() == name) {
             return false; // it has another base, or this node serves no files now
         }
         let may_open = self.unopened_old.as_ref() != Some(&name);
         if self.opening_old.is_none() {
-            let job = cx.start_job(GenerationJob::OpenOld, Job::Open(name.clone()));
+            let job = jobs::start_job(GenerationJob::OpenOld, Job::Open(name.clone()), cx);
             self.opening_old = Some((job, generation, name));
         }
         may_open
@@ -181,7 +176,7 @@ impl Generations {
         self.unopened_old.take_if(|unopened| *unopened == name);
         match result {
             Ok(JobOutcome::Opened(opened)) => {
-                cx.file.old.insert(generation, opened.shelf);
+                cx.file.keep_old(generation, opened.shelf);
             }
             Ok(_) => {}
             Err(error) => {
@@ -195,7 +190,7 @@ impl Generations {
 impl Generations {
     /// Begins or continues a rebase if this node's file is not the current one.
     pub fn poll_rebase(&mut self, cx: &mut Context) {
-        if cx.is_witness() {
+        if members::is_witness(cx) {
             return;
         }
         self.poll_tail_fetch(cx);
@@ -213,21 +208,21 @@ impl Generations {
             None => {}
         }
         let Some(current) = cx.control.generation().cloned() else { return };
-        let ours = cx.file.shelf.generation();
-        let waiting = cx.file.cutting
+        let ours = cx.file.generation();
+        let waiting = cx.file.cutting()
             || self.tail_fetch.is_some()
-            || cx.file.durable.seq != cx.file.shelf.tip().seq;
-        if cx.is_current_file() {
+            || cx.file.durable().seq != cx.file.tip().seq;
+        if local_file::is_current_file(cx) {
             return self.tidy_partials(cx);
         }
-        if waiting || cx.voter.quarantined.is_some() {
+        if waiting || cx.voter.quarantined().is_some() {
             return;
         }
         if ours > current.number && !is_past_rescue(cx) {
             // After a restart, this node has not applied all of the Raft log again.
             return;
         }
-        if cx.next_is_elected() {
+        if local_file::next_is_elected(cx) {
             return self.poll_late_flip(cx);
         }
         self.drop_next(cx);
@@ -242,19 +237,19 @@ impl Generations {
     }
 
     fn step_to(&mut self, record: GenerationRecord, cx: &mut Context) {
-        let at_cut = match cx.file.shelf.tip_at(record.cut_seq) {
+        let at_cut = match cx.file.shelf().tip_at(record.cut_seq) {
             Ok(at_cut) => at_cut,
             Err(error) => return self.cannot_read(error.to_string(), cx),
         };
         if at_cut.is_some_and(|tip| tip.chain == record.cut_chain) {
             // Everything in the agreed generation is committed. A damaged block of it can only be repaired once this is
             // known (simulator: rot, seed 48).
-            cx.file.committed = cx.file.committed.max(record.cut_seq);
+            cx.file.commit_to(record.cut_seq);
             cx.tell(Event::Committed);
             slog::info!(cx.log, "rebasing: building the generation from our own file"; "generation" => record.number.0);
             let base = NewBase::begin(record.number, record.pack_seq, record.cut_seq, cx);
             self.rebase_stats.begin(RebaseMethod::Local, record.number, cx.now);
-            self.rebase_stats.at("build", 0, cx.file.shelf.tip().offset, cx.now);
+            self.rebase_stats.at("build", 0, cx.file.tip().offset, cx.now);
             self.rebase = Some(Rebase::Making { base, record });
         } else if self.tail_failed_for == Some(record.number) {
             self.tail_failed_for = None;
@@ -262,8 +257,8 @@ impl Generations {
             self.fetch_base(current, cx);
         } else {
             slog::info!(cx.log, "rebasing: fetching what our generation lacks up to the cut";
-                "from_seq" => cx.file.shelf.tip().seq.0, "cut" => record.cut_seq.0);
-            let (generation, base_hash) = (cx.file.shelf.generation(), cx.file.shelf.base_hash());
+                "from_seq" => cx.file.tip().seq.0, "cut" => record.cut_seq.0);
+            let (generation, base_hash) = (cx.file.generation(), cx.file.base_hash());
             let goal = Goal::OldTail { until: record.cut_seq, chain: record.cut_chain };
             self.start_tail_fetch(goal, generation, base_hash, likely_source(cx), cx);
             self.rebase_stats.begin(RebaseMethod::Tail, record.number, cx.now);
@@ -285,7 +280,7 @@ impl Generations {
                 if built.base_hash != record.base_hash {
                     slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a bug; \
                         the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
-                    cx.remove(vec![file]);
+                    local_file::remove(vec![file], cx);
                     return self.fetch_base(record, cx);
                 }
                 let base = NewBase::agreed(file, built, record.number, cx);
@@ -314,27 +309,28 @@ impl Generations {
         let durable: Tip = base.tip();
         let built = removed.is_some();
         // A failed read does not mean that the file lacks the cut.
-        let at_cut = match cx.file.shelf.tip_at(record.cut_seq) {
+        let at_cut = match cx.file.shelf().tip_at(record.cut_seq) {
             Ok(at_cut) => at_cut,
             Err(error) => return self.cannot_read(error.to_string(), cx),
         };
         let shares_cut =
             record.cut_seq > Seq(0) && at_cut.is_some_and(|tip| tip.chain == record.cut_chain);
         if shares_cut {
-            cx.file.committed = cx.file.committed.max(record.cut_seq);
-            let lacking = cx.file.shelf.tip().offset - at_cut.map_or(0, |tip| tip.offset);
+            cx.file.commit_to(record.cut_seq);
+            let lacking = cx.file.tip().offset - at_cut.map_or(0, |tip| tip.offset);
             let elected =
                 cx.control.generation().is_some_and(|it| it.base_hash == record.base_hash);
-            let at_once = lacking <= cx.at_once_bytes() || mutants::broken(Mutant::TailLeftOut);
-            if !at_once && elected && cx.file.next.is_none() {
+            let at_once =
+                lacking <= local_file::at_once_bytes(cx) || mutants::broken(Mutant::TailLeftOut);
+            if !at_once && elected && cx.file.next().is_none() {
                 // This takes several steps, as if the generation was built during the pack and was not ready at the
                 // switch.
-                cx.file.next = Some(Next::new(base, removed, cx.now));
+                cx.file.begin_next(Next::new(base, removed, cx.now));
                 // The sessions must learn what is committed before the new file shows it.
                 return cx.tell(Event::Committed);
             }
-            let tail = rechain_onto(&cx.file.shelf, &mut base, &mut None, u64::MAX, u64::MAX);
-            if base.tip().seq < cx.file.shelf.tip().seq {
+            let tail = rechain_onto(cx.file.shelf(), &mut base, &mut None, u64::MAX, u64::MAX);
+            if base.tip().seq < cx.file.tip().seq {
                 // What was acknowledged must not be lost, so the old file stays current until all of it was read.
                 let why = format!("can't read our own file after seq {}", base.tip().seq);
                 return self.cannot_read(why, cx);
@@ -347,10 +343,10 @@ impl Generations {
         } else {
             // This node's data was never part of the cluster's history: its file is blank, or has another history
             // before the cut.
-            let kept = cx.file.shelf.name().to_string();
+            let kept = cx.file.shelf().name().to_string();
             // After a start it is not known what was committed, and so not how much is lost.
-            if cx.file.committed > cx.file.shelf.cut() {
-                cx.note_lost(cx.file.committed, &kept);
+            if cx.file.committed() > cx.file.shelf().cut() {
+                local_file::note_lost(cx.file.committed(), &kept, cx);
             }
         }
         let rebased = Rebased { shelf: base, durable, removed, built, shares_cut };
@@ -362,13 +358,13 @@ impl Generations {
     /// Continues with a generation that was elected before this node was ready. What cannot be read cannot be
     /// re-chained either; then a normal rebase begins.
     pub fn poll_late_flip(&mut self, cx: &mut Context) {
-        let before = cx.next_at();
-        let is_due = cx.follow_due_us().is_some_and(|due| due <= cx.now.mono_us);
-        cx.poll_follow();
-        if is_due && cx.next_at() == before {
+        let before = cx.file.next_at();
+        let is_due = local_file::follow_due_us(cx).is_some_and(|due| due <= cx.now.mono_us);
+        local_file::poll_follow(cx);
+        if is_due && cx.file.next_at() == before {
             return self.drop_next(cx);
         }
-        if cx.next_complete().is_some() {
+        if cx.file.next_complete().is_some() {
             cx.tell(Event::NextComplete);
         }
     }

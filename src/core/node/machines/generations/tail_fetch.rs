@@ -19,7 +19,7 @@ use crate::delays::{
     ASK_HOLDER_AGAIN_MS, ASK_OPENING_AGAIN_MS, OPENING_PATIENCE_MS, TAIL_FETCH_PATIENCE_MS,
 };
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled, bad};
+use crate::node::ground::{Context, Handled, bad, local_file};
 use crate::node::machines::generations::Generations;
 use crate::replication::points;
 use crate::replication::transfer::Key;
@@ -113,14 +113,14 @@ impl TailFetch {
 
 /// Keeps the data of a late answer, if it still fits.
 fn keep_fetched(next: &Key, reply: &pb::FetchReply, cx: &mut Context) -> Handled {
-    let ours = (cx.file.shelf.generation(), cx.file.shelf.base_hash(), cx.file.shelf.tip());
+    let ours = (cx.file.generation(), cx.file.base_hash(), cx.file.tip());
     let offset = reply.offset.checked_sub(next.prev.offset);
-    let of_use =
-        ours == (next.generation, next.base_hash, next.prev) && cx.file.incoming.is_free_for(next);
+    let of_use = ours == (next.generation, next.base_hash, next.prev)
+        && cx.file.incoming().is_free_for(next);
     let (Some(offset), Some(len), true) = (offset, next.bytes(), of_use) else { return Ok(()) };
     // Data after this transaction is not kept.
     let data_max = len.saturating_sub(offset).min(reply.data.len() as u64) as usize;
-    Ok(cx.file.incoming.take(next, offset.min(len), &reply.data[..data_max])?)
+    Ok(cx.file.incoming_mut().take(next, offset.min(len), &reply.data[..data_max])?)
 }
 
 impl Generations {
@@ -133,7 +133,7 @@ impl Generations {
         source: NodeId,
         cx: &mut Context,
     ) {
-        let id = cx.next_job();
+        let id = cx.jobs.next_job();
         self.tail_fetch = Some(TailFetch {
             id,
             goal,
@@ -209,10 +209,10 @@ impl Generations {
     fn tail_fetch_is_done(&self, cx: &Context) -> bool {
         let Some(fetch) = &self.tail_fetch else { return false };
         match fetch.goal {
-            Goal::Floor(tip) => cx.file.durable.order() >= tip.order(),
+            Goal::Floor(tip) => cx.file.durable().order() >= tip.order(),
             Goal::OldTail { until, chain } => {
-                let at_cut = cx.file.shelf.tip_at(until).ok().flatten();
-                cx.file.durable.seq >= until && at_cut.is_some_and(|tip| tip.chain == chain)
+                let at_cut = cx.file.shelf().tip_at(until).ok().flatten();
+                cx.file.durable().seq >= until && at_cut.is_some_and(|tip| tip.chain == chain)
             }
         }
     }
@@ -221,7 +221,7 @@ impl Generations {
     pub fn go_on_with_tail(&mut self, cx: &mut Context) {
         if let Some(fetch) = &mut self.tail_fetch
             && matches!(fetch.stage, TailFetchStage::Writing)
-            && cx.file.durable.seq == cx.file.shelf.tip().seq
+            && cx.file.durable().seq == cx.file.tip().seq
         {
             fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
             self.poll_tail_fetch(cx);
@@ -229,9 +229,9 @@ impl Generations {
     }
 
     fn ask_source(&mut self, cx: &mut Context) {
-        let coarse = cx.coarse_points();
+        let coarse = cx.file.coarse_points();
         let now = cx.now;
-        let tip = cx.file.shelf.tip();
+        let tip = cx.file.tip();
         let Some(fetch) = &mut self.tail_fetch else { return };
         let base_hash = wire::put_chain(fetch.base_hash);
         let (id, source, generation) = (fetch.id, fetch.source, fetch.generation.0);
@@ -246,7 +246,7 @@ impl Generations {
             }
             TailFetchStage::Fetching { asked } => {
                 *asked = Some(now);
-                let here = fetch.next.as_ref().map_or(0, |next| cx.file.incoming.has(next));
+                let here = fetch.next.as_ref().map_or(0, |next| cx.file.incoming().has(next));
                 let offset = tip.offset + here;
                 let len = fetch.ask_bytes as u32;
                 Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len })
@@ -313,7 +313,7 @@ impl Generations {
         let Some(next) = fetch.next.filter(|_| (fetch.id, fetch.source) == (reply.id, from)) else {
             return Ok(());
         };
-        let wanted = next.prev.offset + cx.file.incoming.has(&next);
+        let wanted = next.prev.offset + cx.file.incoming().has(&next);
         let TailFetchStage::Fetching { asked } = &mut fetch.stage else {
             // This node has stopped waiting for this answer.
             return keep_fetched(&next, &reply, cx);
@@ -329,15 +329,15 @@ impl Generations {
         let after_ms = asked.map_or(0, |asked| cx.now.since_ms(asked));
         fetch.answered(after_ms, u64::from(cx.setup.fetch_bytes));
         let (bytes, total, goal) = (reply.data.len() as u64, fetch.file_len, fetch.goal);
-        cx.file.fetched_bytes += bytes;
+        cx.file.count_fetched(bytes);
         if let Goal::OldTail { .. } = goal {
             self.rebase_stats.took(bytes);
             self.rebase_stats.at("fetch", wanted, total, cx.now);
         }
-        let mut here = cx.file.incoming.take_out(&next);
+        let mut here = cx.file.incoming_mut().take_out(&next);
         here.extend_from_slice(&reply.data);
         if next.bytes().is_some_and(|len| (here.len() as u64) < len) {
-            cx.file.incoming.put_back(&next, here);
+            cx.file.incoming_mut().put_back(&next, here);
             self.poll_tail_fetch(cx);
             return Ok(());
         }
@@ -357,7 +357,7 @@ impl Generations {
         cx: &mut Context,
     ) -> Handled {
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
-        let Some(next) = next.filter(|_| point == cx.file.shelf.tip()) else {
+        let Some(next) = next.filter(|_| point == cx.file.tip()) else {
             // The source's disk does not have it yet.
             self.next_source(cx);
             return Ok(());
@@ -370,9 +370,9 @@ impl Generations {
         fetch.next = Some(next);
         fetch.stage = TailFetchStage::Fetching { asked: None };
         // All of the transaction may have arrived in other ways.
-        match cx.file.incoming.has(&next) == len {
+        match cx.file.incoming().has(&next) == len {
             true => {
-                let whole = cx.file.incoming.take_out(&next);
+                let whole = cx.file.incoming_mut().take_out(&next);
                 self.take_fetched(Bytes::from(whole), end.seq, cx)
             }
             false => {
@@ -384,10 +384,10 @@ impl Generations {
 
     /// Verifies the fetched transactions, and appends those up to `until` to this node's file.
     fn take_fetched(&mut self, data: Bytes, until: Seq, cx: &mut Context) -> Handled {
-        let offset = cx.file.shelf.tip().offset;
+        let offset = cx.file.tip().offset;
         let mut len = 0;
         for tx in shelf::split_transactions(&data) {
-            let tip = cx.file.shelf.tip();
+            let tip = cx.file.tip();
             if tip.seq >= until {
                 break;
             }
@@ -396,12 +396,12 @@ impl Generations {
             let bytes = data.slice_ref(tx);
             match shelf::verify(&tip.chain, &bytes) {
                 Ok(parsed) => {
-                    if let Err(why) = cx.file.shelf.check_next(&parsed) {
+                    if let Err(why) = cx.file.shelf().check_next(&parsed) {
                         slog::warn!(cx.log, "fetched a transaction that does not follow"; "why" => %why);
                         break;
                     }
                     len += bytes.len();
-                    cx.extend(&parsed, bytes);
+                    cx.file.extend(&parsed, bytes);
                 }
                 Err(error) => {
                     slog::warn!(cx.log, "fetched a transaction that does not verify"; "error" => %error);
@@ -416,7 +416,7 @@ impl Generations {
         if let Some(fetch) = &mut self.tail_fetch {
             fetch.stage = TailFetchStage::Writing;
         }
-        cx.write_appended(offset, data.slice(..len));
+        local_file::write_appended(offset, data.slice(..len), cx);
         Ok(())
     }
 }
@@ -454,7 +454,7 @@ impl Generations {
             ));
         };
         let point = wire::tip("match", Some(point))?;
-        if !cx.file.shelf.find(&point)? {
+        if !cx.file.shelf().find(&point)? {
             return bad(format!(
                 "node {from} names a common point that this node does not have: {point}"
             ));
@@ -463,26 +463,26 @@ impl Generations {
             None => Seq(0),
             shown => {
                 let mismatch = wire::tip("newer mismatch", shown)?;
-                if !cx.file.shelf.find(&mismatch)? {
+                if !cx.file.shelf().find(&mismatch)? {
                     return Ok(()); // the answer is about an earlier state of this file
                 }
                 mismatch.seq
             }
         };
         let now = cx.now;
-        if mismatch == Seq(0) || point == cx.file.shelf.tip() {
+        if mismatch == Seq(0) || point == cx.file.tip() {
             self.fetch_after(from, point, reply.next.as_ref(), cx)?;
         } else if mismatch > point.seq.next() {
-            let points = cx.tips_at(&points::fine(point.seq, mismatch));
+            let points = cx.file.tips_at(&points::fine(point.seq, mismatch));
             if let Some(fetch) = &mut self.tail_fetch {
                 fetch.stage = TailFetchStage::Probing { asked: None, points };
             }
             self.poll_tail_fetch(cx);
-        } else if !cx.file.cutting {
+        } else if !cx.file.cutting() {
             if let Some(fetch) = &mut self.tail_fetch {
                 fetch.stage = TailFetchStage::Writing;
             }
-            cx.cut_back(point, &format!("what node {from} has, at {}", now.wall_us));
+            local_file::cut_back(point, &format!("what node {from} has, at {}", now.wall_us), cx);
         }
         Ok(())
     }

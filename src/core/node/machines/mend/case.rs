@@ -13,9 +13,7 @@ use super::lend::REPAIR_BYTES_MAX;
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled, bad};
-use crate::node::ground::jobs::JobPurpose;
-use crate::node::ground::local_file::tasks::Purpose;
+use crate::node::ground::{Context, Handled, JobPurpose, Purpose, bad, jobs, local_file};
 use crate::node::machines::mend::{Mending, after_repair};
 use crate::pack::blocks::Parts;
 use crate::pack::{Job, JobError, JobOutcome, Judge, Judged, Proof};
@@ -142,7 +140,7 @@ impl Case {
 }
 
 fn is_alive(peer: NodeId, cx: &Context) -> bool {
-    cx.peers.health.peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Alive
+    cx.peers.health().peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Alive
 }
 
 impl Mending {
@@ -200,7 +198,7 @@ impl Mending {
         let Some(case) = &mut self.case else { return };
         case.got.clone_from(&patches);
         let judge = Judge::of_theirs(case.name.clone(), case.proof.clone(), patches);
-        let job = cx.start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)));
+        let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)), cx);
         case.stage = RepairStage::Theirs { job, from };
     }
 
@@ -233,7 +231,7 @@ impl Mending {
 
     fn end_case(&mut self, why: Why, cx: &mut Context) {
         if let Some(case) = self.case.take() {
-            cx.put_off(case.generation, &case.starts(), why);
+            local_file::put_off(case.generation, &case.starts(), why, cx);
         }
     }
 }
@@ -242,7 +240,7 @@ impl Mending {
     /// The own bytes are right, so the table of checksums was wrong. Where it cannot be corrected, the same bytes are
     /// written again.
     fn on_ours_right(&mut self, judged: Judged, cx: &mut Context) {
-        cx.damage.vouched += judged.vouched;
+        cx.damage.count_vouched(judged.vouched);
         if judged.unvouched.is_empty() {
             return self.end_right(
                 "the file was right, and its table of checksums was wrong",
@@ -253,7 +251,7 @@ impl Mending {
         let Some(case) = &self.case else { return };
         let is_left = |at: &u64| judged.unvouched.iter().any(|(left, _)| left == at);
         let vouched: Vec<u64> = case.blocks.keys().copied().filter(|at| !is_left(at)).collect();
-        cx.made_right(case.generation, vouched.into_iter());
+        cx.damage.made_right(case.generation, vouched.into_iter(), cx.now);
         let Some(case) = &mut self.case else { return };
         case.blocks = judged.unvouched.iter().map(|(at, it)| (*at, it.len() as u64)).collect();
         self.write(judged.unvouched, None, cx);
@@ -272,7 +270,7 @@ impl Mending {
         let from = *from;
         match mended {
             Mended::Done => {
-                cx.damage.repaired += case.blocks.len() as u64;
+                cx.damage.count_repaired(case.blocks.len() as u64);
                 self.end_right("written again; the damaged bytes are kept in orphans/", from, cx);
             }
             Mended::Grown => self.end_case(Why::Soon("the block has grown".into()), cx),
@@ -293,7 +291,7 @@ impl Mending {
             "blocks" => case.blocks.len(), "from" => from.map(|id| id.0), "how" => how);
         // Everything else that these hashes cover is right, too.
         let covered: BTreeSet<u64> = case.starts();
-        cx.made_right(case.generation, covered.into_iter());
+        cx.damage.made_right(case.generation, covered.into_iter(), cx.now);
         after_repair(cx);
     }
 }
@@ -311,7 +309,7 @@ impl Mending {
                     let why = format!(
                         "{bytes} bytes in one piece are damaged, more than can be repaired"
                     );
-                    cx.put_off(old.generation, &new.starts(), Why::Here(why));
+                    local_file::put_off(old.generation, &new.starts(), Why::Here(why), cx);
                     return false;
                 }
                 let Case { got, tried, widened, without_list, stage, .. } = old;
@@ -324,7 +322,7 @@ impl Mending {
                 true
             }
             Err(why) => {
-                cx.put_off(old.generation, &old.starts(), Why::Soon(why.to_string()));
+                local_file::put_off(old.generation, &old.starts(), Why::Soon(why.to_string()), cx);
                 false
             }
         }
@@ -339,7 +337,7 @@ impl Mending {
         }
         let Some(case) = &mut self.case else { return };
         let judge = Judge::of_ours(case.name.clone(), case.proof.clone(), case.blocks.clone());
-        let job = cx.start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)));
+        let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)), cx);
         case.stage = RepairStage::Ours { job };
     }
 
@@ -361,7 +359,7 @@ impl Mending {
         };
         let Some(case) = &self.case else { return };
         let generation = case.generation;
-        cx.doubt_more(generation, &judged.rot);
+        local_file::doubt_more(generation, &judged.rot, cx);
         let Some(case) = &self.case else { return };
         match &case.stage {
             RepairStage::Ours { .. } if judged.right => self.on_ours_right(judged, cx),
@@ -384,7 +382,7 @@ impl Mending {
     /// The own bytes are damaged: asks the peers, if that is possible.
     fn ask_anew(&mut self, cx: &mut Context) {
         let Some(case) = &mut self.case else { return };
-        let committed = case.anchor.is_none_or(|tip| tip.seq <= cx.file.committed);
+        let committed = case.anchor.is_none_or(|tip| tip.seq <= cx.file.committed());
         if !committed {
             let until = case.anchor.map_or_else(Default::default, |tip| tip.seq);
             return self.end_case(Why::Uncommitted(until), cx);
@@ -401,12 +399,11 @@ impl Mending {
     pub(super) fn poll_case(&mut self, cx: &mut Context) {
         let now = cx.now;
         let Some(case) = &mut self.case else { return };
-        if cx.file.shelf.generation() != case.generation
-            && !cx.file.old.contains_key(&case.generation)
+        if cx.file.generation() != case.generation && !cx.file.old().contains_key(&case.generation)
         {
             // Its file was closed.
             if let RepairStage::Ours { job } | RepairStage::Theirs { job, .. } = case.stage {
-                cx.cancel_job(job);
+                jobs::cancel_job(job, cx);
             }
             self.case = None;
             return;
@@ -479,7 +476,7 @@ impl Mending {
                 ((at - offset) as usize, ((at - offset) + CHECK_BLOCK).min(len) as usize);
             case.got.insert(at, reply.data.slice(begin..end));
         }
-        cx.file.fetched_bytes += len;
+        cx.file.count_fetched(len);
         self.set_case_stage(RepairStage::Asking { from: Some(from), asked: None });
         self.ask(cx);
         Ok(())
@@ -513,7 +510,7 @@ impl Mending {
             // The checksums are right, but a hash is wrong. So everything that the hashes cover is requested.
             case.widened = true;
             let generation = case.generation;
-            all.iter().for_each(|block| cx.add_doubt(generation, *block));
+            all.iter().for_each(|block| cx.damage.add_doubt(generation, *block, cx.now));
             if self.replan(all, cx) {
                 self.ask(cx);
             }

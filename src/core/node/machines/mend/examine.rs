@@ -10,9 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Mending, after_repair};
 use crate::delays::{EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, REPAIR_AGAIN_MS, Retry};
-use crate::node::ground::context::Context;
-use crate::node::ground::jobs::{JobDone, JobPurpose};
-use crate::node::ground::local_file::garbage::{Examination, Finding};
+use crate::node::ground::{Context, Examination, Finding, JobDone, JobPurpose, jobs, local_file};
 use crate::pack::{Job, JobError, JobOutcome, Mark};
 use crate::types::Seq;
 
@@ -30,26 +28,28 @@ pub(super) struct Examining {
 
 impl Mending {
     pub(super) fn poll_examination(&mut self, cx: &mut Context) {
-        if cx.examination().is_none()
-            && let Some(outdated) = cx.damage.examination.take()
+        if local_file::examination(cx).is_none()
+            && let Some(outdated) = cx.damage.replace_examination(None)
         {
             if let Some((job, _)) = std::mem::take(&mut self.examining).running {
-                cx.cancel_job(job);
+                jobs::cancel_job(job, cx);
             }
             cx.free(outdated);
             cx.beat_soon();
         }
         let examining = &mut self.examining;
-        let settled = cx.file.committed.min(cx.file.durable.seq);
-        if cx.damage.examination.is_none() {
-            let is_due = cx.is_beyond_repair() && cx.is_current_file() && !cx.file.cutting;
+        let settled = cx.file.committed().min(cx.file.durable().seq);
+        if !cx.damage.has_examination() {
+            let is_due = local_file::is_beyond_repair(cx)
+                && local_file::is_current_file(cx)
+                && !cx.file.cutting();
             if !is_due || !examining.tried.take(REPAIR_AGAIN_MS, cx.now) {
                 return;
             }
-            let blocks = cx.damage.of(cx.file.shelf.generation());
-            let Some(detour) = cx.file.shelf.detour(blocks, settled) else { return };
+            let blocks = cx.damage.of(cx.file.generation());
+            let Some(detour) = cx.file.shelf().detour(blocks, settled) else { return };
             let (detour, finding) = (Arc::new(detour), Finding::Pending);
-            cx.damage.examination = Some(Examination { detour, finding });
+            cx.damage.replace_examination(Some(Examination { detour, finding }));
             examining.begin(settled, cx);
             cx.beat_soon();
         } else if examining.is_due_again(settled, cx) {
@@ -68,14 +68,14 @@ impl Mending {
                     cx.free(marked);
                 }
                 examining.failures = 0;
-                cx.note_finding(Finding::Garbage);
+                local_file::note_finding(Finding::Garbage, cx);
             }
             Err(error) => {
                 examining.failures += 1;
                 examining.lost_at = matches!(error, JobError::Lost { .. }).then_some(seq);
                 // Further damage may still be repaired.
                 if !done.damaged {
-                    cx.note_finding(Finding::Needed(error.to_string()));
+                    local_file::note_finding(Finding::Needed(error.to_string()), cx);
                 }
             }
         }
@@ -87,14 +87,14 @@ impl Examining {
     fn is_due_again(&self, settled: Seq, cx: &Context) -> bool {
         let pause_ms = (EXAMINE_AGAIN_MS << self.failures.min(16)).min(EXAMINE_AGAIN_MS_MAX);
         self.running.is_none()
-            && !cx.holds_only_garbage()
+            && !local_file::holds_only_garbage(cx)
             && self.lost_at != Some(settled)
             && self.tried.is_due(pause_ms, cx.now)
     }
 
     fn begin(&mut self, settled: Seq, cx: &mut Context) {
-        let Some(detour) = cx.detour_at(settled) else { return };
-        let mark = Mark::new(cx.file.shelf.name().to_owned(), settled).around(Some(detour));
-        self.running = Some((cx.start_job(JobPurpose::Examine, Job::Mark(mark)), settled));
+        let Some(detour) = local_file::detour_at(settled, cx) else { return };
+        let mark = Mark::new(cx.file.shelf().name().to_owned(), settled).around(Some(detour));
+        self.running = Some((jobs::start_job(JobPurpose::Examine, Job::Mark(mark), cx), settled));
     }
 }

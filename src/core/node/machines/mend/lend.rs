@@ -11,8 +11,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use crate::node::ground::context::{Context, Handled, bad};
-use crate::node::ground::jobs::JobPurpose;
+use crate::node::ground::{Context, Handled, JobPurpose, bad, jobs, local_file};
 use crate::node::machines::mend::Mending;
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
@@ -53,8 +52,7 @@ enum NotLent {
 /// The name of the file to read from.
 fn may_lend(request: &pb::RepairRequest, cx: &mut Context) -> Result<String, NotLent> {
     let end = request.offset.checked_add(request.len.into()).ok_or(NotLent::Offset)?;
-    let shelf = cx
-        .file_of(request.generation, &request.base_hash)
+    let shelf = local_file::file_of(request.generation, &request.base_hash, cx)
         .ok_or(NotLent::NoFile(request.generation))?;
     let name = shelf.name().to_string();
     let Some(anchor) = &request.anchor else {
@@ -64,7 +62,7 @@ fn may_lend(request: &pb::RepairRequest, cx: &mut Context) -> Result<String, Not
         };
     };
     let anchor = wire::tip("anchor", Some(anchor))?;
-    if anchor.offset < end || anchor.seq > cx.file.committed {
+    if anchor.offset < end || anchor.seq > cx.file.committed() {
         return Err(NotLent::Uncommitted(anchor.seq));
     }
     match shelf.find(&anchor)? {
@@ -89,7 +87,8 @@ impl Mending {
         }
         match may_lend(&request, cx) {
             Ok(name) if self.lending.reads.len() < READS_MAX => {
-                let job = cx.start_job(JobPurpose::Lend, Job::Read(Read { name, offset, len }));
+                let job =
+                    jobs::start_job(JobPurpose::Lend, Job::Read(Read { name, offset, len }), cx);
                 self.lending.reads.insert(job, (from, reply));
                 return Ok(());
             }

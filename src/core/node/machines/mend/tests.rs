@@ -9,6 +9,7 @@ use prost::Message as _;
 
 use super::*;
 use crate::delays::DAMAGED_TAIL_PATIENCE_MS;
+use crate::node::ground::{Change, local_file, voter};
 use crate::node::machines::role::{Role, slave};
 use crate::node::testing::{asked_for, carry_out, first_of, says};
 use crate::node::{Action, Core, Input};
@@ -48,8 +49,8 @@ impl Fixture {
         drop(shelf);
         disk.set_link(CURRENT, FIRST).unwrap();
         let mut core = first_of(nodes, Arc::new(disk.clone()), at(0));
-        core.cx.file.committed = core.cx.file.shelf.tip().seq;
-        core.cx.voter.amnesia_check = None;
+        core.cx.file.set_committed(core.cx.file.tip().seq);
+        core.cx.voter.change(Change::Checked);
         core.clients.serve_at_once();
         let good = disk.bytes(FIRST);
         let mut fixture = Fixture { core, disk, good, now: at(1) };
@@ -95,7 +96,7 @@ impl Fixture {
 
     fn wait(&mut self, ms: u64) -> Vec<Action> {
         self.now = Now { mono_us: self.now.mono_us + 1000 * ms, ..self.now };
-        (2..=5).for_each(|peer| self.core.cx.peers.health.on_heard(NodeId(peer), self.now));
+        (2..=5).for_each(|peer| self.core.cx.peers.health_mut().on_heard(NodeId(peer), self.now));
         self.step(Input::Tick)
     }
 
@@ -112,7 +113,7 @@ impl Fixture {
                 let rep::ClientRequest { id, ask: Some(Ask::Sync(_)), .. } = request else {
                     continue;
                 };
-                let answer = Some(Answer::SyncedSeq(self.core.cx.file.shelf.tip().seq.0));
+                let answer = Some(Answer::SyncedSeq(self.core.cx.file.tip().seq.0));
                 let reply = rep::ClientReply { epoch: 9, boot: 11, id, answer, copy: 0 };
                 let master = if self.core.cx.setup.members.len() > 1 { 2 } else { 1 };
                 out.extend(self.says(master, Kind::ClientReply(reply)));
@@ -153,7 +154,7 @@ impl Fixture {
 
     fn is_healed(&self) -> bool {
         self.disk.bytes(FIRST) == self.good
-            && self.core.cx.rot_report().is_none_or(|rot| rot.bad.is_empty())
+            && local_file::rot_report(&self.core.cx).is_none_or(|rot| rot.bad.is_empty())
     }
 
     fn kept(&self) -> Vec<String> {
@@ -218,8 +219,8 @@ fn a_client_that_needs_a_damaged_block_is_answered_after_the_repair_and_others_a
     assert_eq!(request.offset, place - place % CHECK_BLOCK);
     let anchor = wire::tip("anchor", request.anchor.as_ref()).unwrap();
     assert!(
-        anchor.seq <= fixture.core.cx.file.committed
-            && fixture.core.cx.file.shelf.find(&anchor).unwrap()
+        anchor.seq <= fixture.core.cx.file.committed()
+            && fixture.core.cx.file.shelf().find(&anchor).unwrap()
     );
 
     let out = fixture.load(OTHER, 3);
@@ -231,7 +232,7 @@ fn a_client_that_needs_a_damaged_block_is_answered_after_the_repair_and_others_a
     let answer = sent_to(&out, CLIENT);
     assert!(answer.windows(1000).any(|window| window == [20; 1000]), "{} bytes", answer.len());
     assert!(fixture.is_healed());
-    assert_eq!((fixture.core.cx.damage.found, fixture.core.cx.damage.repaired), (1, 1));
+    assert_eq!((fixture.core.cx.damage.found(), fixture.core.cx.damage.repaired()), (1, 1));
     // The damaged bytes are kept, with their offset.
     let kept = fixture.kept();
     let [name] = &kept[..] else { panic!("{kept:?}") };
@@ -302,7 +303,7 @@ fn a_failed_repair_is_reported_and_repeated_after_increasing_pauses() {
     assert_eq!(third, 3, "the answer was too short, so the next peer is asked");
     let out = fixture.refuses(3, &request, "no \x1b[2J");
     assert!(asked(&out).is_empty(), "all peers were asked");
-    let report = fixture.core.cx.rot_report().unwrap();
+    let report = local_file::rot_report(&fixture.core.cx).unwrap();
     assert_eq!((report.bad.len(), &report.bad[0].waits_for[..]), (1, &[2, 3][..]));
     assert!(report.bad[0].why.contains("n3: no") && !report.bad[0].why.contains('\x1b'));
     // From now on the pauses increase. When a peer connects, it is asked at once.
@@ -328,14 +329,14 @@ fn a_failed_repair_is_reported_and_repeated_after_increasing_pauses() {
 fn blocks_that_may_be_uncommitted_are_not_repaired_from_other_nodes() {
     let mut fixture = Fixture::new(3);
     let place = fixture.place(38);
-    fixture.core.cx.file.committed = Seq(20);
+    fixture.core.cx.file.set_committed(Seq(20));
     fixture.flip(place);
     let out = fixture.load(CLIENT, 38);
     assert!(asked(&out).is_empty());
     let out = fixture.wait(100);
     assert!(asked(&out).is_empty());
-    assert!(fixture.core.cx.bad_from().is_some(), "the damage is reported");
-    fixture.core.cx.file.committed = fixture.core.cx.file.shelf.tip().seq;
+    assert!(local_file::bad_from(&fixture.core.cx).is_some(), "the damage is reported");
+    fixture.core.cx.file.set_committed(fixture.core.cx.file.tip().seq);
     let out = fixture.wait(100);
     let (_, request) = asked(&out).remove(0);
     let good = fixture.good.clone();
@@ -347,13 +348,15 @@ fn blocks_that_may_be_uncommitted_are_not_repaired_from_other_nodes() {
 /// can be cut back, the transactions that it has shown must be read again.
 fn fork(committed: Seq, offset: impl Fn(&Shelf) -> u64) -> (Fixture, Kind) {
     let mut fixture = Fixture::new(3);
-    let base_hash = wire::put_chain(fixture.core.cx.file.shelf.base_hash());
+    let base_hash = wire::put_chain(fixture.core.cx.file.base_hash());
     let generation = pb::GenerationRecord { number: 1, base_hash, ..Default::default() };
     fixture.core.cx.control = agreed(generation.clone());
     fixture.core.role.follow(Epoch(1), NodeId(2), BootId(22), &mut fixture.core.cx);
-    (fixture.core.cx.voter.promised, fixture.core.cx.voter.promise_durable) = (Epoch(1), Epoch(1));
-    fixture.core.cx.file.committed = committed;
-    let tip = |seq| Some(wire::put_tip(&fixture.core.cx.file.shelf.tip_at(seq).unwrap().unwrap()));
+    fixture.core.cx.voter.promise(Epoch(1));
+    voter::on_promise_durable(Epoch(1), &mut fixture.core.cx);
+    fixture.core.cx.file.set_committed(committed);
+    let tip =
+        |seq| Some(wire::put_tip(&fixture.core.cx.file.shelf().tip_at(seq).unwrap().unwrap()));
     let common = rep::CommonPoint {
         epoch: 1,
         boot: 22,
@@ -362,8 +365,8 @@ fn fork(committed: Seq, offset: impl Fn(&Shelf) -> u64) -> (Fixture, Kind) {
         point: tip(Seq(20)),
         newer_mismatch: tip(Seq(21)),
     };
-    let offset = offset(&fixture.core.cx.file.shelf);
-    fixture.core.cx.file.shelf.forget_undo();
+    let offset = offset(fixture.core.cx.file.shelf());
+    fixture.core.cx.file.shelf_mut().forget_undo();
     fixture.flip(offset);
     (fixture, Kind::CommonPoint(common))
 }
@@ -375,17 +378,17 @@ fn a_damaged_end_that_differs_from_the_masters_is_cut_off_or_left_to_the_next_st
     let end_of_20 = |shelf: &Shelf| shelf.end_of(Seq(20)).unwrap() - 5;
     for (committed, goes_on) in [(Seq(3), true), (Seq(20), false)] {
         let (mut fixture, common) = fork(committed, end_of_20);
-        let tip = fixture.core.cx.file.shelf.tip();
+        let tip = fixture.core.cx.file.tip();
         fixture.says(2, common);
-        assert_eq!(fixture.core.cx.file.shelf.tip(), tip, "what it would keep can't be read");
+        assert_eq!(fixture.core.cx.file.tip(), tip, "what it would keep can't be read");
         fixture.wait(DAMAGED_TAIL_PATIENCE_MS - 100);
-        assert!(fixture.core.cx.voter.recovering.is_none() && !fixture.core.cx.is_exited());
+        assert!(fixture.core.cx.voter.recovering().is_none() && !fixture.core.cx.is_exited());
         let out = fixture.wait(200);
         let exits = out.iter().any(|action| matches!(action, Action::Exit { failed: true, .. }));
         assert_eq!((exits, fixture.core.cx.is_exited()), (!goes_on, !goes_on));
         if goes_on {
-            assert_eq!(fixture.core.cx.voter.recovering.unwrap().bound, Some(tip));
-            assert!(fixture.core.cx.file.shelf.tip().seq < Seq(20), "all of it is fetched again");
+            assert_eq!(fixture.core.cx.voter.recovering().unwrap().bound, Some(tip));
+            assert!(fixture.core.cx.file.tip().seq < Seq(20), "all of it is fetched again");
         }
     }
 }
@@ -398,7 +401,7 @@ fn a_wrong_table_is_corrected_without_other_nodes() {
     let out = fixture.load(CLIENT, 20);
     assert!(asked(&out).is_empty());
     assert!(sent_to(&out, CLIENT).len() > 1000);
-    assert_eq!((fixture.core.cx.damage.vouched, fixture.core.cx.damage.repaired), (1, 0));
+    assert_eq!((fixture.core.cx.damage.vouched(), fixture.core.cx.damage.repaired()), (1, 0));
     assert!(fixture.is_healed() && fixture.kept().is_empty());
 }
 
@@ -423,7 +426,7 @@ fn a_node_alone_disconnects_only_the_client_that_needs_the_damaged_block() {
     let [(CLIENT, why)] = &closed[..] else { panic!("{closed:?}") };
     assert!(why.contains("alone") && why.contains("backup"), "{why}");
     assert!(sent_to(&fixture.load(OTHER, 3), OTHER).len() > 1000);
-    let report = fixture.core.cx.rot_report().unwrap();
+    let report = local_file::rot_report(&fixture.core.cx).unwrap();
     assert!(report.bad[0].why.contains("backup"), "{}", report.bad[0].why);
 }
 
@@ -451,7 +454,11 @@ fn many_blocks_of_one_transaction_are_repaired_together() {
             fixture.gives(peer, &request, &good);
         }
     }
-    assert!(answered > 1000 && fixture.is_healed(), "{:?}", fixture.core.cx.rot_report());
+    assert!(
+        answered > 1000 && fixture.is_healed(),
+        "{:?}",
+        local_file::rot_report(&fixture.core.cx)
+    );
 }
 
 /// The state after an election: node 2 is the master of this generation.
@@ -494,19 +501,19 @@ fn agreed(generation: pb::GenerationRecord) -> crate::control::State {
 #[test]
 fn a_base_is_checked_with_the_agreed_list_from_a_peer() {
     let mut fixture = Fixture::new(3);
-    let end = fixture.core.cx.file.shelf.base_end();
+    let end = fixture.core.cx.file.shelf().base_end();
     let mut lister = Lister::new(64);
     lister.push(&fixture.good[..end as usize]);
     let list = lister.finish();
     let record = pb::GenerationRecord {
         number: 1,
-        base_hash: wire::put_chain(fixture.core.cx.file.shelf.base_hash()),
+        base_hash: wire::put_chain(fixture.core.cx.file.base_hash()),
         block_root: wire::put_root(Some(list.root())),
         ..Default::default()
     };
     fixture.core.cx.control = agreed(record);
     fixture.flip(10);
-    fixture.core.cx.doubt(Generation(1), 0);
+    local_file::doubt(Generation(1), 0, &mut fixture.core.cx);
     let out = fixture.step(Input::Tick);
     let lists: Vec<_> = messages(&out)
         .into_iter()
@@ -528,10 +535,10 @@ fn a_base_is_checked_with_the_agreed_list_from_a_peer() {
     let (peer, request) = asked(&out).remove(0);
     let good = fixture.good.clone();
     fixture.gives(peer, &request, &good);
-    assert!(fixture.is_healed(), "{:?}", fixture.core.cx.rot_report());
+    assert!(fixture.is_healed(), "{:?}", local_file::rot_report(&fixture.core.cx));
     // The list is kept, for this node and for others.
     assert!(
-        fixture.core.cx.list_here(Generation(1), fixture.core.cx.file.shelf.base_hash()).is_some()
+        fixture.core.cx.file.list_here(Generation(1), fixture.core.cx.file.base_hash()).is_some()
     );
 }
 
@@ -540,22 +547,22 @@ fn a_base_is_checked_with_the_agreed_list_from_a_peer() {
 fn the_base_of_the_first_generation_is_checked_by_its_hash() {
     let mut fixture = Fixture::new(3);
     fixture.flip(10);
-    fixture.core.cx.doubt(Generation(1), 0);
+    local_file::doubt(Generation(1), 0, &mut fixture.core.cx);
     let out = fixture.step(Input::Tick);
     let (peer, request) = asked(&out).remove(0);
     let good = fixture.good.clone();
     fixture.gives(peer, &request, &good);
-    assert!(fixture.is_healed(), "{:?}", fixture.core.cx.rot_report());
+    assert!(fixture.is_healed(), "{:?}", local_file::rot_report(&fixture.core.cx));
 }
 
 // ---- blocks for other nodes ----
 
 fn request(fixture: &Fixture, seq: Seq, offset: u64, len: u32) -> rep::RepairRequest {
-    let anchor = fixture.core.cx.file.shelf.tip_at(seq).unwrap().unwrap();
+    let anchor = fixture.core.cx.file.shelf().tip_at(seq).unwrap().unwrap();
     rep::RepairRequest {
         id: 5,
         generation: 1,
-        base_hash: wire::put_chain(fixture.core.cx.file.shelf.base_hash()),
+        base_hash: wire::put_chain(fixture.core.cx.file.base_hash()),
         offset,
         len,
         anchor: Some(wire::put_tip(&anchor)),
@@ -595,7 +602,7 @@ fn other_nodes_get_only_bytes_that_are_committed_and_equal_in_both_files() {
     assert_eq!(refused(&mut fixture, stranger, "it lacks the file"), 1);
     let long = rep::RepairRequest { len: (64 << 10) + 1, ..asks.clone() };
     assert_eq!(refused(&mut fixture, long, ""), 0, "no answer, and a line in the log");
-    fixture.core.cx.file.committed = Seq(29);
+    fixture.core.cx.file.set_committed(Seq(29));
     assert_eq!(refused(&mut fixture, asks, "does not know that seq 30 is committed"), 1);
 }
 
@@ -634,16 +641,16 @@ fn a_master_whose_slave_reports_wrong_data_repairs_its_own_file() {
     fixture.disk.flip_table(FIRST, place);
     crate::node::testing::make_open_master(&mut fixture.core, 0);
     // Object 20 is stored by the transaction after this one.
-    let before = (0..40).map(|seq| fixture.core.cx.file.shelf.tip_at(Seq(seq)).unwrap().unwrap());
+    let before = (0..40).map(|seq| fixture.core.cx.file.shelf().tip_at(Seq(seq)).unwrap().unwrap());
     let before = before.filter(|tip| tip.offset <= place).last().unwrap();
-    let tip = fixture.core.cx.file.shelf.tip();
+    let tip = fixture.core.cx.file.tip();
     let Role::Master(master) = &mut fixture.core.role else { panic!("no master") };
     let follower = crate::replication::follower::Follower::new(tip, Default::default(), at(0));
     master.set_started(tip.seq, NodeId(2), follower);
     let reply = rep::AppendReply {
         boot: 11,
         generation: 1,
-        base_hash: wire::put_chain(fixture.core.cx.file.shelf.base_hash()),
+        base_hash: wire::put_chain(fixture.core.cx.file.base_hash()),
         durable: Some(wire::put_tip(&before)),
         bad_after: Some(Box::new(wire::put_tip(&before))),
         ..Default::default()
@@ -663,10 +670,10 @@ fn a_master_whose_slave_reports_wrong_data_repairs_its_own_file() {
 #[test]
 fn a_slave_that_receives_the_same_wrong_data_twice_tells_its_master() {
     let mut fixture = Fixture::new(3);
-    let tip = fixture.core.cx.file.shelf.tip();
+    let tip = fixture.core.cx.file.tip();
     fixture.core.role.follow(Epoch(1), NodeId(2), BootId(22), &mut fixture.core.cx);
-    fixture.core.cx.voter.promised = Epoch(1);
-    fixture.core.cx.voter.promise_durable = Epoch(1);
+    fixture.core.cx.voter.promise(Epoch(1));
+    voter::on_promise_durable(Epoch(1), &mut fixture.core.cx);
     let meta = crate::shelf::TxMeta {
         kind: crate::shelf::Kind::Commit,
         epoch: Epoch(1),
@@ -681,7 +688,7 @@ fn a_slave_that_receives_the_same_wrong_data_twice_tells_its_master() {
         epoch: 1,
         boot: 22,
         generation: 1,
-        base_hash: wire::put_chain(fixture.core.cx.file.shelf.base_hash()),
+        base_hash: wire::put_chain(fixture.core.cx.file.base_hash()),
         prev: Some(wire::put_tip(&tip)),
         transactions: bytes.into(),
         commit: Some(wire::put_tip(&tip)),

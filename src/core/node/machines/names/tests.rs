@@ -39,7 +39,7 @@ fn a_removed_file_and_link_are_restored_within_a_second_and_the_file_is_verified
     disk.remove(CURRENT).unwrap();
     tick(&mut core, 2 * NAMES_EVERY_MS);
     assert_eq!(disk.read_link(CURRENT).unwrap().as_deref(), Some(FIRST));
-    assert_eq!(Shelf::open(&*disk, FIRST).unwrap().shelf.tip(), core.cx.file.shelf.tip());
+    assert_eq!(Shelf::open(&*disk, FIRST).unwrap().shelf.tip(), core.cx.file.tip());
     assert_eq!(core.names.files_report(&core.cx).unwrap().restored, 2);
     assert!(core.scrub.scrubbing(&core.cx).running, "it verifies the file");
 }
@@ -48,19 +48,19 @@ fn a_removed_file_and_link_are_restored_within_a_second_and_the_file_is_verified
 fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
     let (mut core, _) = node();
     assert!(matches!(core.role, Role::None));
-    let before = core.cx.file.durable;
+    let before = core.cx.file.durable();
     let nameless = Some("no room".to_owned());
     core.names.on_checked(Looked { nameless, ..Looked::default() }, &mut core.cx);
-    commit(&mut core.cx.file.shelf, &[(0, b"more", &[])]);
-    let (generation, tip) = (core.cx.file.shelf.generation(), core.cx.file.shelf.tip());
-    core.cx.on_appended(generation, tip);
-    assert_eq!((core.cx.file.durable, tip.seq), (before, Seq(before.seq.0 + 1)));
+    commit(core.cx.file.shelf_mut(), &[(0, b"more", &[])]);
+    let (generation, tip) = (core.cx.file.generation(), core.cx.file.tip());
+    core.cx.file.on_appended(generation, tip);
+    assert_eq!((core.cx.file.durable(), tip.seq), (before, Seq(before.seq.0 + 1)));
     assert!(
         !core.role.in_step(&core.cx) && core.role.failing(&core.cx).unwrap().contains("no room")
     );
     assert!(full_beat(&core).report().state.contains("has lost its name"));
     core.names.on_checked(Looked::default(), &mut core.cx);
-    assert_eq!(core.cx.file.durable, tip);
+    assert_eq!(core.cx.file.durable(), tip);
     assert_eq!(core.role.failing(&core.cx), None);
     assert_eq!(core.names.files_report(&core.cx), None, "nothing is missing any more");
 }
@@ -75,7 +75,7 @@ fn a_mark_that_is_being_removed_is_not_restored() {
         end: 9,
         bound: None,
     };
-    core.cx.voter.recovering = Some(loss);
+    core.cx.voter.begin_recovery(loss);
     assert_eq!(expected(&core.cx).loss, Some(loss));
     core.cx.disk(Purpose::Recovered, DiskTask::Remove { names: Vec::new() });
     assert_eq!(expected(&core.cx).loss, None);

@@ -12,7 +12,7 @@ use packmaster_proto::control::{ProxyForgotten, ProxyReport};
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{ROOT_HOLDER_SILENT_MS, Retry};
-use crate::node::ground::context::Context;
+use crate::node::ground::{Context, consensus, peers};
 use crate::types::{BootId, Now};
 
 /// A proxy is forgotten after this many checks in a row that have not found it. Checks are counted instead of time, so that it does
@@ -36,8 +36,8 @@ impl Expiry {
     pub fn poll_root(&mut self, blocker: Option<BootId>, own: &[ProxyReport], cx: &mut Context) {
         let is_silent = |proxy: &BootId| {
             let others = cx.control.members().map(|member| member.id);
-            let heard = others.filter(|id| *id != cx.setup.id && cx.is_heard(*id));
-            let beats = heard.filter_map(|id| cx.peers.health.beat(id));
+            let heard = others.filter(|id| *id != cx.setup.id && peers::is_heard(*id, cx));
+            let beats = heard.filter_map(|id| cx.peers.health().beat(id));
             beats
                 .flat_map(|beat| &beat.report().proxies)
                 .chain(own)
@@ -53,16 +53,20 @@ impl Expiry {
         {
             slog::info!(cx.log, "forgetting a silent proxy that holds the oid of the missing root";
                 "id" => format!("{:016x}", proxy.0));
-            cx.propose(Kind::ProxyForgotten(ProxyForgotten { proxy: proxy.0, enrolled }));
+            consensus::propose(
+                Kind::ProxyForgotten(ProxyForgotten { proxy: proxy.0, enrolled }),
+                cx,
+            );
         }
     }
 
     /// `own`: the proxies that use this node.
     pub fn poll(&mut self, own: &[ProxyReport], cx: &mut Context) {
         let me = cx.setup.id;
-        let heard = cx.control.members().map(|it| it.id).filter(|id| *id != me && cx.is_heard(*id));
+        let heard =
+            cx.control.members().map(|it| it.id).filter(|id| *id != me && peers::is_heard(*id, cx));
         let heard: Vec<_> = heard.collect();
-        let master = cx.followed_master().map(|(_, id)| id);
+        let master = peers::followed_master(cx).map(|(_, id)| id);
         let voters = cx.control.raft_voters();
         let present = voters.iter().filter(|id| **id == me || heard.contains(id)).count();
         if master.is_none() || 2 * present <= voters.len() {
@@ -70,7 +74,7 @@ impl Expiry {
         }
         let missed = |(id, _)| (id, self.missed.get(&id).map_or(1, |it| it + 1));
         self.missed = cx.control.proxies().map(missed).collect();
-        let beats = heard.iter().filter_map(|id| cx.peers.health.beat(*id));
+        let beats = heard.iter().filter_map(|id| cx.peers.health().beat(*id));
         for proxy in beats.flat_map(|beat| &beat.report().proxies).chain(own) {
             self.missed.remove(&BootId(proxy.id));
         }
@@ -78,7 +82,7 @@ impl Expiry {
         let gone: Vec<_> = cx.control.proxies().filter(|(id, _)| is_gone(*id)).collect();
         for (id, enrolled) in gone {
             slog::info!(cx.log, "forgetting a silent proxy"; "id" => format!("{:016x}", id.0));
-            cx.propose(Kind::ProxyForgotten(ProxyForgotten { proxy: id.0, enrolled }));
+            consensus::propose(Kind::ProxyForgotten(ProxyForgotten { proxy: id.0, enrolled }), cx);
         }
     }
 }

@@ -15,9 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::proof::chain_at;
 use crate::durus::{OIDS_AT_ONCE, Unread};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled, bad};
-use crate::node::ground::io::Action;
-use crate::node::ground::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
+use crate::node::ground::{Action, Context, Handled, LOADED_WINDOW_BYTES, LOADS_MAX, bad};
 use crate::replication::requests::put_oid_set;
 use crate::replication::wire::put_chain;
 use crate::types::{ConnId, Generation, LinkId, Oid, Seq};
@@ -32,8 +30,8 @@ const LOADED_BYTES_MAX: usize = 1 << 20;
 /// The newest transaction that proxies may see. With durability `local`, the master shows more to its own clients.
 pub fn newest(cx: &Context) -> Seq {
     match mutants::broken(Mutant::ProxyFedUncommitted) {
-        true => cx.file.shelf.indexed(),
-        false => cx.file.shelf.indexed().min(cx.file.committed),
+        true => cx.file.shelf().indexed(),
+        false => cx.file.shelf().indexed().min(cx.file.committed()),
     }
 }
 
@@ -50,7 +48,7 @@ impl Flip {
     pub fn new(from: Generation, removed: &RoaringTreemap, cx: &Context) -> Flip {
         let none = RoaringTreemap::new();
         let removed = if mutants::broken(Mutant::ProxyNotToldOfPack) { &none } else { removed };
-        Flip { from, at: newest(cx).max(cx.file.shelf.cut()), removed: put_oid_set(removed) }
+        Flip { from, at: newest(cx).max(cx.file.shelf().cut()), removed: put_oid_set(removed) }
     }
 }
 
@@ -102,7 +100,7 @@ impl Feed {
 
     /// Whether the proxy knows all that this node has committed.
     pub fn is_at_end(&self, cx: &Context) -> bool {
-        (self.seq, self.generation) == (newest(cx), cx.file.shelf.generation())
+        (self.seq, self.generation) == (newest(cx), cx.file.generation())
     }
 
     pub fn on_ping(&mut self, ping: &pb::Ping) {
@@ -128,16 +126,16 @@ impl Feed {
 
     /// Sends at most one message with changes, and answers at most one load. Returns whether more can be done at once.
     pub fn serve(&mut self, flip: Option<&Flip>, reads: &mut u64, cx: &mut Context) -> bool {
-        let end = (newest(cx), cx.file.shelf.generation());
+        let end = (newest(cx), cx.file.generation());
         // The proxy may come from a node that is ahead.
-        if self.seq > end.0 || self.generation > end.1 || end.0 < cx.file.shelf.cut() {
+        if self.seq > end.0 || self.generation > end.1 || end.0 < cx.file.shelf().cut() {
             return false;
         }
         let lacks_chain = std::mem::take(&mut self.lacks_chain);
         if (self.seq, self.generation) != end || self.unproved.is_some() || lacks_chain {
             let next = if self.unproved.is_some() { None } else { self.next(flip, cx) };
             let feed = next.unwrap_or_else(|| self.gap(cx));
-            let acknowledged_seq = cx.acknowledged().min(self.seq).0;
+            let acknowledged_seq = cx.acknowledged.upto().min(self.seq).0;
             let chain = chain_at(self.generation, self.seq, cx).map(put_chain).unwrap_or_default();
             self.send(Kind::Feed(pb::Feed { acknowledged_seq, chain, ..feed }), cx);
         }
@@ -145,7 +143,7 @@ impl Feed {
             return true;
         }
         if self.sent_bytes - self.arrived_bytes >= LOADED_WINDOW_BYTES
-            || !cx.file.shelf.knows_state(self.seq)
+            || !cx.file.shelf().knows_state(self.seq)
         {
             return false;
         }
@@ -158,11 +156,11 @@ impl Feed {
     /// None if this node does not know what follows the proxy's position.
     fn next(&mut self, flip: Option<&Flip>, cx: &Context) -> Option<pb::Feed> {
         let (mut feed, mut end) = (pb::Feed::default(), newest(cx));
-        if self.generation < cx.file.shelf.generation() {
+        if self.generation < cx.file.generation() {
             let flip = flip.filter(|flip| flip.from == self.generation)?;
             end = end.min(flip.at);
             if self.seq >= end {
-                self.generation = cx.file.shelf.generation();
+                self.generation = cx.file.generation();
                 feed.packed = Some(pb::Packed {
                     generation: self.generation.0,
                     removed: flip.removed.clone(),
@@ -171,7 +169,7 @@ impl Feed {
         }
         let mut count = 0;
         while self.seq < end && feed.changes.len() < CHANGES_MAX && count < CHANGED_OIDS_MAX {
-            let (commit_id, oids) = cx.file.checker.transaction(self.seq.next())?;
+            let (commit_id, oids) = cx.file.checker().transaction(self.seq.next())?;
             self.seq = self.seq.next();
             count += oids.len();
             let (commit_id, oids) =
@@ -182,15 +180,15 @@ impl Feed {
     }
 
     fn gap(&mut self, cx: &Context) -> pb::Feed {
-        (self.seq, self.generation) = (newest(cx), cx.file.shelf.generation());
-        let has_root = cx.file.shelf.contains(Oid::ROOT);
+        (self.seq, self.generation) = (newest(cx), cx.file.generation());
+        let has_root = cx.file.shelf().contains(Oid::ROOT);
         let proved_from = self.unproved.take().unwrap_or_default().0;
         let gap = pb::Gap { seq: self.seq.0, generation: self.generation.0, has_root, proved_from };
         pb::Feed { gap: Some(gap), ..pb::Feed::default() }
     }
 
     fn answer(&mut self, load: pb::Load, reads: &mut u64, cx: &mut Context) {
-        let shelf = &cx.file.shelf;
+        let shelf = cx.file.shelf();
         let at = Some(Seq(load.seq)).filter(|at| shelf.knows_state(*at)).unwrap_or(self.seq);
         let oids = load.oids.iter().copied().map(Oid);
         let (mut loaded, mut bytes) =

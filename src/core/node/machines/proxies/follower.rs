@@ -12,8 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::feed::{self, Feed, Flip};
 use super::proof::{Claim, Proof};
 use crate::durus::{Answer, Ask, Limits};
-use crate::node::ground::context::{Context, Handled, bad};
-use crate::node::ground::io::Action;
+use crate::node::ground::{Action, Context, Handled, bad, peers};
 use crate::replication::requests::{self, Reply, Request};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 
@@ -165,7 +164,7 @@ impl Follower {
             (said.seq, said.generation) = (claim.seq.0, claim.generation.0);
         }
         if let Some((_, master)) =
-            cx.followed_master().filter(|(epoch, _)| epoch.0 == register.epoch)
+            peers::followed_master(cx).filter(|(epoch, _)| epoch.0 == register.epoch)
         {
             cx.send(master, peer_message::Kind::Register(register));
         }
@@ -198,7 +197,8 @@ impl Follower {
         if let Some(why) = self.refusal(&request.ask, cx) {
             let reply = Reply { epoch, boot, id, answer: Answer::Refused(why) };
             self.send(Kind::Reply(requests::put_reply(reply)), cx);
-        } else if let Some((_, master)) = cx.followed_master().filter(|(of, _)| *of == epoch) {
+        } else if let Some((_, master)) = peers::followed_master(cx).filter(|(of, _)| *of == epoch)
+        {
             cx.ask(master, request);
         }
         Ok(())

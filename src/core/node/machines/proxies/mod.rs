@@ -23,8 +23,7 @@ use self::feed::Flip;
 use self::follower::Follower;
 use crate::admin::shell::printable;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, Retry};
-use crate::node::ground::context::{Context, Handled, bad};
-use crate::node::ground::io::Action;
+use crate::node::ground::{Action, Context, Handled, bad, local_file, peers};
 use crate::replication::requests::{self, Reply};
 use crate::shelf::Prefetched;
 use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
@@ -118,7 +117,7 @@ impl Proxies {
 
     pub fn on_reply(&mut self, from: NodeId, reply: Reply, cx: &mut Context) {
         if let Some(follower) = self.follower(reply.boot)
-            && cx.believes_answer(from, &reply.answer)
+            && peers::believes_answer(from, &reply.answer, cx)
         {
             follower.send(Kind::Reply(requests::put_reply(reply)), cx);
         }
@@ -162,7 +161,7 @@ impl Proxies {
     }
 
     pub fn on_prefetched(&mut self, number: ConnId, read: Prefetched, cx: &mut Context) {
-        cx.file.shelf.give(read);
+        cx.file.shelf().give(read);
         let followers = self.links.values_mut().filter_map(|link| link.follower.as_mut());
         followers.for_each(|follower| follower.on_read(number));
         self.due_us = 0;
@@ -238,7 +237,7 @@ impl Proxies {
 
     /// Notes the proxies whose positions other nodes have proved.
     fn learn_known(&mut self, cx: &Context) {
-        let beats = cx.control.members().filter_map(|member| cx.peers.health.beat(member.id));
+        let beats = cx.control.members().filter_map(|member| cx.peers.health().beat(member.id));
         let reports = beats.flat_map(|beat| &beat.report().proxies);
         self.known
             .extend(reports.filter(|report| !report.unproved).map(|report| BootId(report.id)));
@@ -258,13 +257,13 @@ impl Proxies {
 }
 
 fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
-    let (me, master) = (cx.setup.id, cx.followed_master());
+    let (me, master) = (cx.setup.id, peers::followed_master(cx));
     NodeState {
         epoch: master.map_or(0, |(epoch, _)| epoch.0),
-        serves: serving && cx.voter.quarantined.is_none() && cx.is_current_file(),
-        hears_master: master.is_some_and(|(_, id)| id == me || cx.is_heard(id)),
+        serves: serving && cx.voter.quarantined().is_none() && local_file::is_current_file(cx),
+        hears_master: master.is_some_and(|(_, id)| id == me || peers::is_heard(id, cx)),
         is_master: master.is_some_and(|(_, id)| id == me),
-        drained: cx.control.sends_clients_away(me) || cx.is_leaving(),
+        drained: cx.control.sends_clients_away(me) || cx.stopping.is_leaving(),
         counts,
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::feed::newest;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::Context;
+use crate::node::ground::Context;
 use crate::shelf::Shelf;
 use crate::types::{Chain, CommitId, Generation, Seq};
 
@@ -49,7 +49,7 @@ impl Claim {
 
     /// `is_known`: this process has seen the proxy with a position in its history.
     pub fn judge(&self, is_known: bool, cx: &Context) -> Proof {
-        let (shelf, newest) = (&cx.file.shelf, newest(cx));
+        let (shelf, newest) = (cx.file.shelf(), newest(cx));
         // A generation begins with an election, whose transaction follows all positions in earlier generations.
         let lacks_start = self.generation < shelf.generation() && self.seq == newest;
         if self.seq > newest || self.generation > shelf.generation() || lacks_start {
@@ -77,9 +77,9 @@ impl Claim {
 /// The chain that the committed transaction `seq` has in `generation`; zeros if it is before that generation's cut. None if no open
 /// file shows it.
 pub fn chain_at(generation: Generation, seq: Seq, cx: &Context) -> Option<Chain> {
-    let mut shelf = &cx.file.shelf;
+    let mut shelf = cx.file.shelf();
     while shelf.generation() > generation {
-        let older = cx.file.old.get(&Generation(shelf.generation().0 - 1))?;
+        let older = cx.file.old().get(&Generation(shelf.generation().0 - 1))?;
         let is_parent = older.tip_at(shelf.cut()).ok()??.chain == shelf.seal().previous_chain;
         // After the cut, the older file may end with transactions that were never committed.
         let has_it =

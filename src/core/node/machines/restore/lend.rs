@@ -10,7 +10,7 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use super::{Restoring, start};
-use crate::node::ground::context::{Context, Handled, bad};
+use crate::node::ground::{Context, Handled, bad, jobs};
 use crate::pack::{JobError, JobOutcome};
 use crate::shelf::restore::{COMPARED_BYTES_MAX, Done, Work};
 use crate::storage::CHECK_BLOCK;
@@ -52,7 +52,7 @@ impl Restoring {
         let layers = self.layers(Generation(generation), cx);
         let job = start(Work::Compare { layers, range: offset..end, sums }, cx);
         if let Some(earlier) = self.lending.jobs.insert(from, Comparison { job, id }) {
-            cx.cancel_job(earlier.job);
+            jobs::cancel_job(earlier.job, cx);
         }
         Ok(())
     }
@@ -60,11 +60,11 @@ impl Restoring {
     /// The files that have this node's bytes of that generation.
     fn layers(&self, generation: Generation, cx: &Context) -> Vec<Piece> {
         let whole = |name: &str| Piece { offset: 0, name: name.to_owned() };
-        let open = cx.shelf_of(generation).filter(|shelf| !shelf.is_placeholder());
+        let open = cx.file.shelf_of(generation).filter(|shelf| !shelf.is_placeholder());
         let mut layers = Vec::from_iter(open.map(|shelf| whole(shelf.name())));
         let kept = self.kept.iter().filter(|kept| kept.generation == generation);
         layers.extend(kept.flat_map(|kept| kept.layers()));
-        if layers.is_empty() && generation < cx.file.shelf.generation() {
+        if layers.is_empty() && generation < cx.file.generation() {
             let names = cx.setup.disk.list().unwrap_or_default();
             let older = names.iter().rfind(|name| generation_of(name) == Some(generation));
             layers.extend(older.map(|name| whole(name)));

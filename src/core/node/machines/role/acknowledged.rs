@@ -7,8 +7,7 @@ use crate::durus::Answer;
 use crate::milestones::{self, Milestone};
 use crate::mutants;
 use crate::mutants::Mutant;
-use crate::node::ground::context::Context;
-use crate::node::ground::events::Event;
+use crate::node::ground::{Context, Event, local_file};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::serve::{Asker, send_answer};
 use crate::replication::quorum::Durability;
@@ -21,8 +20,8 @@ impl Role {
     /// The last transaction that loads on this node can see. It never decreases, except when the file is cut back.
     pub fn visible(&self, cx: &Context) -> Seq {
         match self {
-            Role::Master(_) => cx.file.committed.max(cx.acknowledged.upto),
-            _ => cx.file.committed,
+            Role::Master(_) => cx.file.committed().max(cx.acknowledged.upto()),
+            _ => cx.file.committed(),
         }
     }
 
@@ -30,7 +29,7 @@ impl Role {
     pub fn synced_to(&self, asker: &Asker, cx: &Context) -> Seq {
         match asker.is_of(cx.setup.id) {
             true => self.visible(cx),
-            false => cx.file.committed,
+            false => cx.file.committed(),
         }
     }
 
@@ -56,14 +55,14 @@ impl Role {
         if !master.open {
             return;
         }
-        if cx.acknowledged.upto > cx.file.committed {
-            let oldest = cx.acknowledged.alone.front();
+        if cx.acknowledged.upto() > cx.file.committed() {
+            let oldest = cx.acknowledged.alone().front();
             report.alone_ms = oldest.map_or(0, |(_, at)| cx.now.since_ms(*at));
         }
-        let waited_ms = cx.now.since_ms(cx.acknowledged.moved);
+        let waited_ms = cx.now.since_ms(cx.acknowledged.moved());
         if let Some((seq, _)) = master.in_flight.first_key_value()
-            && cx.durability() == Durability::All
-            && *seq <= cx.file.committed
+            && cx.settings.durability == Durability::All
+            && *seq <= cx.file.committed()
             && waited_ms >= WAITS_MS
         {
             report.waits_for = master.quorum.lacking(*seq).map(|voter| voter.0).collect();
@@ -76,7 +75,7 @@ impl Role {
         let now = cx.now;
         let Role::Master(master) = &*self else { return };
         if master.in_flight.is_empty() {
-            cx.acknowledged.moved = now;
+            cx.acknowledged.begin_wait(now);
         }
     }
 
@@ -85,17 +84,14 @@ impl Role {
     /// Called when more is committed or durable here, or when the setting has changed. Answers commits that waited for
     /// that.
     pub fn advance_acknowledged(&mut self, cx: &mut Context) {
-        let (me, durability) = (cx.setup.id, cx.durability());
+        let (me, durability) = (cx.setup.id, cx.settings.durability);
         let Role::Master(master) = &*self else { return };
         if master.has_new_voters {
             return;
         }
         let mark = master.quorum.acknowledged(durability, me).unwrap_or_default();
-        if mark > cx.acknowledged.upto {
-            cx.acknowledged.upto = mark;
-            cx.acknowledged.moved = cx.now;
-        }
-        cx.note_alone();
+        cx.acknowledged.advance(mark, cx.now);
+        local_file::note_alone(cx);
         cx.tell(Event::Committed);
         self.answer_acknowledged(cx);
     }
@@ -105,7 +101,7 @@ impl Role {
 pub(super) fn told_to(asker: &Asker, cx: &Context) -> Seq {
     let elsewhere = !asker.is_of(cx.setup.id);
     match elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {
-        true => cx.acknowledged.upto.min(cx.file.committed),
-        false => cx.acknowledged.upto,
+        true => cx.acknowledged.upto().min(cx.file.committed()),
+        false => cx.acknowledged.upto(),
     }
 }

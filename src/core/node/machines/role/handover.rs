@@ -9,7 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{HOLD_COMMITS_AGAIN_MS, HOLD_COMMITS_MS};
-use crate::node::ground::context::Context;
+use crate::node::ground::Context;
 use crate::node::machines::role::Role;
 use crate::types::{NodeId, Now};
 
@@ -53,9 +53,9 @@ impl Role {
     pub fn drained_for(&self, cx: &Context) -> Option<NodeId> {
         let heir = self.holds_for(cx)?;
         let Role::Master(master) = self else { return None };
-        let tip = cx.file.shelf.tip();
+        let tip = cx.file.tip();
         let has_all = master.followers.get(&heir).is_some_and(|it| it.acked() == tip);
-        (has_all && cx.file.committed == tip.seq).then_some(heir)
+        (has_all && cx.file.committed() == tip.seq).then_some(heir)
     }
 
     /// Returns false while commits are held.

@@ -9,7 +9,7 @@ use roaring::RoaringTreemap;
 
 use crate::delays::RESERVATION_MS;
 use crate::durus::{Answer, CommitAsk, Requested, Reservation};
-use crate::node::ground::context::Context;
+use crate::node::ground::Context;
 use crate::node::machines::role::Role;
 use crate::node::machines::role::serve::{Asker, send_answer, send_sign_of_life};
 use crate::types::{Oid, Seq};
@@ -31,7 +31,7 @@ impl Role {
         match master.reservations.ask(reservation, cx.now) {
             Requested::New => {}
             Requested::Waiting => send_sign_of_life(asker, cx),
-            Requested::Granted => send_answer(asker, Answer::Reserved(cx.file.shelf.tip().seq), cx),
+            Requested::Granted => send_answer(asker, Answer::Reserved(cx.file.tip().seq), cx),
         }
     }
 
@@ -72,8 +72,8 @@ impl Role {
     /// Answers clients that wait for the first root: with the committed seq if it exists, or with 0 if the client may
     /// create it.
     pub fn poll_first_root(&mut self, cx: &mut Context) {
-        let (now, committed) = (cx.now, cx.file.committed);
-        let has_root = cx.file.shelf.contains(Oid::ROOT);
+        let (now, committed) = (cx.now, cx.file.committed());
+        let has_root = cx.file.shelf().contains(Oid::ROOT);
         let Some(master) = self.master().filter(|master| master.open) else { return };
         let mut told = Vec::new();
         if has_root {
@@ -130,7 +130,7 @@ impl Role {
                 slog::warn!(cx.log, "can't check a delayed commit"; "why" => why.why());
             }
         }
-        let tip = cx.file.shelf.tip().seq;
+        let tip = cx.file.tip().seq;
         // One of them may be a large commit, which is being built now. If a reservation began now, that commit would be
         // delayed again, and built again after that.
         let Some(master) = self.master().filter(|master| master.preparing.is_none()) else {

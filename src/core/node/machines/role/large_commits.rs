@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::durus::CommitAsk;
-use crate::node::ground::context::Context;
+use crate::node::ground::Context;
 use crate::node::machines::role::Role;
 use crate::node::machines::role::serve::Asker;
 use crate::shelf::Building;
@@ -31,7 +31,7 @@ pub(super) fn is_large(commit: &CommitAsk, cx: &Context) -> bool {
 impl Role {
     /// Begins to build the commit's transaction. `prepare_on` does the rest.
     pub fn prepare(&mut self, asker: Asker, commit: Arc<CommitAsk>, cx: &mut Context) {
-        let building = Building::new(&cx.file.shelf.tip().chain, &commit.records);
+        let building = Building::new(&cx.file.tip().chain, &commit.records);
         let Some(master) = self.master() else { return };
         assert!(master.preparing.is_none(), "other commits are held meanwhile");
         master.preparing = Some(Preparing { asker, commit, building });

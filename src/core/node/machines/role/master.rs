@@ -14,8 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::delays::Retry;
 use crate::durus::{Answer, BaseOids, CommitAsk, FirstRoot, Holder, OidPool, Reservations};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled, bad};
-use crate::node::ground::events::{Event, MasterOf};
+use crate::node::ground::{Context, Event, Handled, MasterOf, bad, local_file};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::handover::Handover;
 use crate::node::machines::role::large_commits::Preparing;
@@ -155,7 +154,7 @@ impl Master {
 pub(super) fn next_time_us(cx: &Context) -> u64 {
     match mutants::broken(Mutant::TimeGoesBack) {
         true => cx.now.wall_us,
-        false => cx.file.shelf.last_time_us().max(cx.now.wall_us),
+        false => cx.file.shelf().last_time_us().max(cx.now.wall_us),
     }
 }
 
@@ -180,7 +179,7 @@ impl Role {
     }
 
     fn start_epoch(&mut self, cx: &mut Context) {
-        let before = cx.file.shelf.tip();
+        let before = cx.file.tip();
         let time_us = next_time_us(cx);
         let Role::Master(master) = self else { return };
         let floor = master.floor.tip;
@@ -218,15 +217,15 @@ impl Role {
         made: Option<Building>,
         cx: &mut Context,
     ) {
-        let tip = cx.file.shelf.tip();
+        let tip = cx.file.tip();
         let built = match made.filter(|made| made.follows(&tip.chain)) {
             Some(made) => made.finish(meta),
             None => shelf::build(&tip.chain, meta, records),
         };
         let tx = shelf::parse(&built.bytes).expect("a transaction that was just built");
         assert!(meta.epoch >= tip.epoch, "ChainEpochMonotone: {} after {tip}", meta.epoch);
-        cx.extend(&tx, built.bytes.clone());
-        cx.write_appended(tip.offset, built.bytes);
+        cx.file.extend(&tx, built.bytes.clone());
+        local_file::write_appended(tip.offset, built.bytes, cx);
         let me = cx.setup.id;
         if mutants::broken(Mutant::OwnUnsyncedCounts)
             && let Some(master) = self.master()
@@ -243,7 +242,7 @@ impl Role {
         number: Option<u64>,
         cx: &mut Context,
     ) -> Handled {
-        let found = newest_match(points, |tip| cx.file.shelf.find(tip))?;
+        let found = newest_match(points, |tip| cx.file.shelf().find(tip))?;
         let Some(found) = found else {
             return bad(format!(
                 "node {from} has no common point with this node, not even the seal"
@@ -263,8 +262,8 @@ impl Role {
         let common = pb::CommonPoint {
             epoch: epoch.0,
             boot: cx.setup.boot.0,
-            generation: cx.file.shelf.generation().0,
-            base_hash: wire::put_chain(cx.file.shelf.base_hash()),
+            generation: cx.file.generation().0,
+            base_hash: wire::put_chain(cx.file.base_hash()),
             point: Some(wire::put_tip(&found.point)),
             newer_mismatch: found.newer_mismatch.as_ref().map(wire::put_tip),
         };
@@ -276,9 +275,9 @@ impl Role {
     pub fn open(&mut self, cx: &mut Context) {
         let now = cx.now;
         let base = BaseOids {
-            unused: cx.file.shelf.base_unused().cloned(),
-            map_end: cx.file.shelf.map_end(),
-            objects_end: cx.file.shelf.next_free(),
+            unused: cx.file.shelf().base_unused().cloned(),
+            map_end: cx.file.shelf().map_end(),
+            objects_end: cx.file.shelf().next_free(),
             packed_below: cx.control.packed_below(),
         };
         let oid_limit = cx.control.oid_limit();
@@ -320,10 +319,11 @@ impl Role {
     fn may_start(&mut self, is_fetching: bool, cx: &mut Context) -> bool {
         let Role::Master(master) = &*self else { return false };
         let (floor, holder) = (master.floor, master.floor_holder);
-        if !cx.is_current_file() || cx.file.cutting || cx.voter.quarantined.is_some() {
+        if !local_file::is_current_file(cx) || cx.file.cutting() || cx.voter.quarantined().is_some()
+        {
             return false;
         }
-        let lacking = cx.file.shelf.tip().order() < floor.tip.order();
+        let lacking = cx.file.tip().order() < floor.tip.order();
         if lacking && !mutants::broken(Mutant::FloorNotFetched) {
             cx.tell(Event::LacksFloor(floor, holder));
             return false;
@@ -346,8 +346,8 @@ impl Role {
         let of_this_epoch = reply.epoch == master.epoch.0 || mutants::broken(Mutant::OldEpochReply);
         if !of_this_epoch
             || reply.boot != cx.setup.boot.0
-            || reply.generation != cx.file.shelf.generation().0
-            || reply.base_hash[..] != cx.file.shelf.base_hash().0
+            || reply.generation != cx.file.generation().0
+            || reply.base_hash[..] != cx.file.base_hash().0
             || !master.followers.contains_key(&from)
         {
             return Ok(());
@@ -357,7 +357,7 @@ impl Role {
             let bad_after = wire::tip("bad after", Some(&**bad_after)).map_err(text)?;
             slog::warn!(cx.log, "a slave has twice received bytes with a wrong chain: this node checks its own file there";
                 "node" => from.0, "after" => %bad_after);
-            cx.doubt_after(&bad_after);
+            local_file::doubt_after(&bad_after, cx);
         }
         let durable = wire::tip("durable", reply.durable.as_ref()).map_err(text)?;
         if reply.matched {
@@ -382,7 +382,7 @@ impl Role {
         cx: &mut Context,
     ) -> Handled {
         let durable = said.durable;
-        let find = |tip| cx.file.shelf.find(tip).map_err(|error| error.to_string());
+        let find = |tip| cx.file.shelf().find(tip).map_err(|error| error.to_string());
         let ours = find(&durable)?;
         if !ours && !mutants::broken(Mutant::AckBySeqOnly) {
             // The slave has transactions of an earlier epoch that this node lacks. The next append will show it the
@@ -409,7 +409,7 @@ impl Role {
         let epoch = master.epoch;
         let counts = !recovering || mutants::broken(Mutant::RecoveringCounts);
         if counts && master.quorum.acked(from, durable.seq) {
-            cx.peers.health.on_acked(from, epoch.0, durable.seq.0);
+            cx.peers.health_mut().on_acked(from, epoch.0, durable.seq.0);
             self.advance_commit(cx);
         }
         Ok(())
@@ -427,8 +427,8 @@ impl Role {
 
     /// More of the master's own file is durable, which counts like a slave's acknowledgement.
     pub fn on_own_durable(&mut self, cx: &mut Context) {
-        let seq = cx.file.durable.seq;
-        let (promised, me) = (cx.voter.promised, cx.setup.id);
+        let seq = cx.file.durable().seq;
+        let (promised, me) = (cx.voter.promised(), cx.setup.id);
         let Some(master) = self.master() else { return };
         assert_eq!(master.epoch, promised, "a fenced master has no role");
         if master.start.is_some_and(|start| seq >= start) && master.quorum.acked(me, seq) {
@@ -437,7 +437,7 @@ impl Role {
     }
 
     pub(super) fn advance_commit(&mut self, cx: &mut Context) {
-        let known = cx.file.committed;
+        let known = cx.file.committed();
         let Some(master) = self.master() else { return };
         if master.has_new_voters {
             return cx.beat_soon();
@@ -449,7 +449,7 @@ impl Role {
         let start = master.start.expect("nothing is acknowledged before the start");
         let own = committed >= start || mutants::broken(Mutant::CommitByCounting);
         assert!(own, "CommitNeedsOwnEpoch: {committed} before the start {start}");
-        cx.file.committed = committed;
+        cx.file.commit_to(committed);
         self.advance_acknowledged(cx);
         if !self.is_open_master() {
             cx.tell(Event::Open);

@@ -18,9 +18,9 @@ mod voters;
 
 use serde::{Deserialize, Serialize};
 
-use crate::control::{Mastership, Settings, State};
+use crate::control::{Mastership, State};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::Context;
+use crate::node::ground::{Context, consensus, local_file, members};
 use crate::node::machines::role::master::Master;
 use crate::node::machines::role::slave::Slave;
 use crate::replication::wire;
@@ -42,7 +42,7 @@ impl Role {
             master.pack_asked.reset();
             let is_new = before.members_changed() != cx.control.members_changed();
             if is_new && master.start.is_some() {
-                master.lead_all(cx.file.shelf.tip(), cx);
+                master.lead_all(cx.file.tip(), cx);
             }
         }
         if cx.control.oid_limit() > before.oid_limit() {
@@ -53,7 +53,7 @@ impl Role {
             all.filter(|id| before.enrolled(*id) != cx.control.enrolled(*id)).collect();
         changed.into_iter().for_each(|proxy| self.on_enrollment(proxy, cx));
         let durability = cx.settings.durability;
-        cx.settings = Settings::of(&cx.control);
+        consensus::adopt_settings(cx);
         if cx.settings.durability != durability {
             self.advance_acknowledged(cx);
         }
@@ -72,25 +72,25 @@ impl Role {
         };
         let my_boot = elected.boot == cx.setup.boot || mutants::broken(Mutant::MasterBootIgnored);
         if elected.master == me && my_boot {
-            if cx.voter.quarantined.is_none() {
+            if cx.voter.quarantined().is_none() {
                 let (voters, holder) = (elected.voters.clone(), elected.floor_holder);
                 let mut master = Master::new(me, epoch, voters, floor, holder, cx.now);
                 master.has_new_voters = elected.voters != cx.control.voters()
                     && !mutants::broken(Mutant::OpenedNotAwaited);
                 *self = Role::Master(Box::new(master));
             }
-        } else if elected.master != me && !cx.is_witness() {
+        } else if elected.master != me && !members::is_witness(cx) {
             let same = matches!(self, Role::Slave(slave) if slave.epoch == epoch);
             if !same {
                 self.follow(epoch, elected.master, elected.boot, cx);
             }
             if mutants::broken(Mutant::CutToCommitted)
-                && !cx.file.cutting
-                && let Ok(Some(point)) = cx.file.shelf.tip_at(cx.file.committed)
+                && !cx.file.cutting()
+                && let Ok(Some(point)) = cx.file.shelf().tip_at(cx.file.committed())
             {
-                cx.cut_back(point, "what it knows to be committed");
+                local_file::cut_back(point, "what it knows to be committed", cx);
             }
-            if cx.is_current_file() {
+            if local_file::is_current_file(cx) {
                 self.hello_master(cx);
             }
         }
@@ -110,7 +110,7 @@ impl Role {
         let Role::Master(master) = self else { return None };
         let due = master.followers.values().filter_map(|follower| follower.deadline_us()).min()?;
         // Data that must be repaired before it can be sent is tried again after 20 ms, not at once.
-        let soonest = if cx.bad_from().is_some() { cx.now.mono_us + 20_000 } else { 0 };
+        let soonest = if local_file::bad_from(cx).is_some() { cx.now.mono_us + 20_000 } else { 0 };
         Some(due.max(soonest))
     }
 }

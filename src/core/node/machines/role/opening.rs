@@ -1,16 +1,16 @@
 //! How far an elected master has come toward opening.
 
-use crate::node::ground::context::Context;
+use crate::node::ground::Context;
 use crate::node::machines::role::Role;
 
 impl Role {
     /// Drops pieces of a transaction that does not follow this node's file any more, and notes the progress of an
     /// elected master.
     pub fn poll_transfer(&mut self, cx: &mut Context) {
-        let tip = cx.file.shelf.tip();
-        cx.file.incoming.keep_after(cx.file.shelf.generation(), cx.file.shelf.base_hash(), &tip);
-        let incoming = cx.incoming_after_tip().map_or(0, |(_, bytes)| bytes);
-        let place = tip.offset + cx.file.durable.offset + incoming;
+        let tip = cx.file.tip();
+        cx.file.forget_stale_incoming();
+        let incoming = cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes);
+        let place = tip.offset + cx.file.durable().offset + incoming;
         if let Some(master) = self.master().filter(|master| !master.open) {
             master.moved.is_at(place);
         }

@@ -4,10 +4,9 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Barrier, FenceReport, FenceRequest};
 
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled};
-use crate::node::ground::events::Event;
-use crate::node::ground::local_file::tasks::Purpose;
-use crate::node::ground::voter::LostPromise;
+use crate::node::ground::{
+    Change, Context, Event, Handled, LostPromise, Purpose, local_file, voter,
+};
 use crate::node::machines::role::Role;
 use crate::replication::wire::{self};
 use crate::storage::loss::LossBound;
@@ -17,14 +16,10 @@ use crate::types::{Epoch, Generation, NodeId};
 impl Role {
     /// The promise is on the disk: this node may report its position and acknowledge in this epoch.
     pub fn on_promise_durable(&mut self, epoch: Epoch, cx: &mut Context) {
-        assert!(epoch > cx.voter.promise_durable, "promises are made durable in order");
-        cx.voter.promise_durable = epoch;
-        if cx.voter.lost_promise.take_if(|it| matches!(it, LostPromise::Written)).is_some() {
-            cx.tell(Event::TakesPart);
-        }
-        match cx.voter.fence_asked_by.take_if(|(asked, _)| *asked == epoch) {
+        assert!(epoch > cx.voter.promise_durable(), "promises are made durable in order");
+        match voter::on_promise_durable(epoch, cx) {
             // The leader's request can arrive before this node has applied the fence.
-            Some((_, leader)) => self.report(leader, cx),
+            Some(leader) => self.report(leader, cx),
             None => self.report_to_leader(cx),
         }
         if matches!(self, Role::Slave(_)) {
@@ -35,10 +30,10 @@ impl Role {
     /// Reports this node's position if an election is in progress. This is also called after a rebase, which makes the
     /// position count.
     pub fn report_to_leader(&mut self, cx: &mut Context) {
-        let fenced = cx.control.fencing().map(|fencing| fencing.epoch) == Some(cx.voter.promised);
+        let fenced = cx.control.fencing().map(|fencing| fencing.epoch) == Some(cx.voter.promised());
         if fenced
-            && cx.voter.promise_durable == cx.voter.promised
-            && let Some(leader) = cx.raft.driver.leader()
+            && cx.voter.promise_durable() == cx.voter.promised()
+            && let Some(leader) = cx.raft.driver().leader()
         {
             self.report(leader, cx);
         }
@@ -47,34 +42,35 @@ impl Role {
     fn report(&mut self, to: NodeId, cx: &mut Context) {
         // When an older promise becomes durable, a newer one may still be on its way to the disk. It must not be
         // reported before it is durable.
-        let promising = cx.voter.promise_durable != cx.voter.promised
+        let promising = cx.voter.promise_durable() != cx.voter.promised()
             && !mutants::broken(Mutant::PositionBeforePromise);
-        let settled = (!cx.file.cutting && cx.file.durable.seq == cx.file.shelf.tip().seq)
+        let settled = (!cx.file.cutting() && cx.file.durable().seq == cx.file.tip().seq)
             || mutants::broken(Mutant::UnsettledReported);
-        let just_damaged = cx.is_just_damaged();
-        let settled = settled && !cx.next_is_coming();
-        if cx.is_unproved() || cx.is_accused() || promising || !settled || just_damaged {
+        let just_damaged = local_file::is_just_damaged(cx);
+        let settled = settled && !cx.file.next_is_coming();
+        if cx.voter.is_unproved() || voter::is_accused(cx) || promising || !settled || just_damaged
+        {
             return; // the leader asks again soon
         }
-        if let Some(why) = cx.other_file() {
+        if let Some(why) = voter::other_file(cx) {
             cx.exit(&why, true);
             return;
         }
-        let next = cx.next_complete();
+        let next = cx.file.next_complete();
         let report = FenceReport {
-            epoch: cx.voter.promised.0,
+            epoch: cx.voter.promised().0,
             boot: cx.setup.boot.0,
-            position: Some(wire::put_position(&cx.position())),
-            quarantined: cx.told_quarantine(),
+            position: Some(wire::put_position(&cx.file.position())),
+            quarantined: cx.voter.told_quarantine(),
             next_generation: next.map_or(0, |(generation, _)| generation.0),
             next_base_hash: next.map(|(_, base)| wire::put_chain(base)).unwrap_or_default(),
             next_pack: next.and(cx.control.pack()).map(|pack| pack.id).map_or(0, |id| id.0),
-            blank: cx.file.shelf.is_blank(),
-            may_be_master: !cx.is_leaving(),
+            blank: cx.file.shelf().is_blank(),
+            may_be_master: !cx.stopping.is_leaving(),
             failing: self.failing(cx).is_some(),
-            bad_from: cx.bad_for_election().map_or(0, |offset| offset + 1),
-            recovering: cx.voter.recovering.is_some() && cx.voter.quarantined.is_none(),
-            bound: cx.bound().map(|bound| wire::put_position(&bound)),
+            bad_from: local_file::bad_for_election(cx).map_or(0, |offset| offset + 1),
+            recovering: cx.voter.recovering().is_some() && cx.voter.quarantined().is_none(),
+            bound: voter::bound(cx).map(|bound| wire::put_position(&bound)),
         };
         cx.send(to, Kind::FenceReport(report));
     }
@@ -82,8 +78,8 @@ impl Role {
     /// From now on this node takes nothing of epochs before `epoch`. The disk writes everything that was appended
     /// before, and then the promise.
     pub fn promise(&mut self, epoch: Epoch, cx: &mut Context) {
-        assert!(epoch > cx.voter.promised, "promise {epoch} after {}", cx.voter.promised);
-        cx.voter.promised = epoch;
+        assert!(epoch > cx.voter.promised(), "promise {epoch} after {}", cx.voter.promised());
+        cx.voter.promise(epoch);
         if let Role::Master(master) = &*self {
             slog::info!(cx.log, "no longer master"; "epoch" => master.epoch.0, "fenced_by" => epoch.0);
         }
@@ -96,11 +92,11 @@ impl Role {
             cx.tell(Event::Fenced);
         }
         if mutants::broken(Mutant::TransferForgotten) {
-            cx.file.incoming = Default::default();
+            cx.file.forget_incoming();
         }
         // If the next generation's file follows the current one, both must have the last transactions when this node
         // reports.
-        cx.follow_at_once();
+        local_file::follow_at_once(cx);
         cx.disk(Purpose::Promise { epoch }, DiskTask::Promise { epoch });
         cx.beat_soon();
     }
@@ -112,22 +108,22 @@ impl Role {
         request: FenceRequest,
         cx: &mut Context,
     ) -> Handled {
-        if cx.is_unproved() || cx.is_accused() {
+        if cx.voter.is_unproved() || voter::is_accused(cx) {
             return Ok(()); // the leader asks again soon
         }
         let epoch = Epoch(request.epoch);
-        if !cx.believes_epoch(from, "epoch of a fence", epoch) {
+        if !voter::believes_epoch(from, "epoch of a fence", epoch, cx) {
             return Ok(());
         }
-        if epoch > cx.voter.promise_durable && epoch >= cx.voter.promised {
-            cx.voter.fence_asked_by = Some((epoch, from));
+        if epoch > cx.voter.promise_durable() && epoch >= cx.voter.promised() {
+            cx.voter.report_later(epoch, from);
         }
-        if epoch > cx.voter.promised {
+        if epoch > cx.voter.promised() {
             self.promise(epoch, cx);
             if mutants::broken(Mutant::PositionBeforePromise) {
                 self.report(from, cx);
             }
-        } else if epoch == cx.voter.promise_durable && epoch == cx.voter.promised {
+        } else if epoch == cx.voter.promise_durable() && epoch == cx.voter.promised() {
             self.report(from, cx);
         }
         Ok(())
@@ -136,19 +132,19 @@ impl Role {
     /// A barrier was applied (`voter::barrier`).
     pub fn on_barrier(&mut self, barrier: &Barrier, cx: &mut Context) {
         let ours = (barrier.node, barrier.boot) == (cx.setup.id.0, cx.setup.boot.0);
-        if !ours || !matches!(cx.voter.lost_promise, Some(LostPromise::Unknown { .. })) {
+        if !ours || !matches!(cx.voter.lost_promise(), Some(LostPromise::Unknown { .. })) {
             return;
         }
         let epoch = cx.control.epoch();
         if epoch == Epoch(0) {
             // There was no election yet, so nothing was ever promised or acknowledged.
-            cx.voter.lost_promise = None;
+            cx.voter.change(Change::PromiseReplaced);
             cx.disk(Purpose::Housekeeping, DiskTask::Promise { epoch });
             cx.tell(Event::TakesPart);
             return;
         }
         let me = cx.setup.id;
-        cx.voter.lost_promise = Some(LostPromise::Written);
+        cx.voter.change(Change::BarrierApplied);
         let elected = cx.control.mastership().is_some_and(|it| it.voters.contains(&me));
         let counts = elected || cx.control.voters().contains(&me);
         if !counts && cx.control.promise_of(me) == Epoch(0) {
@@ -160,8 +156,8 @@ impl Role {
         // Only an epoch after this one shows that the file has everything that this node has acknowledged.
         let unknown =
             LossBound { epoch, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
-        let loss = cx.voter.recovering.map_or(unknown, |loss| LossBound { epoch, ..loss });
-        cx.voter.recovering = Some(loss);
+        let loss = cx.voter.recovering().map_or(unknown, |loss| LossBound { epoch, ..loss });
+        cx.voter.begin_recovery(loss);
         cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
         self.promise(epoch, cx);
     }

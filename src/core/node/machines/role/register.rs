@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::control::PROXIES_MAX;
 use crate::durus::{Answer, BLOCK_SESSION, Holder, OidUse, SessionKey, StillCached};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled, bad};
+use crate::node::ground::{Context, Handled, bad, consensus};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::master::Master;
 use crate::node::machines::role::serve::{Asker, send_answer};
@@ -57,7 +57,7 @@ impl Master {
         if mutants::broken(Mutant::PositionNotProved) {
             return None;
         }
-        let (said, shelf) = (register.proxy?, &cx.file.shelf);
+        let (said, shelf) = (register.proxy?, cx.file.shelf());
         let (generation, tip) = (shelf.generation().0, shelf.tip().seq.0);
         // The election of a generation follows all positions in earlier ones.
         let is_beyond = if said.generation < generation { said.seq >= tip } else { said.seq > tip };
@@ -91,7 +91,7 @@ impl Role {
     ) -> Handled {
         // A late registration of an ended process would release the oids that the next process's sessions hold. If the
         // registration of a restarted node overtakes its first heartbeat, it is also ignored, and the node repeats it.
-        let beat = cx.peers.health.beat(from).filter(|_| from != cx.setup.id);
+        let beat = cx.peers.health().beat(from).filter(|_| from != cx.setup.id);
         if register.proxy.is_none() && beat.is_some_and(|beat| beat.boot != register.boot) {
             return Ok(());
         }
@@ -99,7 +99,7 @@ impl Role {
             return self.register(from, register, cx);
         }
         // The node may have learned of this node's election before this node has.
-        if register.epoch >= cx.voter.promised.0 {
+        if register.epoch >= cx.voter.promised().0 {
             keep(from, register, cx);
         }
         Ok(())
@@ -114,7 +114,7 @@ impl Role {
     /// This master has opened.
     pub(super) fn register_kept(&mut self, cx: &mut Context) {
         let Some(epoch) = self.master().map(|master| master.epoch) else { return };
-        let kept = std::mem::take(&mut cx.peers.early_registers).into_values();
+        let kept = std::mem::take(cx.peers.early_registers_mut()).into_values();
         for (from, register) in kept.filter(|(_, said)| said.epoch == epoch.0) {
             let done = self.register(from, register, cx);
             cx.note_refused(from, done);
@@ -127,7 +127,7 @@ impl Role {
         let holder = Holder::Proxy(proxy);
         master.registered.remove(&holder);
         master.oids.unregister(holder);
-        if let Some((from, register)) = cx.peers.early_registers.remove(&holder) {
+        if let Some((from, register)) = cx.peers.early_registers_mut().remove(&holder) {
             let done = self.on_register(from, register, cx);
             cx.note_refused(from, done);
         }
@@ -170,7 +170,7 @@ impl Role {
                 return Ok(());
             }
         };
-        cx.propose(command);
+        consensus::propose(command, cx);
         keep(from, register, cx);
         Ok(())
     }
@@ -190,7 +190,7 @@ impl Role {
             return;
         }
         let pools: Vec<_> = register.pools.into_iter().map(wire::pool).collect();
-        let shelf = &cx.file.shelf;
+        let shelf = cx.file.shelf();
         let mut revoked = master.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
         if let Holder::Proxy(_) = holder {
             revoked = with_stored(revoked, &pools, |oid| shelf.contains(oid));
@@ -227,7 +227,7 @@ impl Role {
 
     pub(super) fn on_still_cached(&mut self, asker: Asker, cached: StillCached, cx: &mut Context) {
         let known = self.master().and_then(|master| master.registered.get_mut(&asker.holder()));
-        if let Some(known) = known.filter(|_| cached.generation == cx.file.shelf.generation()) {
+        if let Some(known) = known.filter(|_| cached.generation == cx.file.generation()) {
             known.still_cached = Some(cached);
         }
         self.judge_holes(cx);
@@ -237,7 +237,7 @@ impl Role {
     /// Holes may be given out when all nodes and proxies have registered, so that every session is known. Each of them must have
     /// told its clients which objects the last pack has removed, or have said which of these its clients may still have.
     fn judge_holes(&mut self, cx: &mut Context) {
-        let generation = cx.file.shelf.generation();
+        let generation = cx.file.generation();
         let nodes = cx.control.data_members().map(|member| Holder::Node(member.id));
         let proxies = cx.control.proxies().filter(|_| !mutants::broken(Mutant::ProxyNotAwaited));
         let everybody: Vec<Holder> =
@@ -285,7 +285,7 @@ fn incarnation(register: &pb::Register) -> u64 {
 
 /// If there is no space, the proxy repeats its registration.
 fn keep(from: NodeId, register: pb::Register, cx: &mut Context) {
-    let (kept, holder) = (&mut cx.peers.early_registers, holder(from, &register));
+    let (kept, holder) = (cx.peers.early_registers_mut(), holder(from, &register));
     let is_late =
         kept.get(&holder).is_some_and(|(_, known)| incarnation(known) > incarnation(&register));
     if !is_late && (register.proxy.is_none() || kept.len() < PROXIES_MAX) {

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, REGISTER_MS_MAX, Retry};
 use crate::durus::{
-    Allocation, Answer, Ask, BLOCK_OIDS_MAX, CommitAsk, CommitCheck, CommitRequest, Ground, Holder,
+    Allocation, Answer, Ask, BLOCK_OIDS_MAX, CommitAsk, CommitCheck, CommitRequest, Holder,
     SessionKey,
 };
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled};
+use crate::node::ground::{Context, Handled, consensus, peers, voter};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::acknowledged::told_to;
 use crate::node::machines::role::large_commits::is_large;
@@ -75,11 +75,10 @@ impl Asker {
 
 pub(super) fn send_answer(to: Asker, answer: Answer, cx: &mut Context) {
     let Asker { node, boot, id, .. } = to;
-    let epoch = cx.voter.promised;
+    let epoch = cx.voter.promised();
     // After a sync or a conflict, a session may also wait for a transaction that is not committed yet.
-    let seq = if let Answer::Committed(seq) = answer { seq } else { cx.file.shelf.tip().seq };
-    let awaited = cx.peers.awaited.entry(node).or_default();
-    *awaited = seq.max(*awaited);
+    let seq = if let Answer::Committed(seq) = answer { seq } else { cx.file.tip().seq };
+    cx.peers.note_awaited(node, seq);
     cx.reply(node, Reply { epoch, boot, id, answer });
 }
 
@@ -95,22 +94,22 @@ pub(super) fn send_sign_of_life(to: Asker, cx: &mut Context) {
 /// `epoch`. Returns `seq` if this node's file has that transaction, and so all before it. No two transactions have
 /// the same epoch and seq.
 fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> Handled<Option<Seq>> {
-    if seq == Seq(0) || seq > cx.file.shelf.tip().seq {
+    if seq == Seq(0) || seq > cx.file.tip().seq {
         return Ok(None);
     }
-    let ours = cx.file.shelf.tip_at(seq)?;
+    let ours = cx.file.shelf().tip_at(seq)?;
     let known = ours.is_some_and(|ours| ours.epoch == epoch);
     Ok((known || mutants::broken(Mutant::AheadBelieved)).then_some(seq))
 }
 
 /// Whether this node has the generation of which a request speaks. If not, the request is repeated.
 fn has_generation(asker: &Asker, generation: Generation, cx: &mut Context) -> bool {
-    let checked = within("told generation", generation.0, cx.file.shelf.generation().0, 0);
+    let checked = within("told generation", generation.0, cx.file.generation().0, 0);
     // A proxy may be ahead of the master that it asks, and its node is not to blame.
     if let Err(number) = &checked
         && asker.is_of(asker.node)
     {
-        cx.disbelieve(asker.node, &number.to_string());
+        consensus::disbelieve(asker.node, &number.to_string(), cx);
     }
     checked.is_ok()
 }
@@ -118,13 +117,13 @@ fn has_generation(asker: &Asker, generation: Generation, cx: &mut Context) -> bo
 /// A master asks whether it still is one. This node says so if it has promised no later epoch.
 pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> Handled {
     // A node that may have forgotten a newer promise must not confirm an older mastership.
-    let proved = !cx.is_unproved() || mutants::broken(Mutant::UnprovedConfirms);
-    let sound = cx.voter.quarantined.is_none() || mutants::broken(Mutant::SuspectConfirms);
+    let proved = !cx.voter.is_unproved() || mutants::broken(Mutant::UnprovedConfirms);
+    let sound = cx.voter.quarantined().is_none() || mutants::broken(Mutant::SuspectConfirms);
     // A late request of an earlier epoch must not be answered for this one. The master may be the same process,
     // whose rounds begin again with each epoch.
     let of_this_epoch =
-        confirm.epoch == cx.voter.promised.0 || mutants::broken(Mutant::ConfirmOfNewerEpoch);
-    if of_this_epoch && sound && proved && !cx.is_accused() {
+        confirm.epoch == cx.voter.promised().0 || mutants::broken(Mutant::ConfirmOfNewerEpoch);
+    if of_this_epoch && sound && proved && !voter::is_accused(cx) {
         let pb::Confirm { epoch, boot, round } = confirm;
         cx.send(from, Kind::ConfirmReply(pb::ConfirmReply { epoch, boot, round }));
     }
@@ -138,7 +137,7 @@ impl Role {
             return;
         }
         let told = told_to(&asker, cx);
-        match cx.file.checker.find(commit_id) {
+        match cx.file.checker().find(commit_id) {
             Some(seq) if seq <= told || mutants::broken(Mutant::AgainIsTold) => {
                 send_answer(asker, Answer::Committed(seq), cx);
             }
@@ -160,7 +159,7 @@ impl Role {
         made: Option<Building>,
         cx: &mut Context,
     ) {
-        let seq = cx.file.shelf.tip().seq.next();
+        let seq = cx.file.tip().seq.next();
         let time_us = next_time_us(cx);
         self.note_waiting(cx);
         let Some(master) = self.master() else { return };
@@ -230,7 +229,7 @@ impl Role {
     fn grant_oids(&mut self, wanted: WantedOids, cx: &mut Context) {
         let WantedOids { asker, session, count } = wanted;
         let key = asker.session(session);
-        let shelf = &cx.file.shelf;
+        let shelf = cx.file.shelf();
         let exists = |oid| shelf.contains(oid);
         let Role::Master(master) = self else { return };
         let answer = match master.oids.allocate(key, asker.id, count, &exists) {
@@ -255,13 +254,13 @@ impl Role {
         }
         let me = cx.setup.id;
         let others = || cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
-        let all_heard = others().all(|id| cx.is_heard(id));
-        let takes_part = |id| cx.peers.health.beat(id).is_some_and(|beat| beat.takes_part);
+        let all_heard = others().all(|id| peers::is_heard(id, cx));
+        let takes_part = |id| cx.peers.health().beat(id).is_some_and(|beat| beat.takes_part);
         let will_register = !master.oids.is_everybody_known() && others().all(takes_part);
         let wait_ms = if will_register { REGISTER_MS_MAX } else { REGISTER_MS };
         let needs_none = master.oid_left() == 0 && master.oids_wanted.is_empty();
         let left = match master.opened_at {
-            None if all_heard => limit.0.saturating_sub(cx.file.shelf.next_free().0),
+            None if all_heard => limit.0.saturating_sub(cx.file.shelf().next_free().0),
             Some(at) if all_heard && (cx.now.since_ms(at) < wait_ms || needs_none) => {
                 master.oids.earlier_left(true)
             }
@@ -272,7 +271,7 @@ impl Role {
 
     /// Raft has given this epoch the oids from `before` up to the limit in the state.
     pub fn on_oid_block(&mut self, epoch: Epoch, before: Oid, cx: &mut Context) {
-        let from = before.max(cx.file.shelf.next_free());
+        let from = before.max(cx.file.shelf().next_free());
         let below = cx.control.oid_limit();
         let Some(master) = self.master() else { return };
         if master.epoch == epoch && from < below {
@@ -397,18 +396,8 @@ impl Role {
         cx: &mut Context,
     ) -> Handled<CommitCheck> {
         let acknowledged = told_to(asker, cx);
-        let shelf = &cx.file.shelf;
-        let exists = |oid| shelf.contains(oid);
-        let stored = |oid| shelf.load(oid);
         let Role::Master(master) = &*self else { return Err("not master".into()) };
-        let ground = Ground {
-            acknowledged,
-            exists: &exists,
-            pool: &master.oids,
-            dead: cx.file.dropped.as_ref(),
-            stored: &stored,
-        };
-        Ok(cx.file.checker.check(request, &ground)?)
+        cx.file.check_commit(request, acknowledged, &master.oids)
     }
 }
 
@@ -437,12 +426,12 @@ impl Role {
             Ask::Commit(commit) => {
                 // No client was told of transactions that the master does not have. With a base after the master's tip,
                 // the commit could overwrite changes that its client has not seen.
-                let ours = cx.file.shelf.tip().seq.0;
+                let ours = cx.file.tip().seq.0;
                 if let Err(number) = within("base of a commit", commit.base.0, ours, 0)
                     && !mutants::broken(Mutant::FarSeqBelieved)
                 {
                     if asker.is_of(from) {
-                        cx.disbelieve(from, &number.to_string());
+                        consensus::disbelieve(from, &number.to_string(), cx);
                     }
                     return Ok(());
                 }
@@ -506,17 +495,17 @@ impl Role {
         if packing || !master.pack_asked.take(ASK_AGAIN_MS, now) {
             return;
         }
-        let generation = cx.file.shelf.generation().next().0;
+        let generation = cx.file.generation().next().0;
         let asked_by = format!("a client of node {from}");
         let after = cx.control.packs_changed();
-        cx.propose(CommandKind::PackStart(PackStart { generation, asked_by, after }));
+        consensus::propose(CommandKind::PackStart(PackStart { generation, asked_by, after }), cx);
     }
 
     /// Requests the next block of oids before the present one is used up.
     pub fn poll_oid_block(&mut self, cx: &mut Context) {
         let now = cx.now;
         let limit = cx.control.oid_limit();
-        let from = limit.max(cx.file.shelf.next_free());
+        let from = limit.max(cx.file.shelf().next_free());
         let (earlier, soon) = self.earlier_oids(limit, cx);
         let Some(master) = self.master() else { return };
         let asked = !master.block_asked.is_due(ASK_AGAIN_MS, now);
@@ -531,7 +520,7 @@ impl Role {
             return self.use_block(from, Oid(below), cx);
         }
         let block = OidBlock { epoch: master.epoch.0, below, from: limit.0 };
-        cx.propose(CommandKind::OidBlock(block));
+        consensus::propose(CommandKind::OidBlock(block), cx);
     }
 }
 

@@ -6,10 +6,9 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{BadMessage, Context, Handled, bad};
-use crate::node::ground::events::Event;
-use crate::node::ground::local_file::tasks::Purpose;
-use crate::node::ground::local_file::transfer::Piece;
+use crate::node::ground::{
+    BadMessage, Context, Event, Handled, Piece, Purpose, bad, consensus, local_file, voter,
+};
 use crate::node::machines::role::Role;
 use crate::plausible::{SEQ_AHEAD_MAX, within};
 use crate::replication::wire;
@@ -83,15 +82,15 @@ impl Slave {
 /// Takes the acknowledged position from an append, if it is plausible. With durability `local` a master may have
 /// acknowledged more than it has committed or sent, but never more than it has written.
 fn learn_announced(from: NodeId, announced: Seq, cx: &mut Context) {
-    let written = cx.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
-    let known = written.max(cx.file.shelf.tip().seq.0);
+    let written = cx.peers.health().beat(from).map_or(0, |beat| beat.written_seq);
+    let known = written.max(cx.file.tip().seq.0);
     let far = within("acknowledged seq", announced.0, known, SEQ_AHEAD_MAX);
     if let Err(number) = far
         && !mutants::broken(Mutant::FarSeqBelieved)
     {
-        return cx.disbelieve(from, &number.to_string());
+        return consensus::disbelieve(from, &number.to_string(), cx);
     }
-    cx.learn_acknowledged(announced);
+    local_file::learn_acknowledged(announced, cx);
 }
 
 /// Takes one transaction of an append. `made` is its chain after this node's tip, if that was computed already.
@@ -101,12 +100,12 @@ fn take_one(
     made: Option<Chain>,
     cx: &mut Context,
 ) -> Handled<Took> {
-    let tip = cx.file.shelf.tip();
+    let tip = cx.file.tip();
     let seq = shelf::parse(&bytes).map_err(|error| format!("append: {error}"))?.meta.seq;
     if seq <= tip.seq {
         // The transaction was sent twice, or belongs to another history. The chain shows which.
         let chain = Chain::from_slice(&bytes[bytes.len() - Chain::LEN..]).expect("parsed");
-        let mine = cx.file.shelf.tip_at(seq)?;
+        let mine = cx.file.shelf().tip_at(seq)?;
         let blind = mutants::broken(Mutant::ChainNotCompared);
         return Ok(match blind || mine.is_some_and(|tip| tip.chain == chain) {
             true => Took::Known(seq),
@@ -118,27 +117,27 @@ fn take_one(
         None => shelf::verify(&tip.chain, &bytes),
     };
     let tx = tx.map_err(|error| format!("append at seq {seq}: {error}"))?;
-    cx.file.shelf.check_next(&tx).map_err(|why| format!("append: {why}"))?;
+    cx.file.shelf().check_next(&tx).map_err(|why| format!("append: {why}"))?;
     if tx.meta.epoch > append.epoch {
         return bad(format!(
             "append: seq {seq} is of epoch {}, which is later than the append's",
             tx.meta.epoch
         ));
     }
-    cx.extend(&tx, bytes.clone());
+    cx.file.extend(&tx, bytes.clone());
     Ok(Took::New(bytes, seq))
 }
 
 fn is_in_file(tip: &Tip, cx: &Context) -> Handled<bool> {
-    Ok(cx.file.shelf.find(tip)?)
+    Ok(cx.file.shelf().find(tip)?)
 }
 
 /// Whether this node's file has `tip`. Also false if the file is damaged there: then the master is shown other
 /// positions.
 fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> Handled<bool> {
-    match cx.file.shelf.find(tip) {
+    match cx.file.shelf().find(tip) {
         Ok(found) => Ok(found),
-        Err(error) if cx.doubted(&error) => Ok(false),
+        Err(error) if local_file::doubted(&error, cx) => Ok(false),
         Err(error) => bad(error),
     }
 }
@@ -148,7 +147,7 @@ impl Role {
     fn on_stale_append(&mut self, from: NodeId, append: Checked, cx: &mut Context) -> Handled {
         if let Some(piece) = &append.piece {
             let key = piece.key(append.generation, append.base_hash, append.prev);
-            cx.take_late_piece(&key, piece)?;
+            cx.file.take_late_piece(&key, piece)?;
             // If the sender is master again in the present epoch, it asks what this node has anyway, and needs no
             // answer to this append.
             let boot = append.boot;
@@ -192,7 +191,7 @@ impl Role {
     /// Counts appends with wrong data. If the same transaction is wrong twice, this node reports it to the master,
     /// whose disk may return other bytes than were written.
     fn note_bad(&mut self, from: NodeId, is_bad: bool, append: &Checked, cx: &mut Context) {
-        let tip = cx.file.shelf.tip();
+        let tip = cx.file.tip();
         let boot = append.boot;
         let Role::Slave(slave) = self else { return };
         if !is_bad {
@@ -202,7 +201,7 @@ impl Role {
         let times = slave.bad_after.filter(|(at, _)| *at == tip).map_or(0, |(_, times)| times) + 1;
         slave.bad_after = Some((tip, times));
         if times >= BAD_TIMES {
-            let shown = cx.coarse_points();
+            let shown = cx.file.coarse_points();
             let mut reply = self.append_reply(boot, false, shown, cx);
             (reply.number, reply.bad_after) = (append.number, Some(Box::new(wire::put_tip(&tip))));
             cx.send(from, Kind::AppendReply(reply));
@@ -221,8 +220,8 @@ impl Role {
         before: Seq,
         cx: &mut Context,
     ) {
-        let tip = cx.file.shelf.tip().seq;
-        let by_chain = commit.seq <= tip && cx.file.shelf.find(&commit).unwrap_or(false);
+        let tip = cx.file.tip().seq;
+        let by_chain = commit.seq <= tip && cx.file.shelf().find(&commit).unwrap_or(false);
         let Role::Slave(slave) = self else { return };
         let was_prefix = slave.is_prefix(before);
         slave.matched |= !forks || mutants::broken(Mutant::ForkMatches);
@@ -237,25 +236,25 @@ impl Role {
             && !by_chain
             && !mutants::broken(Mutant::FarSeqBelieved)
         {
-            return cx.disbelieve(from, &number.to_string());
+            return consensus::disbelieve(from, &number.to_string(), cx);
         }
         if commit.seq >= slave.announced.seq {
             slave.announced = commit;
         }
         let proved = if mutants::broken(Mutant::CommitBeyondProved) { tip } else { proved };
         let known = if by_chain { commit.seq } else { proved.min(commit.seq) };
-        cx.file.committed = cx.file.committed.max(known);
+        cx.file.commit_to(known);
     }
 
     /// Tells the master what is durable here, after checking the promise again.
     pub fn acknowledge(&mut self, cx: &mut Context) {
         let Role::Slave(slave) = &*self else { return };
-        let durable = cx.voter.promise_durable == cx.voter.promised
+        let durable = cx.voter.promise_durable() == cx.voter.promised()
             || mutants::broken(Mutant::AckBeforePromise);
-        let promised = (slave.epoch == cx.voter.promised && durable)
+        let promised = (slave.epoch == cx.voter.promised() && durable)
             || mutants::broken(Mutant::PromiseNotRechecked)
             || mutants::broken(Mutant::AppendBelowPromise);
-        if !promised || !slave.matched || cx.is_accused() {
+        if !promised || !slave.matched || voter::is_accused(cx) {
             return; // the master asks again soon
         }
         let (master, boot) = (slave.master, slave.boot);
@@ -265,18 +264,15 @@ impl Role {
         // everything that this node had acknowledged. So a file that is long enough has all of that, even if its end
         // must still be cut off (model: damaged tail).
         let all_back =
-            slave.announced.epoch == slave.epoch && cx.file.durable.seq >= slave.announced.seq;
-        let (epoch, generation, durable) =
-            (slave.epoch, cx.file.shelf.generation(), cx.file.durable);
-        let known = !cx.is_remembered_beyond(epoch, durable.seq);
-        let has = |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf.find(tip).unwrap_or(false);
+            slave.announced.epoch == slave.epoch && cx.file.durable().seq >= slave.announced.seq;
+        let (epoch, generation, durable) = (slave.epoch, cx.file.generation(), cx.file.durable());
+        let known = !voter::is_remembered_beyond(epoch, durable.seq, cx);
+        let has = |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf().find(tip).unwrap_or(false);
         let is_good =
             |loss: LossBound| loss.is_made_good(epoch, generation, durable, all_back, has);
-        let recovered = known && cx.voter.recovering.is_some_and(is_good);
-        let awaits_epoch = known && all_back && cx.voter.recovering.is_some() && !recovered;
-        let awaits_epoch = awaits_epoch.then_some(epoch);
-        if cx.voter.awaits_epoch != awaits_epoch {
-            cx.voter.awaits_epoch = awaits_epoch;
+        let recovered = known && cx.voter.recovering().is_some_and(is_good);
+        let awaits_epoch = known && all_back && cx.voter.recovering().is_some() && !recovered;
+        if cx.voter.note_awaits_epoch(awaits_epoch.then_some(epoch)) {
             cx.beat_soon();
         }
         let reply =
@@ -289,7 +285,7 @@ impl Role {
     }
 
     fn refuse_append(&mut self, to: NodeId, append: &Checked, cx: &mut Context) {
-        let shown = cx.coarse_points();
+        let shown = cx.file.coarse_points();
         let mut reply = self.append_reply(append.boot, false, shown, cx);
         reply.number = append.number;
         cx.send(to, Kind::AppendReply(reply));
@@ -299,7 +295,7 @@ impl Role {
     pub fn hello_master(&mut self, cx: &mut Context) {
         let Role::Slave(slave) = &*self else { return };
         let (master, boot) = (slave.master, slave.boot);
-        let shown = cx.coarse_points();
+        let shown = cx.file.coarse_points();
         let mut reply = self.append_reply(boot, false, shown, cx);
         reply.hello = true;
         cx.send(master, Kind::AppendReply(reply));
@@ -318,16 +314,16 @@ impl Role {
         };
         pb::AppendReply {
             number,
-            incoming: cx.incoming_told().filter(|_| matched).map(Box::new),
-            epoch: cx.voter.promised.0,
+            incoming: cx.file.incoming_told().filter(|_| matched).map(Box::new),
+            epoch: cx.voter.promised().0,
             boot: boot.0,
-            generation: cx.file.shelf.generation().0,
-            base_hash: wire::put_chain(cx.file.shelf.base_hash()),
-            durable: Some(wire::put_tip(&cx.file.durable)),
+            generation: cx.file.generation().0,
+            base_hash: wire::put_chain(cx.file.base_hash()),
+            durable: Some(wire::put_tip(&cx.file.durable())),
             matched,
             hello: false,
-            recovering: cx.voter.recovering.is_some(),
-            written: matched.then(|| wire::put_tip(&cx.file.shelf.tip())),
+            recovering: cx.voter.recovering().is_some(),
+            written: matched.then(|| wire::put_tip(&cx.file.tip())),
             points: wire::put_tips(&points),
             bad_after: None,
         }
@@ -337,13 +333,12 @@ impl Role {
 impl Role {
     /// Everything that this node may have acknowledged is restored and durable: it counts again.
     pub fn on_recovered(&mut self, cx: &mut Context) {
-        if cx.voter.recovering.is_some() {
-            slog::info!(cx.log, "recovered: this node votes and acknowledges again"; "seq" => cx.file.durable.seq.0);
+        if cx.voter.recovering().is_some() {
+            slog::info!(cx.log, "recovered: this node votes and acknowledges again"; "seq" => cx.file.durable().seq.0);
         }
-        (cx.voter.recovering, cx.voter.awaits_epoch) = (None, None);
+        cx.voter.end_recovery();
         // The note is written at once, since only it shows at the next start whether the file lacks something.
-        cx.file.synced_noted = None;
-        cx.note_synced();
+        local_file::note_synced_at_once(cx);
         cx.beat_soon();
         self.acknowledge(cx);
         self.report_to_leader(cx);
@@ -354,27 +349,26 @@ impl Role {
     /// A master sends transactions. If its epoch is newer than the promised one, this node promises it first.
     pub fn on_append(&mut self, from: NodeId, append: pb::Append, cx: &mut Context) -> Handled {
         let append = checked(append).map_err(|error| format!("append: {error}"))?;
-        if !cx.believes_epoch(from, "epoch of an append", append.epoch) {
+        if !voter::believes_epoch(from, "epoch of an append", append.epoch, cx) {
             return Ok(());
         }
-        let quarantined = cx.voter.quarantined.is_some() && !mutants::broken(Mutant::SuspectTakes);
-        let cutting = cx.file.cutting && !mutants::broken(Mutant::AppendWhileCutting);
-        let unproved = cx.is_unproved() && !mutants::broken(Mutant::UnprovedTakes);
-        if quarantined || cutting || unproved || cx.is_accused() {
+        let quarantined =
+            cx.voter.quarantined().is_some() && !mutants::broken(Mutant::SuspectTakes);
+        let cutting = cx.file.cutting() && !mutants::broken(Mutant::AppendWhileCutting);
+        let unproved = cx.voter.is_unproved() && !mutants::broken(Mutant::UnprovedTakes);
+        if quarantined || cutting || unproved || voter::is_accused(cx) {
             return Ok(());
         }
-        if append.epoch < cx.voter.promised && !mutants::broken(Mutant::AppendBelowPromise) {
+        if append.epoch < cx.voter.promised() && !mutants::broken(Mutant::AppendBelowPromise) {
             return self.on_stale_append(from, append, cx);
         }
-        if append.epoch > cx.voter.promised {
+        if append.epoch > cx.voter.promised() {
             self.promise(append.epoch, cx);
         }
         if !self.follows(from, &append, cx)? {
             return Ok(());
         }
-        if (append.generation, append.base_hash)
-            != (cx.file.shelf.generation(), cx.file.shelf.base_hash())
-        {
+        if (append.generation, append.base_hash) != (cx.file.generation(), cx.file.base_hash()) {
             self.refuse_append(from, &append, cx);
             return Ok(());
         }
@@ -382,9 +376,9 @@ impl Role {
     }
 
     fn take(&mut self, from: NodeId, append: Checked, cx: &mut Context) -> Handled {
-        let tip = cx.file.shelf.tip();
+        let tip = cx.file.tip();
         if mutants::broken(Mutant::CommitBeforeMatch) {
-            cx.file.committed = cx.file.committed.max(append.commit.seq.min(tip.seq));
+            cx.file.commit_to(append.commit.seq.min(tip.seq));
         }
         let blind = mutants::broken(Mutant::ChainNotCompared) && append.prev.seq <= tip.seq;
         let fits = blind
@@ -431,7 +425,7 @@ impl Role {
         self.matched(from, append.commit, proved, forks, tip.seq, cx);
         learn_announced(from, append.acknowledged, cx);
         if !taken.is_empty() {
-            cx.write_appended(offset, join(taken));
+            local_file::write_appended(offset, join(taken), cx);
         } else if append.want_reply && outcome.is_ok() && !forks {
             self.acknowledge(cx);
         }
@@ -447,12 +441,15 @@ impl Role {
         piece: &Piece,
         cx: &mut Context,
     ) -> Handled {
-        let tip = cx.file.shelf.tip();
+        let tip = cx.file.tip();
         let key = piece.key(append.generation, append.base_hash, append.prev);
         let mut outcome = Ok(());
         if append.prev == tip {
-            outcome =
-                cx.file.incoming.take(&key, piece.offset, &piece.data).map_err(BadMessage::from);
+            outcome = cx
+                .file
+                .incoming_mut()
+                .take(&key, piece.offset, &piece.data)
+                .map_err(BadMessage::from);
         } else if !is_in_file(&key.end, cx)? {
             self.refuse_append(from, append, cx);
             self.matched(from, append.commit, append.prev.seq, true, tip.seq, cx);
@@ -461,7 +458,7 @@ impl Role {
             return Ok(());
         }
         let known = append.prev.seq < tip.seq;
-        let whole = cx.file.incoming.take_whole(&key).filter(|_| append.prev == tip);
+        let whole = cx.file.incoming_mut().take_whole(&key).filter(|_| append.prev == tip);
         if let Some((bytes, chain)) = whole {
             let mut is_bad = true;
             // A right chain does not make it the master's transaction. It must also be the one that was named.
@@ -472,7 +469,7 @@ impl Role {
             match took {
                 Ok(Took::New(bytes, _)) => {
                     is_bad = false;
-                    cx.write_appended(tip.offset, bytes);
+                    local_file::write_appended(tip.offset, bytes, cx);
                 }
                 // The master sends the whole transaction again.
                 Ok(_) => outcome = bad(format!("the received pieces are not {}", key.end)),
@@ -481,7 +478,7 @@ impl Role {
             self.note_bad(from, is_bad, append, cx);
         }
         let taken =
-            known || cx.file.shelf.tip().seq > tip.seq || mutants::broken(Mutant::PieceProvesWhole);
+            known || cx.file.tip().seq > tip.seq || mutants::broken(Mutant::PieceProvesWhole);
         let proved = if taken { key.end.seq } else { tip.seq };
         self.matched(from, append.commit, proved, false, tip.seq, cx);
         learn_announced(from, append.acknowledged, cx);

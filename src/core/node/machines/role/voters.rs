@@ -4,7 +4,7 @@
 use packmaster_proto::control::Beat;
 
 use crate::delays::SLAVE_STALLED_MS;
-use crate::node::ground::context::Context;
+use crate::node::ground::Context;
 use crate::node::machines::role::Role;
 use crate::types::NodeId;
 
@@ -26,7 +26,7 @@ impl Role {
         }
         for (id, follower) in &master.followers {
             let moved = follower.moved_bytes();
-            if follower.acked().seq >= cx.file.durable.seq {
+            if follower.acked().seq >= cx.file.durable().seq {
                 master.lagging.remove(id);
             } else if master.lagging.get(id).is_none_or(|(before, _)| *before != moved) {
                 master.lagging.insert(*id, (moved, cx.now));
@@ -39,7 +39,7 @@ impl Role {
         let Role::Master(master) = self else { return };
         let ready = master.quorum.committed().filter(|_| master.has_new_voters);
         beat.ready_seq = ready.map_or(0, |seq| seq.0);
-        let (me, health) = (cx.setup.id, &cx.peers.health);
+        let (me, health) = (cx.setup.id, cx.peers.health());
         let is_absent = |id: &NodeId| {
             let lagging = master.lagging.get(id);
             lagging.is_some_and(|(_, since)| cx.now.since_ms(*since) >= SLAVE_STALLED_MS)

@@ -4,6 +4,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminRequest, Outcome, Verify as VerifyVerb};
 
 use super::*;
+use crate::node::ground::{Change, local_file};
 use crate::node::testing::{carry_out, elect_second, first_of, own_generation};
 use crate::node::{Core, Input};
 use crate::shelf::testing::{commit, get, put};
@@ -32,7 +33,7 @@ fn node(nodes: u64) -> (Core, Arc<MemDisk>) {
         let generation = own_generation(&core);
         elect_second(&mut core, 1, generation);
     }
-    core.cx.file.committed = core.cx.file.shelf.tip().seq;
+    core.cx.file.set_committed(core.cx.file.tip().seq);
     (core, disk)
 }
 
@@ -81,7 +82,7 @@ fn a_requested_scrub_begins_at_once_and_reports_its_progress() {
     assert!(begun(ask(&mut core, at(7))).is_none(), "the pass that runs is joined");
     let result = work.run(&*disk);
     step(&mut core, at(70), Input::JobDone { job, result });
-    assert_eq!(core.cx.file.verified, (Seq(2), 70));
+    assert_eq!(core.cx.file.verified(), (Seq(2), 70));
     let told = core.scrub.scrubbing(&core.cx);
     assert!(!told.running && told.found.is_empty(), "{told:?}");
 }
@@ -148,16 +149,16 @@ fn a_scrub_that_finds_a_damaged_block_waits_for_its_repair() {
     let out = step(&mut core, at(8), Input::JobDone { job, result: Err(rot.into()) });
     assert!(begun(out).is_none(), "the block is damaged still");
     assert!(core.scrub.scrubbing(&core.cx).running && !core.cx.is_exited());
-    assert!(core.cx.bad_from().is_some());
+    assert!(local_file::bad_from(&core.cx).is_some());
 }
 
 #[test]
 fn a_scrub_waits_during_a_cut_and_is_refused_on_a_quarantined_node() {
     let (mut core, _) = node(3);
-    core.cx.file.cutting = true;
+    core.cx.file.begin_cut();
     assert!(begun(ask(&mut core, at(5))).is_none());
-    core.cx.file.cutting = false;
+    core.cx.file.end_cut();
     assert!(begun(step(&mut core, at(6), Input::Tick)).is_some());
-    core.cx.voter.quarantined = Some("a bad disk".into());
+    core.cx.voter.change(Change::Contradicted("a bad disk".into()));
     assert_eq!(outcome(&ask(&mut core, at(7))), Some(Outcome::Refused.into()));
 }

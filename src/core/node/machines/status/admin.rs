@@ -23,8 +23,8 @@ use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, NEWCOMER_MS, REQUEST_FORGO
 use crate::failover::controller::{PromoteAsked, may_promote, preflight};
 use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled};
-use crate::node::ground::events::Event;
+use crate::node::ground::members::{other_disk, waiting_elsewhere};
+use crate::node::ground::{Context, Event, Handled, consensus};
 use crate::node::machines::status::admin::members::{
     ask_accept_loss, ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
 };
@@ -93,7 +93,7 @@ impl Open {
         let forward = AdminForward {
             asked: Some(own_asked(number, cx)),
             request: self.message.encode_to_vec().into(),
-            term: cx.raft.driver.term(),
+            term: cx.raft.driver().term(),
             seen: Some(self.seen.clone()),
         };
         cx.send(leader, Kind::AdminForward(forward));
@@ -114,12 +114,12 @@ fn knows_no_decision(cx: &Context) -> Option<String> {
     if cx.control.applied() > 0 {
         return None;
     }
-    let why = match cx.voter.rejoins {
-        true if cx.voter.is_new => {
+    let why = match cx.voter.rejoins() {
+        true if cx.voter.is_new() => {
             "it is new: it has not heard from all members yet, and was not let in"
         }
         true => "its Raft log is lost, and the Raft leader has not sent it yet",
-        false if cx.voter.quarantined.is_some() => cx.voter.why_quarantined(),
+        false if cx.voter.quarantined().is_some() => cx.voter.why_quarantined(),
         false => return None,
     };
     Some(format!("ask another node; this one takes no part: {why}"))
@@ -136,7 +136,7 @@ pub fn seen(request: &AdminRequest, cx: &Context) -> Seen {
         Some(Verb::ReplaceDisk(replace)) => state.member_by_name(&replace.node),
         _ => None,
     };
-    let other_disk = replaced.and_then(|member| cx.other_disk(member.id));
+    let other_disk = replaced.and_then(|member| other_disk(member.id, cx));
     Seen {
         epoch: state.epoch().0,
         pack: state.cancellable().map_or(0, |id| id.0),
@@ -173,9 +173,9 @@ fn ask_setting(
 
 fn lag_of(target: NodeId, cx: &Context) -> String {
     let seq = |id: NodeId| match id == cx.setup.id {
-        true => cx.file.durable.seq.0,
+        true => cx.file.durable().seq.0,
         false => {
-            let position = cx.peers.health.beat(id).and_then(|beat| beat.position.as_ref());
+            let position = cx.peers.health().beat(id).and_then(|beat| beat.position.as_ref());
             position.and_then(|position| position.tip.as_ref()).map_or(0, |tip| tip.seq)
         }
     };
@@ -285,31 +285,31 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     let mut view = ClusterView {
         cluster: cx.setup.cluster.clone(),
         own: me,
-        durability: cx.durability().name().to_string(),
+        durability: cx.settings.durability.name().to_string(),
         state: cx.control.message(),
-        raft_leader: cx.raft.driver.leader(),
+        raft_leader: cx.raft.driver().leader(),
         silence_ms: cx.setup.timing.silence_ms,
         beat_ms: cx.setup.timing.beat_ms,
         now_wall_us: cx.now.wall_us,
         ..ClusterView::default()
     };
     for id in cx.control.members().map(|member| member.id).filter(|id| *id != me) {
-        if let Some((beat, at)) = cx.peers.health.peer(id).and_then(|peer| peer.beat.as_ref()) {
+        if let Some((beat, at)) = cx.peers.health().peer(id).and_then(|peer| peer.beat.as_ref()) {
             heard.insert(id, LastBeat { beat: beat.clone(), age_ms: cx.now.since_ms(*at) });
         }
-        if cx.peers.health.peer_status(id, cx.setup.timing.silence_ms, cx.now)
+        if cx.peers.health().peer_status(id, cx.setup.timing.silence_ms, cx.now)
             == PeerStatus::Refused
         {
             view.refused.insert(id);
         }
-        if cx.peers.health.peer(id).is_some_and(|peer| !peer.unreachable) {
+        if cx.peers.health().peer(id).is_some_and(|peer| !peer.unreachable) {
             view.accepting.insert(id);
         }
     }
     let with_other_disks = cx
         .control
         .members()
-        .filter_map(|member| Some((member.id, cx.other_disk(member.id)?.can_replace)));
+        .filter_map(|member| Some((member.id, other_disk(member.id, cx)?.can_replace)));
     view.other_disks = with_other_disks.collect();
     let is_strange = |known: &PeerView| {
         known.node == me.0
@@ -318,9 +318,9 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     };
     let mut led = heard.values().filter(|last| last.beat.raft_leader != 0);
     view.own_disk_is_strange = led.any(|last| last.beat.views.iter().any(is_strange));
-    let asking = cx.peers.newcomers.values().filter(|it| cx.now.since_ms(it.1) < NEWCOMER_MS);
+    let asking = cx.members.newcomers().values().filter(|it| cx.now.since_ms(it.1) < NEWCOMER_MS);
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();
-    let moved = cx.waiting_elsewhere().filter(|(_, moved)| !moved.certified);
+    let moved = waiting_elsewhere(cx).filter(|(_, moved)| !moved.certified);
     view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
     view.heard = heard;
     view
@@ -351,7 +351,8 @@ fn answer_as_leader(
         Ok(Asks::Already(done)) => Some(Ok(done)),
         Ok(Asks::For(kind)) => {
             let done = what_was_done(&kind, cx);
-            let refused = cx.propose_asked(asked, kind).err().map(Declined::soon).map(Err);
+            let refused =
+                consensus::propose_asked(asked, kind, cx).err().map(Declined::soon).map(Err);
             let early = mutants::broken(Mutant::SaidBeforeDone);
             refused.or_else(|| early.then_some(Ok(done)))
         }
@@ -391,7 +392,7 @@ fn ask_promote(
     cx: &mut Context,
 ) -> Result<String, Refusal> {
     let target = member_named(&promote.node, cx)?.id;
-    may_promote(&cx.view(own), target, promote.force)?;
+    may_promote(&consensus::view(own, cx), target, promote.force)?;
     let (epoch, present) = (Epoch(seen.epoch), cx.control.epoch());
     if epoch != present && !mutants::broken(Mutant::LatePromoteTaken) {
         return Err(format!(
@@ -443,7 +444,7 @@ fn ask_pack(
 ) -> Result<Asks, Refusal> {
     match verb {
         PackVerb::Start => {
-            preflight(&cx.view(own))?;
+            preflight(&consensus::view(own, cx))?;
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let generation = current.number.next().0;
             let after = seen.packs_changed;
@@ -496,18 +497,18 @@ impl Admin {
             let open = self.open.get_mut(&number).expect("it is open");
             let waited_ms = cx.now.since_ms(open.since);
             let newest = match mutants::broken(Mutant::GivenTwice) {
-                true => cx.raft.driver.term(),
-                false => cx.raft.driver.applied_term(),
+                true => cx.raft.driver().term(),
+                false => cx.raft.driver().applied_term(),
             };
             let free = open.given.is_none_or(|term| newest > term);
-            match cx.raft.driver.leader() {
+            match cx.raft.driver().leader() {
                 _ if waited_ms >= REQUEST_FORGOTTEN_MS => {
                     self.open.remove(&number);
                 }
                 Some(leader) if free => self.give(number, leader, own, cx),
                 Some(_) if mutants::broken(Mutant::ForwardedOnce) => {}
                 Some(leader)
-                    if leader != cx.setup.id && open.given == Some(cx.raft.driver.term()) =>
+                    if leader != cx.setup.id && open.given == Some(cx.raft.driver().term()) =>
                 {
                     open.forward(number, leader, cx)
                 }
@@ -524,7 +525,7 @@ impl Admin {
     fn give(&mut self, number: u64, leader: NodeId, own: &Beat, cx: &mut Context) {
         let open = self.open.remove(&number).expect("it is open");
         self.count += 1;
-        let (number, given) = (self.count, Some(cx.raft.driver.term()));
+        let (number, given) = (self.count, Some(cx.raft.driver().term()));
         let open = Open { given, forwarded: Retry::default(), ..open };
         let open = self.open.entry(number).or_insert(open);
         if leader != cx.setup.id {
@@ -550,7 +551,7 @@ impl Admin {
         let request = AdminRequest::decode(request)?;
         // Otherwise there is a later term, or will be soon, and the asking node gives the request to the leader of that
         // term.
-        if !cx.raft.driver.is_leader() || cx.raft.driver.term() != term {
+        if !cx.raft.driver().is_leader() || cx.raft.driver().term() != term {
             return Ok(());
         }
         let answer = self.heard.once(term, &asked, || {

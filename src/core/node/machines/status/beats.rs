@@ -11,7 +11,7 @@ use crate::delays::{
     BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
 };
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled};
+use crate::node::ground::{Context, Handled, consensus, local_file, members, voter};
 use crate::plausible::Disbelieved;
 use crate::replication::wire;
 use crate::types::{BootId, Epoch, NodeId, Now};
@@ -69,17 +69,17 @@ impl Beats {
 fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
     let fenced = beat.promise_durable <= cx.control.epoch().0;
     if fenced || mutants::broken(Mutant::ViewBelieved) {
-        cx.peers.health.on_promised(from, beat.promise_durable);
+        cx.peers.health_mut().on_promised(from, beat.promise_durable);
     }
     let position = beat.position.as_ref().filter(|_| beat.open && fenced);
     let tip = position.and_then(|at| wire::tip("tip", at.tip.as_ref()).ok());
-    if let Some(tip) = tip.filter(|tip| cx.file.shelf.find(tip).unwrap_or(false)) {
-        cx.peers.health.on_acked(from, beat.promised, tip.seq.0);
+    if let Some(tip) = tip.filter(|tip| cx.file.shelf().find(tip).unwrap_or(false)) {
+        cx.peers.health_mut().on_acked(from, beat.promised, tip.seq.0);
     }
     // A witness has no file to compare, and takes the master's word. Nobody else can tell a data node that is elected alone.
     let is_master = cx.control.master() == Some((from, BootId(beat.boot)))
         && beat.promised == cx.control.epoch().0;
-    if let Some(tip) = tip.filter(|_| is_master && cx.is_witness()) {
+    if let Some(tip) = tip.filter(|_| is_master && members::is_witness(cx)) {
         let slaves = beat
             .views
             .iter()
@@ -87,13 +87,13 @@ fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
         for (node, seq) in
             slaves.map(|it| (NodeId(it.node), it.acked_seq)).chain([(from, tip.seq.0)])
         {
-            cx.peers.health.on_acked(node, beat.promised, seq);
+            cx.peers.health_mut().on_acked(node, beat.promised, seq);
         }
     }
 }
 
 fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
-    let told = cx.peers.disbelieved.iter().map(|(node, kind, it)| Disbelief {
+    let told = cx.peers.disbelieved().iter().map(|(node, kind, it)| Disbelief {
         node: node.0,
         kind: kind.into(),
         what: it.text.clone(),
@@ -106,29 +106,29 @@ fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
 impl Beats {
     fn read_free_space(&mut self, cx: &mut Context) {
         if self.free_space_read.take(FREE_SPACE_EVERY_MS, cx.now) {
-            cx.free_bytes = cx.setup.disk.free_bytes().ok();
+            cx.file.note_free_bytes(cx.setup.disk.free_bytes().ok());
         }
     }
 }
 
 pub fn on_beat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
     // The controller derives the next epoch from the greatest promised one.
-    if !cx.believes_epoch(from, "promised epoch", Epoch(beat.promised)) {
+    if !voter::believes_epoch(from, "promised epoch", Epoch(beat.promised), cx) {
         return Ok(());
     }
     if let Err(number) = check_seqs(&beat) {
-        cx.disbelieve(from, &number.to_string());
+        consensus::disbelieve(from, &number.to_string(), cx);
         return Ok(());
     }
-    cx.on_view_of_me(from, &beat);
+    voter::on_view_of_me(from, &beat, cx);
     note_what_it_had(from, &beat, cx);
-    if !cx.peers.health.admits(from, &beat, &cx.control, &cx.setup.timing, cx.now) {
+    if !cx.peers.health_mut().admits(from, &beat, &cx.control, &cx.setup.timing, cx.now) {
         return Ok(());
     }
     if let Some(report) = &mut beat.report {
         report.received_wall_us = cx.now.wall_us;
     }
-    let known = cx.peers.health.beat(from).filter(|known| known.boot == beat.boot);
+    let known = cx.peers.health().beat(from).filter(|known| known.boot == beat.boot);
     let newer = known.is_none();
     if let Some(known) = known {
         match &mut beat.report {
@@ -139,7 +139,7 @@ pub fn on_beat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
             Some(_) => {}
         }
     }
-    cx.peers.health.on_beat(from, beat, cx.now);
+    cx.peers.health_mut().on_beat(from, beat, cx.now);
     cx.decide_soon();
     if newer {
         cx.beat_soon();
@@ -193,40 +193,40 @@ impl Beats {
 
 fn other_members(cx: &Context) -> Vec<NodeId> {
     let members = cx.control.members().map(|member| member.id);
-    let others = members.chain(cx.peers.hinted.keys().copied());
+    let others = members.chain(cx.members.hinted().keys().copied());
     others.filter(|id| *id != cx.setup.id).collect()
 }
 
 /// This node's heartbeat, without the fields that the machines fill in.
 pub fn beat(cx: &Context) -> Beat {
-    let (shelf, voter) = (&cx.file.shelf, &cx.voter);
-    let awaits_epoch = voter.awaits_epoch.filter(|epoch| *epoch == voter.promised);
+    let (shelf, voter) = (cx.file.shelf(), &cx.voter);
+    let awaits_epoch = voter.awaits_epoch().filter(|epoch| *epoch == voter.promised());
     Beat {
         boot: cx.setup.boot.0,
-        promised: voter.promised.0,
-        promise_durable: voter.promise_durable.0,
+        promised: voter.promised().0,
+        promise_durable: voter.promise_durable().0,
         awaits_epoch: awaits_epoch.map_or(0, |epoch| epoch.0),
-        takes_part: !cx.is_silent(),
-        rejoins: cx.voter.rejoins,
-        raft_blank: cx.is_blank_in_raft(),
-        founders: if cx.is_blank_in_raft() { cx.founders() } else { Vec::new() },
-        quarantined: cx.told_quarantine(),
-        position: Some(wire::put_position(&cx.position())),
+        takes_part: !voter::is_silent(cx),
+        rejoins: cx.voter.rejoins(),
+        raft_blank: voter::is_blank_in_raft(cx),
+        founders: if voter::is_blank_in_raft(cx) { voter::founders(cx) } else { Vec::new() },
+        quarantined: cx.voter.told_quarantine(),
+        position: Some(wire::put_position(&cx.file.position())),
         written_seq: shelf.tip().seq.0,
-        committed_seq: cx.file.committed.0,
-        incoming_bytes: cx.incoming_after_tip().map_or(0, |(_, bytes)| bytes),
+        committed_seq: cx.file.committed().0,
+        incoming_bytes: cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes),
         seal_seq: shelf.cut().0,
         blank: shelf.is_blank(),
         file_bytes: shelf.tip().offset,
-        tail_bytes: cx.tail_bytes(),
-        rot: cx.rot_report().map(Box::new),
-        free_bytes: cx.free_bytes.unwrap_or(0),
-        raft_leader: cx.raft.driver.leader().map_or(0, |leader| leader.0),
-        raft_applied: cx.raft.driver.applied(),
-        raft_commit_unstored: cx.raft.driver.is_commit_unstored(),
-        views: cx.views(),
-        leaving: cx.is_leaving(),
-        stopped: cx.stopped().unwrap_or_default().to_owned(),
+        tail_bytes: cx.file.tail_bytes(),
+        rot: local_file::rot_report(cx).map(Box::new),
+        free_bytes: cx.file.free_bytes().unwrap_or(0),
+        raft_leader: cx.raft.driver().leader().map_or(0, |leader| leader.0),
+        raft_applied: cx.raft.driver().applied(),
+        raft_commit_unstored: cx.raft.driver().is_commit_unstored(),
+        views: voter::views(cx),
+        leaving: cx.stopping.is_leaving(),
+        stopped: cx.stopping.stopped().unwrap_or_default().to_owned(),
         command_level: cx.setup.command_level,
         replacements: Some(cx.control.replacements().of(cx.setup.id)),
         rescues: cx.control.rescues().iter().map(|id| Bytes::copy_from_slice(id)).collect(),
@@ -237,46 +237,46 @@ pub fn beat(cx: &Context) -> Beat {
 /// This node's report, without the fields that the machines fill in.
 pub fn report(cx: &Context) -> NodeReport {
     NodeReport {
-        tip_wall_us: cx.file.shelf.last_time_us(),
-        verified_seq: cx.file.verified.0.0,
-        verified_wall_us: cx.file.verified.1,
-        fetched_bytes: cx.file.fetched_bytes,
-        slow_disk_ms: cx.slow_disk_ms().unwrap_or(0),
+        tip_wall_us: cx.file.shelf().last_time_us(),
+        verified_seq: cx.file.verified().0.0,
+        verified_wall_us: cx.file.verified().1,
+        fetched_bytes: cx.file.fetched_bytes(),
+        slow_disk_ms: local_file::slow_disk_ms(cx).unwrap_or(0),
         disbeliefs: told_disbeliefs(cx),
         keep_generations: u64::from(cx.setup.keep_generations),
         version: cx.setup.version.clone(),
         process: Some(cx.setup.process.clone()),
-        certificate: cx.certificate().cloned(),
+        certificate: cx.peers.certificate().cloned(),
         ..NodeReport::default()
     }
 }
 
 /// What is wrong with this node, for the status.
 pub fn unsound_text(cx: &Context) -> Option<String> {
-    if cx.voter.quarantined.is_some() {
+    if cx.voter.quarantined().is_some() {
         return Some("quarantined".into());
     }
-    if cx.voter.is_new {
+    if cx.voter.is_new() {
         let waits = || "new: waiting until it has heard from all members, or is let in".into();
-        return Some(cx.other_founders().unwrap_or_else(waits));
+        return Some(voter::other_founders(cx).unwrap_or_else(waits));
     }
-    if cx.voter.rejoins {
-        let text = match cx.has_successor() {
+    if cx.voter.rejoins() {
+        let text = match voter::has_successor(cx) {
             true => "its cluster was given up: waiting to be let into the new one",
             false => "waiting for the Raft leader, since its disk has lost its Raft log",
         };
         return Some(text.into());
     }
-    if cx.voter.lost_promise.is_some() {
+    if cx.voter.lost_promise().is_some() {
         return Some("waiting for Raft, since its disk has lost its promise".into());
     }
-    let recovering = cx.voter.recovering.map(|_| "recovering what its disk lost".into());
-    recovering.or_else(|| cx.nameless_text())
+    let recovering = cx.voter.recovering().map(|_| "recovering what its disk lost".into());
+    recovering.or_else(|| cx.file.nameless_text())
 }
 
 /// What keeps this node from its role, for the status.
 pub fn busy_text(cx: &Context) -> Option<String> {
-    match (cx.is_leaving(), cx.file.cutting) {
+    match (cx.stopping.is_leaving(), cx.file.cutting()) {
         (true, _) => Some("leaving".into()),
         (false, true) => Some("cutting back".into()),
         (false, false) => None,

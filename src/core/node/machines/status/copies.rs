@@ -18,9 +18,7 @@ use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::delays::CONFIRM_COPY_MS;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::Context;
-use crate::node::ground::jobs::JobPurpose;
-use crate::node::ground::local_file::served::{Extent, FETCH_BYTES_MAX, Given};
+use crate::node::ground::{Context, Extent, FETCH_BYTES_MAX, Given, JobPurpose, jobs, local_file};
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::replication::requests::Reply;
@@ -105,7 +103,7 @@ impl Copies {
             },
             Some(Verb::ReadFile(read)) => match self.read_for_copy(read, files, cx) {
                 Ok(work) => {
-                    let job = cx.start_job(JobPurpose::Copy, Job::Read(work));
+                    let job = jobs::start_job(JobPurpose::Copy, Job::Read(work), cx);
                     self.reads.insert(job, (request, id));
                     return Some(());
                 }
@@ -128,7 +126,7 @@ impl Copies {
         if self.lists.len() >= LISTS_MAX {
             return Err(too_many(cx));
         }
-        cx.may_give(Extent::Committed)
+        local_file::may_give(Extent::Committed, cx)
     }
 
     /// Asks the master, and answers the requests for lists that are confirmed or have waited too long.
@@ -234,7 +232,7 @@ impl OpenList {
 
     fn why_open(&self, cx: &Context) -> String {
         let why = match &self.confirmation {
-            Some(confirmation) if !cx.is_unproved() => confirmation.why_open(cx),
+            Some(confirmation) if !cx.voter.is_unproved() => confirmation.why_open(cx),
             _ => confirm::why_no_master(cx).to_owned(),
         };
         format!("{} {why}, so its data may be stale", cx.setup.me.name)

@@ -9,6 +9,7 @@ use packmaster_proto::control::{
 use prost::Message;
 
 use crate::control::{Applied, COMMAND_LEVEL};
+use crate::node::ground::consensus;
 use crate::node::router::heartbeat::full_beat;
 use crate::node::testing::{carry_out, first_of_three, says};
 use crate::node::{Action, Core};
@@ -58,11 +59,13 @@ fn a_command_is_proposed_only_if_all_members_know_its_level() {
     let fence = FenceCommand { epoch: 1, reason: Reason::Recover.into(), ..Default::default() };
     let fence = CommandKind::Fence(fence);
     let refusal = |core: &mut Core| {
-        core.cx.propose_asked(Default::default(), fence.clone()).unwrap_err().to_string()
+        consensus::propose_asked(Default::default(), fence.clone(), &mut core.cx)
+            .unwrap_err()
+            .to_string()
     };
     let knows = |core: &mut Core, id: u64, command_level| {
         let beat = Beat { boot: id, command_level, ..Beat::default() };
-        core.cx.peers.health.on_beat(NodeId(id), beat, NOW);
+        core.cx.peers.health_mut().on_beat(NodeId(id), beat, NOW);
     };
     knows(&mut core, 2, 1);
     assert!(refusal(&mut core).starts_with("n3 does not answer"), "it was never heard");
@@ -108,7 +111,10 @@ fn raft_messages_in_another_nodes_name_are_refused_and_followers_ignore_proposal
     says(&mut core, NOW, 2, Kind::Raft(message));
     assert_eq!(core.cx.raft.driver.term(), 0);
     let unknown = Propose { command: Some(Command::default()) };
-    assert!(core.cx.on_propose(NodeId(2), unknown).is_ok(), "this node is not the leader");
+    assert!(
+        consensus::on_propose(NodeId(2), unknown, &mut core.cx).is_ok(),
+        "this node is not the leader"
+    );
 }
 
 /// Further ahead than a single message is believed. The other nodes have reached these in the meantime.
@@ -131,7 +137,7 @@ fn away() -> Core {
     }
     let out = says(&mut core, NOW, 2, ask(AWAY_EPOCH));
     carry_out(&mut core, NOW, out);
-    assert_eq!((core.cx.voter.promised, core.cx.raft.driver.term()), (Epoch(0), 0));
+    assert_eq!((core.cx.voter.promised(), core.cx.raft.driver.term()), (Epoch(0), 0));
     assert!(!full_beat(&core).report().disbeliefs.is_empty());
     core
 }
@@ -146,7 +152,7 @@ fn has_come_back(core: &mut Core) {
         (core.cx.control.epoch(), core.cx.raft.driver.term()),
         (Epoch(AWAY_EPOCH), AWAY_TERM)
     );
-    assert_eq!(core.cx.voter.promise_durable, Epoch(AWAY_EPOCH));
+    assert_eq!(core.cx.voter.promise_durable(), Epoch(AWAY_EPOCH));
     assert_eq!(
         (core.cx.voter.why_quarantined(), core.cx.raft.driver.leader()),
         ("", Some(NodeId(2)))

@@ -8,6 +8,7 @@ use packmaster_proto::control::{
 };
 
 use crate::node::Core;
+use crate::node::ground::consensus;
 use crate::node::testing::{carry_out, decide, elect_second, first_of_three, own_generation, says};
 use crate::storage::mem::MemDisk;
 use crate::types::{NodeId, Now};
@@ -33,7 +34,7 @@ fn leader() -> Core {
     let generation = own_generation(&core);
     elect_second(&mut core, 1, generation);
     let beat = Beat { written_seq: 5, ..Beat::default() };
-    core.cx.peers.health.on_beat(NodeId(2), beat, NOW);
+    core.cx.peers.health_mut().on_beat(NodeId(2), beat, NOW);
     core
 }
 
@@ -42,13 +43,14 @@ fn takes(core: &mut Core, from: u64, kind: Kind) -> bool {
     let command =
         Command { on_epoch: core.cx.control.epoch().0, kind: Some(kind), ..Command::default() };
     core.cx.raft.proposed = false;
-    let _refused = core.cx.on_propose(NodeId(from), Propose { command: Some(command) });
+    let _refused =
+        consensus::on_propose(NodeId(from), Propose { command: Some(command) }, &mut core.cx);
     core.cx.raft.proposed
 }
 
 /// What `ctl status` says about implausible values from this node.
 fn disbelieved(core: &Core, of: u64) -> String {
-    let of_node = core.cx.peers.disbelieved.iter().find(|(id, ..)| *id == NodeId(of));
+    let of_node = core.cx.peers.disbelieved().iter().find(|(id, ..)| *id == NodeId(of));
     of_node.map(|(.., it)| it.text.clone()).unwrap_or_default()
 }
 

@@ -7,6 +7,7 @@ use packmaster_proto::control::{
 };
 use packmaster_proto::replication::{Append, CommonPoint, Confirm};
 
+use crate::node::ground::voter;
 use crate::node::router::heartbeat::full_beat;
 use crate::node::testing::says;
 use crate::node::{Action, Core, Input, testing};
@@ -75,7 +76,7 @@ fn after_a_start_a_node_promises_nothing_before_it_has_heard_the_others() {
     assert!(!promises(&says(&mut core, at(3), 2, fence(5)), 5), "node 3 may know more");
     says(&mut core, at(4), 3, beat(2, 0));
     assert!(promises(&says(&mut core, at(5), 2, fence(5)), 5));
-    assert!(core.cx.voter.quarantined.is_none());
+    assert!(core.cx.voter.quarantined().is_none());
 }
 
 #[test]
@@ -106,12 +107,12 @@ fn after_a_start_a_node_waits_for_the_raft_log_while_the_others_can_elect_a_lead
     for ms in (0..20_000).step_by(100) {
         says(&mut core, ms, 2, 0);
         says(&mut core, ms + 1, 3, 0);
-        assert!(core.cx.is_unproved(), "after {ms} ms");
+        assert!(core.cx.voter.is_unproved(), "after {ms} ms");
     }
     // The others do not hear each other any more, so they need this node's vote.
     says(&mut core, 20_000, 2, 9_000);
     says(&mut core, 20_001, 3, 9_000);
-    assert!(!core.cx.is_unproved());
+    assert!(!core.cx.voter.is_unproved());
 }
 
 #[test]
@@ -121,12 +122,12 @@ fn a_node_whose_disk_lacks_what_others_remember_is_quarantined() {
         let mut core = node(&disk);
         fenced(&mut core, 4);
         let mut out = says(&mut core, at(1), 2, beat(epoch, seq));
-        assert!(core.cx.voter.quarantined.is_none(), "one message proves nothing");
+        assert!(core.cx.voter.quarantined().is_none(), "one message proves nothing");
         out.extend(says(&mut core, at(2), 3, beat(3, 0)));
-        assert!(core.cx.is_unproved(), "and another peer's message clears nothing");
+        assert!(core.cx.voter.is_unproved(), "and another peer's message clears nothing");
         out.extend(says(&mut core, at(101), 2, beat(epoch, seq)));
         out.extend(says(&mut core, at(202), 2, beat(epoch, seq)));
-        assert!(core.cx.voter.why_quarantined().contains(why), "{:?}", core.cx.voter.quarantined);
+        assert!(core.cx.voter.why_quarantined().contains(why), "{:?}", core.cx.voter.quarantined());
         let marks = out.iter().any(|action| {
             matches!(action, Action::Disk { work: DiskTask::Create { name }, .. } if name == AMNESIAC)
         });
@@ -134,7 +135,7 @@ fn a_node_whose_disk_lacks_what_others_remember_is_quarantined() {
     }
     let disk = Arc::new(MemDisk::default());
     crate::storage::Disk::create(&*disk, AMNESIAC).unwrap();
-    assert!(node(&disk).cx.voter.quarantined.is_some());
+    assert!(node(&disk).cx.voter.quarantined().is_some());
 }
 
 /// Regression: before the claim was accepted, the node fetched what it lacked of the last
@@ -146,10 +147,10 @@ fn transactions_fetched_after_the_start_do_not_refute_a_claim() {
     says(&mut core, at(1), 2, beat(3, 1));
     says(&mut core, at(2), 3, beat(3, 0));
     let epoch_start = shelf::Kind::EpochStart;
-    shelf::testing::append(&mut core.cx.file.shelf, epoch_start, &[]);
-    assert_eq!(core.cx.file.shelf.tip().seq, Seq(1), "it was fetched");
+    shelf::testing::append(core.cx.file.shelf_mut(), epoch_start, &[]);
+    assert_eq!(core.cx.file.tip().seq, Seq(1), "it was fetched");
     says(&mut core, at(101), 2, beat(3, 1));
-    assert!(core.cx.is_unproved());
+    assert!(core.cx.voter.is_unproved());
     says(&mut core, at(202), 2, beat(3, 1));
     assert!(
         core.cx.voter.why_quarantined().contains("had seq 1 of epoch 3"),
@@ -174,7 +175,7 @@ fn an_accused_node_neither_confirms_nor_promises_until_the_claim_is_settled() {
     };
     says(&mut core, at(1), 2, beat(3, 0));
     says(&mut core, at(2), 3, beat(3, 0));
-    assert!(!core.cx.is_unproved() && confirms(&mut core, 3));
+    assert!(!core.cx.voter.is_unproved() && confirms(&mut core, 3));
     // The claims are: it promised epoch 4; it promised an epoch that Raft does not know yet; it had seq 7.
     for (epoch, seq) in [(4, 0), (5, 0), (3, 7)] {
         says(&mut core, at(4), 2, beat(epoch, seq));
@@ -188,7 +189,7 @@ fn an_accused_node_neither_confirms_nor_promises_until_the_claim_is_settled() {
     assert!(!confirms(&mut core, 10 + CLAIM_STALE_MS));
     assert!(confirms(&mut core, 11 + CLAIM_STALE_MS));
     assert!(promises(&says(&mut core, at(2000), 3, fence(5)), 5));
-    assert!(core.cx.voter.quarantined.is_none());
+    assert!(core.cx.voter.quarantined().is_none());
 }
 
 /// Regression: the same process was master of two epochs in a row. A late
@@ -217,12 +218,15 @@ fn a_confirm_request_of_another_epoch_is_not_answered() {
 fn a_recovering_node_needs_what_others_have_heard_of_it_in_this_epoch() {
     let mut core = node(&promised(3));
     says(&mut core, at(1), 2, beat(3, 7));
-    assert!(core.cx.is_remembered_beyond(Epoch(3), Seq(6)));
-    assert!(!core.cx.is_remembered_beyond(Epoch(3), Seq(7)));
-    assert!(!core.cx.is_remembered_beyond(Epoch(4), Seq(6)), "a later master does not count that");
+    assert!(voter::is_remembered_beyond(Epoch(3), Seq(6), &core.cx));
+    assert!(!voter::is_remembered_beyond(Epoch(3), Seq(7), &core.cx));
+    assert!(
+        !voter::is_remembered_beyond(Epoch(4), Seq(6), &core.cx),
+        "a later master does not count that"
+    );
     says(&mut core, at(2), 2, beat(3, 101));
     assert!(
-        !core.cx.is_remembered_beyond(Epoch(3), Seq(6)),
+        !voter::is_remembered_beyond(Epoch(3), Seq(6), &core.cx),
         "the sender does not have that much itself"
     );
 }
@@ -247,7 +251,7 @@ fn a_forged_heartbeat_between_true_ones_does_not_quarantine_a_node() {
         let told = full_beat(&core).report().disbeliefs.clone();
         assert!(told[0].node == 2 && told[0].what.contains("ours"), "{told:?}");
     }
-    assert!(core.cx.voter.quarantined.is_none(), "{:?}", core.cx.voter.quarantined);
+    assert!(core.cx.voter.quarantined().is_none(), "{:?}", core.cx.voter.quarantined());
 }
 
 /// Regression: a heartbeat in the name of n2 contained a promise of an epoch that will
@@ -261,13 +265,13 @@ fn implausible_promises_of_a_peer_are_not_remembered() {
     };
     says(&mut core, at(1), 2, beat(1 << 60));
     says(&mut core, at(2), 2, beat(5));
-    assert_eq!(core.cx.views()[0].promised, 0);
+    assert_eq!(voter::views(&core.cx)[0].promised, 0);
     says(&mut core, at(3), 2, beat(4));
-    assert_eq!(core.cx.views()[0].promised, 4);
+    assert_eq!(voter::views(&core.cx)[0].promised, 4);
     // Epochs far ahead are ignored, so that later epochs are not derived from them.
     for promised in [1 << 61, (1 << 62) - 1, u64::MAX, 5 + (1 << 21)] {
         says(&mut core, at(4), 2, Kind::Beat(Box::new(Beat { promised, ..Beat::default() })));
-        assert_eq!(core.cx.peers.health.beat(NodeId(2)).unwrap().promised, 4);
+        assert_eq!(core.cx.peers.health().beat(NodeId(2)).unwrap().promised, 4);
         assert!(!promises(&says(&mut core, at(5), 2, fence(promised)), promised));
         assert!(full_beat(&core).report().disbeliefs[0].what.contains(&promised.to_string()));
     }
@@ -283,7 +287,7 @@ fn implausible_promises_of_a_peer_are_not_remembered() {
 fn transactions_before_a_cut_are_durable_only_when_the_disk_confirms() {
     let disk = Arc::new(MemDisk::default());
     let mut core = node(&disk);
-    let blank = core.cx.file.shelf.tip();
+    let blank = core.cx.file.tip();
     let transaction = |after: Tip| {
         let meta = TxMeta {
             kind: shelf::Kind::EpochStart,
@@ -299,7 +303,7 @@ fn transactions_before_a_cut_are_durable_only_when_the_disk_confirms() {
     let (first, point) = transaction(blank);
     let (second, tip) = transaction(point);
     let (generation, base_hash) =
-        (core.cx.file.shelf.generation().0, wire::put_chain(core.cx.file.shelf.base_hash()));
+        (core.cx.file.generation().0, wire::put_chain(core.cx.file.base_hash()));
     let append = Append {
         epoch: 5,
         boot: 22,
@@ -311,7 +315,7 @@ fn transactions_before_a_cut_are_durable_only_when_the_disk_confirms() {
         ..Append::default()
     };
     let mut out = says(&mut core, at(1), 2, Kind::Append(append));
-    assert_eq!(core.cx.file.shelf.tip(), tip);
+    assert_eq!(core.cx.file.tip(), tip);
     let common = CommonPoint {
         epoch: 5,
         boot: 22,
@@ -321,15 +325,15 @@ fn transactions_before_a_cut_are_durable_only_when_the_disk_confirms() {
         newer_mismatch: Some(wire::put_tip(&tip)),
     };
     out.extend(says(&mut core, at(2), 2, Kind::CommonPoint(common)));
-    assert_eq!(core.cx.file.shelf.tip(), point, "it is cut");
-    assert_eq!(core.cx.file.durable.seq, Seq(0), "the disk has said nothing yet");
+    assert_eq!(core.cx.file.tip(), point, "it is cut");
+    assert_eq!(core.cx.file.durable().seq, Seq(0), "the disk has said nothing yet");
     for action in out {
         if let Action::Disk { task, .. } = action {
             let done = Input::DiskDone { task, result: Ok(TaskDone::Nothing) };
             core.step(at(3), done, &mut Vec::new());
         }
     }
-    assert_eq!(core.cx.file.durable, point);
+    assert_eq!(core.cx.file.durable(), point);
 }
 
 /// Another node's disk was reset while no node that remembered was running, and Raft continued without this node, whose

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, RaftMessage};
 
+use crate::node::ground::voter;
 use crate::node::machines::status::beats;
 use crate::node::testing::{carry_out, says, setup_of};
 use crate::node::{Action, Core, Input, start};
@@ -46,7 +47,7 @@ fn new_nodes_with_different_members_form_no_cluster() {
     let founders = vec![1, 3];
     let other = Beat { raft_blank: true, founders, ..Beat::default() };
     hears(&mut core, (3, Kind::Beat(Box::new(other))));
-    assert!(core.cx.voter.is_new && !votes(&mut core));
+    assert!(core.cx.voter.is_new() && !votes(&mut core));
     let told = beats::unsound_text(&core.cx).unwrap();
     assert!(told.contains("n3 lists the members [1, 3], and this node [1, 2, 3]"), "{told}");
 }
@@ -60,7 +61,7 @@ fn new_nodes_form_a_cluster_when_all_of_them_are_new() {
     hears(&mut core, beat(3, true));
     assert!(votes(&mut core));
     assert_eq!(promise::read(&*disk).unwrap(), Some(Epoch(0)));
-    assert!(!node(&disk, true).cx.voter.is_new, "the next process remembers it");
+    assert!(!node(&disk, true).cx.voter.is_new(), "the next process remembers it");
 }
 
 /// Two nodes of three had lost their disks. They elected each other, and clients found an empty database.
@@ -75,8 +76,8 @@ fn a_new_node_beside_a_used_one_waits_however_many_are_new() {
         let mut out = Vec::new();
         core.step(now, Input::Tick, &mut out);
         carry_out(&mut core, now, out);
-        assert!(core.cx.voter.is_new && core.cx.is_silent(), "after {ms} ms");
+        assert!(core.cx.voter.is_new() && voter::is_silent(&core.cx), "after {ms} ms");
     }
     assert!(!votes(&mut core));
-    assert!(node(&disk, true).cx.voter.is_new);
+    assert!(node(&disk, true).cx.voter.is_new());
 }

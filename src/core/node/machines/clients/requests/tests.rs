@@ -3,6 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::durus::{Answer, Ask};
 use crate::node::Core;
+use crate::node::ground::{Change, local_file};
 use crate::node::testing::{
     asked_for, elect_second, first_of_three, make_open_master, open_master, own_generation, says,
 };
@@ -54,14 +55,14 @@ fn closed(out: &[Action]) -> Vec<ConnId> {
 /// Sends the requests that are due from `node`, which is node 2, to `master`, and delivers the answers.
 fn asks(node: &mut Core, ms: u64, master: &mut Core) -> Vec<Action> {
     node.cx.now = at(ms);
-    node.clients.send_open(master.cx.voter.promised, NodeId(2), &mut node.cx);
+    node.clients.send_open(master.cx.voter.promised(), NodeId(2), &mut node.cx);
     let due = asked_for(node);
     tells(node, ms, master, due)
 }
 
 fn registers(node: &mut Core, ms: u64, master: &mut Core) -> Vec<Action> {
     node.cx.now = at(ms);
-    node.clients.send_register(master.cx.voter.promised, NodeId(2), &mut node.cx);
+    node.clients.send_register(master.cx.voter.promised(), NodeId(2), &mut node.cx);
     let due = asked_for(node);
     tells(node, ms, master, due)
 }
@@ -206,18 +207,19 @@ fn a_commit_that_a_dead_master_has_stored_is_acknowledged_by_the_next_one() {
     let (mut node, mut master) = with_unsent_commit();
     asks(&mut node, 5, &mut master);
     // The answer is lost. The next master has the whole file.
-    let stored = master.cx.file.shelf.tip().seq;
+    let stored = master.cx.file.tip().seq;
     assert_eq!(stored, Seq(1));
-    master.cx.file.shelf.written_to(master.cx.file.shelf.tip().offset);
-    master.cx.file.shelf.index_to(stored);
-    master.cx.file.committed = stored;
-    master.cx.learn_acknowledged(stored);
+    let end = master.cx.file.tip().offset;
+    master.cx.file.shelf_mut().written_to(end);
+    master.cx.file.shelf_mut().index_to(stored);
+    master.cx.file.set_committed(stored);
+    local_file::learn_acknowledged(stored, &mut master.cx);
     make_open_master(&mut master, 5);
     let generation = own_generation(&node);
     elect_second(&mut node, 5, generation);
-    node.cx.voter.promised = Epoch(5);
+    node.cx.voter.promise(Epoch(5));
     assert_eq!(closed(&registers(&mut node, 10, &mut master)), []);
-    node.cx.file.applied_epoch = Epoch(5);
+    node.cx.file.note_applied_epoch(Epoch(5));
     assert_eq!(closed(&asks(&mut node, 11, &mut master)), []);
     assert!(node.clients.requests.is_empty(), "it was found by its id");
 }
@@ -278,7 +280,7 @@ fn with_unsent_commit() -> (Core, Core) {
 #[test]
 fn a_quarantined_node_rejects_new_clients() {
     let mut core = serving();
-    core.cx.voter.quarantined = Some("its disk was rolled back".into());
+    core.cx.voter.change(Change::Contradicted("its disk was rolled back".into()));
     assert_eq!(closed(&opens(&mut core, ConnId(2))), [ConnId(2)]);
     assert_eq!(sent(&client_says(&mut core, ConnId(2), b"P")), b"", "it is gone");
     assert_eq!(sent(&client_says(&mut core, CLIENT, b"P")), b"O");

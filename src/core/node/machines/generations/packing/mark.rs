@@ -8,9 +8,7 @@ use super::{Marking, is_due, settled};
 use crate::control::{Pack, Seal};
 use crate::delays::{PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::Mutant;
-use crate::node::ground::context::Context;
-use crate::node::ground::events::MasterOf;
-use crate::node::ground::jobs::{GenerationJob, JobDone};
+use crate::node::ground::{Context, GenerationJob, JobDone, MasterOf, consensus, jobs, local_file};
 use crate::node::machines::generations::Generations;
 use crate::pack::{Job, JobError, JobOutcome, Mark, Marked};
 use crate::replication::wire;
@@ -37,12 +35,14 @@ impl Generations {
         match &self.pack.marking {
             // Other nodes may have synced these transactions before this one.
             Marking::No if settled(cx) < self.pack.from => {}
-            Marking::No if cx.is_damage_open() => {}
-            Marking::No if cx.bad_from().is_some() && cx.detour_at(settled(cx)).is_none() => {}
+            Marking::No if local_file::is_damage_open(cx) => {}
+            Marking::No
+                if local_file::bad_from(cx).is_some()
+                    && local_file::detour_at(settled(cx), cx).is_none() => {}
             Marking::No => {
-                let mark = Mark::new(cx.file.shelf.name().to_string(), settled(cx));
-                let mark = mark.around(cx.detour_at(settled(cx)));
-                let job = cx.start_job(GenerationJob::Mark, Job::Mark(mark));
+                let mark = Mark::new(cx.file.shelf().name().to_string(), settled(cx));
+                let mark = mark.around(local_file::detour_at(settled(cx), cx));
+                let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
                 slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
                 self.pack.begin(cx.now);
                 self.pack.marking = Marking::Running { job, extensions: 0 };
@@ -85,7 +85,7 @@ impl Generations {
             true => {
                 slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0,
                     "kept" => marked.kept.len(), "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.pack.began));
-                cx.file.dropped = Some(std::mem::take(&mut marked.dead));
+                cx.file.note_dropped(Some(std::mem::take(&mut marked.dead)));
                 let (p, f, proposed) = (marked.p, marked.f, Retry::since(cx.now));
                 let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();
                 self.pack.marking = Marking::Done { p, f, kept_bytes, proposed };
@@ -97,10 +97,11 @@ impl Generations {
                 self.cancel_pack("clients change objects faster than the mark can follow", cx);
             }
             false => {
-                let name = cx.file.shelf.name().to_string();
-                let job = cx.start_job(
+                let name = cx.file.shelf().name().to_string();
+                let job = jobs::start_job(
                     GenerationJob::Mark,
                     Job::Mark(Mark::extend(name, marked, settled(cx))),
+                    cx,
                 );
                 self.pack.marking = Marking::Running { job, extensions: extensions + 1 };
             }
@@ -137,8 +138,8 @@ impl Generations {
         let Marking::Done { p, f, kept_bytes, proposed } = &mut self.pack.marking else { return };
         *proposed = Retry::since(now);
         let (p, f, kept_bytes) = (*p, *f, *kept_bytes);
-        let dead_count = cx.file.dropped.as_ref().map_or(0, RoaringTreemap::len);
-        let Ok(Some(cut)) = cx.file.shelf.tip_at(f) else { return };
+        let dead_count = cx.file.dropped().map_or(0, RoaringTreemap::len);
+        let Ok(Some(cut)) = cx.file.shelf().tip_at(f) else { return };
         let seal = PackSeal {
             pack: id.0,
             generation: generation.0,
@@ -148,14 +149,14 @@ impl Generations {
             dead_count,
             file_bytes: cut.offset,
             kept_bytes,
-            replaced_bytes: cx.file.shelf.garbage_bytes(),
-            tail_bytes: match cx.file.shelf.generation() {
+            replaced_bytes: cx.file.shelf().garbage_bytes(),
+            tail_bytes: match cx.file.generation() {
                 // It is not known how much of an imported base is garbage, so all of it counts as tail.
                 Generation(1) => cut.offset,
-                _ => cut.offset.saturating_sub(cx.file.shelf.base_end()),
+                _ => cut.offset.saturating_sub(cx.file.shelf().base_end()),
             },
         };
-        cx.propose(CommandKind::PackSeal(seal));
+        consensus::propose(CommandKind::PackSeal(seal), cx);
     }
 
     fn cancel_pack(&mut self, why: &str, cx: &mut Context) {
@@ -167,14 +168,14 @@ impl Generations {
             why: why.to_string(),
             asked_by: "automatic".into(),
         };
-        cx.propose(CommandKind::PackCancel(cancel));
+        consensus::propose(CommandKind::PackCancel(cancel), cx);
     }
 }
 
 /// Whether so little was appended after F that it can be read in one step.
 fn is_near(marked: &Marked, cx: &Context) -> bool {
-    let (tip, f) = (cx.file.shelf.tip(), marked.f);
-    let bytes = cx.file.shelf.end_of(f).map_or(u64::MAX, |end| tip.offset - end);
+    let (tip, f) = (cx.file.tip(), marked.f);
+    let bytes = cx.file.shelf().end_of(f).map_or(u64::MAX, |end| tip.offset - end);
     // A single transaction may have any length. Otherwise a mark could never catch up with a series of long ones.
     let few = tip.seq.0 - f.0 <= BEHIND_MAX && bytes <= BEHIND_BYTES_MAX;
     few || tip.seq <= f.next()
@@ -182,10 +183,10 @@ fn is_near(marked: &Marked, cx: &Context) -> bool {
 
 /// Whether nothing that was appended after F, committed or not, stores a dead object or refers to one.
 fn is_clean_after(marked: &Marked, cx: &Context) -> bool {
-    let Ok(Some(mut at)) = cx.file.shelf.tip_at(marked.f) else { return false };
-    let end = cx.file.shelf.tip().offset;
+    let Ok(Some(mut at)) = cx.file.shelf().tip_at(marked.f) else { return false };
+    let end = cx.file.tip().offset;
     while at.offset < end {
-        let Ok(data) = cx.file.shelf.read_range(at.offset, 1 << 20) else { return false };
+        let Ok(data) = cx.file.shelf().read_range(at.offset, 1 << 20) else { return false };
         for tx in shelf::split_transactions(&data) {
             let Some(tx) = tx.ok().filter(|tx| is_clean(tx, &marked.dead)) else {
                 return false;

@@ -4,7 +4,7 @@ use packmaster_proto::control::PackProgress;
 use serde::{Deserialize, Serialize};
 
 use super::{Building, Marking};
-use crate::node::ground::context::Context;
+use crate::node::ground::{Context, local_file};
 use crate::node::machines::generations::Generations;
 use crate::node::machines::generations::new_base::NewBase;
 use crate::replication::wire;
@@ -26,8 +26,8 @@ impl Generations {
         let (id, generation) = self.pack.of?;
         let phase = match (&self.pack.marking, &self.pack.building) {
             (_, Building::Failed(why)) => format!("failed: {why}"),
-            (_, Building::Following { .. }) if cx.next_complete().is_some() => "ready".into(),
-            (_, Building::Following { .. }) if cx.follows_in_batches() => "ready".into(),
+            (_, Building::Following { .. }) if cx.file.next_complete().is_some() => "ready".into(),
+            (_, Building::Following { .. }) if local_file::follows_in_batches(cx) => "ready".into(),
             (_, Building::Following { .. }) => "rechain".into(),
             (_, Building::Making { base: NewBase::Built { .. }, .. }) if is_held_back(cx) => {
                 "differs: another node has built another base, and a third must settle it".into()
@@ -51,8 +51,7 @@ impl Generations {
             }
             _ => cx
                 .file
-                .next
-                .as_ref()
+                .next()
                 .map(|next| wire::put_chain(next.shelf.base_hash()))
                 .unwrap_or_default(),
         };
@@ -77,19 +76,19 @@ impl Generations {
             let total = self.job_bytes(cx).unwrap_or(by_share as u64).max(moved);
             return (moved, if permille == 0 { 0 } else { total });
         }
-        let (Building::Following { .. }, Some(next)) = (&self.pack.building, &cx.file.next) else {
+        let (Building::Following { .. }, Some(next)) = (&self.pack.building, cx.file.next()) else {
             return (0, 0);
         };
         let done = next.shelf.tip().offset - next.shelf.base_end();
-        let here = cx.file.shelf.end_of(next.shelf.tip().seq).unwrap_or(cx.file.shelf.tip().offset);
-        (done, done + (cx.file.shelf.tip().offset - here))
+        let here = cx.file.shelf().end_of(next.shelf.tip().seq).unwrap_or(cx.file.tip().offset);
+        (done, done + (cx.file.tip().offset - here))
     }
 
     /// About how many bytes the running job reads and writes. A mark reads the file, and then what is kept. A build
     /// does the same, reads what is kept again to copy it, writes the base, and reads it back. None if the number can
     /// only be estimated from the progress of the job.
     fn job_bytes(&self, cx: &Context) -> Option<u64> {
-        let file = cx.file.shelf.tip().offset;
+        let file = cx.file.tip().offset;
         match (&self.pack.marking, &self.pack.building) {
             (_, Building::Making { base: NewBase::Building { .. }, .. }) => {
                 let seal = cx.control.pack()?.seal.as_ref().filter(|seal| seal.file_bytes != 0)?;
@@ -105,10 +104,10 @@ impl Generations {
     pub fn learn_garbage(&mut self, cx: &mut Context) {
         let Some(pack) = cx.control.pack() else { return };
         let Some(seal) = pack.seal.as_ref().filter(|seal| seal.file_bytes != 0) else { return };
-        if self.pack.sealed != Some(pack.id) && cx.file.shelf.generation() < pack.generation {
+        if self.pack.sealed != Some(pack.id) && cx.file.generation() < pack.generation {
             let garbage = seal.file_bytes.saturating_sub(seal.kept_bytes);
-            let dead = garbage.saturating_sub(cx.file.shelf.garbage_bytes());
-            self.dead_bytes = (cx.file.shelf.generation(), dead);
+            let dead = garbage.saturating_sub(cx.file.shelf().garbage_bytes());
+            self.dead_bytes = (cx.file.generation(), dead);
             self.pack.sealed = Some(pack.id);
         }
     }
@@ -118,9 +117,10 @@ impl Generations {
     /// the share that the last mark has found, applied to what was committed since the last pack.
     pub fn garbage_bytes(&self, cx: &Context) -> u64 {
         let (generation, dead) = self.dead_bytes;
-        let dead = if generation == cx.file.shelf.generation() { dead } else { 0 };
-        let likely = u128::from(cx.tail_bytes()) * u128::from(cx.control.garbage_permille()) / 1000;
-        (cx.file.shelf.garbage_bytes() + dead.max(likely as u64)).min(cx.file.shelf.tip().offset)
+        let dead = if generation == cx.file.generation() { dead } else { 0 };
+        let likely =
+            u128::from(cx.file.tail_bytes()) * u128::from(cx.control.garbage_permille()) / 1000;
+        (cx.file.shelf().garbage_bytes() + dead.max(likely as u64)).min(cx.file.tip().offset)
     }
 }
 
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
     use crate::delays::Retry;
     use crate::node::Core;
-    use crate::node::ground::local_file::follow::Next;
+    use crate::node::ground::Next;
     use crate::node::testing::first_of_three;
     use crate::shelf::Shelf;
     use crate::shelf::testing::commit;
@@ -152,7 +152,7 @@ mod tests {
         let mut core = first_of_three(disk, NOW);
         let next = Shelf::create(&MemDisk::new(), FIRST).unwrap();
         let (durable, removed) = (next.tip(), Default::default());
-        core.cx.file.next = Some(Next { durable, ..Next::new(next, Some(removed), NOW) });
+        core.cx.file.begin_next(Next { durable, ..Next::new(next, Some(removed), NOW) });
         core.generations.pack.of = Some((PackId(7), Generation(2)));
         core.generations.pack.building = Building::Following { proposed: Retry::default() };
         let told = |core: &Core| {
@@ -160,11 +160,11 @@ mod tests {
             (told.phase, told.permille)
         };
         assert_eq!(told(&core), ("rechain".into(), 0));
-        let tail = core.cx.tail_bytes();
-        core.cx.follow_next(tail * 3 / 10);
+        let tail = core.cx.file.tail_bytes();
+        local_file::follow_next(tail * 3 / 10, &mut core.cx);
         let (phase, permille) = told(&core);
         assert!(phase == "rechain" && (300..=400).contains(&permille), "{phase}: {permille}");
-        core.cx.follow_next(u64::MAX);
+        local_file::follow_next(u64::MAX, &mut core.cx);
         assert_eq!(told(&core), ("ready".into(), 1000));
     }
 }

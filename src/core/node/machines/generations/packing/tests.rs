@@ -5,6 +5,7 @@ use packmaster_proto::control::{GenerationRecord, Opened, PackSeal, PackStart};
 use roaring::RoaringTreemap;
 
 use super::*;
+use crate::node::ground::local_file;
 use crate::node::machines::generations::file_name;
 use crate::node::testing::{
     asked_for, carry_out, decide, elect_second, first_of_three, make_open_master, own_generation,
@@ -34,7 +35,7 @@ fn re_chaining() -> Core {
         commit(&mut shelf, &[(0, b"after the cut", &[])]);
     }
     let mut core = first_of_three(disk.clone(), at(0));
-    core.cx.file.committed = core.cx.file.shelf.tip().seq;
+    core.cx.file.set_committed(core.cx.file.tip().seq);
     core.apply_committed();
     let build = Build::new(FIRST.into(), Generation(2), cut, cut, "built".into());
     let Ok(JobOutcome::Built(built)) = Job::Build(build).run(&*disk) else { panic!("no base") };
@@ -42,14 +43,14 @@ fn re_chaining() -> Core {
     disk.rename("built", &name).unwrap();
     let shelf = Shelf::open(&*disk, &name).unwrap().shelf;
     let (durable, removed) = (shelf.tip(), RoaringTreemap::new());
-    core.cx.file.next = Some(Next { durable, ..Next::new(shelf, Some(removed), at(0)) });
+    core.cx.file.begin_next(Next { durable, ..Next::new(shelf, Some(removed), at(0)) });
     core.generations.pack.of = Some((PackId(7), Generation(2)));
     core.generations.pack.building = Building::Following { proposed: Retry::default() };
     core
 }
 
 fn followed(core: &Core) -> u64 {
-    let next = &core.cx.file.next.as_ref().unwrap().shelf;
+    let next = &core.cx.file.next().unwrap().shelf;
     next.tip().offset - next.base_end()
 }
 
@@ -61,7 +62,7 @@ fn a_promise_re_chains_only_a_bounded_part_if_the_node_was_not_ready() {
     core.role.promise(Epoch(5), &mut core.cx);
     let done = followed(&core);
     assert!((16 * STEP..20 * STEP).contains(&done), "{done} bytes");
-    assert!(core.cx.next_complete().is_none());
+    assert!(core.cx.file.next_complete().is_none());
 }
 
 /// (Regression: the node forgot how far it had come, and built the base again.)
@@ -76,84 +77,84 @@ fn a_late_rename_of_another_base_changes_nothing() {
 #[test]
 fn a_node_that_has_reported_ready_is_complete_when_it_promises() {
     let mut core = re_chaining();
-    core.cx.file.next.as_mut().unwrap().said_ready = true;
+    core.cx.file.next_mut().unwrap().said_ready = true;
     core.role.promise(Epoch(5), &mut core.cx);
-    assert!(core.cx.next_complete().is_some());
+    assert!(core.cx.file.next_complete().is_some());
 }
 
 /// Otherwise every commit would wait for the syncs of two files, for as long as the other nodes build.
 #[test]
 fn a_node_that_waits_for_the_others_follows_in_batches_until_it_promises() {
     let mut core = re_chaining();
-    let base_hash = core.cx.file.next.as_ref().unwrap().shelf.base_hash();
+    let base_hash = core.cx.file.next().unwrap().shelf.base_hash();
     let first = own_generation(&core);
     elect_second(&mut core, 5, first);
     core.cx.setup.follow_bytes = 4096;
-    core.cx.follow_next(u64::MAX);
-    core.cx.file.next.as_mut().unwrap().said_ready = true;
+    local_file::follow_next(u64::MAX, &mut core.cx);
+    core.cx.file.next_mut().unwrap().said_ready = true;
     let is_complete_at = |core: &mut Core, ms| {
         core.cx.now = at(ms);
-        core.cx.poll_follow();
-        core.cx.next_complete().is_some()
+        local_file::poll_follow(&mut core.cx);
+        core.cx.file.next_complete().is_some()
     };
-    commit(&mut core.cx.file.shelf, &[(0, b"not known as ready", &[])]);
+    commit(core.cx.file.shelf_mut(), &[(0, b"not known as ready", &[])]);
     assert!(is_complete_at(&mut core, 0));
     ready_in_a_pack(&mut core, base_hash, [1, 3]);
-    commit(&mut core.cx.file.shelf, &[(0, b"waits", &[])]);
+    commit(core.cx.file.shelf_mut(), &[(0, b"waits", &[])]);
     let batch_ms = crate::delays::FOLLOW_BATCH_US / 1000;
     assert!(!is_complete_at(&mut core, batch_ms - 1));
     assert!(is_complete_at(&mut core, batch_ms));
-    commit(&mut core.cx.file.shelf, &[(0, &[7; 4096], &[])]);
+    commit(core.cx.file.shelf_mut(), &[(0, &[7; 4096], &[])]);
     assert!(is_complete_at(&mut core, batch_ms), "a full batch");
-    commit(&mut core.cx.file.shelf, &[(0, b"the last one", &[])]);
+    commit(core.cx.file.shelf_mut(), &[(0, b"the last one", &[])]);
     assert!(!is_complete_at(&mut core, batch_ms));
     core.role.promise(Epoch(6), &mut core.cx);
-    assert!(core.cx.next_complete().is_some() && !core.cx.follows_in_batches());
+    assert!(core.cx.file.next_complete().is_some() && !local_file::follows_in_batches(&core.cx));
 }
 
 /// Its file is as good as the others', only late. Once it was removed and built again.
 #[test]
 fn a_node_that_is_late_for_the_switch_continues_and_flips() {
     let mut core = re_chaining();
-    let base_hash = core.cx.file.next.as_ref().unwrap().shelf.base_hash();
-    let tip = core.cx.file.shelf.tip().seq;
+    let base_hash = core.cx.file.next().unwrap().shelf.base_hash();
+    let tip = core.cx.file.tip().seq;
     is_late(&mut core);
     let mut ms = 0;
-    while core.cx.file.shelf.generation() == Generation(1) {
+    while core.cx.file.generation() == Generation(1) {
         assert!(ms < 1000, "{} bytes in {ms} ms", followed(&core));
         ms += 2;
         assert!(!builds(&mut core, ms), "again");
     }
     assert!(ms > 20, "at once");
-    assert_eq!((core.cx.file.shelf.tip().seq, core.cx.file.shelf.base_hash()), (tip, base_hash));
-    assert!(core.cx.is_current_file() && core.cx.file.next.is_none());
+    assert_eq!((core.cx.file.tip().seq, core.cx.file.base_hash()), (tip, base_hash));
+    assert!(local_file::is_current_file(&core.cx) && core.cx.file.next().is_none());
 }
 
 /// It could never finish: a rebase must decide what to do about a file that cannot be read.
 #[test]
 fn a_late_node_that_cannot_read_its_own_file_rebases() {
     let mut core = re_chaining();
-    let bad = core.cx.file.shelf.tip_at(Seq(50)).unwrap().unwrap();
-    core.cx.file.shelf.file().write_at(bad.offset + 40, &[0xff; 8]).unwrap();
+    let bad = core.cx.file.shelf().tip_at(Seq(50)).unwrap().unwrap();
+    core.cx.file.shelf().file().write_at(bad.offset + 40, &[0xff; 8]).unwrap();
     is_late(&mut core);
     let mut ms = 0;
     while !builds(&mut core, ms) {
         assert!(ms < 1000, "{} bytes in {ms} ms", followed(&core));
         ms += 2;
     }
-    assert!(core.cx.file.next.is_none());
+    assert!(core.cx.file.next().is_none());
 }
 
 /// The new generation is elected while this node lacks too much of it.
 fn is_late(core: &mut Core) {
-    let base_hash = core.cx.file.next.as_ref().unwrap().shelf.base_hash();
+    let base_hash = core.cx.file.next().unwrap().shelf.base_hash();
     let first = own_generation(core);
     elect_second(core, 5, first);
     core.adopt_phase(None);
     elected_in_the_new_generation(core, base_hash);
     core.adopt_phase(Some(Epoch(5)));
     core.generations.on_pack_changed(&mut core.cx);
-    assert_eq!(core.cx.file.shelf.generation(), Generation(1));
+    assert_eq!(core.cx.file.generation(), Generation(1));
     let out = asked_for(core);
     carry_out(core, at(0), out);
 }
@@ -174,7 +175,7 @@ fn elected_in_the_new_generation(core: &mut Core, base_hash: Chain) {
 
 /// Applies the decisions of a pack until these nodes are ready. Returns the new generation.
 fn ready_in_a_pack(core: &mut Core, base_hash: Chain, nodes: [u64; 2]) -> GenerationRecord {
-    let cut = core.cx.file.shelf.tip_at(Seq(1)).unwrap().unwrap();
+    let cut = core.cx.file.shelf().tip_at(Seq(1)).unwrap().unwrap();
     let (generation, base_hash) = (2, wire::put_chain(base_hash));
     let cut_chain = wire::put_chain(cut.chain);
     let record = GenerationRecord {
@@ -185,7 +186,7 @@ fn ready_in_a_pack(core: &mut Core, base_hash: Chain, nodes: [u64; 2]) -> Genera
         cut_chain: cut_chain.clone(),
         ..GenerationRecord::default()
     };
-    let seq = core.cx.file.shelf.tip().seq.0 + 1;
+    let seq = core.cx.file.tip().seq.0 + 1;
     decide(core, CommandKind::Opened(Opened { epoch: 5, seq, clients_waited_us: 0 }));
     decide(
         core,
@@ -214,8 +215,8 @@ fn a_pack_contains_everything_that_was_committed_when_it_was_requested() {
     let written = commit(&mut shelf, &[(0, b"root", &[])]);
     let mut core = first_of_three(disk, at(0));
     make_open_master(&mut core, 5);
-    (core.cx.file.durable, core.cx.file.committed) =
-        (core.cx.file.shelf.tip_at(Seq(0)).unwrap().unwrap(), written);
+    core.cx.file.set_durable(core.cx.file.shelf().tip_at(Seq(0)).unwrap().unwrap());
+    core.cx.file.set_committed(written);
     let pack = Pack {
         id: PackId(1),
         builds: Default::default(),
@@ -232,7 +233,7 @@ fn a_pack_contains_everything_that_was_committed_when_it_was_requested() {
         based_wall_us: 0,
         readied_wall_us: 0,
     };
-    core.generations.pack.from = core.cx.file.committed;
+    core.generations.pack.from = core.cx.file.committed();
     let marks = |core: &mut Core| {
         core.generations.poll_mark(&pack, core.role.master_of(), &mut core.cx);
         asked_for(core)
@@ -241,7 +242,7 @@ fn a_pack_contains_everything_that_was_committed_when_it_was_requested() {
             .count()
     };
     assert_eq!(marks(&mut core), 0);
-    core.cx.file.durable = core.cx.file.shelf.tip();
+    core.cx.file.end_cut();
     assert_eq!((marks(&mut core), marks(&mut core)), (1, 0));
     // After a failed mark the pack is cancelled once. The mark is repeated only when that must have been lost.
     let failed = JobError::NoRoot { p: written };

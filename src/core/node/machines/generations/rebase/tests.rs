@@ -8,6 +8,7 @@ use packmaster_proto::replication::client_request::Ask;
 use packmaster_proto::replication::{ClientReply, ClientRequest, RegisterReply};
 
 use super::*;
+use crate::node::ground::local_file;
 use crate::node::machines::generations::{building_name, file_name};
 use crate::node::testing::{asked_for, carry_out, elect_second, first_of, first_of_three, says};
 use crate::node::{Action, Core, Input};
@@ -95,16 +96,10 @@ fn a_failed_read_during_a_rebase_leaves_no_transactions_behind() {
         disk.fails.store(false, Ordering::Relaxed);
     };
     rebase(&mut core, true);
-    assert_eq!(
-        (core.cx.file.shelf.generation(), core.cx.file.shelf.tip().seq),
-        (Generation(1), tip)
-    );
+    assert_eq!((core.cx.file.generation(), core.cx.file.tip().seq), (Generation(1), tip));
     assert!(matches!(core.generations.rebase, Some(Rebase::Failed { .. })), "it tries again");
     rebase(&mut core, false);
-    assert_eq!(
-        (core.cx.file.shelf.generation(), core.cx.file.shelf.tip().seq),
-        (Generation(2), tip)
-    );
+    assert_eq!((core.cx.file.generation(), core.cx.file.tip().seq), (Generation(2), tip));
 }
 
 /// The answers of node 2 to node 1. Node 2 is the master of epoch 1, and its newest transaction is `tip`.
@@ -155,24 +150,24 @@ fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_remove
         ..Default::default()
     };
     elect_second(&mut core, 1, elected);
-    core.cx.voter.promised = Epoch(1);
+    core.cx.voter.promise(Epoch(1));
     core.clients.serve_at_once();
     let (conn, mut out) = (ConnId(1), Vec::new());
     core.clients.on_client(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
     let base = Shelf::open(&disk, "base.durus").unwrap().shelf;
     core.generations.rebase_onto(base, record, None, &mut core.cx);
     out.append(&mut asked_for(&mut core));
-    assert_eq!(core.cx.file.shelf.generation(), Generation(1), "it takes more than one step");
-    core.cx.file.committed = tip;
+    assert_eq!(core.cx.file.generation(), Generation(1), "it takes more than one step");
+    core.cx.file.set_committed(tip);
     let mut steps = 0;
-    while core.cx.file.shelf.generation() == Generation(1) {
+    while core.cx.file.generation() == Generation(1) {
         carry_out(&mut core, now, std::mem::take(&mut out));
         now.mono_us += 10_000;
         core.step(now, Input::Tick, &mut out);
         steps += 1;
         assert!(steps < 1000, "it never changes over");
     }
-    assert_eq!(core.cx.file.shelf.tip().seq, tip);
+    assert_eq!(core.cx.file.tip().seq, tip);
     let mut answer = |oid: u64| {
         let bytes = [&b"L"[..], &oid.to_be_bytes()].concat().into();
         core.clients.on_client(Input::ClientData { conn, bytes }, &mut core.cx);
@@ -217,7 +212,7 @@ fn a_base_is_opened_after_its_own_rename_and_not_after_an_earlier_one_to_the_sam
     let name = file_name(record.number, record.base_hash);
     let work = DiskTask::Rename { from: building_name(1), to: name.clone() };
     let of_the_pack = core.cx.disk(Purpose::BaseNamed, work);
-    core.cx.remove(vec![name]);
+    local_file::remove(vec![name], &mut core.cx);
     let (base_hash, removed) = (record.base_hash, RoaringTreemap::new());
     let (generation, tip) = (record.number, Tip::default());
     let built = Built { generation, base_hash, base_len: 1, blocks: None, tip, removed };

@@ -30,11 +30,11 @@ fn is_elected(core: &mut Core, epoch: u64, reason: Reason, floor: Tip) -> Vec<Ac
         boot: core.cx.setup.boot.0,
         voters: vec![1, 2, 3],
         generation: Some(GenerationRecord {
-            number: core.cx.file.shelf.generation().0,
-            base_hash: wire::put_chain(core.cx.file.shelf.base_hash()),
+            number: core.cx.file.generation().0,
+            base_hash: wire::put_chain(core.cx.file.base_hash()),
             ..GenerationRecord::default()
         }),
-        floor: Some(wire::put_position(&Position { tip: floor, ..core.cx.position() })),
+        floor: Some(wire::put_position(&Position { tip: floor, ..core.cx.file.position() })),
         floor_holder: 2,
         reported: vec![1, 2],
         ..Elect::default()
@@ -64,7 +64,7 @@ fn has_started(core: &Core) -> bool {
 #[test]
 fn the_floor_of_an_earlier_election_is_not_waited_for() {
     let mut core = first_of_three(Arc::new(MemDisk::default()), NOW);
-    let own = core.cx.file.shelf.tip();
+    let own = core.cx.file.tip();
     let lost = Tip { epoch: Epoch(4), seq: Seq(7), ..own };
     assert_eq!(probes(&is_elected(&mut core, 5, Reason::Bootstrap, lost)), 1);
     assert!(!has_started(&core), "it lacks the floor");
@@ -88,7 +88,7 @@ fn fetches(actions: &[Action]) -> Option<u64> {
 #[test]
 fn a_long_transaction_is_fetched_in_pieces() {
     let mut core = first_of_three(Arc::new(MemDisk::default()), NOW);
-    let own = core.cx.file.shelf.tip();
+    let own = core.cx.file.tip();
     let record = |len: usize| {
         let head = [&7u64.to_be_bytes()[..], &(len as u32).to_be_bytes()].concat();
         Bytes::from([head, vec![b'x'; len]].concat())
@@ -109,8 +109,8 @@ fn a_long_transaction_is_fetched_in_pieces() {
     let floor = Tip { epoch: Epoch(1), seq: short_seq, offset: end, chain: short.chain };
     core.generations.start_tail_fetch(
         Goal::Floor(floor),
-        core.cx.file.shelf.generation(),
-        core.cx.file.shelf.base_hash(),
+        core.cx.file.generation(),
+        core.cx.file.base_hash(),
         NodeId(2),
         &mut core.cx,
     );
@@ -145,7 +145,7 @@ fn a_long_transaction_is_fetched_in_pieces() {
         assert!(taken < 2 * theirs.len() as u64);
     }
     // The second transaction is incomplete, and is fetched again after the disk has written the first one.
-    assert_eq!(core.cx.file.shelf.tip().chain, long.chain);
+    assert_eq!(core.cx.file.tip().chain, long.chain);
     let is_append = |action: &Action| {
         matches!(action, Action::Disk { work: DiskTask::Append { bytes, .. }, .. }
             if *bytes == long.bytes)
@@ -168,8 +168,8 @@ fn probes_of(core: &mut Core, mut out: Vec<Action>) -> usize {
 #[test]
 fn a_node_that_lacks_the_floor_is_asked_again_once_after_a_pause() {
     let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
-    let floor = Tip { epoch: Epoch(1), seq: Seq(9), ..core.cx.file.shelf.tip() };
-    let (generation, base_hash) = (core.cx.file.shelf.generation(), core.cx.file.shelf.base_hash());
+    let floor = Tip { epoch: Epoch(1), seq: Seq(9), ..core.cx.file.tip() };
+    let (generation, base_hash) = (core.cx.file.generation(), core.cx.file.base_hash());
     core.generations.start_tail_fetch(
         Goal::Floor(floor),
         generation,
@@ -212,7 +212,7 @@ fn asked(core: &mut Core, ms: u64, mut out: Vec<Action>) -> Vec<u64> {
 #[test]
 fn a_peer_that_is_opening_the_file_is_asked_again() {
     let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
-    let (generation, base_hash) = (core.cx.file.shelf.generation(), core.cx.file.shelf.base_hash());
+    let (generation, base_hash) = (core.cx.file.generation(), core.cx.file.base_hash());
     let goal = Goal::OldTail { until: Seq(9), chain: Chain([9; 20]) };
     core.generations.start_tail_fetch(goal, generation, base_hash, NodeId(2), &mut core.cx);
     assert_eq!(asked(&mut core, 0, Vec::new()), [2]);

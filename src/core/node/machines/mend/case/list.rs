@@ -8,8 +8,7 @@ use packmaster_proto::replication as pb;
 use super::{Asked, BUSY_MAX, RepairStage};
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerStatus;
-use crate::node::ground::context::Context;
-use crate::node::ground::local_file::damage::Why;
+use crate::node::ground::{Context, Why, local_file};
 use crate::node::machines::mend::Mending;
 use crate::node::machines::mend::case::plan::{agreed_list, agreed_root, new_case};
 use crate::pack::blocks::Parts;
@@ -20,7 +19,7 @@ impl Mending {
     /// Whether a root was agreed, but the list with this root is not here.
     pub(super) fn wants_list(&self, cx: &Context) -> bool {
         let Some(case) = &self.case else { return false };
-        let Some(shelf) = cx.shelf_of(case.generation) else { return false };
+        let Some(shelf) = cx.file.shelf_of(case.generation) else { return false };
         let of_base = case.blocks.first_key_value().is_some_and(|(at, _)| *at < shelf.base_end());
         of_base
             && !case.without_list
@@ -50,7 +49,7 @@ impl Mending {
                 }
             }
         }
-        let health = &cx.peers.health;
+        let health = cx.peers.health();
         let is_there = |id: &&NodeId| {
             !not.contains(id) && health.peer_status(**id, timing, now) == PeerStatus::Alive
         };
@@ -103,15 +102,20 @@ impl Mending {
                 let (generation, base) = (case.generation, case.base_hash);
                 not.insert(from);
                 if agreed_root(generation, base, cx) == Some(blocks.root()) {
-                    cx.doubt_by_list(generation, base, &blocks);
-                    cx.keep_list(generation, base, blocks);
+                    local_file::doubt_by_list(generation, base, &blocks, cx);
+                    cx.file.keep_list(generation, base, blocks);
                     // With the list, other hashes cover the same blocks.
                     let starts = self.case.take().map(|case| case.starts());
                     match new_case(generation, starts.unwrap_or_default(), cx) {
                         Ok(case) => self.case = Some(case),
                         Err(why) => {
                             let blocks = cx.damage.of(generation);
-                            cx.put_off(generation, &blocks, Why::Soon(why.to_string()));
+                            local_file::put_off(
+                                generation,
+                                &blocks,
+                                Why::Soon(why.to_string()),
+                                cx,
+                            );
                         }
                     }
                     self.judge_ours(cx);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Case, RepairStage};
-use crate::node::ground::context::Context;
+use crate::node::ground::Context;
 use crate::pack::{Blocks, Proof};
 use crate::shelf::Shelf;
 use crate::storage::CHECK_BLOCK;
@@ -30,8 +30,8 @@ pub fn new_case(
     mut starts: BTreeSet<u64>,
     cx: &mut Context,
 ) -> Result<Case, NotNow> {
-    let id = cx.next_job();
-    let shelf = cx.shelf_of(generation).ok_or(NotNow::Closed)?;
+    let id = cx.jobs.next_job();
+    let shelf = cx.file.shelf_of(generation).ok_or(NotNow::Closed)?;
     let list = agreed_list(shelf, cx);
     let bad = cx.damage.of(generation);
     let end = shelf.tip().offset;
@@ -63,9 +63,9 @@ pub fn new_case(
         }
         starts.extend(covered);
     };
-    let is_current = generation == cx.file.shelf.generation();
-    let on_disk = if is_current { cx.file.durable.offset } else { end };
-    if anchor.is_some_and(|tip| tip.offset > on_disk) || (is_current && cx.file.cutting) {
+    let is_current = generation == cx.file.generation();
+    let on_disk = if is_current { cx.file.durable().offset } else { end };
+    if anchor.is_some_and(|tip| tip.offset > on_disk) || (is_current && cx.file.cutting()) {
         return Err(NotNow::BeingWritten);
     }
     let blocks = starts.into_iter().map(|at| (at, CHECK_BLOCK.min(end - at)));
@@ -90,5 +90,5 @@ pub fn new_case(
 /// The list of a base's blocks, if it is here and has the agreed root.
 pub(super) fn agreed_list(shelf: &Shelf, cx: &Context) -> Option<Arc<Blocks>> {
     let root = agreed_root(shelf.generation(), shelf.base_hash(), cx)?;
-    cx.list_here(shelf.generation(), shelf.base_hash()).filter(|blocks| blocks.root() == root)
+    cx.file.list_here(shelf.generation(), shelf.base_hash()).filter(|blocks| blocks.root() == root)
 }

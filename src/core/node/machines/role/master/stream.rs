@@ -5,7 +5,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
 use crate::mutants::Mutant;
-use crate::node::ground::context::Context;
+use crate::node::ground::{Context, local_file};
 use crate::node::machines::role::Role;
 use crate::replication::follower::{Brings, Plan};
 use crate::replication::wire;
@@ -34,11 +34,11 @@ impl Role {
     }
 
     fn plan_append(&mut self, id: NodeId, cx: &mut Context) -> Option<Plan> {
-        let (tip, committed, now) = (cx.file.shelf.tip(), cx.file.committed, cx.now);
+        let (tip, committed, now) = (cx.file.tip(), cx.file.committed(), cx.now);
         let Role::Master(master) = self else { return None };
-        let shelf = &cx.file.shelf;
+        let shelf = cx.file.shelf();
         // A slave sends its clients' commits again when it has applied the epoch start.
-        let awaited = cx.peers.awaited.get(&id).copied().max(master.start).unwrap_or_default();
+        let awaited = cx.peers.awaited().get(&id).copied().max(master.start).unwrap_or_default();
         master.followers.get_mut(&id)?.plan(tip, committed, awaited, |seq| shelf.end_of(seq), now)
     }
 
@@ -48,20 +48,19 @@ impl Role {
         master
             .followers
             .get(&id)
-            .is_some_and(|it| it.is_streaming() && it.has_update(cx.file.committed))
+            .is_some_and(|it| it.is_streaming() && it.has_update(cx.file.committed()))
     }
 
     /// Returns how many bytes of transactions were sent.
     fn send_append(&mut self, id: NodeId, plan: Plan, cx: &mut Context) -> u64 {
         // A slave is never ahead of this node. But a guessed position may belong to a file that this node has replaced.
-        let Ok(Some(prev)) = cx.file.shelf.tip_at(plan.prev.seq.min(cx.file.shelf.tip().seq))
-        else {
+        let Ok(Some(prev)) = cx.file.shelf().tip_at(plan.prev.seq.min(cx.file.tip().seq)) else {
             return 0;
         };
         let sound = sound_bytes(prev.offset, cx);
         let needed = match plan.brings {
             Brings::Nothing | Brings::Piece { bytes: 0, .. } => 0,
-            _ => cx.file.shelf.end_of(prev.seq.next()).map_or(0, |end| end - prev.offset),
+            _ => cx.file.shelf().end_of(prev.seq.next()).map_or(0, |end| end - prev.offset),
         };
         let brings = if needed > sound { Brings::Nothing } else { plan.brings };
         if needed > sound && !self.must_announce_to(id, cx) {
@@ -70,8 +69,8 @@ impl Role {
         let read = match brings {
             Brings::Nothing => Ok((Bytes::new(), None)),
             Brings::Whole { bytes_max, one_at_least } => {
-                let fits = one_at_least || cx.file.shelf.has_short(prev.offset, bytes_max);
-                match fits && prev.offset < cx.file.shelf.tip().offset {
+                let fits = one_at_least || cx.file.shelf().has_short(prev.offset, bytes_max);
+                match fits && prev.offset < cx.file.tip().offset {
                     true => {
                         let bytes_max = bytes_max.min(sound);
                         read_back(prev.offset, bytes_max, cx).map(|data| (data, None))
@@ -80,12 +79,13 @@ impl Role {
                 }
             }
             Brings::Piece { offset, bytes } => cx
+                .file
                 .read_piece(&prev, offset, bytes)
                 .map(|(end, piece)| (Bytes::new(), Some((end, piece)))),
         };
         let (data, piece) = match read {
             Ok(read) => read,
-            Err(error) if cx.doubted(&error) => return 0,
+            Err(error) if local_file::doubted(&error, cx) => return 0,
             Err(error) => {
                 cx.exit(&format!("can't read transactions that the slaves lack: {error}"), true);
                 return 0;
@@ -96,10 +96,10 @@ impl Role {
             false => last_tip(prev.offset, &data),
         };
         let commit = match mutants::broken(Mutant::LocalAnnounced) {
-            true => cx.file.committed.max(cx.acknowledged()),
-            false => cx.file.committed,
+            true => cx.file.committed().max(cx.acknowledged.upto()),
+            false => cx.file.committed(),
         };
-        let commit = cx.file.shelf.tip_at(commit).ok().flatten().unwrap_or_default();
+        let commit = cx.file.shelf().tip_at(commit).ok().flatten().unwrap_or_default();
         let Role::Master(master) = self else { return 0 };
         let Some(follower) = master.followers.get_mut(&id) else { return 0 };
         let bytes = match &piece {
@@ -116,13 +116,13 @@ impl Role {
         let append = pb::Append {
             epoch: master.epoch.0,
             boot: cx.setup.boot.0,
-            generation: cx.file.shelf.generation().0,
-            base_hash: wire::put_chain(cx.file.shelf.base_hash()),
+            generation: cx.file.generation().0,
+            base_hash: wire::put_chain(cx.file.base_hash()),
             prev: Some(wire::put_tip(&prev)),
             transactions: data,
             want_reply: plan.want_reply,
             commit: Some(wire::put_tip(&commit)),
-            acknowledged_seq: cx.acknowledged().0,
+            acknowledged_seq: cx.acknowledged.upto().0,
             number: plan.number,
             piece: piece.map(|(_, piece)| Box::new(piece)),
         };
@@ -134,22 +134,22 @@ impl Role {
 /// How many bytes of the file can be read from `from` on, as far as is known. Damaged blocks cannot be sent before
 /// they are repaired.
 fn sound_bytes(from: u64, cx: &Context) -> u64 {
-    let first = cx.damage.first_in(cx.file.shelf.generation(), from, u64::MAX);
+    let first = cx.damage.first_in(cx.file.generation(), from, u64::MAX);
     // What is not on the disk yet is in memory.
-    let first = first.filter(|_| from < cx.file.durable.offset);
+    let first = first.filter(|_| from < cx.file.durable().offset);
     first.map_or(u64::MAX, |block| block.saturating_sub(from))
 }
 
 /// Reads complete transactions from this node's file. Their format is checked again, since a disk can return other
 /// bytes than were written.
 fn read_back(offset: u64, bytes_max: u64, cx: &Context) -> Result<Bytes, ShelfError> {
-    let data = cx.file.shelf.read_range(offset, bytes_max)?;
+    let data = cx.file.shelf().read_range(offset, bytes_max)?;
     for tx in shelf::split_transactions(&data) {
         let parsed = tx.and_then(shelf::parse);
         parsed.map_err(|error| ShelfError::Corrupt {
-            name: cx.file.shelf.name().to_string(),
+            name: cx.file.shelf().name().to_string(),
             offset,
-            seq: cx.file.shelf.tip().seq,
+            seq: cx.file.tip().seq,
             why: error.to_string(),
         })?;
     }

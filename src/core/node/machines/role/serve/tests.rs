@@ -11,7 +11,7 @@ use roaring::RoaringTreemap;
 use super::known_ahead;
 use crate::delays::Retry;
 use crate::durus::Holder;
-use crate::node::ground::local_file::tasks::Purpose;
+use crate::node::ground::{Purpose, consensus};
 use crate::node::testing::{asked_for, carry_out, first_of, open_master, says};
 use crate::node::{Action, Core, Input};
 use crate::shelf::testing::commit;
@@ -129,7 +129,7 @@ fn free_oids_are_used_beside_clients_that_have_not_synced() {
     let mut core = open_master(0, at(0));
     let base = crate::durus::BaseOids { packed_below: Oid(100), ..Default::default() };
     core.role.master().unwrap().oids = crate::durus::OidPool::new(base, Oid(100));
-    let generation = core.cx.file.shelf.generation().0;
+    let generation = core.cx.file.generation().0;
     let cached = |oids: &[u64]| {
         let oids = crate::replication::requests::put_oid_set(&oids.iter().collect());
         Some(pb::StillCached { generation, oids })
@@ -181,7 +181,7 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
     let oids = Ask::NewOids(pb::NewOids { session: 3, count: 1 });
     says(&mut core, at(2), 2, asks(21, 1, oids));
     core.role.use_block(Oid(0), Oid(100), &mut core.cx);
-    let tip = core.cx.file.shelf.tip().seq;
+    let tip = core.cx.file.tip().seq;
     core.cx.now = at(10);
     core.role.hold_commits(NodeId(2), &mut core.cx);
     let record = crate::shelf::testing::record(0, b"root", &[]);
@@ -196,7 +196,7 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
     let mut seq_at = |ms| {
         core.cx.now = at(ms);
         core.role.poll_held(&mut core.cx);
-        (core.cx.file.shelf.tip().seq, core.role.handover_due_us())
+        (core.cx.file.tip().seq, core.role.handover_due_us())
     };
     let due = at(310).mono_us;
     assert_eq!(seq_at(309), (tip, Some(due)));
@@ -218,10 +218,10 @@ fn two_sessions() -> Core {
     let oids = Ask::NewOids(pb::NewOids { session: 3, count: 2 });
     hears(&mut core, at(1), 2, asks(21, 1, oids));
     core.role.use_block(Oid(0), Oid(100), &mut core.cx);
-    let base = core.cx.file.shelf.tip().seq;
+    let base = core.cx.file.tip().seq;
     hears(&mut core, at(1), 2, stores(2, 3, &[0, 1], base));
-    core.cx.file.committed = base.next();
-    core.cx.file.shelf.index_to(base.next());
+    core.cx.file.set_committed(base.next());
+    core.cx.file.shelf_mut().index_to(base.next());
     core
 }
 
@@ -275,7 +275,7 @@ fn answers(actions: Vec<Action>) -> Vec<(u64, Answer)> {
 #[test]
 fn a_reservation_delays_commits_that_would_conflict_with_it() {
     let mut core = two_sessions();
-    let base = core.cx.file.shelf.tip().seq;
+    let base = core.cx.file.tip().seq;
     let out = hears(&mut core, at(2), 2, turn(3, 3, Some(1)));
     assert_eq!(answers(out), [(3, Answer::ReservedSeq(base.0))]);
     // The next reservation waits, and so does a commit that stores what the first session may have read. Other commits
@@ -283,46 +283,46 @@ fn a_reservation_delays_commits_that_would_conflict_with_it() {
     assert_eq!(answers(hears(&mut core, at(3), 2, turn(4, 4, None))), []);
     let (one, other) = (stores(5, 5, &[1], base), stores(6, 6, &[0], base));
     assert_eq!(answers(hears(&mut core, at(4), 2, one)), []);
-    assert_eq!(core.cx.file.shelf.tip().seq, base);
+    assert_eq!(core.cx.file.tip().seq, base);
     hears(&mut core, at(5), 2, other);
-    assert_eq!(core.cx.file.shelf.tip().seq, base.next());
+    assert_eq!(core.cx.file.tip().seq, base.next());
     // The node asks for the delayed commit again, by its id only. The master has it.
     let again = pb::Commit { commit_id: vec![5; 16].into(), again: true, ..pb::Commit::default() };
     assert_eq!(answers(hears(&mut core, at(5), 2, asks(21, 5, Ask::Commit(again)))), []);
     // The first session's commit ends its reservation. Then the delayed commit is checked, and is in conflict.
     let out = hears(&mut core, at(6), 2, stores(7, 3, &[1], base.next()));
-    assert_eq!(core.cx.file.shelf.tip().seq, base.next().next());
+    assert_eq!(core.cx.file.tip().seq, base.next().next());
     let [(5, Answer::Conflict(_)), (4, Answer::ReservedSeq(seq))] = answers(out)[..] else {
         panic!()
     };
     assert_eq!(
         Seq(seq),
-        core.cx.file.shelf.tip().seq,
+        core.cx.file.tip().seq,
         "the client of the next reservation is told of all that"
     );
     // The session gives up its reservation, and no commit is delayed any more.
     let over = asks(21, 8, Ask::Release(pb::Release { session: 4 }));
     assert_eq!(answers(hears(&mut core, at(7), 2, over)), [(8, Answer::Done(true))]);
-    let before = core.cx.file.shelf.tip().seq;
+    let before = core.cx.file.tip().seq;
     hears(&mut core, at(8), 2, stores(9, 5, &[1], before));
-    assert_eq!(core.cx.file.shelf.tip().seq, before.next());
+    assert_eq!(core.cx.file.tip().seq, before.next());
 }
 
 #[test]
 fn an_unused_reservation_expires() {
     let mut core = two_sessions();
-    let base = core.cx.file.shelf.tip().seq;
+    let base = core.cx.file.tip().seq;
     hears(&mut core, at(2), 2, turn(3, 3, None));
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
     hears(&mut core, at(4), 2, turn(5, 5, None));
     assert_eq!(
-        (core.cx.file.shelf.tip().seq, core.role.reservation_due_us()),
+        (core.cx.file.tip().seq, core.role.reservation_due_us()),
         (base, Some(at(32).mono_us))
     );
     let mut tick = |ms| {
         core.cx.now = at(ms);
         core.role.poll_held(&mut core.cx);
-        (answers(asked_for(&mut core)), core.cx.file.shelf.tip().seq)
+        (answers(asked_for(&mut core)), core.cx.file.tip().seq)
     };
     assert_eq!(tick(31), (vec![], base));
     let (said, tip) = tick(32);
@@ -334,7 +334,7 @@ fn an_unused_reservation_expires() {
 fn a_reservation_lasts_as_long_as_requested_up_to_a_limit() {
     for (asked_ms, lasts_ms) in [(700, 700), (u64::MAX, 30_000)] {
         let mut core = two_sessions();
-        let base = core.cx.file.shelf.tip().seq;
+        let base = core.cx.file.tip().seq;
         hears(&mut core, at(2), 2, long_turn(3, 3, None, asked_ms));
         // The node repeats the delayed commit.
         for ms in [3, 303, 603] {
@@ -344,7 +344,7 @@ fn a_reservation_lasts_as_long_as_requested_up_to_a_limit() {
         let mut tip_at = |ms| {
             core.cx.now = at(ms);
             core.role.poll_held(&mut core.cx);
-            core.cx.file.shelf.tip().seq
+            core.cx.file.tip().seq
         };
         assert_eq!([tip_at(1 + lasts_ms), tip_at(2 + lasts_ms)], [base, base.next()]);
     }
@@ -354,23 +354,23 @@ fn a_reservation_lasts_as_long_as_requested_up_to_a_limit() {
 #[test]
 fn a_reserved_commit_that_was_delayed_for_another_reason_goes_first() {
     let mut core = two_sessions();
-    let base = core.cx.file.shelf.tip().seq;
+    let base = core.cx.file.tip().seq;
     hears(&mut core, at(2), 2, long_turn(3, 3, Some(1), 5000));
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
     core.role.hold_commits(NodeId(2), &mut core.cx);
     hears(&mut core, at(4), 2, stores(5, 3, &[1], base));
-    assert_eq!(core.cx.file.shelf.tip().seq, base);
+    assert_eq!(core.cx.file.tip().seq, base);
     core.role.end_hold();
     core.role.poll_held(&mut core.cx);
     let [(4, Answer::Conflict(_))] = answers(asked_for(&mut core))[..] else { panic!() };
-    assert_eq!(core.cx.file.shelf.tip().seq, base.next());
+    assert_eq!(core.cx.file.tip().seq, base.next());
 }
 
 /// Regression: a commit was delayed while its node was restarted, and its oids were given to another session.
 #[test]
 fn delayed_commits_of_an_ended_process_are_dropped() {
     let mut core = two_sessions();
-    let base = core.cx.file.shelf.tip().seq;
+    let base = core.cx.file.tip().seq;
     hears(&mut core, at(2), 3, registers(31));
     let turn = pb::Reserve { session: 1, ..pb::Reserve::default() };
     hears(&mut core, at(2), 3, asks(31, 1, Ask::Reserve(turn)));
@@ -378,7 +378,7 @@ fn delayed_commits_of_an_ended_process_are_dropped() {
     hears(&mut core, at(4), 2, registers(22));
     let over = asks(31, 2, Ask::Release(pb::Release { session: 1 }));
     hears(&mut core, at(5), 3, over);
-    assert_eq!((core.cx.file.shelf.tip().seq, core.role.master().unwrap().held.len()), (base, 0));
+    assert_eq!((core.cx.file.tip().seq, core.role.master().unwrap().held.len()), (base, 0));
     // Its reservation ends, too.
     let turn = |session| Ask::Reserve(pb::Reserve { session, ..pb::Reserve::default() });
     hears(&mut core, at(6), 2, asks(22, 1, turn(7)));
@@ -414,14 +414,14 @@ impl Alone {
     }
 
     fn decide(&mut self, command: Command, what: &str, is_so: &dyn Fn(&Core) -> bool) {
-        self.core.cx.propose(command);
+        consensus::propose(command, &mut self.core.cx);
         self.until(what, is_so);
     }
 
     /// Asks for a pack. The caller must carry out the returned actions.
     fn ask(&mut self) -> Vec<Action> {
         self.asked += 1;
-        let (epoch, boot) = (self.core.cx.voter.promised.0, self.core.cx.setup.boot.0);
+        let (epoch, boot) = (self.core.cx.voter.promised().0, self.core.cx.setup.boot.0);
         let ask = Some(Ask::Pack(pb::Pack {}));
         let request = pb::ClientRequest { incarnation: 0, epoch, boot, id: self.asked, ask };
         says(&mut self.core, at(self.ms), 1, Message::ClientRequest(request))
@@ -489,19 +489,19 @@ fn a_clients_pack_is_proposed_again_if_the_proposal_was_lost() {
 #[test]
 fn a_repeated_commit_gets_the_same_refusal() {
     let mut core = two_sessions();
-    let base = core.cx.file.shelf.tip().seq;
+    let base = core.cx.file.tip().seq;
     let first = hears(&mut core, at(2), 2, stores(5, 4, &[1], Seq(base.0 - 1)));
     let told = answers(first);
     let [(5, Answer::Conflict(_))] = &told[..] else { panic!("{told:?}") };
     // If it were checked again, it would be stored.
     let again = || stores(5, 4, &[1], base);
     assert_eq!(answers(hears(&mut core, at(3), 2, again())), told);
-    assert_eq!(core.cx.file.shelf.tip().seq, base);
+    assert_eq!(core.cx.file.tip().seq, base);
     let id_alone = pb::Commit { commit_id: vec![5; 16].into(), again: true, ..Default::default() };
     assert_eq!(answers(hears(&mut core, at(4), 2, asks(21, 5, Ask::Commit(id_alone)))), told);
     // The session's next commit is another request.
     hears(&mut core, at(5), 2, stores(6, 4, &[1], base));
-    assert_eq!(core.cx.file.shelf.tip().seq, base.next());
+    assert_eq!(core.cx.file.tip().seq, base.next());
 }
 
 /// Other tests use these numbers to limit the work of a step.
@@ -510,9 +510,9 @@ fn the_work_of_a_step_is_counted() {
     let mut core = two_sessions();
     hears(&mut core, at(2), 3, registers(31));
     assert_eq!(core.work(), Work::default());
-    let base = core.cx.file.shelf.tip();
+    let base = core.cx.file.tip();
     hears(&mut core, at(3), 2, stores(5, 4, &[1], base.seq));
-    let bytes = core.cx.file.shelf.tip().offset - base.offset;
+    let bytes = core.cx.file.tip().offset - base.offset;
     let work = core.work();
     assert!((bytes - 28..2 * bytes).contains(&work.hashed_bytes), "{work:?}, {bytes} bytes");
     assert!(
@@ -534,7 +534,7 @@ fn stores_much(core: &Core, id: u64, base: Seq) -> Message {
 #[test]
 fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
     let mut core = two_sessions();
-    let base = core.cx.file.shelf.tip();
+    let base = core.cx.file.tip();
     let piece = core.cx.setup.pacing.piece_max;
     let large = stores_much(&core, 5, base.seq);
     let mut most = Work::default();
@@ -551,10 +551,7 @@ fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
     assert_eq!(answers(hears(&mut core, at(2), 2, asks(21, 5, Ask::Commit(again)))), []);
     let mut out = Vec::new();
     for step in 0..4 {
-        assert!(
-            core.cx.file.shelf.tip() == base && core.deadline() <= at(2).mono_us,
-            "step {step}"
-        );
+        assert!(core.cx.file.tip() == base && core.deadline() <= at(2).mono_us, "step {step}");
         core.step(at(2), Input::Tick, &mut out);
         note(&core);
     }
@@ -563,11 +560,11 @@ fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
     core.role.poll_held(&mut core.cx);
     out.append(&mut asked_for(&mut core));
     let [(6, Answer::Conflict(_))] = answers(out)[..] else { panic!() };
-    assert_eq!(core.cx.file.shelf.tip().seq, base.seq.next());
-    let bytes = core.cx.file.shelf.read_range(base.offset, u64::MAX).unwrap();
+    assert_eq!(core.cx.file.tip().seq, base.seq.next());
+    let bytes = core.cx.file.shelf().read_range(base.offset, u64::MAX).unwrap();
     assert_eq!(
         crate::shelf::verify(&base.chain, &bytes).unwrap().tip(base.offset),
-        core.cx.file.shelf.tip()
+        core.cx.file.tip()
     );
 }
 
@@ -576,7 +573,7 @@ fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
 #[test]
 fn no_reservation_begins_while_a_large_commit_is_built() {
     let mut core = two_sessions();
-    let base = core.cx.file.shelf.tip().seq;
+    let base = core.cx.file.tip().seq;
     hears(&mut core, at(2), 2, turn(3, 4, None));
     let large = stores_much(&core, 5, base);
     hears(&mut core, at(2), 2, large);
@@ -587,7 +584,7 @@ fn no_reservation_begins_while_a_large_commit_is_built() {
     (0..5).for_each(|_| core.step(at(2), Input::Tick, &mut out));
     core.role.poll_held(&mut core.cx);
     out.append(&mut asked_for(&mut core));
-    assert_eq!(core.cx.file.shelf.tip().seq, base.next());
+    assert_eq!(core.cx.file.tip().seq, base.next());
     assert_eq!(answers(out), [(6, Answer::ReservedSeq(base.next().0))]);
 }
 
@@ -595,12 +592,12 @@ fn no_reservation_begins_while_a_large_commit_is_built() {
 #[test]
 fn a_large_commit_of_an_ended_process_is_not_stored() {
     let mut core = two_sessions();
-    let base = core.cx.file.shelf.tip().seq;
+    let base = core.cx.file.tip().seq;
     let large = stores_much(&core, 5, base);
     hears(&mut core, at(2), 2, large);
     hears(&mut core, at(2), 2, registers(22));
     (0..5).for_each(|_| core.step(at(2), Input::Tick, &mut Vec::new()));
-    assert_eq!((core.cx.file.shelf.tip().seq, core.role.is_preparing()), (base, false));
+    assert_eq!((core.cx.file.tip().seq, core.role.is_preparing()), (base, false));
 }
 
 /// A delayed registration of an ended process would release the oids that the sessions of the next process hold.

@@ -4,7 +4,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::{Context, Handled};
+use crate::node::ground::{Context, Handled, local_file};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::slave::is_in_file;
 use crate::replication::{points, wire};
@@ -19,12 +19,12 @@ impl Role {
         cx: &mut Context,
     ) -> Handled {
         let Role::Slave(slave) = &*self else { return Ok(()) };
-        let same = slave.epoch == cx.voter.promised
+        let same = slave.epoch == cx.voter.promised()
             && (slave.epoch.0, slave.master, slave.boot.0) == (common.epoch, from, common.boot)
-            && common.generation == cx.file.shelf.generation().0
-            && common.base_hash[..] == cx.file.shelf.base_hash().0;
+            && common.generation == cx.file.generation().0
+            && common.base_hash[..] == cx.file.base_hash().0;
         let boot = slave.boot;
-        if !same || cx.file.cutting {
+        if !same || cx.file.cutting() {
             return Ok(());
         }
         let point = wire::tip("common point", common.point.as_ref())?;
@@ -38,13 +38,13 @@ impl Role {
         }
         let mismatch = mismatch.seq;
         if mismatch > point.seq.next() {
-            let shown = cx.tips_at(&points::fine(point.seq, mismatch));
+            let shown = cx.file.tips_at(&points::fine(point.seq, mismatch));
             let reply = self.append_reply(boot, false, shown, cx);
             cx.send(from, Kind::AppendReply(reply));
             return Ok(());
         }
         if mismatch == point.seq.next() {
-            cx.cut_back(point, &format!("epoch {} of node {from}", common.epoch));
+            local_file::cut_back(point, &format!("epoch {} of node {from}", common.epoch), cx);
         }
         Ok(())
     }
@@ -53,9 +53,7 @@ impl Role {
 impl Role {
     /// The disk has cut back the file.
     pub fn on_cut_back(&mut self, cx: &mut Context) {
-        cx.file.cutting = false;
-        // Everything before the cut was written before it, and nothing was appended since.
-        cx.file.durable = cx.file.shelf.tip();
+        cx.file.end_cut();
         if let Some(master) = self.master() {
             master.moved.begins_again();
         }

@@ -9,7 +9,7 @@ use crate::admin::maintenance::clock_time;
 use crate::control::Refusal;
 use crate::delays::IDLE_MS;
 use crate::failover::controller::may_drain;
-use crate::node::ground::context::Context;
+use crate::node::ground::{Context, consensus};
 use crate::types::NodeId;
 
 /// A scheduled time may have passed by this much, since clocks differ and requests take time.
@@ -38,15 +38,17 @@ pub(super) fn ask_pause(
     if wanted != cx.control.paused().then_some(maintenance.pause_until_wall_us) {
         return Ok(Asks::For(Kind::Pause(pause)));
     }
-    Ok(Asks::Already(match maintenance.paused.keys().next().map(|id| cx.name_of(NodeId(*id))) {
-        _ if set.paused => {
-            "automatic elections are paused already; `packmaster ctl resume` ends that".into()
-        }
-        None => "automatic elections are on already".into(),
-        Some(name) => format!(
-            "automatic elections are on already, but {name} is paused; `packmaster ctl resume {name}` ends that"
-        ),
-    }))
+    Ok(Asks::Already(
+        match maintenance.paused.keys().next().map(|id| cx.control.name_of(NodeId(*id))) {
+            _ if set.paused => {
+                "automatic elections are paused already; `packmaster ctl resume` ends that".into()
+            }
+            None => "automatic elections are on already".into(),
+            Some(name) => format!(
+                "automatic elections are on already, but {name} is paused; `packmaster ctl resume {name}` ends that"
+            ),
+        },
+    ))
 }
 
 pub(super) fn ask_drain(
@@ -62,7 +64,7 @@ pub(super) fn ask_drain(
         return Ok(Asks::Already(format!("{} is {state} already", drain.node)));
     }
     if drained {
-        may_drain(&cx.view(own), node)?;
+        may_drain(&consensus::view(own, cx), node)?;
     }
     let (reason, after) = (drain.reason, seen.pause_changed);
     Ok(Asks::For(Kind::NodeDrain(NodeDrain { node: node.0, drained, asked_by, reason, after })))
@@ -109,7 +111,7 @@ pub(super) fn paused(pause: &Pause) -> String {
 }
 
 pub(super) fn node_paused(command: &NodePause, cx: &Context) -> String {
-    let name = cx.name_of(NodeId(command.node));
+    let name = cx.control.name_of(NodeId(command.node));
     match command.pause.as_ref().filter(|it| it.paused).map(until) {
         Some(until) => format!(
             "{name} is paused{until}: automatic elections leave its role as it is; `packmaster ctl resume {name}` ends that"
@@ -119,7 +121,7 @@ pub(super) fn node_paused(command: &NodePause, cx: &Context) -> String {
 }
 
 pub(super) fn drained(drain: &NodeDrain, cx: &Context) -> String {
-    let name = cx.name_of(NodeId(drain.node));
+    let name = cx.control.name_of(NodeId(drain.node));
     match drain.drained {
         true => format!("{name} is being drained"),
         false => format!("{name} is no longer drained: it accepts clients, and may be elected"),
@@ -130,7 +132,7 @@ pub(super) fn scheduled(schedule: &PromoteSchedule, cx: &Context) -> String {
     if schedule.target == 0 {
         return "the scheduled promote is cancelled".into();
     }
-    let (name, when) = (cx.name_of(NodeId(schedule.target)), when(schedule.at_wall_us));
+    let (name, when) = (cx.control.name_of(NodeId(schedule.target)), when(schedule.at_wall_us));
     format!("{name} takes over {when}; `packmaster ctl promote {name} --cancel` prevents that")
 }
 

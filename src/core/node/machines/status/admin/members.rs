@@ -12,7 +12,7 @@ use super::declined::Declined;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerStatus;
-use crate::node::ground::context::Context;
+use crate::node::ground::{Context, consensus, members, peers};
 use crate::node::machines::status::admin::{member_named, try_out};
 use crate::policy::quorums::{self, Voters};
 use crate::types::{NodeId, Now};
@@ -28,9 +28,10 @@ pub(super) fn ask_replace_disk(
 ) -> Result<Asks, Declined> {
     let member = member_named(&replace.node, cx)?;
     let (name, id) = (&member.name, member.id);
-    let (Some(was), Some(disk)) = (member.disk_uuid, cx.other_disk(id)) else {
+    let (Some(was), Some(disk)) = (member.disk_uuid, members::other_disk(id, cx)) else {
         // A new process accepts connections before its first heartbeat has shown its disk.
-        let runs = cx.is_heard(id) && cx.peers.health.beat(id).is_some() || id == cx.setup.id;
+        let runs =
+            peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some() || id == cx.setup.id;
         let now = if runs { "runs on the disk that the cluster knows" } else { "does not answer" };
         let why = format!(
             "no new disk of {name} waits to be let in: {name} {now}. To replace its disk, start {name} with an empty data \
@@ -56,7 +57,7 @@ pub(super) fn ask_replace_disk(
         )));
     }
     let behind: Vec<String> =
-        cx.others_behind(id, own).into_iter().map(|id| cx.name_of(id)).collect();
+        members::others_behind(id, own, cx).into_iter().map(|id| cx.control.name_of(id)).collect();
     if cx.control.voters() == [id] {
         return Err(format!(
             "only the old disk of {name} has all commits. If it is gone for good, `packmaster ctl status` shows the command for a rescue"
@@ -95,11 +96,12 @@ pub(super) fn ask_accept_loss(
     own: &Beat,
     cx: &Context,
 ) -> Result<Asks, Refusal> {
-    let (name, id, view) = (&promote.node, member_named(&promote.node, cx)?.id, cx.view(own));
+    let (name, id, view) =
+        (&promote.node, member_named(&promote.node, cx)?.id, consensus::view(own, cx));
     let sound =
         |id: NodeId| view.beat(id).filter(|beat| view.is_alive(id) && beat.quarantined.is_none());
     if let Some(voter) = cx.control.voters().into_iter().find(|id| sound(*id).is_some()) {
-        let voter = cx.name_of(voter);
+        let voter = cx.control.name_of(voter);
         return Err(format!("{voter} runs and counts as a voter, so nothing needs to be given up: see `packmaster ctl status`").into());
     }
     if seen.epoch != cx.control.epoch().0 {
@@ -124,10 +126,10 @@ pub(super) fn ask_accept_loss(
         ).into());
     }
     let may_run = |id: &NodeId| {
-        let status = cx.peers.health.peer_status(*id, cx.setup.timing.silence_ms, cx.now);
+        let status = cx.peers.health().peer_status(*id, cx.setup.timing.silence_ms, cx.now);
         *id != cx.setup.id
             && matches!(status, PeerStatus::Silent { .. })
-            && cx.other_disk(*id).is_none()
+            && members::other_disk(*id, cx).is_none()
     };
     if let Some(silent) =
         cx.control.voters().into_iter().find(may_run).filter(|_| !promote.force && !promote.dry_run)
@@ -135,7 +137,7 @@ pub(super) fn ask_accept_loss(
         return Err(format!(
             "{} is silent, so it may only be cut off or suspended, and would go on acknowledging commits. Make sure that it has \
              stopped, and repeat this with --force",
-            cx.name_of(silent)
+            cx.control.name_of(silent)
         ).into());
     }
     let (after, reason) = (seen.members_changed, promote.reason.clone());
@@ -170,7 +172,7 @@ pub(super) fn ask_add_member(
     let asks = |(member, heard): &&(MemberMessage, Now)| {
         member.name == *name && cx.now.since_ms(*heard) < NEWCOMER_MS
     };
-    let Some((member, _)) = cx.peers.newcomers.values().find(asks) else {
+    let Some((member, _)) = cx.members.newcomers().values().find(asks) else {
         return Err(Declined::until_it_runs(format!(
             "no node {name:?} asks to join. Put the peer address of a member into `join` in its configuration, and start it with an \
              empty data directory. Then repeat this command"
@@ -240,7 +242,7 @@ pub(super) fn ask_set_member(
     if steps_down && !set.force {
         survives_without(id, name, own, cx)?;
     }
-    let is_away = |it: &&Member| it.id != cx.setup.id && it.id != id && !cx.is_heard(it.id);
+    let is_away = |it: &&Member| it.id != cx.setup.id && it.id != id && !peers::is_heard(it.id, cx);
     if let Some(away) =
         cx.control.members().find(is_away).filter(|_| change.name.is_some() && !set.force)
     {
@@ -252,7 +254,7 @@ pub(super) fn ask_set_member(
         .into());
     }
     let moves = change.peer.as_ref().is_some_and(|peer| *peer != member.peer);
-    if moves && (id == cx.setup.id || cx.is_heard(id)) && !set.force {
+    if moves && (id == cx.setup.id || peers::is_heard(id, cx)) && !set.force {
         return Err(format!(
             "{name} still runs, and answers at {}. Two processes of one member would endanger the data: stop it first. If this is \
              another name for the same place, use --force --reason TEXT",
@@ -271,7 +273,7 @@ pub(super) fn ask_set_member(
 
 /// Refuses if the cluster would go on without this voter, but take no commits after the next failure, and would now.
 fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Declined> {
-    let view = cx.view(own);
+    let view = consensus::view(own, cx);
     let in_step = |id: &NodeId| {
         view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.in_step || beat.open)
     };
@@ -311,7 +313,7 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
 
 /// Whether a member that answers is still on the way to its role, or to being in step. No voter is in step during an election.
 fn is_changing(own: &Beat, cx: &Context) -> bool {
-    let (view, state) = (cx.view(own), &cx.control);
+    let (view, state) = (consensus::view(own, cx), &cx.control);
     let has_its_role = |member: &Member, beat: &Beat| {
         let has_data = state.voters().contains(&member.id) && (beat.in_step || beat.open);
         let counts = beat.takes_part && state.raft_voters().contains(&member.id);

@@ -14,8 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::delays::{ASK_AGAIN_MS, Retry};
 use crate::durus::{Answer, Ask};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::context::Context;
-use crate::node::ground::events::Event;
+use crate::node::ground::{Context, Event, local_file, peers};
 use crate::replication::requests::{Reply, Request};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Seq};
@@ -44,7 +43,7 @@ enum Stage {
 
 /// The master that can confirm a position in this node's file.
 pub fn master_to_ask(cx: &Context) -> Option<(Epoch, NodeId)> {
-    cx.followed_master().filter(|_| cx.control.is_open() && cx.is_current_file())
+    peers::followed_master(cx).filter(|_| cx.control.is_open() && local_file::is_current_file(cx))
 }
 
 impl Confirmation {
@@ -67,13 +66,13 @@ impl Confirmation {
         match self.stage {
             Stage::CatchingUp { .. } if mutants::broken(Mutant::CopyNotAwaited) => return true,
             Stage::CatchingUp { len, seq } => {
-                let (committed, end) = cx.committed_end();
+                let (committed, end) = cx.file.committed_end();
                 return committed >= seq && (end >= len || mutants::broken(Mutant::CopyLacksAlone));
             }
             _ if !self.asked.take(ASK_AGAIN_MS, cx.now) => {}
             Stage::Probing => {
-                let generation = cx.file.shelf.generation().0;
-                let base_hash = wire::put_chain(cx.file.shelf.base_hash());
+                let generation = cx.file.generation().0;
+                let base_hash = wire::put_chain(cx.file.base_hash());
                 let probe = pb::Probe { id, generation, base_hash, points: Vec::new() };
                 cx.send(self.master, Kind::Probe(probe));
             }
@@ -96,7 +95,7 @@ impl Confirmation {
     pub fn on_reply(&mut self, from: NodeId, reply: &Reply, cx: &mut Context) {
         let Stage::Syncing { len } = self.stage else { return };
         let is_awaited = (from, reply.epoch, reply.id) == (self.master, self.epoch, self.id);
-        if !is_awaited || !cx.believes_answer(from, &reply.answer) {
+        if !is_awaited || !peers::believes_answer(from, &reply.answer, cx) {
             return;
         }
         match reply.answer {
@@ -108,7 +107,7 @@ impl Confirmation {
 
     /// What the request still waits for, in words that follow this node's name.
     pub fn why_open(&self, cx: &Context) -> String {
-        let master = cx.name_of(self.master);
+        let master = cx.control.name_of(self.master);
         let is_master = self.master == cx.setup.id;
         match self.stage {
             Stage::Probing => format!("gets no answer from the master {master}"),
@@ -133,9 +132,9 @@ pub fn is_own_id(id: u64) -> bool {
 
 /// Why there is no master to ask, in words that follow this node's name.
 pub fn why_no_master(cx: &Context) -> &'static str {
-    if cx.is_unproved() {
+    if cx.voter.is_unproved() {
         "has not heard from enough other nodes since its start"
-    } else if cx.followed_master().is_none() || !cx.control.is_open() {
+    } else if peers::followed_master(cx).is_none() || !cx.control.is_open() {
         "has no master"
     } else {
         "does not have the current generation yet"

@@ -5,8 +5,7 @@ use packmaster_proto::admin::{AdminReply, KnownBase, OfferedFile, Provenance, ST
 
 use crate::admin::done_reply;
 use crate::control::GenerationRecord;
-use crate::node::ground::context::Context;
-use crate::node::ground::local_file::served::{Extent, Given};
+use crate::node::ground::{Context, Extent, Given};
 use crate::replication::wire;
 
 /// `Extent::Committed` says that a majority has confirmed the end of the newest file.
@@ -20,8 +19,8 @@ pub fn reply(id: u64, given: &[Given], extent: Extent, cx: &Context) -> AdminRep
 
 fn offered(file: &Given, extent: Extent, cx: &Context) -> OfferedFile {
     let Given { generation, len, .. } = file;
-    let base = if *generation == cx.file.shelf.generation() {
-        Some(cx.file.shelf.base_hash())
+    let base = if *generation == cx.file.generation() {
+        Some(cx.file.base_hash())
     } else {
         cx.control.generation_record(*generation).map(|record| record.base_hash)
     };

@@ -1,8 +1,7 @@
 use std::sync::Arc;
 
-use packmaster_proto::control::QuarantineCause;
-
 use super::*;
+use crate::node::ground::Change;
 use crate::node::testing::{elect_second, first_of_three, own_generation};
 use crate::node::{Action, Core, Input};
 use crate::shelf::Shelf;
@@ -72,17 +71,17 @@ fn only_a_stale_copy_reads_what_is_not_known_to_be_committed() {
     let reply = list(&mut core, true).expect("a stale list waits for nothing");
     let source = reply.provenance.expect("every list says where it is from");
     assert_eq!((source.confirmed, &*source.node, source.origin.len()), (false, "n1", 16));
-    assert_eq!(source.bases[0].base_hash[..], core.cx.file.shelf.base_hash().0);
+    assert_eq!(source.bases[0].base_hash[..], core.cx.file.base_hash().0);
     assert_eq!(reply.files[0].len, file.len() as u64);
     assert_eq!(read(&mut core, reply.files[0].id).data, file);
-    let base_end = core.cx.file.shelf.base_end() as usize;
+    let base_end = core.cx.file.shelf().base_end() as usize;
     assert_eq!(read(&mut core, 1).data, file[..base_end]);
 }
 
 #[test]
 fn a_quarantined_node_gives_stale_copies_only() {
     let (mut core, file) = restarted();
-    core.cx.voter.quarantine(QuarantineCause::Forgotten, "its disk was reset".into());
+    core.cx.voter.change(Change::Forgot("its disk was reset".into()));
     let refused = list(&mut core, false).expect("it need not wait");
     assert_eq!(refused.outcome(), Outcome::Elsewhere);
     assert!(refused.message.contains("n1 is quarantined (its disk was reset)"), "{refused:?}");
