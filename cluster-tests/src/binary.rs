@@ -39,23 +39,48 @@ pub fn previous_release() -> Option<PathBuf> {
         git
     };
     stock::run(git().args(["cat-file", "-e", commit])).ok()?;
+    // Other tests need this binary, and cannot build it during the long build below.
+    packmaster();
     let made = stock::made(&format!("packmaster-{version}"), |dir| {
         let (archive, source) = (dir.join("source.tar"), dir.join("source"));
         fs::create_dir(&source)?;
         stock::run(git().args(["archive", commit, "--output"]).arg(&archive))?;
         stock::run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source))?;
+        share_libraries(&source)?;
         let built = build(&source, |command| {
             // The libraries that the tests have built are used again, and the binary under test stays where it is.
             command.env("CARGO_BUILD_BUILD_DIR", stock::target_dir());
             command.env("CARGO_TARGET_DIR", source.join("target")).env("CARGO_INCREMENTAL", "0");
             // Optimizing would take longer than the tests with this binary.
-            command.args(["--config", "profile.dev.package.packmaster-pure.opt-level=0"])
+            for package in ["packmaster", "packmaster-pure"] {
+                for setting in ["opt-level=0", "debug=false"] {
+                    command.arg(format!("--config=profile.dev.package.{package}.{setting}"));
+                }
+            }
+            command
         })?;
         fs::copy(built, dir.join("packmaster"))?;
         Ok(fs::remove_dir_all(source).and_then(|()| fs::remove_file(archive))?)
     });
     let dir = made.unwrap_or_else(|error| panic!("cannot build packmaster {version}: {error:#}"));
     Some(dir.join("packmaster"))
+}
+
+/// Gives the sources of the previous release the versions, features and profiles that libraries have in this workspace.
+/// Cargo uses a built library again only if all three are the same.
+fn share_libraries(source: &Path) -> Result<()> {
+    let workspace = stock::workspace();
+    fs::copy(workspace.join("Cargo.lock"), source.join("Cargo.lock"))?;
+    let read = |dir: &Path| fs::read_to_string(dir.join("Cargo.toml"));
+    let (ours, theirs) = (read(&workspace)?, read(source)?);
+    let is_profile = |table: &&str| table.starts_with("profile.");
+    let tables = theirs.split("\n[").filter(|table| !is_profile(table));
+    let tables = Vec::from_iter(tables.chain(ours.split("\n[").filter(is_profile)));
+    // Its tests would bring libraries and features of their own.
+    let manifest = tables.join("\n[").replacen("\"cluster-tests\", ", "", 1);
+    let features = workspace.join("src/features");
+    let manifest = format!("{manifest}\n[dependencies.packmaster-features]\npath = {features:?}\n");
+    Ok(fs::write(source.join("Cargo.toml"), manifest)?)
 }
 
 fn build(workspace: &Path, adjust: impl FnOnce(&mut Command) -> &mut Command) -> Result<PathBuf> {

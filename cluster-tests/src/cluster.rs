@@ -14,8 +14,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub use builder::Builder;
-use packmaster::security::{Authority, DAY, Files, Role};
+use packmaster::ctl::client::Client;
+use packmaster::security::{Authority, Credentials, DAY, Files, Role};
 use rustix::process::{Pid, Signal, kill_process};
+use serde::Deserialize;
 use tempfile::TempDir;
 
 use crate::binary::packmaster;
@@ -32,8 +34,10 @@ const LOG_TAIL_BYTES: u64 = 12_000;
 /// How long a node may take to stop after SIGTERM.
 const STOP_S: u64 = 20;
 const METRICS_WITHIN: Duration = Duration::from_secs(2);
-/// Time between two looks at a condition that a test waits for.
+const STATUS_WITHIN: Duration = Duration::from_secs(2);
+/// Time between two looks at a condition that a test waits for. In a long wait it grows to `LOOK_MAX`.
 const LOOK: Duration = Duration::from_millis(30);
+const LOOK_MAX: Duration = Duration::from_millis(250);
 
 /// One node, whose process may or may not run.
 pub struct Node {
@@ -366,8 +370,11 @@ impl Cluster {
 
     /// Runs `packmaster ctl` against all nodes that run and are not frozen.
     pub fn ctl(&self, verb: &[&str]) -> Ctl {
-        let awake = self.nodes.iter().filter(|node| node.child.is_some() && !node.frozen);
-        self.ctl_of(awake, verb)
+        self.ctl_of(self.awake(), verb)
+    }
+
+    fn awake(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| node.child.is_some() && !node.frozen)
     }
 
     /// Runs `packmaster ctl` against node `i` only.
@@ -443,20 +450,33 @@ impl Cluster {
 
     /// The status of the cluster, or why it could not be read.
     pub fn try_status(&self) -> Result<Status, String> {
-        Self::read_status(self.ctl(&["status", "--timeout", "2s"]))
+        self.status_from(self.awake())
     }
 
     /// The status as node `i` reports it.
     pub fn try_status_of(&self, i: usize) -> Result<Status, String> {
-        Self::read_status(self.ctl_on(i, &["status", "--timeout", "2s"]))
+        self.status_from(std::iter::once(&self.nodes[i]))
     }
 
-    fn read_status(answer: Ctl) -> Result<Status, String> {
-        if answer.code != Some(0) {
-            return Err(format!("exit status {:?}, {}", answer.code, answer.stderr.trim()));
-        }
-        let parsed = serde_json::from_str(&answer.stdout);
-        Ok(parsed.unwrap_or_else(|e| panic!("status is not as documented ({e}): {answer:?}")))
+    /// Tests poll the status, and a process for each look would cost more than the cluster. So this uses the client of
+    /// `ctl` directly, unless the nodes are in a network of their own.
+    fn status_from<'a>(&self, nodes: impl Iterator<Item = &'a Node>) -> Result<Status, String> {
+        let json = if self.net.is_some() {
+            let timeout = format!("{}s", STATUS_WITHIN.as_secs());
+            let answer = self.ctl_of(nodes, &["status", "--timeout", &timeout]);
+            if answer.code != Some(0) {
+                return Err(format!("exit status {:?}, {}", answer.code, answer.stderr.trim()));
+            }
+            answer.json()
+        } else {
+            let credentials = Credentials::load(self.certificate.as_deref())
+                .map_err(|error| error.to_string())?;
+            let peers = nodes.map(|node| node.peer.to_string()).collect();
+            let client = Client::new(peers, STATUS_WITHIN).with(credentials);
+            client.status_raw().map_err(|failure| failure.to_string())?
+        };
+        Ok(Status::deserialize(&json)
+            .unwrap_or_else(|e| panic!("status is not as documented ({e}): {json:#}")))
     }
 
     /// Reads a number from the `/metrics` page of node `i`. `name` includes the labels. `None` if the node does not
@@ -490,8 +510,8 @@ impl Cluster {
         })
     }
 
-    /// Calls `look` every 30 ms until it finds something. Fails at once if a node has ended without a signal from the
-    /// test.
+    /// Calls `look` until it finds something. Fails at once if a node has ended without a signal from the test.
+    /// `seconds` is a limit against hangs, and no measure of speed.
     #[track_caller]
     pub fn wait_for<T>(
         &self,
@@ -499,18 +519,43 @@ impl Cluster {
         seconds: u64,
         mut look: impl FnMut(&Cluster) -> Option<T>,
     ) -> T {
-        let deadline = Instant::now() + Duration::from_secs(seconds);
+        let began = Instant::now();
         loop {
             if let Some(found) = look(self) {
                 return found;
             }
             self.check_running();
-            if Instant::now() > deadline {
+            if began.elapsed() > Duration::from_secs(seconds) {
                 let status = self.try_status();
                 panic!("waited {seconds} s for {what}; status: {status:#?}");
             }
-            thread::sleep(LOOK);
+            thread::sleep((began.elapsed() / 8).clamp(LOOK, LOOK_MAX));
         }
+    }
+
+    /// Waits until the log of node `i` has this text `times` times.
+    #[track_caller]
+    pub fn wait_logged(&self, i: usize, text: &str, times: usize) {
+        self.wait_for(text, 30, |cluster| {
+            (cluster.nodes[i].log_text().matches(text).count() >= times).then_some(())
+        });
+    }
+
+    /// The greatest seq that a node knows to be committed.
+    #[track_caller]
+    pub fn committed_seq(&self) -> u64 {
+        self.wait_for("a status", 30, |cluster| {
+            cluster.try_status().ok()?.nodes.iter().map(|node| node.committed_seq).max()
+        })
+    }
+
+    /// Waits until `count` more transactions are committed.
+    #[track_caller]
+    pub fn wait_for_commits(&self, count: u64) {
+        let wanted = self.committed_seq() + count;
+        self.wait_for("more commits", 60, |cluster| {
+            (cluster.committed_seq() >= wanted).then_some(())
+        });
     }
 
     /// Waits until there is an open master and every node is in step with it.

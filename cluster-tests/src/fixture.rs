@@ -4,7 +4,9 @@
 //! each other. A client may lose its connection only if the test did something to its node. All other clients may see
 //! nothing but conflicts.
 
-use std::io::{self, Write};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -19,6 +21,7 @@ use serde_json::Value;
 
 use crate::clock::monotonic;
 use crate::cluster::{Builder, Cluster};
+use crate::permit;
 use crate::proxy::Proxy;
 use crate::python::{self, Workload};
 
@@ -65,6 +68,7 @@ pub struct Fixture {
 impl Fixture {
     /// Creates a database with cells, starts the cluster on it, starts the clients, and waits for their first commits.
     pub fn start(name: &str, builder: Builder, places: &[Place], seed: u64) -> Fixture {
+        permit::take();
         let began = Instant::now();
         let seed = std::env::var("REAL_FAULTS_SEED")
             .map_or(seed, |text| text.parse().expect("REAL_FAULTS_SEED is a number"));
@@ -72,13 +76,13 @@ impl Fixture {
         let file = tempfile::NamedTempFile::new().expect("make a file for the cells");
         // Only the free name is needed: stock Durus creates the file.
         let cells = file.into_temp_path();
-        std::fs::remove_file(&cells).expect("remove the empty file");
+        fs::remove_file(&cells).expect("remove the empty file");
         python::run("cells.py", &[cells.to_str().expect("a path in UTF-8")], 60);
         // The final check needs every generation.
         let cluster = builder.import(&cells).set("keep_generations=100000").start();
-        let _ = std::fs::remove_file(&cells);
+        let _ = fs::remove_file(&cells);
         let records = cluster.dir().join("records");
-        std::fs::create_dir(&records).expect("make the directory of records");
+        fs::create_dir(&records).expect("make the directory of records");
         let mut fixture = Fixture {
             name: name.to_string(),
             cluster,
@@ -164,11 +168,11 @@ impl Fixture {
     /// Waits until `count` commits have been acknowledged since this call.
     #[track_caller]
     pub fn wait_for_commits(&mut self, what: &str, count: usize) {
-        let since = now();
+        let mut new_lines = NewLines::of(&self.records);
+        let (since, mut fresh) = (now(), 0);
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
-            let times = self.recorded().acknowledged();
-            let fresh = times.len() - times.partition_point(|at| *at < since);
+            fresh += new_lines.acknowledged().into_iter().filter(|at| *at >= since).count();
             if fresh >= count {
                 return;
             }
@@ -230,6 +234,47 @@ impl Fixture {
             );
         }
     }
+}
+
+/// Reads what clients add to their records. Parsing them whole at each look would cost more than the clients do.
+struct NewLines {
+    dir: PathBuf,
+    read_bytes: BTreeMap<PathBuf, u64>,
+}
+
+impl NewLines {
+    fn of(dir: &Path) -> NewLines {
+        let length = |path: PathBuf| {
+            let bytes = fs::metadata(&path).expect("measure a record").len();
+            (path, bytes)
+        };
+        NewLines { dir: dir.to_owned(), read_bytes: files_in(dir).map(length).collect() }
+    }
+
+    /// The times of the acknowledgements that were recorded since the last call.
+    fn acknowledged(&mut self) -> Vec<Time> {
+        let mut times = Vec::new();
+        for path in files_in(&self.dir) {
+            let mut file = File::open(&path).expect("open a record");
+            let offset = self.read_bytes.entry(path).or_default();
+            file.seek(SeekFrom::Start(*offset)).expect("seek in a record");
+            let text = io::read_to_string(file).expect("read a record");
+            let whole = text.rfind('\n').map_or("", |end| &text[..=end]);
+            *offset += whole.len() as u64;
+            // The first line may be the rest of one that began before.
+            let lines = whole.lines().filter(|line| line.contains(r#""acknowledged""#));
+            times.extend(
+                lines.filter_map(|line| serde_json::from_str::<Value>(line).ok()?["t"].as_u64()),
+            );
+        }
+        times
+    }
+}
+
+fn files_in(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir)
+        .expect("list the records")
+        .map(|entry| entry.expect("list the records").path())
 }
 
 /// Checks that all running nodes have the same file, and compares the clients' sessions with it.

@@ -20,6 +20,7 @@ pub mod journal;
 pub mod lines;
 pub mod load;
 pub mod net;
+pub mod permit;
 pub mod ports;
 pub mod proxy;
 pub mod python;

@@ -30,6 +30,8 @@ struct Line {
     carried: AtomicU64,
     /// The first bytes on the newest connection: the greeting.
     greeting: Mutex<Vec<u8>>,
+    /// What waits on each connection while the line is stalled, by the port of its sender.
+    held: Mutex<BTreeMap<u16, Vec<u8>>>,
 }
 
 pub struct Lines {
@@ -83,11 +85,19 @@ impl Lines {
 
     /// Holds back everything that `from` sends to `to`, until `resume`.
     pub fn stall(&self, from: usize, to: usize) {
-        self.line(from, to).stalled.store(true, Ordering::Relaxed);
+        let line = self.line(from, to);
+        line.held.lock().expect("no thread panicked").clear();
+        line.stalled.store(true, Ordering::Relaxed);
     }
 
     pub fn resume(&self, from: usize, to: usize) {
         self.line(from, to).stalled.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether the stalled line holds these bytes back.
+    pub fn holds(&self, from: usize, to: usize, bytes: &[u8]) -> bool {
+        let held = self.line(from, to).held.lock().expect("no thread panicked");
+        held.values().any(|held| held.windows(bytes.len()).any(|part| part == bytes))
     }
 
     /// The greeting on the newest connection from `from` to `to`, with its length field.
@@ -149,6 +159,7 @@ fn carry(mut from: TcpStream, mut to: TcpStream, line: Option<&Line>, over: &Ato
                 *line.greeting.lock().expect("no thread panicked") = buffer[..len].to_vec();
             }
             while line.stalled.load(Ordering::Relaxed) && !over.load(Ordering::Relaxed) {
+                note_held(line, &from, &buffer[..len]);
                 thread::sleep(LOOK);
             }
             let rate = line.rate.load(Ordering::Relaxed);
@@ -163,4 +174,16 @@ fn carry(mut from: TcpStream, mut to: TcpStream, line: Option<&Line>, over: &Ato
         }
     }
     let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
+}
+
+/// Notes the chunk that a stalled relay has read, and what waits behind it in the socket.
+fn note_held(line: &Line, from: &TcpStream, chunk: &[u8]) {
+    let Ok(sender) = from.peer_addr() else { return };
+    let mut waiting = vec![0; 2 * BUFFER_BYTES];
+    let flags = rustix::net::RecvFlags::PEEK | rustix::net::RecvFlags::DONTWAIT;
+    let len = rustix::net::recv(from, &mut waiting[..], flags).map_or(0, |(len, _)| len);
+    line.held
+        .lock()
+        .expect("no thread panicked")
+        .insert(sender.port(), [chunk, &waiting[..len]].concat());
 }

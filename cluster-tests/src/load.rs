@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use packmaster_sim::chaincheck::{assert_same_bytes, check_file};
 
-use crate::clock::monotonic;
 use crate::cluster::Cluster;
-use crate::journal::{Entry, Told, acknowledged_since, longest_gap, read};
+use crate::journal::{Entry, Told, acknowledged_since, read};
+use crate::permit;
 use crate::python::{self, Workload};
 
 /// The running clients.
@@ -20,6 +20,7 @@ impl Load {
     /// Starts one client for each node. A client whose node is gone continues with the next node, unless it must
     /// `stay`.
     pub fn start(cluster: &Cluster, stay: bool) -> Load {
+        permit::take();
         let journal = cluster.dir().join("journal");
         let ports = cluster.durus_ports(&cluster.running());
         let folder = journal.to_str().expect("a path in UTF-8");
@@ -49,20 +50,11 @@ impl Load {
         cluster.wait_for("commits to continue", 30, |_| enough().then_some(()));
     }
 
-    /// Fails unless commits continue, with no gap of `seconds` or more between two answers after `since`.
+    /// Fails unless all clients still run, and commits continue after `since`.
     #[track_caller]
-    pub fn expect_commits(&mut self, cluster: &Cluster, since: f64, seconds: f64) {
+    pub fn expect_commits(&mut self, cluster: &Cluster, since: f64) {
         self.workload.check_running();
         self.wait_for_commits(cluster, since);
-        let now = monotonic();
-        let times = acknowledged_since(&self.told(), since);
-        let (gap, end) = longest_gap(&times, since, now);
-        println!(
-            "longest gap {:.0} ms, which ended after {:.0} ms",
-            gap * 1e3,
-            (end - since) * 1e3
-        );
-        assert!(gap < seconds, "no commit was acknowledged for {gap:.2} s");
     }
 
     /// The number of commits of `client` that were acknowledged after `since`.

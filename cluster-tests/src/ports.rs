@@ -5,7 +5,11 @@
 //! client's own port can occupy the port of a node that is about to restart.
 
 use std::fs::{self, File, OpenOptions};
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Ports in one block.
 pub const BLOCK: u16 = 32;
@@ -26,7 +30,10 @@ impl Ports {
     pub fn reserve() -> Ports {
         let dir = std::env::temp_dir().join("packmaster-test-ports");
         fs::create_dir_all(&dir).expect("make the directory of port locks");
-        let start = std::process::id() as u16 % BLOCKS;
+        // A block rests after its use, so that a late client of one test does not reach a node of the next.
+        static RESERVED: AtomicU32 = AtomicU32::new(0);
+        let nth = std::process::id() + RESERVED.fetch_add(1, Ordering::Relaxed);
+        let start = (nth % u32::from(BLOCKS)) as u16;
         for block in (0..BLOCKS).map(|i| (start + i) % BLOCKS) {
             let path = dir.join(format!("{block}.lock"));
             let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
@@ -49,6 +56,26 @@ impl Ports {
     }
 }
 
-fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
+/// Whether a server could listen on this port of 127.0.0.1.
+///
+/// The probe does not listen itself. A process that another test is starting has a copy of its socket for a moment,
+/// which would then keep the server out.
+pub fn is_free(port: u16) -> bool {
+    let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None);
+    let socket = socket.expect("create a socket");
+    sockopt::set_socket_reuseaddr(&socket, true).expect("a socket has this option");
+    bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port)).is_ok()
+}
+
+/// Raises the limit of open files, which all tests of this process share, as far as possible.
+///
+/// # Panics
+/// If that leaves no room for this many connections beside the other tests.
+pub fn allow_connections(count: usize) {
+    const OTHER_FILES: u64 = 1000;
+    let limit = getrlimit(Resource::Nofile);
+    let is_enough = limit.maximum.is_none_or(|most| most > count as u64 + OTHER_FILES);
+    assert!(is_enough, "this test needs more open files than {limit:?}");
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
+        .expect("raise the limit of open files");
 }

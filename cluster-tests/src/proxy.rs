@@ -17,6 +17,8 @@ pub struct Proxy {
     pub http: SocketAddr,
     pub socket: String,
     pub child: Child,
+    /// An address at which it listens. Without one, `proxy status` would also wait for the frozen proxies of other tests.
+    pub listener: String,
     log: PathBuf,
     host: Vec<String>,
     _ports: Ports,
@@ -54,13 +56,23 @@ impl Proxy {
             .stderr(File::create(&log).expect("create a log"))
             .spawn()
             .expect("start a proxy");
-        Proxy { address, http, socket, child, log, host: cluster.host(usize::MAX), _ports: ports }
+        let listener = socket.clone();
+        Proxy {
+            address,
+            http,
+            socket,
+            child,
+            listener,
+            log,
+            host: cluster.host(usize::MAX),
+            _ports: ports,
+        }
     }
 
     /// As `proxy status` prints it; `Null` if the proxy does not answer.
     pub fn status(&self) -> Value {
         let output = command_on(&self.host, &packmaster())
-            .args(["proxy", "status", "--output=json"])
+            .args(["proxy", "status", "--output=json", &self.listener])
             .output();
         let all: Vec<Value> =
             serde_json::from_slice(&output.expect("run proxy status").stdout).expect("JSON");

@@ -72,6 +72,10 @@ impl Workload {
             .unwrap_or_else(|e| panic!("{} did not print JSON ({e}):\n{said}{talk}", self.script))
     }
 
+    pub fn has_ended(&mut self) -> bool {
+        self.child.try_wait().expect("query the Python process").is_some()
+    }
+
     /// Fails if the workload has ended by itself.
     #[track_caller]
     pub fn check_running(&mut self) {

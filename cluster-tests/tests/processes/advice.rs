@@ -7,9 +7,11 @@ use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use packmaster::admin::advice::{Advice, At};
 
+use crate::replicate::Follower;
+
 const SOON_S: u64 = 20;
 /// A rate that makes a pack slow enough to be seen while it runs, and the size of an object that the pack must copy.
-const SLOW_PACK: &str = "200KiB";
+const SLOW_PACK: &str = "1MiB";
 const LARGE: usize = 1 << 20;
 
 /// Waits until the status of node `asked` suggests a command that contains `says`, and returns that line.
@@ -198,8 +200,15 @@ fn advice_restores_lost_files() {
     fs::remove_file(fs::canonicalize(cluster.nodes[slave].file()).unwrap()).unwrap();
     cluster.launch(slave);
     let watch = line(&cluster, master, "recovers automatically");
-    let seen = cluster.type_line(&format!("timeout 2 {watch}"));
-    assert!(seen.stdout.contains("recovering"), "{seen:?}");
+    let shown = cluster.dir().join("shown");
+    let mut watching = cluster.shell(&format!("exec {watch}"));
+    let mut watching =
+        Follower(watching.stdout(fs::File::create(&shown).unwrap()).spawn().unwrap());
+    cluster.wait_for("the command to show the recovery", SOON_S, |_| {
+        assert_eq!(watching.0.try_wait().unwrap(), None, "{watch} has ended");
+        fs::read_to_string(&shown).unwrap().find("recovering")
+    });
+    drop(watching);
     cluster.type_line(&line(&cluster, master, "ctl resume")).done();
     cluster.wait_for("the node to count again", 90, |cluster| {
         cluster.try_status().ok()?.is_healthy().then_some(())
@@ -220,15 +229,15 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         Advice::FollowPack | Advice::ListGenerations => Ok("advice_shows_packs_and_kept_files"),
         Advice::PromoteBetter { .. } => Ok("advice_promotes_the_preferred_node"),
         Advice::ReplaceDisk { .. } => {
-            Ok("members/main.rs, a_new_disk_takes_the_place_of_a_lost_one")
+            Ok("members/mod.rs, a_new_disk_takes_the_place_of_a_lost_one")
         }
-        Advice::SetAddress { .. } => Ok("members/main.rs, a_node_moves_while_clients_commit"),
+        Advice::SetAddress { .. } => Ok("members/mod.rs, a_node_moves_while_clients_commit"),
         Advice::AcceptLoss { .. } => {
             Ok("members/witness.rs, what_was_given_up_is_kept_if_its_disk_returns")
         }
         Advice::Rescue { .. } => Ok("members/ways_back.rs, a_majority_is_lost"),
         Advice::AddMember { .. } => {
-            Ok("members/main.rs, three_nodes_become_five_and_three_others_stay")
+            Ok("members/mod.rs, three_nodes_become_five_and_three_others_stay")
         }
         Advice::PutDirectoryBack { .. } | Advice::Watch { .. } => Ok("advice_restores_lost_files"),
         Advice::LookAtDisk { .. } | Advice::FreeSpaceToStart { .. } => {
@@ -256,10 +265,10 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         }
         Advice::VerifyFile { .. } => Err("no test makes a sound disk build a wrong base"),
         Advice::RenewCertificate { .. } => {
-            Ok("security.rs, an_expired_member_keeps_its_connections")
+            Ok("security/mod.rs, an_expired_member_keeps_its_connections")
         }
         Advice::CheckConfiguration { .. } => {
-            Ok("security.rs, renewed_certificates_are_used_without_losing_a_connection")
+            Ok("security/mod.rs, renewed_certificates_are_used_without_losing_a_connection")
         }
         Advice::LookAtKernelLog { .. } => Err("dmesg is not permitted on every machine"),
     }

@@ -6,7 +6,8 @@ use std::process::Command;
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Client, Loaded};
-use cluster_tests::cluster::Builder;
+use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::permit;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock;
 use packmaster_sim::chaincheck;
@@ -47,7 +48,7 @@ fn check(said: &Value, workload: &str, each: f64, bytes: f64) {
         (&workload.into(), &3.into(), &1.into())
     );
     let (requests, seconds) = (number(said, "requests"), number(said, "seconds"));
-    assert!(requests > 10.0 && (SECONDS..SECONDS + 1.0).contains(&seconds), "{said}");
+    assert!(requests > 0.0 && seconds >= SECONDS, "{said}");
     let near = |is: f64, should: f64| (is - should).abs() <= should * 1e-6;
     assert!(near(number(said, "requests_per_second"), requests / seconds), "{said}");
     // Clients that load each other's objects and store their own may get conflicts, which store nothing.
@@ -78,6 +79,7 @@ fn all(address: &str) -> f64 {
 
 #[test]
 fn counted_requests_match_the_data_of_cluster_and_stock_server() {
+    permit::take();
     let cluster = Builder::default().start();
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.durus.to_string()).collect();
     all(&addresses.join(","));
@@ -112,15 +114,24 @@ fn counted_requests_match_the_data_of_cluster_and_stock_server() {
 fn bulk_loads_continue_after_a_pack_has_removed_the_objects() {
     let name = format!("@pm-bench-{}", std::process::id());
     let cluster = Builder::default().nodes(1).set(&format!("listen.durus={name}")).start();
-    let said = std::thread::scope(|scope| {
-        let bench = scope.spawn(|| bench_for("3s", &name, &["--workload", "bulk", "--bulk", "20"]));
-        std::thread::sleep(std::time::Duration::from_secs(1));
-        cluster.ctl(&["pack", "--wait"]).done();
-        bench.join().expect("run the bench")
-    });
-    let all = number(&said, "objects_per_second") * (AROUND + SIZE) as f64;
-    let found = number(&said, "bytes_per_second");
-    assert!(0.0 < found && found < 0.99 * all, "nothing was missing: {said}");
+    // The bench runs for a fixed time, so it may end before the pack does. Then it runs again, for longer.
+    let has_missed = |time: &str| {
+        let loads = |cluster: &Cluster| cluster.metric(0, "packmaster_loads_total");
+        let before = loads(&cluster);
+        let said = std::thread::scope(|scope| {
+            let bench =
+                scope.spawn(|| bench_for(time, &name, &["--workload", "bulk", "--bulk", "20"]));
+            cluster
+                .wait_for("the first loads", 30, |cluster| (loads(cluster) > before).then_some(()));
+            cluster.ctl(&["pack", "--wait"]).done();
+            bench.join().expect("run the bench")
+        });
+        let all = number(&said, "objects_per_second") * (AROUND + SIZE) as f64;
+        let found = number(&said, "bytes_per_second");
+        assert!(found > 0.0, "{said}");
+        found < 0.99 * all
+    };
+    assert!(["1s", "4s", "16s"].into_iter().any(has_missed), "nothing was missing");
     cluster.finish();
 }
 

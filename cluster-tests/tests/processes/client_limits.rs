@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use cluster_tests::client::{Client, Committed, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Cluster};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use cluster_tests::permit;
+use cluster_tests::ports::allow_connections;
 
-const SOON: Duration = Duration::from_secs(5);
+const SOON: Duration = Duration::from_secs(20);
 
 fn metric(cluster: &Cluster, name: &str, limit: &str) -> f64 {
     metric_of(cluster, 0, name, limit)
@@ -29,7 +30,7 @@ fn metric_of(cluster: &Cluster, node: usize, name: &str, limit: &str) -> f64 {
 
 /// Checks that the line about this limit has the client's address and listener, and that one hit was counted.
 fn is_said_and_counted(cluster: &Cluster, limit: &str, from: &str) {
-    cluster.wait_for(limit, 5, |cluster| {
+    cluster.wait_for(limit, 20, |cluster| {
         let log = cluster.nodes[0].log_text();
         let line = log.lines().find(|line| line.contains(&format!("limit: limits.{limit},")))?;
         assert!(
@@ -121,7 +122,8 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
 /// While a disk is slow, commits wait for it, and so does what their clients send next. Both are limited.
 #[test]
 fn commits_and_input_that_wait_for_a_slow_disk_are_limited() {
-    const SLOW_MS: u64 = 3000;
+    // The sync lasts until the test ends it.
+    const SLOW_MS: u64 = 600_000;
     let cluster = Builder::default()
         .nodes(1)
         .slow_disks()
@@ -145,16 +147,24 @@ fn commits_and_input_that_wait_for_a_slow_disk_are_limited() {
     let (mut second, second_from, second_data) = begin(2);
     let (mut ahead, ahead_from, _) = begin(3);
     cluster.nodes[0].slow_disk().set_ms(SLOW_MS);
+    let len =
+        |cluster: &Cluster| fs::metadata(cluster.nodes[0].file()).expect("measure the file").len();
+    let before = len(&cluster);
     waits.send(&data).expect("send");
-    std::thread::sleep(Duration::from_millis(100));
+    cluster.wait_for("the first commit to be written", 20, |cluster| {
+        (len(cluster) > before).then_some(())
+    });
     second.send(&second_data).expect("send");
     assert!(second.is_closed_within(SOON), "80 KiB of waiting commits were accepted");
     is_said_and_counted(&cluster, "commits_waiting_bytes_max", &second_from);
     // A small commit still fits. What its client sends next waits with it.
     ahead.send(&commit_data(&[(3, record(3, b"small", &[]))])).expect("send");
-    std::thread::sleep(Duration::from_millis(100));
     ahead.send(&vec![b'S'; 17 << 10]).expect("send");
-    assert!(ahead.is_closed_within(SOON), "17 KiB of waiting input were accepted");
+    // The limit is checked when input arrives for a waiting commit. The node may have read both at once.
+    cluster.wait_for("17 KiB of waiting input to be refused", SOON.as_secs(), |_| {
+        (ahead.send(b"S").is_err() || ahead.is_closed_within(Duration::from_millis(100)))
+            .then_some(())
+    });
     is_said_and_counted(&cluster, "input_buffered_bytes_max", &ahead_from);
     cluster.nodes[0].slow_disk().set_ms(0);
     // The first commit was within every limit.
@@ -266,10 +276,10 @@ fn without_a_majority_a_waiting_client_is_disconnected_after_wait_max() {
     for i in (0..3).filter(|&i| i != last) {
         cluster.kill(i);
     }
-    client.send(b"C").expect("send");
     let since = Instant::now();
+    client.send(b"C").expect("send");
     client.send(&commit_data(&[(1, record(1, b"y", &[]))])).expect("send");
-    assert!(client.is_closed_within(Duration::from_secs(10)));
+    assert!(client.is_closed_within(SOON));
     assert!(since.elapsed() >= Duration::from_millis(1900), "{:?}", since.elapsed());
     assert!(!idle.is_closed_within(Duration::from_secs(1)), "an idle client was disconnected");
     let hits =
@@ -282,9 +292,9 @@ fn without_a_majority_a_waiting_client_is_disconnected_after_wait_max() {
         Client::connect_silent(cluster.nodes[last].durus).ok()
     });
     let mut idle = Client::connect_silent(cluster.nodes[last].durus).expect("connect");
-    early.send(&[b"L", &[0; 8][..]].concat()).expect("send");
     let since = Instant::now();
-    assert!(early.is_closed_within(Duration::from_secs(10)), "the client is still connected");
+    early.send(&[b"L", &[0; 8][..]].concat()).expect("send");
+    assert!(early.is_closed_within(SOON), "the client is still connected");
     assert!(since.elapsed() >= Duration::from_millis(1900), "{:?}", since.elapsed());
     assert!(!idle.is_closed_within(Duration::from_secs(1)), "an idle client was disconnected");
     assert_eq!(hits(&cluster), 1.0, "the new process counts from 0");
@@ -313,15 +323,10 @@ fn resident_bytes(cluster: &Cluster) -> u64 {
 /// idle, another client stores a million objects.
 #[test]
 fn five_thousand_idle_clients_need_less_than_500_mib() {
+    permit::take();
     const MANY: usize = 5000;
     const MOST: u64 = 500 << 20;
-    let limit = getrlimit(Resource::Nofile);
-    assert!(
-        limit.maximum.is_none_or(|most| most > MANY as u64 + 500),
-        "this test needs more open files: {limit:?}"
-    );
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
-        .expect("raise the limit of this process");
+    allow_connections(MANY);
     // The node itself must raise its soft limit of 1,024 files.
     let mut cluster = Builder::default().nodes(1).set("limits.clients_max=6000").prepare();
     let mut few_files = std::process::Command::new("prlimit");
@@ -344,7 +349,7 @@ fn five_thousand_idle_clients_need_less_than_500_mib() {
         assert_eq!(busy.commit(&records).expect("commit"), Committed::Yes);
     }
     drop(busy);
-    cluster.wait_for("the busy client to be gone", 5, |cluster| {
+    cluster.wait_for("the busy client to be gone", 30, |cluster| {
         (cluster.wait_healthy().nodes[0].clients as usize == MANY).then_some(())
     });
     let with = resident_bytes(&cluster);

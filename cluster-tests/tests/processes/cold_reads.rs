@@ -2,27 +2,43 @@
 //! not time, so it does not depend on the speed of the machine.
 
 use std::fs::File;
+use std::io::IoSliceMut;
+use std::path::Path;
 
 use cluster_tests::bigfile;
 use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::cluster::Builder;
+use cluster_tests::fixture::print;
 use rustix::fs::{Advice, fadvise};
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 const OBJECTS: u64 = 20_000;
 /// Average size of an object's text in bytes, large enough that few objects share a block.
 const TEXT: usize = 1000;
 /// Delay of each read that waits for the disk, in milliseconds.
-const READ_MS: u64 = 10;
-/// Objects in the bulk load. With that delay for each, it takes a second.
+const READ_MS: u64 = 1000;
+/// Objects in the bulk load. With that delay for each, it lasts until the test ends the delay.
 const LOADED: u64 = 100;
-/// Minimum number of commits by another client during the bulk load. If they waited too, there would be one or two.
-const COMMITS_MIN: u64 = 20;
+/// Commits by another client during the bulk load. If each waited for only one read, the load would end first.
+const COMMITS: u64 = 2 * LOADED;
+
+/// Without this, as on overlayfs and tmpfs, a node cannot tell which reads wait for the disk.
+fn can_read_without_waiting(path: &Path) -> bool {
+    let file = File::open(path).expect("open the file");
+    preadv2(&file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT)
+        != Err(Errno::OPNOTSUPP)
+}
 
 #[test]
 fn commits_do_not_wait_for_another_clients_reads_from_disk() {
     let dir = tempfile::tempdir_in(cluster_tests::stock::target_dir()).expect("create a directory");
     let path = dir.path().join("made.durus");
     bigfile::write(&path, OBJECTS, TEXT).expect("make the file");
+    if !can_read_without_waiting(&path) {
+        return print(
+            "SKIPPED: cold reads: the file system of the target directory lacks RWF_NOWAIT",
+        );
+    }
     // Otherwise the second load would find the records of the first one in the node's memory.
     let uncached = Builder::default().set("limits.record_cache_bytes_max=0");
     let cluster = uncached.nodes(1).slow_disks().import(&path).start();
@@ -45,14 +61,10 @@ fn commits_do_not_wait_for_another_clients_reads_from_disk() {
     fadvise(&file, 0, None, Advice::DontNeed).expect("drop the file from the page cache");
     node.slow_disk().set_read_ms(READ_MS);
     let loading = std::thread::spawn(move || reader.load_all(&oids).expect("load"));
-    let mut commits = 0;
-    while !loading.is_finished() {
-        commit(b"again");
-        commits += 1;
-    }
+    (0..COMMITS).for_each(|_| commit(b"again"));
+    assert!(!loading.is_finished(), "the commits have waited for the bulk load");
     node.slow_disk().set_read_ms(0);
     assert!(loading.join().expect("load") == warm, "the records have changed");
-    println!("{commits} commits during a bulk load from the disk");
-    assert!(commits >= COMMITS_MIN, "{commits} commits during a bulk load from the disk");
+
     cluster.finish();
 }

@@ -1,34 +1,52 @@
 //! Stock Python clients that read and write the same objects through all nodes at the same time.
 
-use std::time::Duration;
-
 use cluster_tests::cluster::Cluster;
+use cluster_tests::permit;
 use cluster_tests::python::Workload;
 use packmaster_sim::chaincheck;
 
-const SECONDS: &str = "8";
+/// The clients work in rounds of a fixed time, until the test has seen enough.
+const SECONDS: &str = "3";
+const ROUNDS_MAX: usize = 20;
+const PROMOTES: usize = 4;
+const COMMITS_BETWEEN: u64 = 100;
 
 /// Each client counts its acknowledged increments. `contend.py` compares the sum with the counters at the end, while
 /// masters change.
 #[test]
 fn promotes_lose_no_update_of_contending_clients() {
+    permit::take();
     let cluster = Cluster::start();
-    let first = cluster.master();
+
     let ports = cluster.durus_ports(&[0, 1, 2]);
     let args = ["--ports", &ports, "--workload", "hot", "--seconds", SECONDS, "--objects", "16"];
-    let mut clients = Workload::start("contend.py", &args);
-    for nth in 1..=4 {
-        std::thread::sleep(Duration::from_millis(1200));
-        let heir = cluster.nodes[(first + nth) % 3].name.clone();
-        cluster.ctl(&["promote", &heir]).done();
-        clients.check_running();
+    let (mut rounds, mut promotes, mut least, mut conflicts) = (0, 0, 0, 0);
+    // Every client must make progress, and there must be conflicts.
+    while promotes < PROMOTES || least <= 20 || conflicts <= 50 {
+        rounds += 1;
+        assert!(
+            rounds <= ROUNDS_MAX,
+            "{promotes} promotes, {least} commits of the slowest client, {conflicts} conflicts"
+        );
+        let mut clients = Workload::start("contend.py", &args);
+        while promotes < PROMOTES {
+            let wanted = cluster.committed_seq() + COMMITS_BETWEEN;
+            cluster.wait_for("commits", 60, |cluster| {
+                (clients.has_ended() || cluster.committed_seq() >= wanted).then_some(())
+            });
+            let heir = (cluster.master() + 1) % 3;
+            cluster.ctl(&["promote", &cluster.nodes[heir].name]).done();
+            if clients.has_ended() {
+                break;
+            }
+            promotes += 1;
+        }
+        let said = clients.finish(60);
+        println!("{said}");
+        let count = |key: &str| said[key].as_u64().expect("the result has this count");
+        least += count("least");
+        conflicts += count("told") + count("read") + count("refused");
     }
-    let said = clients.finish(60);
-    let count = |key: &str| said[key].as_u64().expect("the result has this count");
-    println!("{said}");
-    // Every client must have made progress, and there must have been conflicts.
-    assert!(count("least") > 20, "{said}");
-    assert!(count("told") + count("read") + count("refused") > 50, "{said}");
     cluster.wait_level();
     let files: Vec<_> = cluster.nodes.iter().map(|node| node.file()).collect();
     let files: Vec<_> = files.iter().map(|file| file.as_path()).collect();

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::permit;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock;
 use rustix::process::{Pid, Signal, kill_process};
@@ -22,6 +23,7 @@ struct Drill {
 
 impl Drill {
     fn start() -> Drill {
+        permit::take();
         let (ports, dir) = (Ports::reserve(), TempDir::new().expect("create a directory"));
         let mut child = Command::new(packmaster())
             .args(["drill", "--short", "--output", "json", "--report", "report.txt"])

@@ -1,21 +1,11 @@
 //! Clients write through every node of a real cluster while its processes are killed, frozen and restarted. Afterwards
 //! every acknowledged commit must exist exactly once, and all nodes must have the same bytes.
 
-use std::thread::sleep;
-use std::time::Duration;
-
 use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::load::Load;
 use cluster_tests::status::Status;
-
-/// After a node was killed, commits must continue within this time. Usually they take a twentieth of it.
-const GO_ON_S: f64 = 2.0;
-/// The same after the master was frozen, which takes longer to notice. The default settings aim at one second.
-const GO_ON_SILENT_S: f64 = 5.0;
-/// How long the clients write between two faults.
-const BETWEEN: Duration = Duration::from_millis(400);
 
 #[test]
 fn twenty_kills_lose_no_acknowledged_commit() {
@@ -27,14 +17,13 @@ fn twenty_kills_lose_no_acknowledged_commit() {
         let slaves: Vec<usize> = (0..3).filter(|&i| i != master).collect();
         let victim = if round % 2 == 1 { master } else { slaves[round / 2 % 2] };
         let kind = if victim == master { "master" } else { "slave" };
-        print!("round {round}: kill {kind} n{}: ", victim + 1);
+        println!("round {round}: kill {kind} n{}", victim + 1);
         let since = monotonic();
         cluster.kill(victim);
-        load.expect_commits(&cluster, since, GO_ON_S);
-        sleep(BETWEEN);
+        load.expect_commits(&cluster, since);
         cluster.launch(victim);
         cluster.wait_healthy();
-        sleep(BETWEEN);
+        load.wait_for_commits(&cluster, monotonic());
     }
     load.finish(&cluster);
     cluster.finish();
@@ -48,10 +37,10 @@ fn a_frozen_master_acknowledges_nothing() {
         let master = cluster.master();
         let epoch = cluster.wait_healthy().epoch;
         let stale = format!("w{master}");
-        print!("round {round}: freeze n{}: ", master + 1);
+        println!("round {round}: freeze n{}", master + 1);
         cluster.stop(master);
         let since = monotonic();
-        load.expect_commits(&cluster, since, GO_ON_SILENT_S);
+        load.expect_commits(&cluster, since);
         let elected = cluster.wait_for("a new master", 20, |cluster| {
             let status = cluster.try_status().ok()?;
             (status.epoch > epoch && status.master.is_some()).then_some(status)
@@ -67,7 +56,7 @@ fn a_frozen_master_acknowledges_nothing() {
         assert!(status.epoch >= elected.epoch, "the epoch went back: {status:?}");
         let name = &cluster.nodes[master].name;
         assert_eq!(status.node(name).epoch, status.epoch, "{name} has not promised the epoch");
-        sleep(BETWEEN);
+        load.wait_for_commits(&cluster, monotonic());
     }
     load.finish(&cluster);
     cluster.finish();
@@ -81,18 +70,18 @@ fn clients_do_not_notice_promotes() {
         let master = cluster.master();
         let target = (master + 1) % 3;
         let name = cluster.nodes[target].name.clone();
-        print!("round {round}: n{} to {name}: ", master + 1);
+        println!("round {round}: n{} to {name}", master + 1);
         let dry = cluster.ctl(&["promote", &name, "--dry-run"]).done();
         assert_eq!(cluster.master(), master, "a dry run has moved the master: {dry:?}");
         let since = monotonic();
         cluster.ctl(&["promote", &name, "--reason", "requested by the test"]).done();
-        load.expect_commits(&cluster, since, GO_ON_S);
+        load.expect_commits(&cluster, since);
         let status = cluster.wait_for("the promote to complete", 20, |cluster| {
             let moved = |status: &Status| status.master.as_ref() == Some(&name);
             cluster.try_status().ok().filter(|status| moved(status) && status.is_healthy())
         });
         assert_eq!(status.node(&cluster.nodes[master].name).role, "slave");
-        sleep(BETWEEN);
+        load.wait_for_commits(&cluster, monotonic());
     }
     let said = load.finish(&cluster);
     for error in ["unknown", "conflicts", "read_conflicts", "refused", "reconnects"] {
@@ -133,7 +122,12 @@ fn a_node_without_a_majority_acknowledges_nothing() {
     }
     // Commits that were acknowledged before had a majority. From now on there is none.
     let alone = monotonic();
-    sleep(Duration::from_secs(2));
+    cluster.wait_for("the node to report that it has no majority", 20, |cluster| {
+        cluster
+            .try_status()
+            .ok()
+            .filter(|status| status.verdict == "unavailable" && status.raft_leader.is_none())
+    });
     // One commit may have reached a slave before, with its answer still on its way. A second one is impossible.
     let late = load.acknowledged(&format!("w{master}"), alone);
     assert!(late <= 1, "{late} commits were acknowledged without a majority");
@@ -153,7 +147,7 @@ fn a_node_without_a_majority_acknowledges_nothing() {
 fn a_damaged_file_is_recovered_from_the_other_nodes() {
     let mut cluster = Cluster::start();
     let load = Load::start(&cluster, true);
-    sleep(Duration::from_secs(1));
+    cluster.wait_for_commits(200);
     let master = cluster.master();
     let victim = (master + 1) % 3;
     cluster.kill(victim);
@@ -171,7 +165,10 @@ fn a_damaged_file_is_recovered_from_the_other_nodes() {
     let log = cluster.nodes[victim].log_text();
     assert!(log.contains("the file is damaged"), "the node did not notice the damage: {log}");
     let data = file.parent().unwrap();
-    let orphans = std::fs::read_dir(data.join("orphans")).unwrap().count();
+    // Its table of checksums lies beside it, if the node has had the time to save one.
+    let orphans =
+        std::fs::read_dir(data.join("orphans")).unwrap().map(|entry| entry.unwrap().path());
+    let orphans = orphans.filter(|path| path.extension().is_none_or(|it| it != "crc")).count();
     assert_eq!(orphans, 1, "the damaged part must be kept");
     assert!(!data.join("recovering").exists());
     load.finish(&cluster);

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cluster_tests::client::{Busy, Client, Committed, Loaded, record};
 use cluster_tests::cluster::Cluster;
+use cluster_tests::permit;
 use cluster_tests::python;
 
 /// Numbers of clients that load and commit. With the small client there are sixteen.
@@ -43,6 +44,7 @@ fn connect(to: SocketAddr) -> Client {
 
 #[test]
 fn a_small_client_is_not_blocked_by_fifteen_large_ones() {
+    permit::take();
     let cluster = Cluster::start();
     let to = cluster.nodes[cluster.master()].durus;
     let mut small = connect(to);
@@ -92,6 +94,7 @@ fn a_small_client_is_not_blocked_by_fifteen_large_ones() {
 /// one conflict. (Regression: it got 147 conflicts in a row, until the large commit was done.)
 #[test]
 fn a_large_commit_causes_at_most_three_conflicts_in_a_row() {
+    permit::take();
     const MEGABYTES: &str = "24";
     let cluster = Cluster::start();
     let master = cluster.master();

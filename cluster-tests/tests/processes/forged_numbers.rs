@@ -4,8 +4,8 @@
 //! happens to a node that has lost its Raft log.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use cluster_tests::client::{Client, Committed, record};
@@ -14,8 +14,7 @@ use packmaster::proto::control::peer_message::Kind;
 use packmaster::proto::control::{Beat, FenceRequest, Hello, PeerMessage, PeerView, RaftMessage};
 use prost::Message;
 
-/// Maximum time of a commit after a forged message. Usually it is immediate.
-const GO_ON: Duration = Duration::from_secs(3);
+const PATIENCE: Duration = Duration::from_secs(30);
 const LOGS: [&str; 2] = ["raft-a.log", "raft-b.log"];
 
 fn frame(message: &impl Message) -> Vec<u8> {
@@ -26,7 +25,7 @@ fn frame(message: &impl Message) -> Vec<u8> {
 
 fn connect(cluster: &Cluster, to: usize) -> TcpStream {
     let stream = TcpStream::connect(cluster.nodes[to].peer).expect("connect to a node");
-    stream.set_read_timeout(Some(Duration::from_secs(3))).expect("set a timeout");
+    stream.set_read_timeout(Some(PATIENCE)).expect("set a timeout");
     stream
 }
 
@@ -53,22 +52,22 @@ fn forge(cluster: &Cluster, from: usize, to: usize, kind: Kind) {
     let message = PeerMessage { kind: Some(kind) };
     let mut stream = connect(cluster, to);
     stream.write_all(&[frame(&hello), frame(&message)].concat()).expect("send");
-    std::thread::sleep(Duration::from_millis(200));
+    // The node closes the connection when it has read all of it, or when the real node has replaced it.
+    let _ = stream.shutdown(Shutdown::Write);
+    if let Err(error) = stream.read_to_end(&mut Vec::new()) {
+        assert_eq!(error.kind(), ErrorKind::ConnectionReset, "the connection stays open");
+    }
 }
 
 /// Commits a new object through this node.
 fn commit(cluster: &Cluster, through: usize) {
-    let began = Instant::now();
     let mut client = Client::connect(cluster.nodes[through].durus).expect("connect");
-    loop {
+    cluster.wait_for("a commit without a conflict", PATIENCE.as_secs(), |_| {
         client.sync().expect("sync");
         let oid = client.new_oids(1).expect("get a new oid")[0];
         let done = client.commit(&[(oid, record(oid, b"data", &[]))]).expect("commit");
-        assert!(began.elapsed() < GO_ON, "a commit took {:?}", began.elapsed());
-        if let Committed::Yes = done {
-            return;
-        }
-    }
+        (done == Committed::Yes).then_some(())
+    });
 }
 
 fn restart_all(cluster: &mut Cluster) {
@@ -157,24 +156,18 @@ fn losing_one_raft_log_loses_no_acknowledged_setting() {
     cluster.launch(lag);
     cluster.launch(lose);
     let (kept, lost) = (cluster.nodes[keep].name.clone(), cluster.nodes[lose].name.clone());
+    // The two get the time for several elections.
     let until = Instant::now() + Duration::from_secs(6);
-    let mut told = None;
-    while Instant::now() < until {
-        let Ok(status) = cluster.try_status() else { continue };
+    cluster.wait_for("the status to say why there is no master and what to do", 60, |cluster| {
+        let status = cluster.try_status().ok()?;
         assert_eq!(
             status.master, None,
             "there is a master although a setting may be lost: {status:?}"
         );
         let named = status.node(&lost).state.contains("its disk has lost its Raft log");
         let next = status.next.iter().any(|next| next.contains(&format!("{kept} does not answer")));
-        told = Some(status).filter(|_| named && next).or(told);
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    assert!(
-        told.is_some(),
-        "the status does not say why there is no master and what to do: {:?}",
-        cluster.try_status()
-    );
+        (named && next && Instant::now() >= until).then_some(())
+    });
     cluster.launch(keep);
     cluster.wait_for("a master", 20, |cluster| cluster.try_status().ok()?.master);
     let settings = cluster.ctl(&["config", "show"]).done().stdout;

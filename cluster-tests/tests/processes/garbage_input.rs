@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster_tests::client::{Client, PROTOCOL, record};
 use cluster_tests::clock::monotonic;
-use cluster_tests::cluster::{Cluster, Node};
+use cluster_tests::cluster::{Builder, Cluster, Node};
 use cluster_tests::load::Load;
 use packmaster::proto::control::{Hello, Lane, PeerMessage};
 use prost::Message;
@@ -17,7 +17,7 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 /// Invalid input is answered by closing at once. This time is for a busy machine.
 const CLOSED: Duration = Duration::from_secs(8);
-/// Time to wait for the end of a client that stops within a command. The node disconnects it after 10 s.
+/// Time to wait for the end of a client that stops within a command. The node disconnects it after `limits.command_max`.
 const STALLED: Duration = Duration::from_secs(25);
 
 /// A piece of invalid input, and what the sender does after it.
@@ -177,7 +177,7 @@ fn send_all(cluster: &Cluster, node: &Node, to: SocketAddr, all: &[Nonsense], lo
 
 #[test]
 fn invalid_input_on_any_port_affects_no_other_client() {
-    let cluster = Cluster::start();
+    let cluster = Builder::default().set("limits.command_max=3s").start();
     let load = Load::start(&cluster, true);
     let before = cluster.wait_healthy();
     for (i, node) in cluster.nodes.iter().enumerate() {
@@ -197,7 +197,7 @@ fn invalid_input_on_any_port_affects_no_other_client() {
     let after = cluster.wait_healthy();
     assert_eq!((before.epoch, &before.master), (after.epoch, &after.master));
     // A node's report of its clients is up to a quarter of a second old.
-    cluster.wait_for("no other clients than the 3 writers", 5, |cluster| {
+    cluster.wait_for("no other clients than the 3 writers", 20, |cluster| {
         let nodes = cluster.try_status().ok()?.nodes;
         (nodes.iter().map(|node| node.clients).sum::<u64>() == 3).then_some(())
     });

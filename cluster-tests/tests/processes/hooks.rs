@@ -6,6 +6,7 @@ use std::{fs, thread};
 
 use cluster_tests::client::{Client, record};
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::ports::Ports;
 use serde_json::Value;
 
 fn in_history(cluster: &Cluster, text: &str) -> String {
@@ -70,12 +71,14 @@ fn failures_are_retried_and_recorded() {
             String::from_utf8(request).unwrap()
         })
     });
+    let ports = Ports::reserve();
+    let closed = format!("127.0.0.1:{}", ports.port(0));
     let pid = tempfile::NamedTempFile::new().unwrap();
     let script = format!("sleep 100 & echo $! > {}; echo stuck >&2; wait", pid.path().display());
     let cluster = Builder::default()
         .nodes(1)
         .set(&format!("hook.web={{on=['promote'], url='{url}'}}"))
-        .set("hook.closed={on=['promote'], url='http://127.0.0.1:1/s3cret', retries=0}")
+        .set(&format!("hook.closed={{on=['promote'], url='http://{closed}/s3cret', retries=0}}"))
         .set(&format!(
             "hook.slow={{on=['promote'], command=['sh','-c','{script}'], timeout='2s', retries=0}}"
         ))

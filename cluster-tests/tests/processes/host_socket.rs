@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::cluster::Builder;
+use cluster_tests::stock;
 
 /// The number of the user and the group `nobody`.
 const NOBODY: u32 = 65534;
@@ -43,7 +44,9 @@ fn users_of_the_host_need_no_certificate() {
     // Only root can become another user.
     if rustix::process::geteuid().is_root() {
         let binary = place.path().join("packmaster");
-        fs::copy(packmaster(), &binary).expect("copy the program to where others can read it");
+        // A file that this process has written may still be open in a process that another test is starting, and could not be run.
+        stock::run(Command::new("install").arg(packmaster()).arg(&binary))
+            .expect("copy the program to where others can read it");
         let looked = ctl(&binary, Some(NOBODY), &socket, &["status"]);
         assert!(looked.status.success(), "{looked:?}");
         let refused = ctl(&binary, Some(NOBODY), &socket, &["resume"]);

@@ -3,12 +3,14 @@
 //! be no election.
 
 use std::path::Path;
-use std::time::Duration;
+
 use std::{fs, thread};
 
+use cluster_tests::client::{Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster, command_on};
 use cluster_tests::fixture::print;
 use cluster_tests::net::Net;
+use cluster_tests::permit;
 use cluster_tests::python::Workload;
 use serde_json::{Value, json};
 
@@ -43,6 +45,7 @@ fn sent(cluster: &Cluster, host: usize) -> u64 {
 
 #[test]
 fn large_commits_reach_all_nodes_also_one_that_was_down() {
+    permit::take();
     let mut cluster = Cluster::start();
     let before = epoch(&cluster);
     let master = cluster.master();
@@ -75,6 +78,7 @@ fn large_commits_reach_all_nodes_also_one_that_was_down() {
 
 #[test]
 fn a_large_commit_on_a_slow_line_is_sent_once() {
+    permit::take();
     let net = match Net::make(OUTSIDE + 1, 1) {
         Ok(net) => net,
         Err(why) => {
@@ -114,43 +118,44 @@ fn a_large_commit_on_a_slow_line_is_sent_once() {
 /// which takes seconds on a slow line.)
 #[test]
 fn reads_do_not_wait_for_a_large_commit_on_a_slow_line() {
-    let net = match Net::make(OUTSIDE + 1, 2) {
-        Ok(net) => net,
-        Err(why) => {
-            return print(&format!(
-                "SKIPPED: reads beside large commits: no network namespaces: {why}"
-            ));
-        }
-    };
-    let mut cluster = Builder::default().network(net).start();
-    cluster.net().worsen(0, (15, 15));
-    cluster.wait_healthy();
+    /// At this rate the commit is under way until the test ends the limit.
+    const BYTES_PER_S: u64 = 200_000;
+    const READS: usize = 20;
+    let cluster = Builder::default().lines().start();
     let master = cluster.master();
     let (slave, other) = ((master + 1) % 3, (master + 2) % 3);
-    let host = cluster.host(OUTSIDE);
-    // This creates the root.
-    store(&cluster, &host, slave, master, &[1000]);
-    let reads = |node: usize| {
-        Workload::start_on(&host, "reads.py", &[&cluster.nodes[node].durus.to_string()])
-    };
-    let median = |said: &Value| said["median_ms"].as_f64().expect("the result has a time");
-    let alone = reads(slave);
-    thread::sleep(Duration::from_secs(2));
-    let alone = alone.finish(60);
-    // The node that gets the commit from the client, the master, and a slave that gets it from the master.
-    let during = [slave, master, other].map(|node| (node, reads(node)));
-    let committed = store(&cluster, &host, slave, master, &[40 * MIB]);
-    let took_ms = 1000.0 * committed["took_s"][0].as_f64().expect("the result has a time");
-    assert!(took_ms > 2000.0, "40 MiB took only {took_ms} ms, too short to test anything");
-    for (node, reads) in during {
-        let said = reads.finish(60);
-        print(&format!(
-            "reads at n{} during a commit of {took_ms} ms: {said}; alone: {alone}",
-            node + 1
-        ));
-        let longest = said["longest_ms"].as_f64().expect("the result has a time");
-        assert!(longest < took_ms / 3.0, "a read waited for the commit: {said}");
-        assert!(median(&said) < 4.0 * median(&alone), "reads are slow: {said}, alone {alone}");
+    let connect = |node: usize| Client::connect(cluster.nodes[node].durus).expect("connect");
+    let mut writer = connect(slave);
+    let oids = writer.new_oids(2).expect("new oids");
+    let root = record(oids[0], b"root", &[]);
+    assert_eq!(writer.commit(&[(oids[0], root.clone())]).expect("commit"), Committed::Yes);
+    cluster.wait_level();
+
+    let lines = cluster.lines();
+    lines.rate_everywhere(Some(BYTES_PER_S));
+    let large = [(oids[1], record(oids[1], &vec![b'x'; 16 * MIB as usize], &[]))];
+    let committing = thread::spawn(move || writer.commit(&large).expect("commit"));
+    // The commit goes from the client's node to the master, and then to the other slave.
+    for (from, to) in [(slave, master), (master, other)] {
+        let before = lines.carried(from, to);
+        cluster.wait_for("the commit to be under way", 60, |_| {
+            (lines.carried(from, to) > before + MIB / 4).then_some(())
+        });
+        for node in [slave, master, other] {
+            let mut reader = connect(node);
+            for _ in 0..READS {
+                reader.sync().expect("sync");
+                assert_eq!(reader.load(oids[0]).expect("load"), Loaded::Record(root.clone()));
+            }
+        }
+        assert!(
+            lines.carried(from, to) < before + 16 * MIB,
+            "the reads have waited for the transfer"
+        );
+        assert!(!committing.is_finished(), "the reads have waited for the commit");
+        lines.rate(from, to, None);
     }
+    lines.rate_everywhere(None);
+    assert_eq!(committing.join().expect("commit"), Committed::Yes);
     cluster.finish();
 }

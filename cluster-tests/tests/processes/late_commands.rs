@@ -1,17 +1,14 @@
 //! The line from the master to the Raft leader stalls for some seconds. Meanwhile an administrator cancels a pack. What
 //! the line carries was decided for that pack, and arrives during the next pack of the same epoch.
 
-use std::thread::{scope, sleep};
-use std::time::Duration;
+use std::thread::scope;
 
 use cluster_tests::client::{Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 
 const ROOT: u64 = 0;
-/// Much longer than a master needs to mark a file of three objects.
-const MARKED: Duration = Duration::from_millis(1000);
-/// Longer than a decision needs to get from the Raft leader to the master.
-const HEARD: Duration = Duration::from_millis(400);
+/// The user who types the late request. The test recognizes the request by this name.
+const LATE_USER: &str = "latecomer";
 
 /// Starts a cluster whose master does not lead Raft. Returns it with the master and the Raft leader.
 fn apart() -> (Cluster, usize, usize) {
@@ -58,13 +55,13 @@ fn the_late_seal_of_a_cancelled_pack_is_refused() {
 
     cluster.lines().stall(master, leader);
     cluster.ctl_on(leader, &["pack"]).done();
-    sleep(MARKED);
+    cluster.wait_logged(master, "pack: marked", 1);
     cluster.ctl_on(leader, &["pack", "--cancel"]).done();
-    sleep(HEARD);
+    cluster.wait_logged(master, "decision: pack cancel", 1);
     // The pack is cancelled, and the client still has the object that was garbage.
     store(&[root(&[precious])]);
     cluster.ctl_on(leader, &["pack"]).done();
-    sleep(HEARD);
+    cluster.wait_logged(master, "decision: pack start", 2);
     cluster.lines().resume(master, leader);
 
     wait_for_generation_2(&cluster);
@@ -93,10 +90,15 @@ fn a_late_cancel_does_not_cancel_the_next_pack() {
     assert_eq!(stored.expect("commit"), Committed::Yes);
     cluster.lines().stall(master, leader);
     cluster.ctl_on(leader, &["pack"]).done();
-    sleep(HEARD);
+    cluster.wait_logged(master, "decision: pack start", 1);
     let late = scope(|scope| {
-        let late = scope.spawn(|| cluster.ctl_on(master, &["pack", "--cancel"]));
-        sleep(HEARD);
+        let node = cluster.nodes[master].peer;
+        let line = format!("USER={LATE_USER} packmaster ctl pack --cancel --node {node}");
+        let cluster = &cluster;
+        let late = scope.spawn(move || cluster.type_line(&line));
+        cluster.wait_for("the cancel to be on the line", 30, |cluster| {
+            cluster.lines().holds(master, leader, LATE_USER.as_bytes()).then_some(())
+        });
         cluster.ctl_on(leader, &["pack", "--cancel"]).done();
         cluster.ctl_on(leader, &["pack"]).done();
         cluster.lines().resume(master, leader);

@@ -141,6 +141,8 @@ fn words_until_healthy(cluster: &Cluster, i: usize) -> BTreeSet<String> {
             }
         }
         assert!(Instant::now() < deadline, "{name} has not recovered: {status:#?}");
+        // Often, since some states last only milliseconds.
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

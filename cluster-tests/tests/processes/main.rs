@@ -1,7 +1,11 @@
-//! Tests with real processes that wait most of the time. They are one program, since cargo runs programs one after the other. Tests whose
-//! clients keep the machine busy, or that limit how long something takes, have programs of their own.
+//! Tests with real processes. They are one program, so that tests that wait overlap with tests that compute. All share
+//! one process: a test takes its ports from `Ports`, changes no environment variable, and calls `permit::take` if it
+//! keeps the machine busy.
 //!
-//! `cargo test --workspace --test processes rescue` runs the tests of `rescue.rs`.
+//! No test measures speed. It waits for a counter, the history or a line of a log, with a generous limit against hangs.
+//!
+//! `cargo test -p cluster-tests --test processes rescue::` runs the tests of `rescue.rs`, and with `-- --ignored
+//! long_run_` those of the long run.
 
 mod advice;
 mod archive;

@@ -3,13 +3,15 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::permit;
+use cluster_tests::ports::is_free;
 use cluster_tests::python::{self, Workload};
 use cluster_tests::status::Status;
 use cluster_tests::stock;
@@ -22,12 +24,15 @@ const BASES: std::ops::Range<u16> = 8000..8900;
 
 /// A base that no other test uses, and the lock file that reserves it while the test runs.
 pub(crate) fn reserve_base() -> (u16, File) {
-    let start = BASES.start + (std::process::id() % u32::from(BASES.end - BASES.start)) as u16;
-    for base in (start..BASES.end).chain(BASES.start..start).step_by(3) {
+    // All processes use the same bases, three ports apart, so that a lock covers all ports of its base.
+    let mut bases = Vec::from_iter(BASES.step_by(3));
+    let start = std::process::id() as usize % bases.len();
+    bases.rotate_left(start);
+    for base in bases {
         let path = std::env::temp_dir().join(format!("packmaster-test-playground-{base}.lock"));
         let lock = File::create(path).expect("create a lock file");
         let all = || [0, 1000, 2000].into_iter().flat_map(|kind| (0..3).map(move |i| kind + i));
-        let free = |offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok();
+        let free = |offset| is_free(base + offset);
         if lock.try_lock().is_ok() && all().all(free) {
             return (base, lock);
         }
@@ -68,13 +73,13 @@ impl Playground {
         serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e} in {line:?}"))
     }
 
+    /// Asks only n1, since the others may not yet know that it was killed.
     fn wait_healthy(&self) {
-        let peers: Vec<String> =
-            (0..3).map(|i| format!("127.0.0.1:{}", self.base + 1000 + i)).collect();
+        let n1 = format!("127.0.0.1:{}", self.base + 1000);
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
             let output = Command::new(packmaster())
-                .args(["ctl", "status", "--output", "json", "--node", &peers.join(",")])
+                .args(["ctl", "status", "--output", "json", "--node", &n1])
                 .output()
                 .expect("run ctl");
             let status = serde_json::from_slice::<Status>(&output.stdout);
@@ -82,7 +87,7 @@ impl Playground {
                 return;
             }
             assert!(Instant::now() < deadline, "not healthy: {output:?}");
-            sleep(Duration::from_millis(50));
+            sleep(Duration::from_millis(100));
         }
     }
 }
@@ -107,6 +112,7 @@ fn runs(pid: Pid) -> bool {
 
 #[test]
 fn playground_starts_restarts_killed_nodes_and_stops() {
+    permit::take();
     let (base, _lock) = reserve_base();
     let dir = tempfile::tempdir().expect("create a directory");
     let mut playground = Playground::start(base, dir.path());
@@ -131,7 +137,7 @@ fn playground_starts_restarts_killed_nodes_and_stops() {
         sleep(Duration::from_millis(20));
     }
     kill_process(pids(&line)[0], Signal::KILL).expect("kill n1");
-    sleep(Duration::from_secs(1));
+
     playground.wait_healthy();
     let said = load.finish(30);
     assert_eq!(said["errors"], Value::Array(Vec::new()));
@@ -151,7 +157,7 @@ fn playground_starts_restarts_killed_nodes_and_stops() {
     assert!(ended.success(), "{ended}");
     assert!(!all.iter().any(|pid| runs(*pid)), "a node still runs");
     for i in 0..3 {
-        assert!(TcpListener::bind(("127.0.0.1", base + i)).is_ok(), "a port is still in use");
+        assert!(is_free(base + i), "a port is still in use");
     }
     verify_files(nodes);
 }
@@ -232,6 +238,7 @@ fn run_python(code: &str) -> String {
 
 #[test]
 fn chaos_has_every_kind_of_fault_and_finds_all_commits() {
+    permit::take();
     let (base, _lock) = reserve_base();
     let dir = tempfile::tempdir().expect("create a directory");
     const SEED: &str = "7";

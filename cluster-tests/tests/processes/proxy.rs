@@ -9,12 +9,12 @@ use std::time::Duration;
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Busy, Client, Committed, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
-use cluster_tests::ports::Ports;
+use cluster_tests::ports::{Ports, allow_connections};
 use cluster_tests::proxy::Proxy;
 use packmaster::node::frame;
 use packmaster::proto::control::Hello;
 use packmaster::security::Role;
-use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(20);
@@ -137,8 +137,7 @@ fn clients_stay_through_a_restart_of_all_nodes_and_through_packs_that_the_proxy_
 
 #[test]
 fn thousands_of_clients_share_one_link_one_load_and_one_block_of_oids() {
-    let limit = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    allow_connections(5000);
     let cluster = Builder::default().nodes(1).set("limits.clients_max=1").start();
     let proxy = Proxy::start(&cluster, &["--set", "name=web1"]);
     fill(proxy.address);
@@ -186,11 +185,12 @@ fn listeners_have_their_rules_and_the_limits_of_the_node_apply_too() {
     );
     std::fs::write(&config, include_str!("../../../deploy/proxy.toml").to_owned() + &rules)
         .unwrap();
-    let proxy = Proxy::launch(
+    let mut proxy = Proxy::launch(
         &cluster,
         crate::listeners::activated(&[passed.to_string()]),
         &["--config", config.to_str().unwrap()],
     );
+    proxy.listener = passed.to_string();
     proxy.followed(&cluster);
     let mut owner = fill(passed);
     assert!(Client::connect(closed).is_err());

@@ -2,8 +2,9 @@
 //!
 //! Each test starts a cluster and clients for all of its nodes. Then it kills, freezes, disconnects, fills and slows
 //! down nodes at random moments. At the end it checks everything that the clients saw. REAL_FAULTS_SEED changes the
-//! moments. The soak applies all faults to one cluster for a given time: REAL_FAULTS_MINUTES=60 cargo test --workspace
-//! --test real_faults -- --ignored
+//! moments. The soak applies all faults to one cluster for a given time:
+//!
+//! `REAL_FAULTS_MINUTES=60 cargo test -p cluster-tests --test processes real_faults::soak -- --ignored`
 
 use std::time::{Duration, Instant};
 
@@ -21,9 +22,9 @@ const SOAK_DISK_MIB: u32 = 1024;
 /// Bytes left on a disk that is nearly full: few enough for the node to notice, and more than one pack takes.
 const NEARLY_FULL: u64 = 6 << 20;
 /// With this delay for each sync, the node counts its disk as stuck.
-const STUCK_MS: u64 = 6000;
-/// Within this time a node with a full or stuck disk is no longer master.
-const RELIEVED_S: u64 = 10;
+const STUCK_MS: u64 = 600_000;
+/// A limit against hangs. The disk stays full or stuck until the cluster has reacted.
+const PATIENCE_S: u64 = 60;
 /// Logged by a node that is started on a full disk.
 const WAITS: &str = "This node waits and starts as soon as there is enough space";
 
@@ -178,7 +179,7 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
     let name = fixture.cluster.nodes[i].name.clone();
     fixture.harm(i);
     fixture.cluster.nodes[i].small_disk().fill(NEARLY_FULL);
-    fixture.cluster.wait_for("the nearly full disk to be reported", RELIEVED_S, |cluster| {
+    fixture.cluster.wait_for("the nearly full disk to be reported", PATIENCE_S, |cluster| {
         let status = cluster.try_status().ok()?;
         let mut hints = status.next.iter().filter(|line| line.contains("df -h"));
         let told = hints.find(|line| line.contains(&format!("{name} is failing")));
@@ -200,18 +201,18 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
     fixture.cluster.nodes[i].small_disk().fill(0);
     let out_of_space =
         |fixture: &Fixture| fixture.cluster.nodes[i].log_text().contains("No space left on device");
-    let deadline = Instant::now() + Duration::from_secs(RELIEVED_S);
+    let deadline = Instant::now() + Duration::from_secs(PATIENCE_S);
     while !out_of_space(fixture) {
         assert!(Instant::now() < deadline, "{name} does not notice that its disk is full");
         fixture.pause(20, 30);
     }
     fixture.wait_for_commits("commits while a disk is full", 20);
-    let deadline = Instant::now() + Duration::from_secs(RELIEVED_S);
+    let deadline = Instant::now() + Duration::from_secs(PATIENCE_S);
     while !has_failed(fixture, i) {
         assert!(Instant::now() < deadline, "{name} still runs on a full disk");
         fixture.pause(20, 30);
     }
-    fixture.cluster.wait_for("the others to report why it has stopped", RELIEVED_S, |cluster| {
+    fixture.cluster.wait_for("the others to report why it has stopped", PATIENCE_S, |cluster| {
         let status = cluster.try_status().ok()?;
         let told = status.node(&name).state.starts_with("stopped: no space on its disk");
         let hint = |line: &&String| line.contains("df -h") && line.contains("has stopped");
@@ -223,7 +224,7 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
     let waits = |fixture: &Fixture| fixture.cluster.nodes[i].log_text().matches(WAITS).count();
     let before = waits(fixture);
     fixture.cluster.launch(i);
-    let deadline = Instant::now() + Duration::from_secs(RELIEVED_S);
+    let deadline = Instant::now() + Duration::from_secs(PATIENCE_S);
     while waits(fixture) == before {
         assert!(Instant::now() < deadline, "{name} does not log that it waits for disk space");
         fixture.pause(20, 30);
@@ -264,7 +265,7 @@ fn slow_down(fixture: &mut Fixture, whom: Whom, ms: u64) {
     if ms >= STUCK_MS {
         fixture.cluster.wait_for(
             "another master and Raft leader than the node with the stuck disk",
-            RELIEVED_S,
+            PATIENCE_S,
             |cluster| {
                 let status = cluster.try_status().ok()?;
                 (status.master? != name && status.raft_leader? != name).then_some(())

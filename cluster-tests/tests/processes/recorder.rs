@@ -5,6 +5,7 @@ use std::fs;
 use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage;
+use cluster_tests::ports::Ports;
 use serde_json::Value;
 
 const SECRET: &str = "4111-1111-1111-1111 ";
@@ -118,9 +119,10 @@ fn forecasts_come_true() {
 /// The status says how to start a node that is down, with all its arguments.
 #[test]
 fn an_archive_has_no_secrets_of_hooks_and_collectors() {
+    let closed = Ports::reserve();
     let mut cluster = Builder::default()
         .set("hook.http={on=['role'], command=['sh','-c','echo s3cret >&2; false'], retries=0}")
-        .set("log.otlp_endpoint=http://127.0.0.1:1/s3cret?key=s3cret")
+        .set(&format!("log.otlp_endpoint=http://127.0.0.1:{}/s3cret?key=s3cret", closed.port(0)))
         .set("log.otlp_commits_one_in=1")
         .start();
     commit(&cluster, 0, 1);

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -15,10 +16,10 @@ use cluster_tests::cluster::Builder;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock;
 use packmaster_sim::chaincheck;
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// The replica follows within a second. A busy machine may need longer.
-const FOLLOWS: Duration = Duration::from_secs(15);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 pub fn python(script: &str) -> String {
     let output = Command::new(stock::python()).arg("-c").arg(script).output().expect("run Python");
@@ -103,13 +104,24 @@ impl Drop for Follower {
 /// Waits until the replica equals its source. No client may write to the source any more.
 #[track_caller]
 pub fn wait_same(source: &Path, replica: &Path, log: &Path) {
-    let until = Instant::now() + FOLLOWS;
+    let until = Instant::now() + PATIENCE;
     let read = |path: &Path| fs::read(path).unwrap_or_default();
     while read(source) != read(replica) {
         let told = fs::read_to_string(log).unwrap_or_default();
         let (has, wants) = (read(replica).len(), read(source).len());
-        assert!(Instant::now() < until, "{has} of {wants} bytes after {FOLLOWS:?}:\n{told}");
+        assert!(Instant::now() < until, "{has} of {wants} bytes after {PATIENCE:?}:\n{told}");
         std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Waits until the file has more bytes than it has now.
+#[track_caller]
+fn wait_grown(file: &Path) {
+    let len = || fs::metadata(file).map_or(0, |file| file.len());
+    let (before, until) = (len(), Instant::now() + PATIENCE);
+    while len() <= before {
+        assert!(Instant::now() < until, "{} does not grow", file.display());
+        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -151,7 +163,7 @@ fn a_replica_follows_a_stock_server_through_kills_and_a_pack() {
         assert!(source.starts_with(&replica), "the replica is no prefix after a kill");
     }
     let _follower = Follower::start(&args, &log);
-    std::thread::sleep(Duration::from_millis(300));
+    wait_grown(&copy);
     Client::connect(server.address).expect("connect").send(b"P").expect("ask for a pack");
     writers.finish();
     let until = Instant::now() + Duration::from_secs(60);
@@ -160,7 +172,7 @@ fn a_replica_follows_a_stock_server_through_kills_and_a_pack() {
         std::thread::sleep(Duration::from_millis(20));
     }
     let writers = busy(server.address, &scratch);
-    std::thread::sleep(Duration::from_millis(500));
+    wait_grown(&site);
     writers.finish();
     wait_same(&site, &copy, &log);
     let told = fs::read_to_string(&log).expect("read the log");
@@ -184,7 +196,7 @@ fn a_replica_follows_a_cluster_through_a_pack_and_a_promote() {
     // A majority suffices for the pack, and only a node in the new generation can be promoted.
     cluster.wait_healthy();
     cluster.ctl(&["promote", "n2"]).done();
-    std::thread::sleep(Duration::from_millis(300));
+    cluster.wait_for_commits(20);
     writers.finish();
     cluster.wait_level();
     wait_same(&cluster.nodes[1].file(), &copy, &log);
@@ -205,7 +217,7 @@ fn a_backup_under_load_ends_with_the_requested_transaction() {
     let scratch = fill(&format!("ClientStorage(address=('127.0.0.1', {port}))"), 30);
     let before = cluster.wait_level().nodes[0].seq;
     let writers = busy(cluster.nodes[0].durus, &scratch);
-    std::thread::sleep(Duration::from_millis(300));
+    cluster.wait_for_commits(20);
     cluster.ctl(&["backup", text(&now)]).done();
     cluster.ctl(&["backup", text(&then), "--at-seq", &before.to_string()]).done();
     writers.finish();
@@ -244,12 +256,14 @@ fn a_replica_of_another_database_is_refused_with_a_command() {
     );
     assert!(fs::read(path("copy.aside-1")).expect("read the old replica") == before);
 
+    let closed = Ports::reserve();
+    let nobody = format!("node:127.0.0.1:{}", closed.port(0));
     for (source, dest, why) in [
         ("/nowhere/site.durus", text(&copy), "No such file"),
         (text(&copy), text(&copy), "is the source itself"),
         (text(&a), text(dir.path()), "names a directory"),
         ("/etc/hostname", text(&path("new")), "not a Durus file"),
-        ("node:127.0.0.1:1", text(&path("new")), "refused"),
+        (nobody.as_str(), text(&path("new")), "refused"),
     ] {
         let (status, told) = run(&["-s", source, "-d", dest]);
         assert!(status == 1 && told.contains(why), "{source} to {dest}: {status} {told}");
@@ -326,7 +340,10 @@ fn a_replica_follows_a_file_on_another_host_over_ssh() {
     let scratch = make(&site);
     let user = String::from_utf8(Command::new("id").arg("-un").output().expect("run id").stdout);
     let host = format!("{}@127.0.0.1", user.expect("text").trim());
-    let binary = packmaster();
+    let (binary, pid_file) = (dir.path().join("remote"), dir.path().join("pid"));
+    let script = format!("#!/bin/sh\necho $$ >{pid_file:?}\nexec {:?} \"$@\"\n", packmaster());
+    fs::write(&binary, script).expect("write a script");
+    fs::set_permissions(&binary, fs::Permissions::from_mode(0o755)).expect("make it executable");
     let args = ["-s", text(&site), "-d", text(&copy), "-n", &host, "--ssh", &sshd.ssh];
     let found = [&args[..], &["--remote-command", text(&binary)]].concat();
 
@@ -339,12 +356,12 @@ fn a_replica_follows_a_file_on_another_host_over_ssh() {
     let server = stock::Server::start(&site, ports.port(0));
     let follower = Follower::start(&found, &log);
     let writers = busy(server.address, &scratch);
-    std::thread::sleep(Duration::from_millis(500));
+    wait_grown(&copy);
     // End the connection by killing the process on the other host.
-    let name = dir.path().file_name().expect("the name of the directory").to_str().expect("text");
-    let pattern = format!("source .*{name}");
-    let _ = Command::new("pkill").args(["-f", &pattern]).status();
-    std::thread::sleep(Duration::from_millis(300));
+    let pid = fs::read_to_string(&pid_file).expect("read the pid of the source");
+    let pid = pid.trim().parse().ok().and_then(Pid::from_raw).expect("a pid");
+    kill_process(pid, Signal::TERM).expect("end the source");
+    wait_grown(&site);
     writers.finish();
     wait_same(&site, &copy, &log);
     drop(follower);

@@ -2,14 +2,16 @@
 //! promoted and packs run. A checker that shares no code with packmaster, and knows neither its files nor its protocol,
 //! judges what they saw (python/serializability.py).
 //!
-//! The test takes about a minute. A longer run checks each round separately: SERIALIZABILITY_MINUTES=60 cargo test
-//! --workspace --test serializability -- --ignored --nocapture
+//! The test takes about a minute. A longer run checks each round separately:
+//!
+//! `SERIALIZABILITY_MINUTES=60 cargo test -p cluster-tests --test processes for_long -- --ignored --nocapture`
 
 use std::fs;
 use std::time::{Duration, Instant};
 
 use cluster_tests::cluster::Cluster;
 use cluster_tests::fixture::print;
+use cluster_tests::permit;
 use cluster_tests::python::{self, Workload};
 use packmaster_sim::rng::Rng;
 
@@ -104,6 +106,7 @@ fn round(cluster: &mut Cluster, number: u64, rng: &mut Rng) -> serde_json::Value
 }
 
 fn rounds(time: Duration, seed: u64) {
+    permit::take();
     let seed = std::env::var("REAL_FAULTS_SEED")
         .map_or(seed, |text| text.parse().expect("REAL_FAULTS_SEED is a number"));
     println!("seed {seed}");

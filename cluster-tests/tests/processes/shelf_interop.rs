@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cluster_tests::ports::Ports;
@@ -84,25 +83,10 @@ fn sha1_hex(bytes: &[u8]) -> String {
     Sha1::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A directory for the running test. Only one test runs at a time: a process that another test has forked keeps our
-/// file locks until it executes Python.
-fn directory() -> (Directory, PosixDisk) {
-    static ONE: Mutex<()> = Mutex::new(());
-    let alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+fn directory() -> (TempDir, PosixDisk) {
     let dir = tempfile::tempdir().unwrap();
     let disk = PosixDisk::new(dir.path());
-    (Directory { dir, _alone: alone }, disk)
-}
-
-struct Directory {
-    dir: TempDir,
-    _alone: MutexGuard<'static, ()>,
-}
-
-impl Directory {
-    fn path(&self) -> &Path {
-        self.dir.path()
-    }
+    (dir, disk)
 }
 
 fn commit(shelf: &mut Shelf, records: &[(Oid, Bytes)]) {

@@ -125,38 +125,38 @@ fn a_promote_updates_its_target_before_commits_wait() {
     cluster.lines().rate(master, target, Some(500_000));
     let large = store(cluster.nodes[master].durus, oids[0], 40 * MIB);
     assert!(large.join().expect("join the client"), "the master and a slave are a majority");
-    cluster.lines().rate(master, target, Some(10_000_000));
-
-    let longest_us = Arc::new(AtomicU64::new(0));
+    let commits = Arc::new(AtomicU64::new(0));
     let client = |(nth, oid): (usize, u64)| {
         let mut client = Client::connect(cluster.nodes[nth].durus).expect("connect");
-        let longest_us = longest_us.clone();
+        let commits = commits.clone();
         move || {
-            let begun = Instant::now();
             let done = client.commit(&[(oid, record(oid, b"something", &[]))]);
             assert_eq!(done.expect("commit during a promote"), Committed::Yes);
-            longest_us.fetch_max(begun.elapsed().as_micros() as u64, Ordering::Relaxed);
+            commits.fetch_add(1, Ordering::Relaxed);
             thread::sleep(Duration::from_millis(5));
         }
     };
     // No client at the target, since its line is slow.
     let nodes = [master, (master + 2) % 3];
     let busy = Busy::start(nodes.into_iter().zip(oids[1..].iter().copied()).map(client));
-    let name = cluster.nodes[target].name.clone();
-    let asked = Instant::now();
-    let promoted = cluster.ctl(&["promote", &name, "--timeout", "5s"]).done();
-    let took = asked.elapsed();
+    let line = format!("exec packmaster ctl promote {} --timeout 60s", cluster.nodes[target].name);
+    let said = cluster.dir().join("said");
+    let mut promote = cluster.shell(&line);
+    let mut promote =
+        promote.stderr(fs::File::create(&said).expect("create a file")).spawn().expect("run ctl");
+    let said = || fs::read_to_string(&said).expect("read what ctl has said");
+    cluster.wait_for("the promote to wait for its target", 30, |_| said().find("catches up first"));
+
+    // The target cannot catch up before its line is fast again.
+    let wanted = commits.load(Ordering::Relaxed) + 100;
+    cluster.wait_for("commits while the target catches up", 60, |_| {
+        (commits.load(Ordering::Relaxed) >= wanted).then_some(())
+    });
+    assert_eq!(cluster.master(), master, "commits waited while the target caught up");
+    cluster.lines().rate(master, target, Some(10_000_000));
+    assert!(promote.wait().expect("wait for ctl").success(), "{}", said());
     busy.finish();
-    let longest = Duration::from_micros(longest_us.load(Ordering::Relaxed));
-    print(&format!(
-        "promoted after {took:.1?}; a commit waited {longest:.1?} at most; ctl: {} {}",
-        promoted.stderr.trim(),
-        promoted.stdout.trim()
-    ));
     assert_eq!(cluster.master(), target);
-    assert!(took > Duration::from_secs(2), "the target was up to date too early for this test");
-    assert!(longest < took / 2, "commits waited while the target caught up");
-    assert!(promoted.stderr.contains("catches up first"), "{promoted:?}");
     cluster.finish();
 }
 

@@ -1,6 +1,7 @@
 //! A slow stock client beside fast ones that change the same object.
 
 use cluster_tests::cluster::Cluster;
+use cluster_tests::permit;
 use cluster_tests::proxy::Proxy;
 use cluster_tests::python;
 
@@ -10,6 +11,7 @@ const ATTEMPTS_MAX: &str = "24";
 
 #[test]
 fn a_large_commit_gets_through_the_master_a_slave_and_a_proxy() {
+    permit::take();
     let cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let master = cluster.master();

@@ -14,14 +14,16 @@ use std::time::{Duration, Instant};
 use cluster_tests::client::{Busy, Client, Committed, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::disks::SlowDisk;
-use cluster_tests::ports::Ports;
+use cluster_tests::permit;
+use cluster_tests::ports::{Ports, allow_connections};
 use cluster_tests::{python, stock};
 use packmaster_sim::chaincheck::{assert_same_bytes, check_file};
-use rustix::process::{Resource, getrlimit, setrlimit};
+
 use tempfile::TempDir;
 
-/// Every answer comes sooner. A blocked stock server stays blocked for ten seconds.
-const SOON: Duration = Duration::from_secs(4);
+const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a test watches a stock server that must not pack.
+const WATCHED: Duration = Duration::from_secs(4);
 /// An oid that was given to no client.
 const NOBODYS: u64 = 1 << 40;
 /// The same, but close to the oids in use.
@@ -119,11 +121,11 @@ fn d1_an_invalid_request_ends_its_connection_only() {
         let mut theirs = Stock::new();
         fill(&mut theirs.client(), 3);
         theirs.client().send(&bytes).expect("send");
-        assert!(theirs.server.ends_within(SOON), "stock Durus survives {what}");
+        assert!(theirs.server.ends_within(PATIENCE), "stock Durus survives {what}");
 
         let mut offender = client(&cluster);
         offender.send(&bytes).expect("send");
-        assert!(offender.is_closed_within(SOON), "{what}");
+        assert!(offender.is_closed_within(PATIENCE), "{what}");
         goes_on(&mut bystander);
     }
     unharmed(cluster);
@@ -134,11 +136,11 @@ fn d1_a_pack_of_a_broken_database_ends_no_node() {
     // A database without a root.
     let mut theirs = Stock::new();
     theirs.client().send(b"P").expect("request a pack");
-    assert!(theirs.server.ends_within(SOON), "stock Durus survives a pack without a root");
+    assert!(theirs.server.ends_within(PATIENCE), "stock Durus survives a pack without a root");
     let cluster = one_node();
     let mut ours = client(&cluster);
     pack(&mut ours);
-    sleep(Duration::from_millis(500));
+    cluster.wait_level();
     fill(&mut ours, 3);
     goes_on(&mut ours);
     // A reference to an object that never existed.
@@ -148,7 +150,7 @@ fn d1_a_pack_of_a_broken_database_ends_no_node() {
     fill(&mut their_client, 3);
     assert_eq!(their_client.commit(&dangling).expect("store"), Committed::Yes);
     their_client.send(b"P").expect("request a pack");
-    assert!(theirs.server.ends_within(SOON), "stock Durus survives a dangling reference");
+    assert!(theirs.server.ends_within(PATIENCE), "stock Durus survives a dangling reference");
 
     assert_eq!(ours.commit(&dangling).expect("store"), Committed::Yes);
     pack(&mut ours);
@@ -173,7 +175,7 @@ fn d1_a_commit_to_a_read_only_file_is_stored_in_the_copy() {
         stock::Server::start_with(&file, ports.port(0), |command| _ = command.arg("--readonly"));
     let mut theirs = Client::connect(server.address).expect("connect to stock Durus");
     assert!(theirs.commit(&[root([1])]).is_err());
-    assert!(server.ends_within(SOON), "stock Durus survives a commit to a read-only file");
+    assert!(server.ends_within(PATIENCE), "stock Durus survives a commit to a read-only file");
 
     let cluster = Builder::default().import(&file).start();
     let mut ours = client(&cluster);
@@ -189,18 +191,14 @@ fn d1_a_commit_to_a_read_only_file_is_stored_in_the_copy() {
 #[test]
 fn d2_more_connections_than_select_can_handle() {
     const MANY: usize = 1100;
-    let limit = getrlimit(Resource::Nofile);
-    let enough = limit.maximum.is_none_or(|most| most > 2 * MANY as u64);
-    assert!(enough, "this test needs more open files than {limit:?}");
-    setrlimit(Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit })
-        .expect("raise the limit of open files");
+    allow_connections(MANY);
     let connect = |to: SocketAddr| -> Vec<TcpStream> {
-        let all = (0..MANY).map(|_| TcpStream::connect_timeout(&to, SOON));
+        let all = (0..MANY).map(|_| TcpStream::connect_timeout(&to, PATIENCE));
         all.map_while(Result::ok).collect()
     };
     let mut theirs = Stock::new();
     let held = connect(theirs.server.address);
-    assert!(theirs.server.ends_within(SOON), "stock Durus survives {} connections", held.len());
+    assert!(theirs.server.ends_within(PATIENCE), "stock Durus survives {} connections", held.len());
     drop(held);
 
     let cluster = one_node();
@@ -218,6 +216,7 @@ fn d2_more_connections_than_select_can_handle() {
 
 #[test]
 fn d3_a_stalled_client_blocks_no_other() {
+    const NOW: Duration = Duration::from_millis(100);
     let cluster = Cluster::start();
     fill(&mut client(&cluster), 3);
     let theirs = Stock::new();
@@ -226,20 +225,16 @@ fn d3_a_stalled_client_blocks_no_other() {
         let mut theirs_stalled = theirs.client();
         let mut theirs_waits = theirs.client();
         theirs_stalled.send(bytes).expect("send");
-        sleep(Duration::from_millis(200));
-        let since = Instant::now();
         goes_on(&mut theirs_waits);
-        assert!(since.elapsed() > SOON, "stock Durus is not blocked by {what}");
+        // The stock server serves again only after it has given up on the stalled client.
+        assert!(theirs_stalled.is_closed_within(NOW), "stock Durus is not blocked by {what}");
 
         let mut stalled = client(&cluster);
         let mut bystander = client(&cluster);
         stalled.send(bytes).expect("send");
-        sleep(Duration::from_millis(200));
-        let since = Instant::now();
-        goes_on(&mut bystander);
-        assert!(since.elapsed() < SOON / 2, "{what} blocked a client for {:?}", since.elapsed());
-        // The stalled client is disconnected after the same time as by stock Durus.
-        assert!(stalled.is_closed_within(Duration::from_secs(15)), "{what}: still connected");
+        (0..10).for_each(|_| goes_on(&mut bystander));
+        assert!(!stalled.is_closed_within(NOW), "{what} has blocked a client");
+        assert!(stalled.is_closed_within(PATIENCE), "{what}: still connected");
     }
     unharmed(cluster);
 }
@@ -254,12 +249,9 @@ fn d4_a_commit_of_a_lost_client_is_announced_to_others() {
     let (mut holding, mut offender) = (theirs.client(), theirs.client());
     // While a stock server waits for the rest of this request, it notices nothing else.
     holding.send(b"L\0").expect("send");
-    sleep(Duration::from_millis(100));
     offender.send(&[b"C", &data[..]].concat()).expect("send");
     drop(offender);
-    sleep(Duration::from_millis(100));
     holding.send(&[0; 7]).expect("send");
-    sleep(Duration::from_millis(500));
     let Loaded::Record(stored) = theirs.client().load(1).expect("load") else { panic!("lost") };
     assert!(stored.ends_with(b"changed"), "stock Durus has not stored it");
     assert_eq!(witness.sync().expect("sync"), [0_u64; 0], "stock Durus has announced the change");
@@ -288,6 +280,10 @@ fn d4_a_commit_of_a_lost_client_is_announced_to_others() {
         }
         let Loaded::Record(now) = client(&cluster).load(1).expect("load") else { panic!("lost") };
         let is_stored = now.ends_with(text.as_bytes());
+        // It may have been stored after the last sync.
+        if is_stored && told.is_empty() {
+            told = witness.sync().expect("sync");
+        }
         assert_eq!(told, if is_stored { vec![1] } else { vec![] }, "stored: {is_stored}");
         stored += u32::from(is_stored);
     }
@@ -353,7 +349,7 @@ fn d7_a_refused_commit_does_not_prevent_a_pack() {
         wait_until_gone(to, 3, patience)
     };
     let theirs = Stock::new();
-    assert!(!packs(theirs.server.address, SOON), "stock Durus has packed");
+    assert!(!packs(theirs.server.address, WATCHED), "stock Durus has packed");
     let cluster = one_node();
     assert!(packs(cluster.nodes[0].durus, Duration::from_secs(20)));
     unharmed(cluster);
@@ -426,7 +422,7 @@ fn d9_an_acknowledged_commit_is_synced() {
         assert_eq!(client.commit(&[root([1])]).expect("store"), Committed::Yes);
         since.elapsed()
     };
-    let theirs = {
+    {
         let (dir, ports) = (tempfile::tempdir().expect("create a directory"), Ports::reserve());
         let disk = SlowDisk::make(dir.path().join("slow")).expect("make a slow disk");
         let file = dir.path().join("stock.durus");
@@ -435,10 +431,10 @@ fn d9_an_acknowledged_commit_is_synced() {
         });
         let mut client = Client::connect(server.address).expect("connect");
         fill(&mut client, 3);
-        disk.set_ms(SLOW.as_millis() as u64);
-        takes(&mut client)
-    };
-    assert!(theirs < SLOW / 2, "stock Durus waits for its disk: {theirs:?}");
+        // Stock Durus acknowledges the commit although no sync ends.
+        disk.set_ms(3_600_000);
+        takes(&mut client);
+    }
     let cluster = Builder::default().nodes(1).slow_disks().start();
     let mut ours = client(&cluster);
     fill(&mut ours, 3);
@@ -504,6 +500,7 @@ fn d11_a_node_listens_on_an_abstract_socket() {
 /// processors.
 #[test]
 fn d11_a_pack_completes_while_clients_are_busy() {
+    permit::take();
     const OBJECTS: u64 = 20_000;
     const BUSY: u64 = 16;
     const UNDER_WAY: usize = 32;
@@ -538,7 +535,7 @@ fn d11_a_pack_completes_while_clients_are_busy() {
     };
     let theirs = Stock::new();
     let to = theirs.server.address;
-    let (garbage, gone) = packs(to, SOON);
+    let (garbage, gone) = packs(to, WATCHED);
     assert!(!gone, "stock Durus has packed under {BUSY} busy clients");
     assert!(wait_until_gone(to, garbage, Duration::from_secs(30)), "stock Durus never packs");
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::permit;
 use cluster_tests::proxy::Proxy;
 use cluster_tests::python;
 
@@ -67,6 +68,8 @@ const ALL: usize = 177;
 
 /// Loops of stress.py; each commits up to 128 objects.
 const STRESS_LOOPS: &str = "30";
+/// Commits of stress.py before a kill.
+const STRESS_COMMITS: u64 = 20;
 
 /// Which node the checks talk to.
 #[derive(Clone, Copy)]
@@ -136,6 +139,7 @@ fn stock_suite_through_a_single_node() {
 
 #[test]
 fn stock_stress_test_on_a_single_node() {
+    permit::take();
     let cluster = Through::Single.cluster().start();
     let port = cluster.durus_ports(&[0]);
     make_graph(&port);
@@ -152,6 +156,7 @@ fn stock_stress_test_on_a_single_node() {
 /// two others is master until the third is promoted again.
 #[test]
 fn stock_stress_test_while_masters_are_killed() {
+    permit::take();
     const KILLS: usize = 6;
     let mut cluster = Cluster::start();
     let victim = cluster.master();
@@ -166,7 +171,7 @@ fn stock_stress_test_while_masters_are_killed() {
             )
         })
         .collect();
-    std::thread::sleep(Duration::from_secs(2));
+    cluster.wait_for_commits(STRESS_COMMITS);
     for _ in 0..KILLS {
         let status = cluster.try_status().expect("read the status");
         let (epoch, before) = (status.epoch, status.nodes[others[0]].committed_seq);
@@ -178,7 +183,7 @@ fn stock_stress_test_while_masters_are_killed() {
         });
         assert_ne!(master, cluster.nodes[victim].name);
         // Both clients must continue at once. One of them is at the new master.
-        cluster.wait_for("commits after a kill", 10, |cluster| {
+        cluster.wait_for("commits after a kill", 30, |cluster| {
             let now = cluster.try_status().ok()?.nodes[others[0]].committed_seq;
             (now > before + 3).then_some(())
         });
@@ -208,6 +213,7 @@ fn stock_stress_test_while_masters_are_killed() {
 /// With stock's own number of objects, the first commit has about 20 MB.
 #[test]
 fn stock_stress_test_with_its_default_number_of_objects() {
+    permit::take();
     let cluster = Cluster::start();
     python::run("stock_suite.py", &["stress", &Through::Slave.port(&cluster), "5", "10000"], 120);
     let log_bytes = std::fs::metadata(cluster.nodes[0].file()).expect("its length").len();
@@ -219,6 +225,7 @@ fn stock_stress_test_with_its_default_number_of_objects() {
 
 #[test]
 fn stock_stress_test_through_master_and_slave() {
+    permit::take();
     let cluster = Cluster::start();
     for through in [Through::Master, Through::Slave] {
         let port = through.port(&cluster);
@@ -241,6 +248,7 @@ fn stock_stress_test_through_master_and_slave() {
 }
 
 fn suite(through: Through) {
+    permit::take();
     let listed = python::run("stock_suite.py", &["list"], 60);
     let shared = through.cluster().start();
     let mut failures = Vec::new();
@@ -336,6 +344,7 @@ fn kill_followed(cluster: &mut Cluster, proxy: &Proxy) {
 /// Before that, a new master would begin with other oids than one check expects.
 #[test]
 fn stock_suite_through_a_proxy_whose_node_is_killed() {
+    permit::take();
     let listed = python::run("stock_suite.py", &["list"], 60);
     let start = || {
         let cluster = Cluster::start();
@@ -380,7 +389,8 @@ fn stock_suite_through_a_proxy_whose_node_is_killed() {
 }
 
 #[test]
-fn stock_stress_test_through_a_proxy_whose_node_is_killed_every_two_seconds() {
+fn stock_stress_test_through_a_proxy_whose_node_is_killed_again_and_again() {
+    permit::take();
     let mut cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let port = proxy.address.port().to_string();
@@ -388,7 +398,7 @@ fn stock_stress_test_through_a_proxy_whose_node_is_killed_every_two_seconds() {
     let clients =
         [(); 2].map(|()| python::Workload::start("stock_suite.py", &["stress", &port, "until"]));
     for as_master in [false, true].repeat(3) {
-        std::thread::sleep(Duration::from_secs(2));
+        cluster.wait_for_commits(STRESS_COMMITS);
         if as_master {
             cluster.ctl(&["promote", &cluster.nodes[proxy.followed(&cluster)].name]);
         }

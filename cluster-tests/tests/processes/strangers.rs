@@ -7,12 +7,16 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Busy, Client, Committed, Loaded, record};
 use cluster_tests::cluster::Cluster;
-use cluster_tests::ports::Ports;
+use cluster_tests::ports::{Ports, allow_connections};
+
+use crate::security::lost_connections;
 
 /// More than a node accepts on each port.
 const MANY: usize = 600;
@@ -28,13 +32,18 @@ fn page(address: SocketAddr, path: &str) -> String {
 }
 
 /// Opens connections without end, sends only `greeting` on each, and keeps the last MANY of them open.
-fn crowd(to: SocketAddr, greeting: &'static [u8]) -> impl FnMut() + Send + 'static {
+fn crowd(
+    to: SocketAddr,
+    greeting: &'static [u8],
+    opened: Arc<AtomicUsize>,
+) -> impl FnMut() + Send + 'static {
     let mut held = std::collections::VecDeque::new();
     move || {
         // The node may also refuse or reset a connection.
         if let Ok(mut stream) = TcpStream::connect_timeout(&to, PATIENCE) {
             let _ = stream.write_all(greeting);
             held.push_back(stream);
+            opened.fetch_add(1, Ordering::Relaxed);
         }
         if held.len() > MANY {
             held.pop_front();
@@ -51,11 +60,15 @@ fn silent_connections_keep_nobody_out() {
     let master = cluster.master();
     let (slave, other) = ((master + 1) % 3, (master + 2) % 3);
     let node = &cluster.nodes[slave];
+    allow_connections(2 * MANY);
+    let opened = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
     let crowds = Busy::start([
-        Box::new(crowd(node.peer, b"")) as Box<dyn FnMut() + Send>,
-        Box::new(crowd(node.http, b"GET /status HTTP/1.1\r\nX: ")),
+        Box::new(crowd(node.peer, b"", opened[0].clone())) as Box<dyn FnMut() + Send>,
+        Box::new(crowd(node.http, b"GET /status HTTP/1.1\r\nX: ", opened[1].clone())),
     ]);
-    std::thread::sleep(Duration::from_secs(2));
+    cluster.wait_for("the crowds", 60, |_| {
+        opened.iter().all(|count| count.load(Ordering::Relaxed) > MANY).then_some(())
+    });
     let (durus, http) = (node.durus, node.http);
     let files = || {
         let pid = cluster.nodes[slave].pid().expect("the node is running").as_raw_nonzero();
@@ -111,7 +124,7 @@ fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {
         ])
         .spawn()
         .expect("start the copy");
-    let status = cluster.wait_for("the copy to be reported", 10, |cluster| {
+    let status = cluster.wait_for("the copy to be reported", 30, |cluster| {
         let status = cluster.try_status().ok()?;
         status
             .summary
@@ -119,7 +132,7 @@ fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {
             .then_some(status)
     });
     assert!(status.is_healthy() && status.epoch <= epoch + 1, "{status:?}");
-    let began = Instant::now();
+    let lost_before = lost_connections(&cluster);
     let mut client = Client::connect(cluster.nodes[copied].durus).expect("connect");
     for number in 0..200u64 {
         client.sync().expect("sync");
@@ -128,15 +141,12 @@ fn a_copy_of_a_node_does_not_displace_it_and_is_reported() {
         let stored = client.commit(&[(oid, record(oid, &data, &[]))]).expect("commit");
         assert_eq!(stored, Committed::Yes);
     }
-    assert!(began.elapsed() < Duration::from_secs(5), "200 commits took {:?}", began.elapsed());
+    assert_eq!(lost_connections(&cluster), lost_before, "the copy has displaced the node");
     // The copy logs it too.
-    let log = std::fs::read_to_string(dir.path().join("log")).expect("read its log");
-    assert!(
-        log.contains(&format!(
-            "accepts connections of {name} only from the process that answers at"
-        )),
-        "{log}"
-    );
+    let refusal = format!("accepts connections of {name} only from the process that answers at");
+    cluster.wait_for(&refusal, 30, |_| {
+        std::fs::read_to_string(dir.path().join("log")).ok()?.find(&refusal)
+    });
     process.kill().expect("kill the copy");
     process.wait().expect("wait for the copy");
     let after = cluster.wait_healthy();

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cluster_tests::client::{Client, Committed, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::ports::Ports;
 use serde_json::Value;
 
 fn log(cluster: &Cluster, words: &str) -> Vec<Value> {
@@ -139,7 +140,9 @@ fn one_id_follows_a_commit_and_an_election_through_logs_and_traces() {
 
 #[test]
 fn what_clients_do_is_counted_exactly_while_the_collector_is_down() {
-    let cluster = Builder::default().nodes(1).set("log.otlp_endpoint=http://127.0.0.1:1").start();
+    let closed = Ports::reserve();
+    let collector = format!("log.otlp_endpoint=http://127.0.0.1:{}", closed.port(0));
+    let cluster = Builder::default().nodes(1).set(&collector).start();
     let ((mut ann, anns), (mut bob, bobs)) = (writer(&cluster, 0), writer(&cluster, 0));
     // Ann commits while Bob is in the middle of a commit. He then writes her object, his own, or nothing.
     for written in [Some(anns), Some(bobs), None] {

@@ -10,8 +10,6 @@ use std::time::{Duration, Instant};
 use cluster_tests::cluster::Builder;
 use cluster_tests::fixture::{Fixture, Place, print};
 
-/// Nodes check their files twice a second. A busy machine may need longer.
-const BACK_WITHIN: Duration = Duration::from_secs(5);
 const HEALTHY_WITHIN: u64 = 60;
 
 /// What the test does to the directory of a running node.
@@ -136,20 +134,22 @@ fn vanish(fixture: &mut Fixture, nodes: &[usize], what: Do) -> Duration {
             leads && is_data && paths.iter().all(|path| path.exists())
         };
         while !is_back() {
-            assert!(began.elapsed() < BACK_WITHIN, "{what:?}: {paths:?} are not restored");
+            assert!(
+                began.elapsed().as_secs() < HEALTHY_WITHIN,
+                "{what:?}: {paths:?} are not restored"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
     let took = began.elapsed();
     nodes.iter().for_each(|&i| put_old_back(&fixture.cluster.nodes[i].data));
     fixture.wait_for_commits("commits with restored files", 10);
-    for (&i, from) in nodes.iter().zip(logged) {
-        let log = fixture.cluster.nodes[i].log_text().split_off(from);
-        // The node writes its note of the synced position every second anyway.
-        assert!(
-            what == RemoveSynced || log.contains("it is put back"),
-            "{what:?} of n{}: {log}",
-            i + 1
+    // The node writes its note of the synced position every second anyway.
+    for (&i, from) in nodes.iter().zip(logged).filter(|_| what != RemoveSynced) {
+        fixture.cluster.wait_for(
+            &format!("n{} to log {what:?}", i + 1),
+            HEALTHY_WITHIN,
+            |cluster| cluster.nodes[i].log_text().split_off(from).find("it is put back"),
         );
     }
     took

@@ -131,6 +131,35 @@ fn the_command_for_a_new_disk_waits_until_the_others_are_in_step() {
     cluster.finish();
 }
 
+/// With `--wait`, the command may be typed before the node has started.
+#[test]
+fn the_command_for_a_new_disk_waits_for_its_first_heartbeat() {
+    let mut cluster = Cluster::start();
+    commit(&cluster, 0, b"before");
+    let master = cluster.master();
+    let (lost, other) = ((master + 1) % 3, (master + 2) % 3);
+    cluster.kill(lost);
+    put_aside(&cluster, lost, "old");
+    cluster.wait_for("the others to miss it", 20, |cluster| {
+        let is_missed =
+            |i| cluster.try_status_of(i).is_ok_and(|status| !status.nodes[lost].answering);
+        [master, other].into_iter().all(is_missed).then_some(())
+    });
+    let (name, asked) = (&cluster.nodes[lost].name, cluster.nodes[master].peer);
+    let line =
+        format!("exec packmaster ctl member replace {name} --wait --timeout 90s --node {asked}");
+    let mut typed =
+        cluster.shell(&line).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = BufReader::new(typed.stderr.take().unwrap()).lines();
+    let first = said.next().unwrap().unwrap();
+    assert!(first.starts_with("not yet"), "{first}");
+    cluster.launch(lost);
+    assert!(typed.wait().unwrap().success(), "{:?}", said.collect::<Vec<_>>());
+    wait_back(&cluster);
+    assert_eq!(root(&cluster, lost), root(&cluster, master));
+    cluster.finish();
+}
+
 /// Two of three nodes lose their disks, and start before the third one.
 #[test]
 fn new_disks_form_no_cluster_beside_a_survivor() {

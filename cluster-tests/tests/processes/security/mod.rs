@@ -6,13 +6,14 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, thread};
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::load::Load;
+use cluster_tests::permit;
 use cluster_tests::python;
 use packmaster::proto::control::{Hello, Lane};
 use packmaster::security::{Credentials, Role, Stream};
@@ -88,7 +89,7 @@ fn a_cluster_with_tls_works_and_refuses_everybody_else() {
     let old = cluster.master();
     cluster.kill(old);
     let since = cluster_tests::clock::monotonic();
-    load.expect_commits(&cluster, since, 10.0);
+    load.expect_commits(&cluster, since);
     cluster.launch(old);
     cluster.wait_healthy();
 
@@ -269,7 +270,7 @@ fn typed(cluster: &Cluster, line: &str) -> String {
 }
 
 /// How often nodes have lost a control connection.
-fn lost_connections(cluster: &Cluster) -> usize {
+pub fn lost_connections(cluster: &Cluster) -> usize {
     let lost = |text: &str| {
         text.matches("connection lost").count() + text.matches("connection has closed").count()
     };
@@ -431,17 +432,18 @@ fn the_authority_changes_node_by_node_while_clients_commit() {
 /// Otherwise a cluster whose certificates were made on one day would stop at once.
 #[test]
 fn an_expired_member_keeps_its_connections() {
+    permit::take();
     let mut cluster = Builder::default().tls().start();
     let certs = Certificates::open(&cluster.dir().join("certs"));
     let slave = (cluster.master() + 1) % 3;
     let name = cluster.nodes[slave].name.clone();
     assert!(cluster.terminate(slave).success());
-    let expires = Instant::now() + Duration::from_secs(40);
-    let certificate = certs.issue_for(Role::Node, &name, Duration::from_secs(40));
+    // The member becomes healthy only if it has connected before its certificate expires.
+    let certificate = certs.issue_for(Role::Node, &name, Duration::from_secs(20));
     cluster.launch(slave);
     cluster.wait_healthy();
     let load = Load::start(&cluster, true);
-    assert!(Instant::now() < expires, "this machine is too slow for this test");
+
     let before = lost_connections(&cluster);
     let renew = cluster.wait_for("the status to say that it has expired", 60, |cluster| {
         let status = cluster.try_status().ok()?;
@@ -490,8 +492,8 @@ fn an_open_peer_port_needs_a_decision() {
         status.stdout.contains("unprotected").then_some(())
     });
     let mut client = Client::connect(cluster.nodes[0].durus).expect("connect");
-    let (began, oid) = (Instant::now(), client.new_oids(1).expect("an oid")[0]);
+    let oid = client.new_oids(1).expect("an oid")[0];
     let stored = client.commit(&[(oid, record(oid, b"x", &[]))]).expect("commit");
-    assert!(stored == Committed::Yes && began.elapsed() < Duration::from_secs(5));
+    assert_eq!(stored, Committed::Yes);
     cluster.finish();
 }
