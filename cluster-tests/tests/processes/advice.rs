@@ -77,7 +77,8 @@ fn advice_starts_a_node_that_does_not_answer() {
 
 /// (Regressions: the cluster seemed to survive its master, and a node that was cut off advised to kill the majority.)
 #[test]
-fn a_broken_network_is_named_and_no_node_is_to_be_killed() {
+#[ignore = "the long run"]
+fn long_run_a_broken_network_is_named_and_no_node_is_to_be_killed() {
     let cluster = Builder::default().lines().prefer(0).start();
     let ways = [(1, 2), (2, 1), (0, 2), (2, 0)];
     ways[..2].iter().for_each(|(from, to)| cluster.lines().stall(*from, *to));

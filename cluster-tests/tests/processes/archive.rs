@@ -32,7 +32,8 @@ fn seq(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn s3_archive_restores_a_cluster_as_of_each_transaction() {
+#[ignore = "the long run"]
+fn long_run_s3_archive_restores_a_cluster_as_of_each_transaction() {
     let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(Some(S3::start())));
     let mut seqs = Vec::new();
     for n in 0..6 {
@@ -73,7 +74,8 @@ fn s3_archive_restores_a_cluster_as_of_each_transaction() {
 }
 
 #[test]
-fn s3_errors_name_their_cause() {
+#[ignore = "the long run"]
+fn long_run_s3_errors_name_their_cause() {
     let standby = Standby::new(Some(S3::start()));
     standby.put("site.durus", 1);
     let run = |variables: &str, place: &str| {
@@ -275,7 +277,8 @@ fn the_archive_gets_the_last_commits_when_source_or_follower_end() {
 }
 
 #[test]
-fn a_silent_store_holds_up_no_replica_and_loses_no_commit() {
+#[ignore = "the long run"]
+fn long_run_a_silent_store_holds_up_no_replica_and_loses_no_commit() {
     let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(Some(S3::start())));
     let node = &cluster.nodes[0];
     put(node.durus, 1);
@@ -373,7 +376,8 @@ fn places_that_were_not_meant_are_refused() {
 }
 
 #[test]
-fn replica_and_archive_of_the_previous_release_are_continued() {
+#[ignore = "the long run"]
+fn long_run_replica_and_archive_of_the_previous_release_are_continued() {
     let Some(old) = previous_release() else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use cluster_tests::binary::{packmaster, previous_release};
 use cluster_tests::client::{Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster, Ctl};
+use cluster_tests::fixture::print;
 use cluster_tests::ports::Ports;
 use cluster_tests::{damage, stock};
 use packmaster_sim::chaincheck;
@@ -115,8 +116,11 @@ fn a_witness_and_a_frozen_node_are_passed_over() {
 }
 
 #[test]
-fn nodes_of_the_previous_release_give_a_backup_only_with_a_majority() {
-    let Some(previous) = previous_release() else { return };
+#[ignore = "the long run"]
+fn long_run_nodes_of_the_previous_release_give_a_backup_only_with_a_majority() {
+    let Some(previous) = previous_release() else {
+        return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
+    };
     let mut cluster = Builder::default().binary(&previous).start();
     let dir = directory(&cluster, "out");
     commit(&cluster, 5, 10);
@@ -140,7 +144,8 @@ fn nodes_of_the_previous_release_give_a_backup_only_with_a_majority() {
 }
 
 #[test]
-fn a_stream_goes_on_with_the_next_node_and_fails_without_one_or_without_a_reader() {
+#[ignore = "the long run"]
+fn long_run_a_stream_goes_on_with_the_next_node_and_fails_without_one_or_without_a_reader() {
     let mut cluster = Builder::default().start();
     // Much more than is read ahead, so that a full pipe holds the copy up in its middle.
     commit(&cluster, 40, 1 << 20);

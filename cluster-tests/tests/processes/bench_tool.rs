@@ -111,7 +111,8 @@ fn counted_requests_match_the_data_of_cluster_and_stock_server() {
 /// Nothing refers to the objects of the bench, so a pack removes them. The bench must read every answer of a bulk load
 /// even if objects are missing. The node listens on an abstract socket, which is tested at the same time.
 #[test]
-fn bulk_loads_continue_after_a_pack_has_removed_the_objects() {
+#[ignore = "the long run"]
+fn long_run_bulk_loads_continue_after_a_pack_has_removed_the_objects() {
     let name = format!("@pm-bench-{}", std::process::id());
     let cluster = Builder::default().nodes(1).set(&format!("listen.durus={name}")).start();
     // The bench runs for a fixed time, so it may end before the pack does. Then it runs again, for longer.

@@ -322,7 +322,8 @@ fn resident_bytes(cluster: &Cluster) -> u64 {
 /// Each client has said hello and loaded an object, which needs more memory than a silent connection. While they are
 /// idle, another client stores a million objects.
 #[test]
-fn five_thousand_idle_clients_need_less_than_500_mib() {
+#[ignore = "the long run"]
+fn long_run_five_thousand_idle_clients_need_less_than_500_mib() {
     permit::take();
     const MANY: usize = 5000;
     const MOST: u64 = 500 << 20;

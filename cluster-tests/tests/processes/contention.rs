@@ -14,7 +14,8 @@ const COMMITS_BETWEEN: u64 = 100;
 /// Each client counts its acknowledged increments. `contend.py` compares the sum with the counters at the end, while
 /// masters change.
 #[test]
-fn promotes_lose_no_update_of_contending_clients() {
+#[ignore = "the long run"]
+fn long_run_promotes_lose_no_update_of_contending_clients() {
     permit::take();
     let cluster = Cluster::start();
 

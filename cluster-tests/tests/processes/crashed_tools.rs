@@ -16,7 +16,8 @@ use tempfile::TempDir;
 const SITE: &str = "site.durus";
 
 #[test]
-fn each_tool_survives_a_crash_before_each_change() {
+#[ignore = "the long run"]
+fn long_run_each_tool_survives_a_crash_before_each_change() {
     assertions::all_survive(&operations());
 }
 

@@ -109,7 +109,8 @@ fn the_short_drill_passes_and_states_its_losses() {
 }
 
 #[test]
-fn a_drill_fails_if_the_database_loses_a_commit() {
+#[ignore = "the long run"]
+fn long_run_a_drill_fails_if_the_database_loses_a_commit() {
     // Takes an early commit out of both its books.
     const LOSE: &str = "
 import sys
@@ -159,7 +160,8 @@ print(tag)";
 }
 
 #[test]
-fn an_interrupted_drill_leaves_nothing_but_its_report() {
+#[ignore = "the long run"]
+fn long_run_an_interrupted_drill_leaves_nothing_but_its_report() {
     let mut drill = Drill::start();
     drill.wait_for_step("deploy");
     assert!(processes_in(drill.dir.path()).len() >= 9, "the drill, three nodes and five clients");

@@ -8,7 +8,8 @@ use cluster_tests::load::Load;
 use cluster_tests::status::Status;
 
 #[test]
-fn twenty_kills_lose_no_acknowledged_commit() {
+#[ignore = "the long run"]
+fn long_run_twenty_kills_lose_no_acknowledged_commit() {
     let mut cluster = Builder::default().tls().start();
     let mut load = Load::start(&cluster, false);
     for round in 1..=20 {
@@ -91,7 +92,8 @@ fn clients_do_not_notice_promotes() {
 }
 
 #[test]
-fn killing_all_nodes_at_once_loses_no_acknowledged_commit() {
+#[ignore = "the long run"]
+fn long_run_killing_all_nodes_at_once_loses_no_acknowledged_commit() {
     let mut cluster = Cluster::start();
     let load = Load::start(&cluster, false);
     let mut before = cluster.wait_healthy();
@@ -178,7 +180,8 @@ fn a_damaged_file_is_recovered_from_the_other_nodes() {
 /// Oids that earlier masters had reserved and not given out must be given out later. (Regression: a database with
 /// 48 objects had reached oid 835,584.)
 #[test]
-fn elections_do_not_waste_oids() {
+#[ignore = "the long run"]
+fn long_run_elections_do_not_waste_oids() {
     let cluster = Cluster::start();
     let mut idle = Client::connect(cluster.nodes[0].durus).expect("connect");
     let root = idle.new_oids(10).expect("oids")[0];

@@ -43,7 +43,8 @@ fn connect(to: SocketAddr) -> Client {
 }
 
 #[test]
-fn a_small_client_is_not_blocked_by_fifteen_large_ones() {
+#[ignore = "the long run"]
+fn long_run_a_small_client_is_not_blocked_by_fifteen_large_ones() {
     permit::take();
     let cluster = Cluster::start();
     let to = cluster.nodes[cluster.master()].durus;
@@ -93,7 +94,8 @@ fn a_small_client_is_not_blocked_by_fifteen_large_ones() {
 /// While one client stores a large transaction, another one commits small ones. With stock Durus the small client gets
 /// one conflict. (Regression: it got 147 conflicts in a row, until the large commit was done.)
 #[test]
-fn a_large_commit_causes_at_most_three_conflicts_in_a_row() {
+#[ignore = "the long run"]
+fn long_run_a_large_commit_causes_at_most_three_conflicts_in_a_row() {
     permit::take();
     const MEGABYTES: &str = "24";
     let cluster = Cluster::start();

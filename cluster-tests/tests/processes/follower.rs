@@ -20,7 +20,8 @@ fn pack(cluster: &Cluster, n: u32) {
 }
 
 #[test]
-fn a_follower_goes_on_after_packs_whose_files_are_gone() {
+#[ignore = "the long run"]
+fn long_run_a_follower_goes_on_after_packs_whose_files_are_gone() {
     let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
     let (node, source) =
         (&cluster.nodes[0], format!("-s node:{} --archive archive", cluster.nodes[0].peer));
@@ -108,7 +109,8 @@ fn a_follower_leaves_its_node_and_needs_a_majority() {
 }
 
 #[test]
-fn a_changed_replica_is_noticed_and_mended() {
+#[ignore = "the long run"]
+fn long_run_a_changed_replica_is_noticed_and_mended() {
     let standby = Standby::new(None);
     let (plain, chained) = (standby.path("plain.durus"), standby.path("chained.durus"));
     python(&format!(
@@ -174,7 +176,8 @@ fn a_link_to_the_replica_stays_one() {
 
 /// Its note does not name the cluster, and all clusters that began empty have the same first base.
 #[test]
-fn a_replica_of_the_previous_release_follows_only_its_own_cluster_through_missed_packs() {
+#[ignore = "the long run"]
+fn long_run_a_replica_of_the_previous_release_follows_only_its_own_cluster_through_missed_packs() {
     let Some(old) = previous_release() else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };

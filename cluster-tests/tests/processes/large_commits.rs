@@ -44,7 +44,8 @@ fn sent(cluster: &Cluster, host: usize) -> u64 {
 }
 
 #[test]
-fn large_commits_reach_all_nodes_also_one_that_was_down() {
+#[ignore = "the long run"]
+fn long_run_large_commits_reach_all_nodes_also_one_that_was_down() {
     permit::take();
     let mut cluster = Cluster::start();
     let before = epoch(&cluster);
@@ -77,7 +78,8 @@ fn large_commits_reach_all_nodes_also_one_that_was_down() {
 }
 
 #[test]
-fn a_large_commit_on_a_slow_line_is_sent_once() {
+#[ignore = "the long run"]
+fn long_run_a_large_commit_on_a_slow_line_is_sent_once() {
     permit::take();
     let net = match Net::make(OUTSIDE + 1, 1) {
         Ok(net) => net,

@@ -155,7 +155,8 @@ fn is_whole(data: &Path) -> bool {
 // ---- one node ----
 
 #[test]
-fn a_node_recovers_from_lost_files_and_flipped_bits() {
+#[ignore = "the long run"]
+fn long_run_a_node_recovers_from_lost_files_and_flipped_bits() {
     let fixture = begin("lost files", 31);
     let one = [
         RemoveData,
@@ -186,7 +187,8 @@ fn a_node_recovers_from_lost_files_and_flipped_bits() {
 }
 
 #[test]
-fn a_node_recovers_from_cut_zeroed_and_swapped_blocks() {
+#[ignore = "the long run"]
+fn long_run_a_node_recovers_from_cut_zeroed_and_swapped_blocks() {
     let fixture = begin("damaged files", 36);
     let one = [CutData, Zero, Hole, Swap, FlipMap, FlipTable, FlipIdentity, ZeroRaftCopy];
     let two = [
@@ -266,7 +268,8 @@ fn heals(mut fixture: Fixture, one: &[Do], two: &[[Do; 2]]) -> (usize, usize) {
 }
 
 #[test]
-fn a_new_disk_takes_the_place_of_a_lost_one_under_load() {
+#[ignore = "the long run"]
+fn long_run_a_new_disk_takes_the_place_of_a_lost_one_under_load() {
     let mut fixture = begin("new disks", 37);
     for of_master in [false, true] {
         let (master, slaves) = fixture.slaves();
@@ -290,7 +293,8 @@ fn a_new_disk_takes_the_place_of_a_lost_one_under_load() {
 }
 
 #[test]
-fn a_copied_directory_without_links_opens() {
+#[ignore = "the long run"]
+fn long_run_a_copied_directory_without_links_opens() {
     let mut fixture = begin("copied directory", 33);
     let (_, [i, _]) = fixture.slaves();
     fixture.harm(i);
@@ -324,7 +328,8 @@ fn launch_all(fixture: &mut Fixture) {
 /// The power fails, and a bit flips in the files of two of three nodes. The third file is undamaged, so the cluster
 /// must recover. (Regression: no master was ever elected.)
 #[test]
-fn two_of_three_damaged_files_are_repaired_from_the_third() {
+#[ignore = "the long run"]
+fn long_run_two_of_three_damaged_files_are_repaired_from_the_third() {
     let mut fixture = begin("two of three", 34);
     for flips in [[FlipBase, FlipBase], [FlipBase, FlipMiddle], [FlipMiddle, FlipMiddle]] {
         let (master, slaves) = fixture.slaves();
@@ -367,7 +372,8 @@ fn kill_rest(fixture: &mut Fixture, gone: [usize; 2]) {
 /// Two nodes have commits that the third lacks, and the same byte of these commits is damaged on both. No master may be
 /// elected until one of the two files is restored.
 #[test]
-fn no_master_is_elected_while_no_undamaged_file_has_all_commits() {
+#[ignore = "the long run"]
+fn long_run_no_master_is_elected_while_no_undamaged_file_has_all_commits() {
     let mut fixture = begin("nobody has it", 35);
     let (_, [behind, other]) = fixture.slaves();
     fixture.harm(behind);

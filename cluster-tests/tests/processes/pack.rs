@@ -124,7 +124,8 @@ fn packs_under_load_disconnect_no_client() {
 /// With `pack.master = hand_over` the master does not build: a slave that has built becomes master of the new
 /// generation, no client loses its connection, and the old master builds its own file afterwards.
 #[test]
-fn a_master_that_hands_over_builds_afterwards() {
+#[ignore = "the long run"]
+fn long_run_a_master_that_hands_over_builds_afterwards() {
     let cluster = Cluster::start();
     let made = garbage(&cluster, 0, GARBAGE);
     let load = Load::start(&cluster, true);
@@ -158,7 +159,8 @@ fn a_master_that_hands_over_builds_afterwards() {
 }
 
 #[test]
-fn a_node_that_was_down_builds_the_new_generation_itself() {
+#[ignore = "the long run"]
+fn long_run_a_node_that_was_down_builds_the_new_generation_itself() {
     let mut cluster = Cluster::start();
     let made = garbage(&cluster, 0, GARBAGE);
     let mut before = cluster.wait_level();
@@ -203,7 +205,8 @@ fn load_some(cluster: &Cluster, node: usize) {
 }
 
 #[test]
-fn a_pack_completes_although_the_master_is_killed() {
+#[ignore = "the long run"]
+fn long_run_a_pack_completes_although_the_master_is_killed() {
     let mut cluster = Builder::default().tls().start();
     let made = garbage(&cluster, 0, GARBAGE);
     let load = Load::start(&cluster, false);
@@ -225,7 +228,8 @@ fn a_pack_completes_although_the_master_is_killed() {
 }
 
 #[test]
-fn a_client_can_start_a_pack() {
+#[ignore = "the long run"]
+fn long_run_a_client_can_start_a_pack() {
     let cluster = Cluster::start();
     let made = garbage(&cluster, 0, GARBAGE);
     let slave = (cluster.master() + 1) % 3;
@@ -317,7 +321,8 @@ fn a_cancelled_pack_leaves_no_files() {
 
 /// Regression: the nodes kept every generation for a dead member, whatever the limit.
 #[test]
-fn a_member_that_is_down_does_not_lift_the_limit_for_old_generations() {
+#[ignore = "the long run"]
+fn long_run_a_member_that_is_down_does_not_lift_the_limit_for_old_generations() {
     let mut cluster = Cluster::start();
     let away = (cluster.master() + 1) % 3;
     let at_work = (away + 1) % 3;
@@ -348,7 +353,8 @@ fn a_member_that_is_down_does_not_lift_the_limit_for_old_generations() {
 /// Old files are removed once the settings allow it and every member has the new generation. The status names the
 /// member that an old file is kept for.
 #[test]
-fn old_generations_are_kept_for_a_member_that_is_down() {
+#[ignore = "the long run"]
+fn long_run_old_generations_are_kept_for_a_member_that_is_down() {
     let mut cluster = Cluster::start();
     garbage(&cluster, 0, GARBAGE);
     let away = (cluster.master() + 1) % 3;

@@ -83,7 +83,8 @@ fn no_removed_oid_is_reused_before_every_client_was_told() {
 
 /// Regression: the greatest oid grew by a block of 16,384 with each pack.
 #[test]
-fn oids_stay_small_beside_idle_clients_of_nodes_and_a_proxy() {
+#[ignore = "the long run"]
+fn long_run_oids_stay_small_beside_idle_clients_of_nodes_and_a_proxy() {
     let cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
     let ports = format!("{},{}", cluster.durus_ports(&[0, 1, 2]), proxy.address.port());

@@ -237,7 +237,8 @@ fn run_python(code: &str) -> String {
 }
 
 #[test]
-fn chaos_has_every_kind_of_fault_and_finds_all_commits() {
+#[ignore = "the long run"]
+fn long_run_chaos_has_every_kind_of_fault_and_finds_all_commits() {
     permit::take();
     let (base, _lock) = reserve_base();
     let dir = tempfile::tempdir().expect("create a directory");

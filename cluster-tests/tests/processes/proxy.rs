@@ -9,6 +9,7 @@ use std::time::Duration;
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::{Busy, Client, Committed, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
+use cluster_tests::permit;
 use cluster_tests::ports::{Ports, allow_connections};
 use cluster_tests::proxy::Proxy;
 use packmaster::node::frame;
@@ -136,7 +137,9 @@ fn clients_stay_through_a_restart_of_all_nodes_and_through_packs_that_the_proxy_
 }
 
 #[test]
-fn thousands_of_clients_share_one_link_one_load_and_one_block_of_oids() {
+#[ignore = "the long run"]
+fn long_run_thousands_of_clients_share_one_link_one_load_and_one_block_of_oids() {
+    permit::take();
     allow_connections(5000);
     let cluster = Builder::default().nodes(1).set("limits.clients_max=1").start();
     let proxy = Proxy::start(&cluster, &["--set", "name=web1"]);

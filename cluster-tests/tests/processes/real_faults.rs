@@ -299,7 +299,8 @@ fn killed_nodes_lose_no_acknowledged_commit() {
 }
 
 #[test]
-fn frozen_nodes_lose_no_acknowledged_commit() {
+#[ignore = "the long run"]
+fn long_run_frozen_nodes_lose_no_acknowledged_commit() {
     let mut fixture = Fixture::start("frozen", Builder::default(), &everywhere(), 2);
     // The third freeze is shorter than any timeout for a silent node.
     for (whom, ms) in
@@ -354,7 +355,8 @@ fn works_without(fixture: &mut Fixture, proxy: &Proxy, node: usize) {
 }
 
 #[test]
-fn no_client_of_a_proxy_notices_that_its_node_is_killed_frozen_or_drained() {
+#[ignore = "the long run"]
+fn long_run_no_client_of_a_proxy_notices_that_its_node_is_killed_frozen_or_drained() {
     let (mut fixture, [proxy, _other]) = behind_proxies("proxy's node", Builder::default(), 21);
     for as_master in [false, true] {
         let node = target(&mut fixture, &proxy, as_master);
@@ -380,7 +382,8 @@ fn no_client_of_a_proxy_notices_that_its_node_is_killed_frozen_or_drained() {
 }
 
 #[test]
-fn no_client_of_a_proxy_notices_that_its_node_is_cut_off() {
+#[ignore = "the long run"]
+fn long_run_no_client_of_a_proxy_notices_that_its_node_is_cut_off() {
     let Some(net) = network("proxy's node cut off", 22) else { return };
     let (mut fixture, [proxy, _other]) =
         behind_proxies("proxy's node cut off", Builder::default().network(net), 22);
@@ -400,7 +403,8 @@ fn no_client_of_a_proxy_notices_that_its_node_is_cut_off() {
 }
 
 #[test]
-fn lossy_and_slow_network() {
+#[ignore = "the long run"]
+fn long_run_lossy_and_slow_network() {
     let Some(net) = network("lossy and slow network", 4) else { return };
     let builder = Builder::default().network(net);
     let mut fixture = Fixture::start("lossy and slow network", builder, &in_a_network(), 4);
@@ -429,7 +433,8 @@ fn full_disk() {
 /// a stuck disk still sent heartbeats, so no other node replaced it. It applied no decision, not even that another node
 /// was to be master, and nothing was committed while the disk was stuck.)
 #[test]
-fn slow_disk() {
+#[ignore = "the long run"]
+fn long_run_slow_disk() {
     let builder = Builder::default().slow_disks();
     let mut fixture = Fixture::start("slow disk", builder, &everywhere(), 6);
     for (whom, ms) in [

@@ -9,6 +9,7 @@ use cluster_tests::bigfile;
 use cluster_tests::client::{self, Client, Committed};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::tail;
+use cluster_tests::permit;
 use cluster_tests::status::Status;
 use packmaster_sim::chaincheck::{assert_same_bytes, check_file};
 
@@ -24,6 +25,7 @@ const SLOWLY: &str = "limits.fetch_bytes_per_s_max=8000000";
 const PATIENCE_S: u64 = 60;
 
 fn start(objects: u64) -> Cluster {
+    permit::take();
     let dir = tempfile::tempdir().expect("create a directory for the import");
     let file = dir.path().join("site.durus");
     bigfile::write(&file, objects, OBJECT_BYTES).expect("write the import");
@@ -181,7 +183,8 @@ fn a_node_that_missed_a_pack_fetches_only_missing_commits() {
 }
 
 #[test]
-fn a_node_killed_during_a_fetch_then_fetches_only_the_rest() {
+#[ignore = "the long run"]
+fn long_run_a_node_killed_during_a_fetch_then_fetches_only_the_rest() {
     let mut fixture = Late::prepare();
     let late = fixture.late;
     fixture.cluster.launch(late);
@@ -237,7 +240,8 @@ fn a_source_dies(fixture: &mut Late, dies: usize) {
 }
 
 #[test]
-fn a_fetch_continues_from_the_master_if_the_slave_is_killed() {
+#[ignore = "the long run"]
+fn long_run_a_fetch_continues_from_the_master_if_the_slave_is_killed() {
     let mut fixture = Late::prepare();
     let master = fixture.cluster.master();
     let slave = (0..3).find(|&i| i != master && i != fixture.late).expect("three nodes");
@@ -255,7 +259,8 @@ fn a_fetch_continues_from_the_master_if_the_slave_is_killed() {
 }
 
 #[test]
-fn a_fetch_continues_if_the_master_is_killed() {
+#[ignore = "the long run"]
+fn long_run_a_fetch_continues_if_the_master_is_killed() {
     let mut fixture = Late::prepare();
     let master = fixture.cluster.master();
     a_source_dies(&mut fixture, master);
@@ -265,7 +270,8 @@ fn a_fetch_continues_if_the_master_is_killed() {
 /// Damages the file of the node that serves a fetch. It checks every block when it reads it, so it sends no damaged
 /// one. It repairs the block at that time, or at the latest when the whole file is verified.
 #[test]
-fn a_source_with_a_damaged_block_repairs_and_never_sends_it() {
+#[ignore = "the long run"]
+fn long_run_a_source_with_a_damaged_block_repairs_and_never_sends_it() {
     let mut fixture = Late::prepare();
     let (master, late) = (fixture.cluster.master(), fixture.late);
     let slave = (0..3).find(|&i| i != master && i != late).expect("three nodes");

@@ -70,7 +70,8 @@ fn live(cluster: &mut Cluster, how: usize) {
 }
 
 #[test]
-fn ten_clusters_in_a_row_start_on_copies_of_one_file() {
+#[ignore = "the long run"]
+fn long_run_ten_clusters_in_a_row_start_on_copies_of_one_file() {
     let dir = TempDir::new().expect("create a directory");
     let file = dir.path().join("copy.durus");
     let mut stored = 0;

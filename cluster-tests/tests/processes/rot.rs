@@ -72,12 +72,14 @@ fn damage(fixture: &mut Fixture, i: usize, what: &[Damage], damaged: &mut Vec<Da
 }
 
 #[test]
-fn flipped_bits_are_repaired_under_stock_clients() {
+#[ignore = "the long run"]
+fn long_run_flipped_bits_are_repaired_under_stock_clients() {
     heals("rot", 1401, &[Damage::Flip; 4]);
 }
 
 #[test]
-fn damaged_blocks_and_cut_files_are_repaired_under_stock_clients() {
+#[ignore = "the long run"]
+fn long_run_damaged_blocks_and_cut_files_are_repaired_under_stock_clients() {
     heals("damaged blocks", 1402, &Damage::ALL);
 }
 

@@ -139,7 +139,8 @@ fn running_nodes_and_their_proxy_go_on_with_the_last_sound_version() {
 }
 
 #[test]
-fn restarted_nodes_come_back_and_one_that_was_away_is_let_in() {
+#[ignore = "the long run"]
+fn long_run_restarted_nodes_come_back_and_one_that_was_away_is_let_in() {
     let mut cluster = Cluster::start();
     client(cluster.nodes[0].durus, FILL);
     cluster.wait_level();
@@ -167,7 +168,8 @@ fn restarted_nodes_come_back_and_one_that_was_away_is_let_in() {
 }
 
 #[test]
-fn the_only_voter_beside_a_witness_gets_a_second_copy_again() {
+#[ignore = "the long run"]
+fn long_run_the_only_voter_beside_a_witness_gets_a_second_copy_again() {
     let mut cluster = Builder::default().tls().witness().prefer(0).start();
     cluster.kill(1);
     client(cluster.nodes[0].durus, FILL);
@@ -210,7 +212,8 @@ fn a_single_node_is_salvaged_while_it_runs_and_when_it_does_not_start() {
 }
 
 #[test]
-fn a_base_that_is_damaged_everywhere_loses_one_object_after_a_restart() {
+#[ignore = "the long run"]
+fn long_run_a_base_that_is_damaged_everywhere_loses_one_object_after_a_restart() {
     let mut cluster = Builder::default().join().prepare();
     let config = cluster.dir().join("n1.toml");
     cluster.type_line(&format!("packmaster cluster init --config {}", config.display())).done();

@@ -123,7 +123,8 @@ fn rounds(time: Duration, seed: u64) {
 }
 
 #[test]
-fn stock_clients_see_a_strictly_serializable_history() {
+#[ignore = "the long run"]
+fn long_run_stock_clients_see_a_strictly_serializable_history() {
     rounds(Duration::ZERO, 5);
 }
 

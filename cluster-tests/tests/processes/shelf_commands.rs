@@ -9,6 +9,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::permit;
 use cluster_tests::{bigfile, stock};
 use tempfile::TempDir;
 
@@ -148,6 +149,7 @@ fn is_kept(dir: &Path, before: &[u8]) -> bool {
 
 #[test]
 fn every_command_on_every_kind_of_file_keeps_all_data() {
+    permit::take();
     let made = TempDir::new().expect("create a directory");
     let mut table = format!("{:<26}", "");
     COMMANDS.iter().for_each(|(name, _)| table += &format!(" {name:>9}"));

@@ -164,7 +164,8 @@ del r['z']; c.commit()",
 }
 
 #[test]
-fn adopted_stock_files_serve_the_same_objects() {
+#[ignore = "the long run"]
+fn long_run_adopted_stock_files_serve_the_same_objects() {
     for (name, script) in stock_files() {
         let (dir, disk) = directory();
         let expected =
@@ -203,7 +204,8 @@ fn pack_both(dir: &Path, disk: &PosixDisk) -> (Vec<u8>, Vec<u8>, Built) {
 }
 
 #[test]
-fn a_base_has_the_bytes_that_stock_durus_packs() {
+#[ignore = "the long run"]
+fn long_run_a_base_has_the_bytes_that_stock_durus_packs() {
     let mut widths = Vec::new();
     for (name, script) in stock_files() {
         if name == "empty" {

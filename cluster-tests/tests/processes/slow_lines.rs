@@ -101,22 +101,26 @@ fn killed_with_much_to_send(mib: u64, bytes_per_s: u64, others_up: bool) {
 }
 
 #[test]
-fn a_large_transaction_survives_its_master_while_a_slave_is_down() {
+#[ignore = "the long run"]
+fn long_run_a_large_transaction_survives_its_master_while_a_slave_is_down() {
     killed_with_much_to_send(40, 10_000_000, false);
 }
 
 #[test]
-fn a_large_transaction_is_kept_or_dropped_everywhere() {
+#[ignore = "the long run"]
+fn long_run_a_large_transaction_is_kept_or_dropped_everywhere() {
     killed_with_much_to_send(40, 10_000_000, true);
 }
 
 #[test]
-fn a_transfer_on_a_very_slow_line_causes_no_elections() {
+#[ignore = "the long run"]
+fn long_run_a_transfer_on_a_very_slow_line_causes_no_elections() {
     killed_with_much_to_send(8, 1_000_000, false);
 }
 
 #[test]
-fn a_promote_updates_its_target_before_commits_wait() {
+#[ignore = "the long run"]
+fn long_run_a_promote_updates_its_target_before_commits_wait() {
     let cluster = Builder::default().lines().start();
     let oids = objects(&cluster, 3);
     cluster.wait_level();
@@ -161,7 +165,8 @@ fn a_promote_updates_its_target_before_commits_wait() {
 }
 
 #[test]
-fn a_promote_to_a_node_that_does_not_catch_up_is_cancelled() {
+#[ignore = "the long run"]
+fn long_run_a_promote_to_a_node_that_does_not_catch_up_is_cancelled() {
     let cluster = Builder::default().lines().start();
     let oids = objects(&cluster, 1);
     cluster.wait_level();

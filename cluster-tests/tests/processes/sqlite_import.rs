@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use cluster_tests::binary::packmaster;
+use cluster_tests::permit;
 use cluster_tests::stock;
 use tempfile::TempDir;
 
@@ -40,6 +41,7 @@ def imported():
 ";
 
 fn python(dir: &Path, script: &str) -> Output {
+    permit::take();
     let mut python = Command::new(stock::python());
     python.arg("-c").arg(format!("{STORAGE}{script}")).arg(packmaster()).current_dir(dir);
     let output = python.stdin(Stdio::null()).output().unwrap();
@@ -61,7 +63,8 @@ print(root['n'], imported())
 ";
 
 #[test]
-fn commits_go_on_during_an_import_which_has_one_state() {
+#[ignore = "the long run"]
+fn long_run_commits_go_on_during_an_import_which_has_one_state() {
     for journal in ["delete", "wal"] {
         let dir = TempDir::new().unwrap();
         let script = format!(
@@ -74,7 +77,8 @@ fn commits_go_on_during_an_import_which_has_one_state() {
 }
 
 #[test]
-fn a_transaction_that_has_reached_the_file_unfinished_is_not_imported() {
+#[ignore = "the long run"]
+fn long_run_a_transaction_that_has_reached_the_file_unfinished_is_not_imported() {
     let dir = TempDir::new().unwrap();
     let output = python(
         dir.path(),

@@ -10,7 +10,8 @@ use cluster_tests::python;
 const ATTEMPTS_MAX: &str = "24";
 
 #[test]
-fn a_large_commit_gets_through_the_master_a_slave_and_a_proxy() {
+#[ignore = "the long run"]
+fn long_run_a_large_commit_gets_through_the_master_a_slave_and_a_proxy() {
     permit::take();
     let cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);

@@ -189,7 +189,8 @@ fn d1_a_commit_to_a_read_only_file_is_stored_in_the_copy() {
 }
 
 #[test]
-fn d2_more_connections_than_select_can_handle() {
+#[ignore = "the long run"]
+fn long_run_d2_more_connections_than_select_can_handle() {
     const MANY: usize = 1100;
     allow_connections(MANY);
     let connect = |to: SocketAddr| -> Vec<TcpStream> {
@@ -215,7 +216,8 @@ fn d2_more_connections_than_select_can_handle() {
 }
 
 #[test]
-fn d3_a_stalled_client_blocks_no_other() {
+#[ignore = "the long run"]
+fn long_run_d3_a_stalled_client_blocks_no_other() {
     const NOW: Duration = Duration::from_millis(100);
     let cluster = Cluster::start();
     fill(&mut client(&cluster), 3);
@@ -292,7 +294,8 @@ fn d4_a_commit_of_a_lost_client_is_announced_to_others() {
 }
 
 #[test]
-fn d5_a_stock_client_works_on_after_a_failed_bulk_load() {
+#[ignore = "the long run"]
+fn long_run_d5_a_stock_client_works_on_after_a_failed_bulk_load() {
     let cluster = Cluster::start();
     for (spoiled, raised) in [("missing", "DurusKeyError"), ("changed", "ReadConflictError")] {
         let theirs = Stock::new();
@@ -446,7 +449,8 @@ fn d9_an_acknowledged_commit_is_synced() {
 }
 
 #[test]
-fn d10_a_crash_during_a_pack_leaves_a_valid_file() {
+#[ignore = "the long run"]
+fn long_run_d10_a_crash_during_a_pack_leaves_a_valid_file() {
     let dir = tempfile::tempdir().expect("create a directory");
     let file = dir.path().join("stock.durus");
     let said = python::run("defects.py", &["between", file.to_str().expect("a path in UTF-8")], 60);
@@ -499,7 +503,8 @@ fn d11_a_node_listens_on_an_abstract_socket() {
 /// busy client has 32 requests in progress at once, so that there is no idle moment, however the machine shares its
 /// processors.
 #[test]
-fn d11_a_pack_completes_while_clients_are_busy() {
+#[ignore = "the long run"]
+fn long_run_d11_a_pack_completes_while_clients_are_busy() {
     permit::take();
     const OBJECTS: u64 = 20_000;
     const BUSY: u64 = 16;
@@ -548,7 +553,8 @@ fn d11_a_pack_completes_while_clients_are_busy() {
 /// Several processes find an empty database at once, and each creates the root. With stock Durus, all but one fail with
 /// an AssertionError.
 #[test]
-fn all_first_clients_of_a_new_database_succeed() {
+#[ignore = "the long run"]
+fn long_run_all_first_clients_of_a_new_database_succeed() {
     for _ in 0..5 {
         let cluster = Cluster::start();
         let ports = cluster.durus_ports(&[0, 1, 2, 0]);

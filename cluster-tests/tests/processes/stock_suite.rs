@@ -117,12 +117,14 @@ fn the_plan_has_every_stock_test() {
 }
 
 #[test]
-fn stock_suite_through_the_master() {
+#[ignore = "the long run"]
+fn long_run_stock_suite_through_the_master() {
     suite(Through::Master);
 }
 
 #[test]
-fn stock_suite_through_a_slave() {
+#[ignore = "the long run"]
+fn long_run_stock_suite_through_a_slave() {
     suite(Through::Slave);
 }
 
@@ -155,7 +157,8 @@ fn stock_stress_test_on_a_single_node() {
 /// Two clients stay at two nodes. The third node is killed six times, always while it is master. In between, one of the
 /// two others is master until the third is promoted again.
 #[test]
-fn stock_stress_test_while_masters_are_killed() {
+#[ignore = "the long run"]
+fn long_run_stock_stress_test_while_masters_are_killed() {
     permit::take();
     const KILLS: usize = 6;
     let mut cluster = Cluster::start();
@@ -212,7 +215,8 @@ fn stock_stress_test_while_masters_are_killed() {
 
 /// With stock's own number of objects, the first commit has about 20 MB.
 #[test]
-fn stock_stress_test_with_its_default_number_of_objects() {
+#[ignore = "the long run"]
+fn long_run_stock_stress_test_with_its_default_number_of_objects() {
     permit::take();
     let cluster = Cluster::start();
     python::run("stock_suite.py", &["stress", &Through::Slave.port(&cluster), "5", "10000"], 120);
@@ -224,7 +228,8 @@ fn stock_stress_test_with_its_default_number_of_objects() {
 }
 
 #[test]
-fn stock_stress_test_through_master_and_slave() {
+#[ignore = "the long run"]
+fn long_run_stock_stress_test_through_master_and_slave() {
     permit::take();
     let cluster = Cluster::start();
     for through in [Through::Master, Through::Slave] {
@@ -300,7 +305,8 @@ const WHILE_KILLED: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn stock_suite_through_a_slave_while_the_master_is_killed() {
+#[ignore = "the long run"]
+fn long_run_stock_suite_through_a_slave_while_the_master_is_killed() {
     let mut failures = Vec::new();
     let mut among = 0;
     for (module, class, check) in WHILE_KILLED {
@@ -343,7 +349,8 @@ fn kill_followed(cluster: &mut Cluster, proxy: &Proxy) {
 /// Most checks take much less than two seconds. So those that commit are slowed down, and the first kill follows their first commit.
 /// Before that, a new master would begin with other oids than one check expects.
 #[test]
-fn stock_suite_through_a_proxy_whose_node_is_killed() {
+#[ignore = "the long run"]
+fn long_run_stock_suite_through_a_proxy_whose_node_is_killed() {
     permit::take();
     let listed = python::run("stock_suite.py", &["list"], 60);
     let start = || {
@@ -389,7 +396,8 @@ fn stock_suite_through_a_proxy_whose_node_is_killed() {
 }
 
 #[test]
-fn stock_stress_test_through_a_proxy_whose_node_is_killed_again_and_again() {
+#[ignore = "the long run"]
+fn long_run_stock_stress_test_through_a_proxy_whose_node_is_killed_again_and_again() {
     permit::take();
     let mut cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);

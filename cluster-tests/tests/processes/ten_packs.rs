@@ -1,7 +1,7 @@
 //! Ten packs in a row under stock Durus clients. Between and during packs the test kills the master, the Raft leader or
 //! a slave, at random moments. At the end it checks everything that the clients saw.
 //!
-//! REAL_FAULTS_SEED changes the moments. Takes about 17 s.
+//! REAL_FAULTS_SEED changes the moments.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -94,7 +94,8 @@ fn leftovers(cluster: &Cluster, current: u64) -> Vec<String> {
 }
 
 #[test]
-fn ten_packs_in_a_row_complete_despite_kills() {
+#[ignore = "the long run"]
+fn long_run_ten_packs_in_a_row_complete_despite_kills() {
     let mut fixture = Fixture::start("ten packs", Builder::default(), &places(), 8);
     let rate = |fixture: &Fixture, rate| {
         fixture.cluster.ctl(&["config", "set", "pack.rate", rate]).done();

@@ -65,7 +65,8 @@ fn work_under(fixture: &mut Fixture, i: usize, program: &Path) {
 }
 
 #[test]
-fn a_cluster_under_load_is_upgraded_and_downgraded() {
+#[ignore = "the long run"]
+fn long_run_a_cluster_under_load_is_upgraded_and_downgraded() {
     let Some(old) = previous_release() else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };

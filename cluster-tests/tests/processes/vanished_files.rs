@@ -177,7 +177,8 @@ fn kill_and_launch(fixture: &mut Fixture, nodes: &[usize]) {
 }
 
 #[test]
-fn files_removed_under_a_running_node_are_restored() {
+#[ignore = "the long run"]
+fn long_run_files_removed_under_a_running_node_are_restored() {
     let mut fixture = begin("vanished files", 61);
     let mut longest = Duration::ZERO;
     let mut done = 0;
@@ -208,9 +209,19 @@ fn files_removed_under_a_running_node_are_restored() {
     fixture.finish();
 }
 
+#[test]
+fn a_removed_directory_is_restored_under_the_master() {
+    let mut fixture = begin("vanished directory", 63);
+    let master = fixture.cluster.master();
+    vanish(&mut fixture, &[master], RemoveDirectory);
+    kill_and_launch(&mut fixture, &[master]);
+    fixture.finish();
+}
+
 /// The open files are the only copies of acknowledged commits.
 #[test]
-fn files_removed_under_all_nodes_are_restored_without_loss() {
+#[ignore = "the long run"]
+fn long_run_files_removed_under_all_nodes_are_restored_without_loss() {
     let mut fixture = begin("vanished everywhere", 62);
     let all = [0, 1, 2];
     let mut longest = Duration::ZERO;

@@ -104,7 +104,8 @@ fn a_new_disk_takes_the_place_of_a_lost_one() {
 
 /// A suspended voter stands for an election, during which no voter is in step either.
 #[test]
-fn the_command_for_a_new_disk_waits_until_the_others_are_in_step() {
+#[ignore = "the long run"]
+fn long_run_the_command_for_a_new_disk_waits_until_the_others_are_in_step() {
     let mut cluster = Builder::default().nodes(5).start();
     let master = cluster.master();
     let (lost, late) = ((master + 1) % 5, (master + 2) % 5);
@@ -254,7 +255,8 @@ fn remove(cluster: &mut Cluster, i: usize) {
 
 /// Every host is replaced, one after the other, while stock clients commit and pack. At the end, no first member is left.
 #[test]
-fn three_nodes_become_five_and_three_others_stay() {
+#[ignore = "the long run"]
+fn long_run_three_nodes_become_five_and_three_others_stay() {
     let place = |nodes: [usize; 4], packs| Place { host: nodes[0], nodes: nodes.to_vec(), packs };
     let clients =
         [place([0, 3, 4, 5], false), place([1, 4, 5, 3], true), place([2, 5, 3, 4], false)];
@@ -422,7 +424,8 @@ fn all_nodes_move_at_once_and_again() {
 
 /// The master becomes a learner and a voter again, under load.
 #[test]
-fn a_master_becomes_a_learner_and_a_voter_again() {
+#[ignore = "the long run"]
+fn long_run_a_master_becomes_a_learner_and_a_voter_again() {
     let place = |nodes: [usize; 3]| Place { host: nodes[0], nodes: nodes.to_vec(), packs: false };
     let clients = [place([0, 1, 2]), place([1, 2, 0]), place([2, 0, 1])];
     let mut fixture = Fixture::start("changed roles", Builder::default(), &clients, 47);

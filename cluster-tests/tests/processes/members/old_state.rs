@@ -51,7 +51,8 @@ fn a_learner_that_knows_replaced_disks_accuses_nobody_and_catches_up() {
 
 /// The voters go back to before a replacement, and then make more decisions than the learner has seen.
 #[test]
-fn a_learner_is_believed_by_a_majority_that_was_rolled_back() {
+#[ignore = "the long run"]
+fn long_run_a_learner_is_believed_by_a_majority_that_was_rolled_back() {
     let mut cluster = with_learner();
     (0..3).for_each(|i| cluster.kill(i));
     let copy = |i: usize| {

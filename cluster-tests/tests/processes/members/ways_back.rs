@@ -71,7 +71,8 @@ const RAFT_LOG: [&str; 2] = ["raft-a.log", "raft-b.log"];
 
 /// Every combination of a lost identity, Raft log, promise and data. Only a disk that has nothing but data, or nothing, needs a command.
 #[test]
-fn any_of_its_files_are_lost() {
+#[ignore = "the long run"]
+fn long_run_any_of_its_files_are_lost() {
     let mut fixture = under_load("lost files", Builder::default(), 3, false);
     for row in 0..16 {
         let (master, [other, _]) = fixture.slaves();
@@ -114,7 +115,8 @@ fn the_host_is_lost() {
 }
 
 #[test]
-fn the_disk_is_rolled_back() {
+#[ignore = "the long run"]
+fn long_run_the_disk_is_rolled_back() {
     master_comes_back("rolled back", 0, |fixture, i| {
         let older = snapshot(&fixture.cluster, i);
         fixture.cluster.launch(i);
@@ -126,7 +128,8 @@ fn the_disk_is_rolled_back() {
 }
 
 #[test]
-fn the_identity_is_lost() {
+#[ignore = "the long run"]
+fn long_run_the_identity_is_lost() {
     master_comes_back("lost identity", 1, |Fixture { cluster, .. }, i| {
         lose(cluster, i, &IDENTITY);
         cluster.launch(i);
@@ -137,7 +140,8 @@ fn the_identity_is_lost() {
 }
 
 #[test]
-fn a_new_disk_is_let_in_by_the_setting_once_the_old_one_has_been_silent() {
+#[ignore = "the long run"]
+fn long_run_a_new_disk_is_let_in_by_the_setting_once_the_old_one_has_been_silent() {
     master_comes_back("automatic replacement", 0, |fixture, i| {
         fixture.cluster.ctl(&["config", "set", "repair.replaced_disk", "automatic"]).done();
         put_aside(&fixture.cluster, i, "lost");
@@ -151,7 +155,8 @@ fn a_new_disk_is_let_in_by_the_setting_once_the_old_one_has_been_silent() {
 }
 
 #[test]
-fn the_disk_is_from_another_cluster_with_the_same_name_and_the_same_data() {
+#[ignore = "the long run"]
+fn long_run_the_disk_is_from_another_cluster_with_the_same_name_and_the_same_data() {
     master_comes_back("other cluster", 1, |Fixture { cluster, .. }, i| {
         let mut twin = Builder::default().import(&cluster.nodes[i].file()).start();
         assert_ne!(twin.wait_level().cluster_id, cluster.try_status().unwrap().cluster_id);
@@ -186,7 +191,8 @@ fn all_restart(name: &str, harm: impl FnOnce(&Cluster, [usize; 2])) -> (Fixture,
 }
 
 #[test]
-fn most_files_are_damaged_and_nothing_is_missing() {
+#[ignore = "the long run"]
+fn long_run_most_files_are_damaged_and_nothing_is_missing() {
     let (fixture, _) = all_restart("most damaged", |cluster, slaves| {
         for file in slaves.map(|i| cluster.nodes[i].file()) {
             damage::cut_torn_end(&file);
@@ -207,7 +213,8 @@ fn is_rescued(name: &str, harm: impl FnOnce(&Cluster, [usize; 2])) {
 
 /// `ctl rescue show` must not count running nodes with empty disks as whole.
 #[test]
-fn a_majority_is_lost() {
+#[ignore = "the long run"]
+fn long_run_a_majority_is_lost() {
     is_rescued("lost majority", |cluster, slaves| {
         slaves.into_iter().for_each(|i| _ = put_aside(cluster, i, &format!("lost{i}")));
     });
@@ -215,19 +222,22 @@ fn a_majority_is_lost() {
 
 /// Nodes that have lost their data, but still have a Raft leader, must join the rescued cluster.
 #[test]
-fn most_data_files_are_lost() {
+#[ignore = "the long run"]
+fn long_run_most_data_files_are_lost() {
     is_rescued("two recovering", |cluster, slaves| {
         slaves.into_iter().for_each(|i| lose(cluster, i, &["g00000001.durus"]));
     });
 }
 
 #[test]
-fn all_raft_logs_are_lost() {
+#[ignore = "the long run"]
+fn long_run_all_raft_logs_are_lost() {
     is_rescued("no Raft logs", |cluster, _| (0..3).for_each(|i| lose(cluster, i, &RAFT_LOG)));
 }
 
 #[test]
-fn all_data_is_lost_and_a_backup_takes_its_place() {
+#[ignore = "the long run"]
+fn long_run_all_data_is_lost_and_a_backup_takes_its_place() {
     let mut cluster = Cluster::start();
     commit(&cluster, 0, b"in the backup");
     cluster.wait_level();

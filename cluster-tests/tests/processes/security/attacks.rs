@@ -77,12 +77,14 @@ fn attack(builder: Builder, column: usize) {
 }
 
 #[test]
-fn attacks_on_a_cluster_with_tls_end_as_documented() {
+#[ignore = "the long run"]
+fn long_run_attacks_on_a_cluster_with_tls_end_as_documented() {
     attack(Builder::default().tls(), 2);
 }
 
 #[test]
-fn attacks_on_a_cluster_without_tls_end_as_documented() {
+#[ignore = "the long run"]
+fn long_run_attacks_on_a_cluster_without_tls_end_as_documented() {
     attack(Builder::default(), 3);
 }
 

@@ -241,7 +241,8 @@ $authority -revoke ann/cert.pem && $authority -gencrl -out crl.pem
 for node in n1 n2 n3; do cp crl.pem $node/; done"#;
 
 #[test]
-fn a_running_cluster_changes_to_tls_node_by_node() {
+#[ignore = "the long run"]
+fn long_run_a_running_cluster_changes_to_tls_node_by_node() {
     let mut cluster = Builder::default().start();
     let certs = Certificates::make(&cluster.dir().join("certs"));
     let admin = certs.issue(Role::Admin, "tester");
@@ -278,7 +279,8 @@ pub fn lost_connections(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn renewed_certificates_are_used_without_losing_a_connection() {
+#[ignore = "the long run"]
+fn long_run_renewed_certificates_are_used_without_losing_a_connection() {
     let cluster = Builder::default().tls().start();
     let load = Load::start(&cluster, true);
     let before = lost_connections(&cluster);
@@ -348,7 +350,8 @@ fn ends_within(stream: &mut Stream, seconds: u64) -> bool {
 }
 
 #[test]
-fn a_revoked_administrator_and_a_revoked_member_are_cut_off() {
+#[ignore = "the long run"]
+fn long_run_a_revoked_administrator_and_a_revoked_member_are_cut_off() {
     let mut cluster = Builder::default().tls().start();
     let certs = Certificates::open(&cluster.dir().join("certs"));
     let (ann, vera) = (certs.issue(Role::Admin, "ann"), certs.issue(Role::Viewer, "vera"));
@@ -395,7 +398,8 @@ fn replace_files(cluster: &Cluster, i: usize, copy: &str) {
 
 /// The steps of deploy/guides/security.md.
 #[test]
-fn the_authority_changes_node_by_node_while_clients_commit() {
+#[ignore = "the long run"]
+fn long_run_the_authority_changes_node_by_node_while_clients_commit() {
     let mut cluster = Builder::default().tls().start();
     let (old, load) = (cluster.certificate.clone(), Load::start(&cluster, false));
     typed(&cluster, "packmaster cert --dir new init test");
@@ -431,7 +435,8 @@ fn the_authority_changes_node_by_node_while_clients_commit() {
 
 /// Otherwise a cluster whose certificates were made on one day would stop at once.
 #[test]
-fn an_expired_member_keeps_its_connections() {
+#[ignore = "the long run"]
+fn long_run_an_expired_member_keeps_its_connections() {
     permit::take();
     let mut cluster = Builder::default().tls().start();
     let certs = Certificates::open(&cluster.dir().join("certs"));
