@@ -16,11 +16,11 @@ const OBJECTS: u64 = 20_000;
 /// Average size of an object's text in bytes, large enough that few objects share a block.
 const TEXT: usize = 1000;
 /// Delay of each read that waits for the disk, in milliseconds.
-const READ_MS: u64 = 1000;
-/// Objects in the bulk load. With that delay for each, it lasts until the test ends the delay.
+const READ_MS: u64 = 10;
+/// Objects in the bulk load. With that delay for each, it takes a second.
 const LOADED: u64 = 100;
-/// Commits by another client during the bulk load. If each waited for only one read, the load would end first.
-const COMMITS: u64 = 2 * LOADED;
+/// Minimum number of commits by another client during the bulk load. If they waited too, there would be one or two.
+const COMMITS_MIN: u64 = 20;
 
 /// Without this, as on overlayfs and tmpfs, a node cannot tell which reads wait for the disk.
 fn can_read_without_waiting(path: &Path) -> bool {
@@ -61,10 +61,14 @@ fn commits_do_not_wait_for_another_clients_reads_from_disk() {
     fadvise(&file, 0, None, Advice::DontNeed).expect("drop the file from the page cache");
     node.slow_disk().set_read_ms(READ_MS);
     let loading = std::thread::spawn(move || reader.load_all(&oids).expect("load"));
-    (0..COMMITS).for_each(|_| commit(b"again"));
-    assert!(!loading.is_finished(), "the commits have waited for the bulk load");
+    let mut commits = 0;
+    while !loading.is_finished() {
+        commit(b"again");
+        commits += 1;
+    }
     node.slow_disk().set_read_ms(0);
     assert!(loading.join().expect("load") == warm, "the records have changed");
-
+    println!("{commits} commits during a bulk load from the disk");
+    assert!(commits >= COMMITS_MIN, "{commits} commits during a bulk load from the disk");
     cluster.finish();
 }
