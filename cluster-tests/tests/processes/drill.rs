@@ -84,7 +84,8 @@ fn processes_in(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn the_short_drill_passes_and_states_its_losses() {
+#[ignore = "the long run"]
+fn long_run_the_short_drill_passes_and_states_its_losses() {
     let mut drill = Drill::start();
     let (code, report) = drill.finish();
     let text = drill.text();
@@ -160,8 +161,7 @@ print(tag)";
 }
 
 #[test]
-#[ignore = "the long run"]
-fn long_run_an_interrupted_drill_leaves_nothing_but_its_report() {
+fn an_interrupted_drill_leaves_nothing_but_its_report() {
     let mut drill = Drill::start();
     drill.wait_for_step("deploy");
     assert!(processes_in(drill.dir.path()).len() >= 9, "the drill, three nodes and five clients");
