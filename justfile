@@ -8,27 +8,32 @@ default:
 check:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets -- -D warnings
+    .ci/lint
 
 # unit tests
 quick:
     cargo test --workspace --lib
 
-# all tests
+# all tests but the long run
 test:
     cargo test --workspace
 
+# the long run
+long:
+    cargo test --workspace -- --ignored long_run_
+
 # one seed of the simulator, with its report
 seed number:
-    SIM_SEED={{number}} cargo test --workspace --test simulation one_seed -- --ignored --nocapture
+    SIM_SEED={{number}} cargo test -p packmaster-sim --test simulation one_seed -- --ignored --nocapture
 
 # simulate random seeds for some hours; stops at the first failure
 soak hours="1":
-    cargo run --release -p packmaster-sim --example soak -- --hours {{hours}}
+    cargo run -p packmaster-sim --example soak -- --hours {{hours}}
 
 # a cluster of three nodes on this machine
 playground *options:
     cargo run --release -- playground {{options}}
 
-# compare two binaries of packmaster
-versions old new:
-    cargo bench --workspace --bench versions -- {{old}} {{new}}
+# a benchmark; without a name, their list
+bench *words:
+    cargo bench -p cluster-tests --profile dist -- {{words}}

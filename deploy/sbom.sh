@@ -11,11 +11,10 @@ fi
 # The same commit gives the same bytes.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 
-# In a copy, because the tool writes into every package, and would count the features that only the tests turn on.
+# In a copy, because the tool writes into every package.
 copy=$(realpath "$(mktemp -d)")
 trap 'rm -rf "$copy"' EXIT
 git archive HEAD | tar -x -C "$copy"
 cd "$copy"
-sed -i '/^members = /s/"cluster-tests", //' Cargo.toml
 cargo cyclonedx --format json --spec-version 1.5 "$@" >&2
 sed "s|$copy|/packmaster|g" packmaster.cdx.json
