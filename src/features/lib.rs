@@ -2,4 +2,5 @@
 //!
 //! Cargo gives a library the features that the selected packages ask for. So `-p` would build many libraries again, and
 //! all that uses them. Every crate of packmaster depends on this one, which asks for the features of the whole
-//! workspace. The test `layout::all_crates_share_their_features` names what is missing in its manifest.
+//! workspace. `.ci/run` fails if `-p` builds anything again; `cargo tree -e features -i LIBRARY` then shows what
+//! is missing in this manifest.
