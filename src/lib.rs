@@ -11,6 +11,9 @@ pub use packmaster_core::{
 pub use packmaster_proto as proto;
 pub use packmaster_server::{config, disk, security, telemetry};
 
+#[cfg(test)]
+mod layout;
+
 /// One node: its state machine (`core`), and the process around it.
 pub mod node {
     pub use packmaster_core::datadir::rescue;
