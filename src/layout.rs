@@ -56,7 +56,8 @@ fn imports(file: &Path, text: &str) -> Vec<PathBuf> {
             } else if word.ends_with(';') {
                 group = None;
             }
-            if !path.starts_with("crate::") && !path.starts_with("super::") || path.ends_with("::") {
+            if !path.starts_with("crate::") && !path.starts_with("super::") || path.ends_with("::")
+            {
                 continue;
             }
             let mut target = module.clone();

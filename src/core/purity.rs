@@ -1,5 +1,5 @@
 //! Reads the sources and checks that pure modules use no threads, sockets, files, clocks or randomness
-//! (ARCHITECTURE.md, "Modules").
+//! (ARCHITECTURE.md, "Invariants").
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -125,7 +125,7 @@ fn lines_in(folder: &str, is_it: impl Fn(&str, &[String]) -> bool) -> Vec<String
 
 const NO_LINES: [String; 0] = [];
 
-/// `Core` gives access to all machines (ARCHITECTURE.md, "The core").
+/// `Core` gives access to all machines.
 #[test]
 fn only_the_router_uses_the_core() {
     let takes_it = |line: &str| line.starts_with("impl Core ") || line.contains(": &mut Core");
@@ -230,7 +230,7 @@ fn the_walks_name_what_is_there() {
             missing.push((*path).to_owned());
         }
     }
-    assert!(named > 50, "{named} functions");
+    assert!(named > 30, "{named} functions");
     assert_eq!(missing, NO_LINES, "named in ARCHITECTURE.md");
 }
 

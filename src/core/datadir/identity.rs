@@ -335,7 +335,7 @@ mod tests {
         ];
         for text in texts {
             let disk = MemDisk::new();
-            put(&disk, NAME, text.as_ref());
+            put(&disk, NAME, text);
             let error = make(&disk, "shop", 1).unwrap_err();
             assert!(matches!(error, IdentityError::Damaged(_)), "{error}");
         }
