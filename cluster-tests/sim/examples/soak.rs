@@ -1,8 +1,8 @@
 //! The long simulation: one seed after the other, for hours, until one fails.
 //!
-//!     cargo run --release -p packmaster-sim --example soak -- --hours 1
-//!     cargo run --release -p packmaster-sim --example soak -- --first 1000000 --seeds 1000000 --hours 2 --keep-going
-//!     cargo run --release -p packmaster-sim --example soak -- --seed 615        # one seed again, with its whole trace
+//!     cargo run -p packmaster-sim --example soak -- --hours 1
+//!     cargo run -p packmaster-sim --example soak -- --first 1000000 --seeds 1000000 --hours 2 --keep-going
+//!     cargo run -p packmaster-sim --example soak -- --seed 615        # one seed again, with its whole trace
 //!
 //! The seed alone determines a run, also the size of the cluster. The first failure ends the soak. It prints the seed,
 //! the commit of the source, the violation and the end of the trace, and writes the whole trace to a file. With
@@ -215,7 +215,7 @@ fn failed(report: &Report, short: bool, keep_trace: bool) {
         write_trace(report);
     }
     println!(
-        "  run it again: cargo run --release -p packmaster-sim --example soak -- --seed {}",
+        "  run it again: cargo run -p packmaster-sim --example soak -- --seed {}",
         report.seed
     );
 }
