@@ -36,6 +36,15 @@ const SCRIPT: &str = include_str!("page.js");
 const STYLE: &str = include_str!("page.css");
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
+/// A function that hands a request to the core, and returns its reply.
+pub(crate) trait Ask: Fn(AdminRequest) -> <Self as Ask>::Reply {
+    type Reply: Future<Output = AdminReply>;
+}
+
+impl<A: Fn(AdminRequest) -> F, F: Future<Output = AdminReply>> Ask for A {
+    type Reply = F;
+}
+
 /// The pages. `ask` sends a request to this node's core.
 ///
 /// The caller limits how long a slow reader can delay a shutdown.
@@ -111,14 +120,10 @@ pub enum NoStatus {
 }
 
 /// The answer to a question that sends clients to this node or away from it. It takes `CUT_OFF_MS` at most.
-pub(crate) async fn for_balancers<A, F>(
-    ask: A,
+pub(crate) async fn for_balancers(
+    ask: impl Ask,
     question: fn(&Status) -> Judgement,
-) -> Result<Judgement, NoStatus>
-where
-    A: Fn(AdminRequest) -> F,
-    F: Future<Output = AdminReply>,
-{
+) -> Result<Judgement, NoStatus> {
     let began = Instant::now();
     loop {
         let in_time = timeout_at(began + Duration::from_millis(CUT_OFF_MS), status(&ask)).await;
@@ -131,11 +136,7 @@ where
     }
 }
 
-async fn judge<A, F>(ask: A, judge: impl FnOnce(&Status) -> Judgement) -> Response
-where
-    A: Fn(AdminRequest) -> F,
-    F: Future<Output = AdminReply>,
-{
+async fn judge(ask: impl Ask, judge: impl FnOnce(&Status) -> Judgement) -> Response {
     yes_or_no(status(ask).await.map(|status| judge(&status)))
 }
 
@@ -151,22 +152,14 @@ fn unavailable(why: impl Display) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response()
 }
 
-async fn raw_status<A, F>(ask: A) -> Response
-where
-    A: Fn(AdminRequest) -> F,
-    F: Future<Output = AdminReply>,
-{
+async fn raw_status(ask: impl Ask) -> Response {
     match reply(ask, Verb::Status(admin::Status {})).await {
         Ok(reply) => ([(header::CONTENT_TYPE, "application/json")], reply.json).into_response(),
         Err(why) => unavailable(why),
     }
 }
 
-async fn metrics_page<A, F>(ask: A, monitor: Arc<Monitor>) -> Response
-where
-    A: Fn(AdminRequest) -> F,
-    F: Future<Output = AdminReply>,
-{
+async fn metrics_page(ask: impl Ask, monitor: Arc<Monitor>) -> Response {
     match status(ask).await {
         Ok(status) => {
             let text = monitor.metrics(Some(&status));
@@ -176,11 +169,7 @@ where
     }
 }
 
-async fn front_page<A, F>(ask: A, monitor: Arc<Monitor>, minutes: Option<u64>) -> Response
-where
-    A: Fn(AdminRequest) -> F,
-    F: Future<Output = AdminReply>,
-{
+async fn front_page(ask: impl Ask, monitor: Arc<Monitor>, minutes: Option<u64>) -> Response {
     let history = read(&ask, Verb::History(admin::History::default()));
     let settings = read(&ask, Verb::ConfigShow(admin::ConfigShow {}));
     match tokio::try_join!(status(&ask), history, settings) {
@@ -195,28 +184,16 @@ where
     }
 }
 
-pub(super) async fn status<A, F>(ask: A) -> Result<Status, NoStatus>
-where
-    A: Fn(AdminRequest) -> F,
-    F: Future<Output = AdminReply>,
-{
+pub(super) async fn status(ask: impl Ask) -> Result<Status, NoStatus> {
     read(ask, Verb::Status(admin::Status {})).await
 }
 
-async fn read<T: DeserializeOwned, A, F>(ask: A, verb: Verb) -> Result<T, NoStatus>
-where
-    A: Fn(AdminRequest) -> F,
-    F: Future<Output = AdminReply>,
-{
+async fn read<T: DeserializeOwned>(ask: impl Ask, verb: Verb) -> Result<T, NoStatus> {
     let json = reply(ask, verb).await?.json;
     serde_json::from_slice(&json).map_err(NoStatus::Unreadable)
 }
 
-async fn reply<A, F>(ask: A, verb: Verb) -> Result<AdminReply, NoStatus>
-where
-    A: Fn(AdminRequest) -> F,
-    F: Future<Output = AdminReply>,
-{
+async fn reply(ask: impl Ask, verb: Verb) -> Result<AdminReply, NoStatus> {
     let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb: Some(verb) };
     let in_time = tokio::time::timeout(ANSWER_MAX, ask(request)).await;
     let reply = in_time.map_err(|_| NoStatus::NoAnswer)?;
