@@ -54,10 +54,10 @@ impl Authority {
         let certificate = params.self_signed(&key)?;
         make_directory(directory)?;
         if directory.join("ca.key").exists() {
-            return Err(SecurityError::Invalid {
-                path: directory.to_owned(),
-                why: "there is an authority already: use it, or choose another --dir".into(),
-            });
+            return Err(SecurityError::invalid(
+                directory,
+                "there is an authority already: use it, or choose another --dir",
+            ));
         }
         write_new(&directory.join("ca.key"), &key.serialize_pem(), 0o600)?;
         write_new(&directory.join("ca.pem"), &certificate.pem(), 0o644)
@@ -123,7 +123,8 @@ impl Authority {
         let certificate = params.signed_by(&key, &self.issuer)?;
 
         // First, so that every certificate that exists can be revoked.
-        add(&self.directory.join(ISSUED), &certificate.pem())?;
+        let (issued, pem) = (self.directory.join(ISSUED), certificate.pem());
+        write(OpenOptions::new().append(true).create(true).mode(0o644), &issued, &pem)?;
         let files = certificate_of(&self.directory, role, name);
         let directory = self.directory.join(directory_name(role, name));
         make_directory(&directory)?;
@@ -132,7 +133,7 @@ impl Authority {
         }
         replace(&files.ca, &self.certificate, 0o644)?;
         replace(&files.key, &key.serialize_pem(), 0o600)?;
-        replace(&files.cert, &certificate.pem(), 0o644)?;
+        replace(&files.cert, &pem, 0o644)?;
         Ok(Made { identity, directory })
     }
 }
@@ -183,17 +184,11 @@ fn make_directory(path: &Path) -> Result<(), SecurityError> {
 }
 
 fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), SecurityError> {
-    let open = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    let written = open.and_then(|mut file: File| {
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    });
-    written.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
+    write(OpenOptions::new().write(true).create_new(true).mode(mode), path, text)
 }
 
-fn add(path: &Path, text: &str) -> Result<(), SecurityError> {
-    let open = OpenOptions::new().append(true).create(true).mode(0o644).open(path);
-    let written = open.and_then(|mut file: File| {
+fn write(options: &OpenOptions, path: &Path, text: &str) -> Result<(), SecurityError> {
+    let written = options.open(path).and_then(|mut file: File| {
         file.write_all(text.as_bytes())?;
         file.sync_all()
     });

@@ -81,10 +81,7 @@ impl Files {
             Err(Error::InvalidCertificate(CertificateError::ExpiredContext { .. }))
                 if is_present => {}
             Err(error @ Error::InvalidCertRevocationList(_)) => {
-                return Err(SecurityError::Invalid {
-                    path: self.lists(),
-                    why: words::of_own(&error),
-                });
+                return Err(SecurityError::invalid(&self.lists(), words::of_own(&error)));
             }
             Err(error) => {
                 let (why, ca) = (words::of_own(&error), self.ca.display());
@@ -92,16 +89,9 @@ impl Files {
             }
         }
         let client = verify::client(&trust, &identity.cluster, chain.clone(), key.clone_key());
-        let invalid_key = |error: Error| SecurityError::Invalid {
-            path: self.key.clone(),
-            why: words::of_own(&error),
-        };
-        let server = match is_node {
-            true => Some(
-                verify::server(trust.clients.clone(), chain.clone(), key).map_err(invalid_key)?,
-            ),
-            false => None,
-        };
+        let invalid_key = |error: Error| SecurityError::invalid(&self.key, words::of_own(&error));
+        let server = is_node.then(|| verify::server(trust.clients.clone(), chain.clone(), key));
+        let server = server.transpose().map_err(invalid_key)?;
         let (client, expires) = (client.map_err(invalid_key)?, expires(&chain[0])?);
         let certificate = chain[0].clone();
         Ok(Keys { identity, expires, is_revoked, trust, certificate, client, server })
@@ -124,10 +114,7 @@ pub fn days_until(expires: i64) -> i64 {
 pub fn trust(ca: &Path) -> Result<Trust, SecurityError> {
     let mut roots = RootCertStore::empty();
     for authority in certificates(ca)? {
-        roots.add(authority).map_err(|error| SecurityError::Invalid {
-            path: ca.to_owned(),
-            why: words::of_tls(&error),
-        })?;
+        roots.add(authority).map_err(|error| SecurityError::invalid(ca, words::of_tls(&error)))?;
     }
     let path = ca.with_file_name(LISTS);
     let lists = revocation_lists(&path)?;
@@ -146,9 +133,8 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, SecurityError>
 
 /// In place of a parser's error, which may quote the file.
 pub fn no_key(path: &Path) -> SecurityError {
-    let why =
-        "there is no valid private key in it: it must be in PEM format, without a password".into();
-    SecurityError::Invalid { path: path.to_owned(), why }
+    let why = "there is no valid private key in it: it must be in PEM format, without a password";
+    SecurityError::invalid(path, why)
 }
 
 /// Called before a key is in memory. It also keeps debuggers of the same user out of this process.
@@ -165,10 +151,9 @@ pub fn revocation_lists(
         CertificateRevocationListDer::pem_file_iter(path).and_then(|lists| lists.collect());
     match all {
         Err(pem::Error::Io(error)) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        Ok(none) if none.is_empty() => Err(SecurityError::Invalid {
-            path: path.to_owned(),
-            why: "there is no revocation list in PEM format in it".into(),
-        }),
+        Ok(none) if none.is_empty() => {
+            Err(SecurityError::invalid(path, "there is no revocation list in PEM format in it"))
+        }
         all => all.map_err(|why| unread(path, &why)),
     }
 }
@@ -178,10 +163,7 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Securit
         CertificateDer::pem_file_iter(path).and_then(|certificates| certificates.collect());
     let all = all.map_err(|why| unread(path, &why))?;
     match all.is_empty() {
-        true => Err(SecurityError::Invalid {
-            path: path.to_owned(),
-            why: "there is no certificate in it".into(),
-        }),
+        true => Err(SecurityError::invalid(path, "there is no certificate in it")),
         false => Ok(all),
     }
 }

@@ -25,7 +25,7 @@ mod tool;
 mod verify;
 mod words;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub use authority::{Authority, DAY, Made, certificate_of};
 pub use command::{Args, run};
@@ -57,4 +57,10 @@ pub enum SecurityError {
     Name(String),
     #[error("cannot make a certificate: {0}")]
     Make(#[from] rcgen::Error),
+}
+
+impl SecurityError {
+    fn invalid(path: &Path, why: impl Into<String>) -> SecurityError {
+        SecurityError::Invalid { path: path.to_owned(), why: why.into() }
+    }
 }

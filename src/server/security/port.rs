@@ -73,9 +73,8 @@ impl PortFiles {
             (Some(trust), Callers::Clients) => trust.clients.clone(),
             (Some(trust), Callers::Administrators) => trust.clients_or_anonymous.clone(),
         };
-        let server = verify::server(verifier, chain, private_key(&self.key)?).map_err(|error| {
-            SecurityError::Invalid { path: self.key.clone(), why: words::of_own(&error) }
-        })?;
+        let server = verify::server(verifier, chain, private_key(&self.key)?)
+            .map_err(|error| SecurityError::invalid(&self.key, words::of_own(&error)))?;
         Ok(Arc::new(Loaded { server, trust, expires, stamp }))
     }
 }

@@ -104,9 +104,8 @@ impl Authority {
         let path = self.directory.join(LISTS);
         let mut revoked = Vec::new();
         for list in revocation_lists(&path)? {
-            let (_, list) = x509_parser::parse_x509_crl(&list).map_err(|why| {
-                SecurityError::Invalid { path: path.clone(), why: why.to_string() }
-            })?;
+            let (_, list) = x509_parser::parse_x509_crl(&list)
+                .map_err(|why| SecurityError::invalid(&path, why.to_string()))?;
             revoked.extend(list.iter_revoked_certificates().map(|it| RevokedCertParams {
                 serial_number: SerialNumber::from_slice(it.raw_serial()),
                 revocation_time: it.revocation_date.to_datetime(),
