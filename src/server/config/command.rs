@@ -35,18 +35,9 @@ enum Verb {
 /// Exit status: 0 if the file is valid, otherwise 1.
 pub fn run(args: Args) -> ExitCode {
     match args.verb {
-        Verb::Example => {
-            // The reader may close the pipe early (`| head`).
-            match std::io::stdout().write_all(EXAMPLE.as_bytes()) {
-                Ok(()) => ExitCode::SUCCESS,
-                Err(_) => ExitCode::FAILURE,
-            }
-        }
+        Verb::Example => print(EXAMPLE),
         Verb::Single(options) => match single::write(&options) {
-            Ok(text) => match std::io::stdout().write_all(text.as_bytes()) {
-                Ok(()) => ExitCode::SUCCESS,
-                Err(_) => ExitCode::FAILURE,
-            },
+            Ok(text) => print(&text),
             Err(error) => fail("packmaster", error),
         },
         Verb::Check { file, overrides } => match Config::load(&file, &overrides) {
@@ -77,4 +68,9 @@ pub fn run(args: Args) -> ExitCode {
             Err(error) => fail("packmaster", error),
         },
     }
+}
+
+/// Not `print!`, which panics if the reader has left.
+fn print(text: &str) -> ExitCode {
+    ExitCode::from(u8::from(std::io::stdout().write_all(text.as_bytes()).is_err()))
 }

@@ -182,9 +182,10 @@ impl Config {
 }
 
 /// The form in which a command prints its answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Output {
     /// For people
+    #[default]
     Table,
     /// For scripts
     Json,
@@ -196,15 +197,13 @@ impl Member {
         packmaster_proto::control::Member {
             id: self.id.0,
             name: self.name.clone(),
-            disk_uuid: Default::default(),
             durus: self.durus.clone(),
             peer: self.peer.clone(),
             http: self.http.clone(),
             role: self.role.name().into(),
             priority: self.priority,
             may_be_master: self.may_be_master,
-            moved: false,
-            configured: None,
+            ..Default::default()
         }
     }
 }

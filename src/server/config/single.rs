@@ -5,6 +5,7 @@
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
+use super::check::invalid;
 use super::{
     Config, ConfigError, OneOrMore, RawConfig, RawLimits, RawListen, RawLog, RawMember, RawUnix,
     host_and_port,
@@ -102,10 +103,9 @@ fn raw(options: &Single) -> Result<RawConfig, ConfigError> {
         None => file.with_extension("packmaster"),
     };
     let port_of = |plus: u16, key: &str| {
-        let port = options.port.checked_add(plus).ok_or_else(|| ConfigError::Invalid {
-            key: key.to_string(),
-            why: format!("port {} + {plus} is above 65535: give --{key} HOST:PORT", options.port),
-        });
+        let why =
+            || format!("port {} + {plus} is above 65535: give --{key} HOST:PORT", options.port);
+        let port = options.port.checked_add(plus).ok_or_else(|| invalid(key, why()));
         port.map(|port| format!("{HOST}:{port}"))
     };
     let durus = match options.address.is_empty() {
@@ -155,8 +155,7 @@ fn raw(options: &Single) -> Result<RawConfig, ConfigError> {
 
 /// The node may be started in any directory.
 fn absolute(key: &str, path: &Path) -> Result<PathBuf, ConfigError> {
-    std::path::absolute(path)
-        .map_err(|error| ConfigError::Invalid { key: key.to_string(), why: error.to_string() })
+    std::path::absolute(path).map_err(|error| invalid(key, error.to_string()))
 }
 
 fn tcp(host: &str, port: u16) -> String {

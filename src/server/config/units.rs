@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use packmaster_core::types::parse_bytes;
+use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Error, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -97,12 +98,8 @@ impl<'de> Deserialize<'de> for OneOrMore {
                 Ok(OneOrMore(vec![text.to_string()]))
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<OneOrMore, A::Error> {
-                let mut all = Vec::new();
-                while let Some(one) = from.next_element()? {
-                    all.push(one);
-                }
-                Ok(OneOrMore(all))
+            fn visit_seq<A: SeqAccess<'de>>(self, from: A) -> Result<OneOrMore, A::Error> {
+                Vec::deserialize(SeqAccessDeserializer::new(from)).map(OneOrMore)
             }
         }
         from.deserialize_any(Read)
