@@ -294,10 +294,8 @@ impl Reader {
 
     fn build(&mut self, state: Id) -> Option<()> {
         let top = self.top()?;
-        match &mut self.values[top] {
-            Value::Object { states, .. } => states.push(state),
-            _ => return None,
-        }
+        let Value::Object { states, .. } = &mut self.values[top] else { return None };
+        states.push(state);
         Some(())
     }
 
@@ -425,8 +423,7 @@ impl Reader {
 }
 
 fn pairs(values: Vec<Id>) -> Vec<(Id, Id)> {
-    let mut values = values.into_iter();
-    std::iter::from_fn(|| Some((values.next()?, values.next()?))).collect()
+    values.as_chunks().0.iter().map(|&[key, value]| (key, value)).collect()
 }
 
 /// An integer of any length: two's complement, little-endian.

@@ -1,9 +1,13 @@
 //! Short forms of calls to the standard library that all parts of the shell make.
 
 use std::fmt::Display;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
+
+use packmaster_core::storage::DiskError;
 
 /// Locks a mutex whose value stays valid if a thread panics. The log, for one, must still work after a panic.
 pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -19,4 +23,16 @@ pub fn wall_us() -> u64 {
 pub fn fail(command: &str, error: impl Display) -> ExitCode {
     eprintln!("{command}: {error}");
     ExitCode::FAILURE
+}
+
+/// The path with `suffix` appended to its last name.
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// The failure of `verb` on the file `name`.
+pub fn disk_error(verb: &'static str, name: &str, source: io::Error) -> DiskError {
+    DiskError::Io { verb, name: name.to_owned(), source }
 }

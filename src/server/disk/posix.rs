@@ -69,6 +69,7 @@ enum Rules {
 }
 
 /// State that the disk and its open files share.
+#[derive(Default)]
 struct Shared {
     root: PathBuf,
     table: Mutex<Table>,
@@ -105,15 +106,7 @@ impl PosixDisk {
     /// The directory must exist. Files are opened for reading and writing, and locked against other processes.
     pub fn new(root: impl Into<PathBuf>) -> PosixDisk {
         let root: PathBuf = root.into();
-        let shared = Shared {
-            root: root.clone(),
-            table: Mutex::default(),
-            closed: Condvar::new(),
-            syncing: Mutex::default(),
-            #[cfg(test)]
-            hook: std::sync::OnceLock::new(),
-        };
-        let shared = Arc::new(shared);
+        let shared = Arc::new(Shared { root: root.clone(), ..Shared::default() });
         PosixDisk { root, read_only: false, writes_behind: false, rules: Rules::Umask, shared }
     }
 

@@ -14,6 +14,8 @@ use std::thread::JoinHandle;
 
 use packmaster_core::storage::{DiskError, DiskFile};
 
+use crate::system::disk_error;
+
 /// Number of writes that may wait in addition to the one in progress.
 const WAITING_MAX: usize = 1;
 /// A file whose writes are executed by another thread.
@@ -24,6 +26,8 @@ pub(super) struct WriteBehind {
 }
 
 struct Writer {
+    /// The name of the file, for errors.
+    name: String,
     /// None after an error or the end.
     tasks: Option<SyncSender<Task>>,
     /// None after its error was returned.
@@ -50,8 +54,10 @@ impl WriteBehind {
         let thread = std::thread::Builder::new()
             .name("behind".to_owned())
             .spawn(move || work(&*written, received, freed))
-            .map_err(|source| io_error("write", &*file, source))?;
-        let writer = Writer { tasks: Some(tasks), thread: Some(thread), free, pending: false };
+            .map_err(|source| disk_error("write", file.name(), source))?;
+        let name = file.name().to_owned();
+        let writer =
+            Writer { name, tasks: Some(tasks), thread: Some(thread), free, pending: false };
         Ok(WriteBehind { file, writer: Mutex::new(writer) })
     }
 
@@ -63,7 +69,7 @@ impl WriteBehind {
     fn flush(&self, verb: &'static str) -> Result<(), DiskError> {
         let mut writer = self.writer();
         if writer.pending {
-            writer.ask(verb, &*self.file, Task::Flush)?;
+            writer.ask(verb, Task::Flush)?;
             writer.pending = false;
         }
         Ok(())
@@ -71,15 +77,10 @@ impl WriteBehind {
 }
 
 impl Writer {
-    fn give(
-        &mut self,
-        verb: &'static str,
-        file: &dyn DiskFile,
-        task: Task,
-    ) -> Result<(), DiskError> {
+    fn give(&mut self, verb: &'static str, task: Task) -> Result<(), DiskError> {
         match self.tasks.as_ref().map(|tasks| tasks.send(task)) {
             Some(Ok(())) => Ok(()),
-            _ => Err(self.error(verb, file)),
+            _ => Err(self.error(verb)),
         }
     }
 
@@ -87,23 +88,26 @@ impl Writer {
     fn ask(
         &mut self,
         verb: &'static str,
-        file: &dyn DiskFile,
         task: impl FnOnce(Sender<()>) -> Task,
     ) -> Result<(), DiskError> {
         let (answer, answered) = channel();
-        self.give(verb, file, task(answer))?;
-        answered.recv().map_err(|_| self.error(verb, file))
+        self.give(verb, task(answer))?;
+        answered.recv().map_err(|_| self.error(verb))
     }
 
     /// The error that has ended the thread.
-    fn error(&mut self, verb: &'static str, file: &dyn DiskFile) -> DiskError {
+    fn error(&mut self, verb: &'static str) -> DiskError {
         self.tasks = None;
         // Later reads must come here again, to get an error.
         self.pending = true;
         let first = self.thread.take().map(|thread| thread.join().expect("a write panicked"));
         match first {
             Some(Err(error)) => error,
-            _ => io_error(verb, file, io::Error::other("an earlier write of this file failed")),
+            _ => disk_error(
+                verb,
+                &self.name,
+                io::Error::other("an earlier write of this file failed"),
+            ),
         }
     }
 }
@@ -161,7 +165,7 @@ impl DiskFile for WriteBehind {
         bytes.clear();
         bytes.extend_from_slice(data);
         writer.pending = true;
-        writer.give("write", &*self.file, Task::Write(offset, bytes))
+        writer.give("write", Task::Write(offset, bytes))
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
@@ -171,7 +175,7 @@ impl DiskFile for WriteBehind {
 
     fn sync(&self) -> Result<(), DiskError> {
         let mut writer = self.writer();
-        writer.ask("sync", &*self.file, Task::Sync)?;
+        writer.ask("sync", Task::Sync)?;
         writer.pending = false;
         Ok(())
     }
@@ -184,10 +188,6 @@ impl Drop for WriteBehind {
         writer.tasks = None;
         let _ = writer.thread.take().map(JoinHandle::join);
     }
-}
-
-fn io_error(verb: &'static str, file: &dyn DiskFile, source: io::Error) -> DiskError {
-    DiskError::Io { verb, name: file.name().to_owned(), source }
 }
 
 #[cfg(test)]
@@ -213,7 +213,7 @@ mod tests {
             let mut done = self.done.lock().unwrap();
             done.push(what);
             match done.len() == self.fails_at {
-                true => Err(io_error(what, self, io::Error::other("no room"))),
+                true => Err(disk_error(what, self.name(), io::Error::other("no room"))),
                 false => Ok(()),
             }
         }

@@ -36,6 +36,7 @@ pub struct Admission {
     rules: [Rule; 3],
 }
 
+#[derive(Default)]
 struct Rule {
     networks: Networks,
     denied: AtomicU64,
@@ -46,12 +47,7 @@ struct Rule {
 
 impl Admission {
     pub fn new(allow: &Allow, log: Logger) -> Admission {
-        let rule = |networks: &Networks| Rule {
-            networks: networks.clone(),
-            denied: AtomicU64::new(0),
-            lines: Seldom::default(),
-            tls_lines: Seldom::default(),
-        };
+        let rule = |networks: &Networks| Rule { networks: networks.clone(), ..Rule::default() };
         Admission { log, rules: [rule(&allow.durus), rule(&allow.peer), rule(&allow.http)] }
     }
 

@@ -11,7 +11,7 @@ use packmaster_core::durus::TRANSACTION_BYTES_MOST;
 pub use packmaster_proto::admin::ADMIN_BYTES_MAX;
 use packmaster_proto::control::Lane;
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Greatest length of a hello.
 pub const HELLO_BYTES_MAX: u32 = 4 << 10;
@@ -52,6 +52,18 @@ pub fn encode(message: &impl Message, out: &mut BytesMut) {
     out.reserve(4 + len);
     out.put_u32(u32::try_from(len).expect("we make no message of 4 GiB"));
     message.encode(out).expect("a BytesMut grows");
+}
+
+/// Writes one message as a frame, and flushes the stream.
+pub(crate) async fn send(
+    to: &mut (impl AsyncWrite + Unpin),
+    message: &impl Message,
+) -> io::Result<()> {
+    let mut out = BytesMut::new();
+    encode(message, &mut out);
+    to.write_all(&out).await?;
+    // TLS may have encrypted the message without sending all of it.
+    to.flush().await
 }
 
 /// Decodes the message in a frame.

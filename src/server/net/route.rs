@@ -7,7 +7,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::net::{TcpStream, lookup_host};
@@ -15,6 +15,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use super::sockets::tune;
+use crate::system::lock;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Time before the next address is tried as well.
@@ -89,9 +90,10 @@ impl Route {
 
     pub async fn connect(&self) -> Result<TcpStream, Failure> {
         let mut addresses = self.addresses().await?;
-        addresses.sort_by_key(|address| self.state().mute.iter().position(|mute| mute == address));
+        addresses
+            .sort_by_key(|address| lock(&self.state).mute.iter().position(|mute| mute == address));
         let (stream, address) = first_of(addresses).await?;
-        self.state().good = Some(address);
+        lock(&self.state).good = Some(address);
         Ok(stream)
     }
 
@@ -114,7 +116,7 @@ impl Route {
 
     /// There was no hello on the last connection.
     pub fn is_mute(&self) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let Some(address) = state.good.take() else { return };
         state.mute.retain(|mute| *mute != address);
         state.mute.push(address);
@@ -125,7 +127,7 @@ impl Route {
 
     /// The peer answered on the last connection.
     pub fn is_right(&self) {
-        self.state().mute.clear();
+        lock(&self.state).mute.clear();
     }
 
     async fn addresses(&self) -> Result<Vec<SocketAddr>, Failure> {
@@ -133,7 +135,7 @@ impl Route {
             return Ok(vec![address]);
         }
         let (look_up, good) = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             (state.look_up.take(), state.good)
         };
         let mut look_up = look_up.unwrap_or_else(|| {
@@ -144,7 +146,7 @@ impl Route {
         let found = match timeout(patience, &mut look_up).await {
             Ok(found) => found.expect("a look-up does not panic"),
             Err(_) => {
-                self.state().look_up = Some(look_up);
+                lock(&self.state).look_up = Some(look_up);
                 Err(io::Error::other(format!("no name server has answered within {patience:?}")))
             }
         };
@@ -154,10 +156,6 @@ impl Route {
             (Ok(_), None) => Err(Failure::Other("its name has no address".into())),
             (Err(error), None) => Err(Failure::Other(format!("cannot resolve its name: {error}"))),
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("a thread panicked while it held a peer's addresses")
     }
 }
 
@@ -249,12 +247,12 @@ mod tests {
         let good = there.local_addr().unwrap();
         let route = Route::new(&format!("localhost:{}", good.port()));
         route.connect().await.unwrap();
-        assert_eq!(route.state().good, Some(good));
+        assert_eq!(lock(&route.state).good, Some(good));
         // Simulates a name server that no longer answers.
-        route.state().look_up = Some(tokio::spawn(std::future::pending()));
+        lock(&route.state).look_up = Some(tokio::spawn(std::future::pending()));
         let began = Instant::now();
         route.connect().await.unwrap();
-        assert!(began.elapsed() >= LOOK_UP_BESIDE && route.state().look_up.is_some());
+        assert!(began.elapsed() >= LOOK_UP_BESIDE && lock(&route.state).look_up.is_some());
         let unknown = Route::new("no.such.name.invalid:1");
         let Err(Failure::Other(why)) = unknown.connect().await else { panic!("it has no address") };
         assert!(why.starts_with("cannot resolve its name"), "{why}");

@@ -100,28 +100,16 @@ fn remove_stale(path: &Path) -> Result<(), UnixError> {
 }
 
 fn user(name: &str) -> Result<u32, UnixError> {
-    let found = || Ok(User::from_name(name)?.map(|user| user.uid.as_raw()));
-    number_of(name, found, ("owner", "user", "/etc/passwd"))
+    // Unknown if the name does not exist, or if the user database cannot be read.
+    let found = name.parse().ok().or_else(|| Some(User::from_name(name).ok()??.uid.as_raw()));
+    let name = name.to_owned();
+    found.ok_or(UnixError::Unknown { key: "owner", what: "user", name, file: "/etc/passwd" })
 }
 
 fn group(name: &str) -> Result<u32, UnixError> {
-    let found = || Ok(Group::from_name(name)?.map(|group| group.gid.as_raw()));
-    number_of(name, found, ("group", "group", "/etc/group"))
-}
-
-fn number_of(
-    name: &str,
-    found: impl Fn() -> Result<Option<u32>, nix::errno::Errno>,
-    (key, what, file): (&'static str, &'static str, &'static str),
-) -> Result<u32, UnixError> {
-    if let Ok(number) = name.parse() {
-        return Ok(number);
-    }
-    match found() {
-        Ok(Some(number)) => Ok(number),
-        // The name does not exist, or the user database cannot be read.
-        Ok(None) | Err(_) => Err(UnixError::Unknown { key, what, name: name.to_string(), file }),
-    }
+    let found = name.parse().ok().or_else(|| Some(Group::from_name(name).ok()??.gid.as_raw()));
+    let name = name.to_owned();
+    found.ok_or(UnixError::Unknown { key: "group", what: "group", name, file: "/etc/group" })
 }
 
 #[cfg(test)]

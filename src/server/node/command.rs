@@ -55,6 +55,7 @@ use crate::runtime::run_loop::Clock;
 use crate::runtime::threads::RaftStore;
 use crate::runtime::{STOP_WITHIN, systemd, threads, whereabouts};
 use crate::security::{Guard, SecurityError};
+use crate::system::disk_error;
 use crate::telemetry::metrics::{self, Exposition};
 use crate::telemetry::monitor::Monitor;
 use crate::telemetry::{self, Logging, TelemetryError};
@@ -501,11 +502,7 @@ impl RaftStore for RaftLog {
 fn raft_log_error(error: RaftLogError) -> DiskError {
     match error {
         RaftLogError::Disk(error) => error,
-        other => DiskError::Io {
-            verb: "append to",
-            name: "the Raft log".into(),
-            source: io::Error::other(other),
-        },
+        other => disk_error("append to", "the Raft log", io::Error::other(other)),
     }
 }
 

@@ -72,7 +72,9 @@ pub fn when_there_is_space<T, E: NeedsSpace>(
             );
             warn!(log, "{}", word; "why" => &why);
             systemd::waiting(&word);
-            waiting = Some(Waiting::begin(config, word, log));
+            let pages = serve_word(config, word, log)
+                .inspect_err(|why| info!(log, "no pages while waiting"; "why" => %why));
+            waiting = Some(Waiting { pages: pages.ok() });
         }
         std::thread::sleep(POLL_EVERY);
     }
@@ -81,15 +83,6 @@ pub fn when_there_is_space<T, E: NeedsSpace>(
 /// The pages of a waiting process. Dropping this closes them.
 struct Waiting {
     pages: Option<Runtime>,
-}
-
-impl Waiting {
-    fn begin(config: &Config, word: String, log: &Logger) -> Waiting {
-        let pages = serve_word(config, word, log);
-        let pages =
-            pages.inspect_err(|why| info!(log, "no pages while waiting"; "why" => %why)).ok();
-        Waiting { pages }
-    }
 }
 
 impl Drop for Waiting {

@@ -208,10 +208,7 @@ fn write(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<PathBuf> {
         ));
     }
     let dir = data.join("recordings");
-    DirBuilder::new()
-        .mode(0o700)
-        .create(&dir)
-        .or_else(|error| if dir.is_dir() { Ok(()) } else { Err(error) })?;
+    DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
     // The name is fixed, so that processes that end meanwhile leave only one such file.
     let _ = std::fs::remove_file(dir.join(format!("{name}.new")));
     let mut file =

@@ -4,12 +4,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use bytes::BytesMut;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::versions;
 use packmaster_proto::control::{Hello, Lane};
 use slog::{Logger, info, warn};
-use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -168,11 +166,9 @@ impl Dialer {
     }
 
     async fn greet(&self, frames: &mut FrameReader<Socket>) -> Result<Option<Hello>, FrameError> {
-        let (cluster, lane, mut out) =
-            (self.cluster.clone(), Lane::Requests.into(), BytesMut::new());
-        frame::encode(&Hello { cluster, lane, proxy: true, ..versions::hello() }, &mut out);
-        frames.stream().write_all(&out).await?;
-        frames.stream().flush().await?;
+        let (cluster, lane) = (self.cluster.clone(), Lane::Requests.into());
+        frame::send(frames.stream(), &Hello { cluster, lane, proxy: true, ..versions::hello() })
+            .await?;
         frames.next(ADMIN_BYTES_MAX).await?.map(|frame| frame::decode("hello", frame)).transpose()
     }
 }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::dial::Dialer;
 use crate::config::{DurusAddress, ProxyConfig};
 use crate::node::clients::proxy_link::ProxyLinks;
+use crate::system::with_suffix;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -136,10 +137,4 @@ impl MembersFile {
         file.sync_all()?;
         fs::rename(new, self.path)
     }
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }

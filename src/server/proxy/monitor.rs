@@ -22,7 +22,7 @@ use super::handover::Handover;
 use crate::net::{ACCEPT_PAUSE, bind};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::clients::connections::DurusPort;
-use crate::runtime::run_loop::Clock;
+use crate::system::wall_us;
 use crate::telemetry::metrics::{Exposition, process};
 
 /// The name of each proxy's socket begins with this. It needs no configuration, and vanishes with its process.
@@ -56,13 +56,7 @@ impl Monitor {
         port: Arc<DurusPort>,
         listeners: Vec<String>,
     ) -> Arc<Monitor> {
-        Arc::new(Monitor {
-            gateway,
-            dialer,
-            port,
-            listeners,
-            started_wall_us: Clock::start().now().wall_us,
-        })
+        Arc::new(Monitor { gateway, dialer, port, listeners, started_wall_us: wall_us() })
     }
 
     /// Fails if the core does not answer.

@@ -157,8 +157,7 @@ impl Report {
         let rows: Vec<[String; 5]> = shown.map(|object| object.row()).collect();
         let hidden = (self.affected + self.may_be_affected).saturating_sub(rows.len() as u64);
         table.add_rows(rows);
-        text +=
-            &table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n");
+        text += &table.trim_fmt();
         if hidden > 0 {
             let _ = write!(text, "\n and {hidden} more: see --output json");
         }

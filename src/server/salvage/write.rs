@@ -25,12 +25,8 @@ impl Plan {
         name: &str,
         generation: Generation,
     ) -> Result<Chain, DiskError> {
-        let written = self.write_to(disk.create(name)?, generation);
-        if written.is_err() {
-            // An incomplete file would only take space.
-            let _ = disk.remove(name);
-        }
-        written
+        // An incomplete file would only take space.
+        self.write_to(disk.create(name)?, generation).inspect_err(|_| _ = disk.remove(name))
     }
 
     /// The greatest oid of the new file.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use packmaster_core::node::io::Input;
@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use crate::node::clients::client_names::ClientNames;
 use crate::node::datadir::salvage::Desk;
 use crate::runtime::reactor::InputSender;
+use crate::system::lock;
 use crate::telemetry::monitor::Monitor;
 
 /// The core normally answers much earlier, if only with an error. This limit is for a core that hangs.
@@ -39,13 +40,7 @@ struct Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.inner.waiting().remove(&self.request);
-    }
-}
-
-impl Inner {
-    fn waiting(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<AdminReply>>> {
-        self.waiting.lock().expect("a thread panicked while it held the gateway")
+        lock(&self.inner.waiting).remove(&self.request);
     }
 }
 
@@ -91,7 +86,7 @@ impl AdminGateway {
         let id = message.id;
         let is_top = matches!(message.verb, Some(Verb::Top(_)));
         let (answer, answered) = oneshot::channel();
-        self.0.waiting().insert(request, answer);
+        lock(&self.0.waiting).insert(request, answer);
         let _waiting = Waiting { inner: self.0.clone(), request };
         self.0.to_core.put(Input::Admin { request, message });
         match timeout(within, answered).await {
@@ -112,7 +107,7 @@ impl AdminGateway {
 
     /// Takes the core's answer. The sender of the request may no longer wait.
     pub fn answer(&self, request: u64, reply: AdminReply) {
-        let waiting = self.0.waiting().remove(&request);
+        let waiting = lock(&self.0.waiting).remove(&request);
         if let Some(answer) = waiting {
             // Fails if the sender has just stopped waiting.
             let _ = answer.send(reply);
@@ -126,7 +121,7 @@ impl AdminGateway {
 
     /// Ends all waits at shutdown.
     pub fn close(&self) {
-        self.0.waiting().clear();
+        lock(&self.0.waiting).clear();
     }
 }
 
@@ -150,6 +145,6 @@ mod tests {
         let request = AdminRequest { id: 5, ..AdminRequest::default() };
         let reply = gateway.ask_within(request, Duration::from_millis(1)).await;
         assert_eq!((reply.id, reply.outcome()), (5, Outcome::Unknown));
-        assert!(gateway.0.waiting().is_empty());
+        assert!(lock(&gateway.0.waiting).is_empty());
     }
 }

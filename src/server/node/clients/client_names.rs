@@ -1,12 +1,14 @@
 //! Where each Durus client comes from. The core knows only numbers, so the shell completes its answers to `ctl top`.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use packmaster_core::admin::data_reply;
 use packmaster_core::admin::top::NodeTop;
 use packmaster_core::types::ConnId;
 use packmaster_proto::admin::AdminReply;
+
+use crate::system::lock;
 
 #[derive(Clone, Default)]
 pub struct ClientNames(Arc<Mutex<HashMap<ConnId, String>>>);
@@ -16,18 +18,18 @@ pub struct Named<'a>(&'a ClientNames, ConnId);
 
 impl Drop for Named<'_> {
     fn drop(&mut self) {
-        self.0.table().remove(&self.1);
+        lock(&self.0.0).remove(&self.1);
     }
 }
 
 impl ClientNames {
     pub fn enter(&self, conn: ConnId, from: &str) -> Named<'_> {
-        self.table().insert(conn, from.to_owned());
+        lock(&self.0).insert(conn, from.to_owned());
         Named(self, conn)
     }
 
     pub fn of(&self, conn: ConnId) -> Option<String> {
-        self.table().get(&conn).cloned()
+        lock(&self.0).get(&conn).cloned()
     }
 
     /// A refusal stays as it is.
@@ -37,9 +39,5 @@ impl ClientNames {
             client.from = self.of(ConnId(client.connection));
         }
         data_reply(reply.id, &top)
-    }
-
-    fn table(&self) -> MutexGuard<'_, HashMap<ConnId, String>> {
-        self.0.lock().expect("a thread panicked while it held the names of clients")
     }
 }

@@ -12,7 +12,7 @@
 use std::collections::{HashMap, HashSet};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -30,6 +30,7 @@ use crate::net::bind::Stream;
 use crate::net::sockets::StopSeen;
 use crate::runtime::reactor;
 use crate::runtime::reactor::{InputSender, ReadStatus, Source, SourceId};
+use crate::system::lock;
 
 /// Short answers are collected up to this length in bytes and sent with one write.
 const COLLECT_BYTES: usize = 64 << 10;
@@ -54,6 +55,7 @@ struct Client {
 }
 
 /// Data that waits to be sent to one client.
+#[derive(Default)]
 struct Unsent {
     bytes: AtomicUsize,
     bytes_max: usize,
@@ -159,7 +161,7 @@ impl Replies {
             return;
         }
         self.places.clear();
-        let table = self.clients.table();
+        let table = lock(&self.clients.0);
         for (conn, parts) in self.waiting.drain(..) {
             if let Some(client) = table.get(&conn) {
                 client.send(parts);
@@ -169,7 +171,7 @@ impl Replies {
 
     /// Sets whether to read more from the client.
     pub fn read(&mut self, conn: ConnId, on: bool) {
-        if let Some(client) = self.clients.table().get(&conn) {
+        if let Some(client) = lock(&self.clients.0).get(&conn) {
             client.unread.store(!on, Ordering::Relaxed);
             if on {
                 self.to_core.resume(client.source);
@@ -180,7 +182,7 @@ impl Replies {
     /// Tells the core when everything that was sent to this client so far is out.
     pub fn drain(&mut self, conn: ConnId) {
         self.flush();
-        let table = self.clients.table();
+        let table = lock(&self.clients.0);
         if let Some(client) = table.get(&conn) {
             client.unsent.drain_asked.store(true, Ordering::SeqCst);
             if client.unsent.is_drained() {
@@ -206,7 +208,7 @@ impl Replies {
 impl Clients {
     /// The clients for which the kernel has not taken everything yet.
     pub fn unflushed(&self) -> HashSet<ConnId> {
-        let table = self.table();
+        let table = lock(&self.0);
         table
             .iter()
             .filter(|(_, it)| it.unsent.bytes.load(Ordering::SeqCst) > 0)
@@ -216,11 +218,11 @@ impl Clients {
 
     /// With the name of its listener.
     pub fn socket(&self, conn: ConnId) -> Option<(Arc<Stream>, Arc<str>)> {
-        self.table().get(&conn).map(|it| (it.stream.clone(), it.listener.clone()))
+        lock(&self.0).get(&conn).map(|it| (it.stream.clone(), it.listener.clone()))
     }
 
     fn close(&self, conn: ConnId, closing: Closing) {
-        if let Some(client) = self.table().get(&conn) {
+        if let Some(client) = lock(&self.0).get(&conn) {
             if closing.limit == Some(limits::SESSION_BYTES_MAX) {
                 return client.unsent.overflow(closing.reason);
             }
@@ -229,11 +231,7 @@ impl Clients {
     }
 
     pub(in crate::node) fn close_all(&self) {
-        self.table().clear();
-    }
-
-    fn table(&self) -> MutexGuard<'_, HashMap<ConnId, Client>> {
-        self.0.lock().expect("a thread panicked while it held the table of clients")
+        lock(&self.0).clear();
     }
 }
 
@@ -302,7 +300,7 @@ impl DurusPort {
                 Err(_) => self.interrupt.notify_waiters(),
             }
         };
-        while self.clients.table().len() < self.quota.taken() + self.surplus.taken() {
+        while lock(&self.clients.0).len() < self.quota.taken() + self.surplus.taken() {
             sleep(LOOK).await;
         }
         paused
@@ -346,13 +344,7 @@ async fn converse(
     listener: Arc<str>,
 ) -> End {
     let (queue, queued) = unbounded_channel();
-    let unsent = Arc::new(Unsent {
-        bytes: AtomicUsize::new(0),
-        bytes_max: port.session_bytes_max,
-        drain_asked: AtomicBool::new(false),
-        full: Notify::new(),
-        full_why: OnceLock::new(),
-    });
+    let unsent = Arc::new(Unsent { bytes_max: port.session_bytes_max, ..Unsent::default() });
     let stream = Arc::new(stream);
     let (source, unread) = (port.to_core.number(), Arc::new(AtomicBool::new(false)));
     let finished = Arc::new(AtomicBool::new(false));
@@ -366,7 +358,7 @@ async fn converse(
     };
     {
         // Whoever finds the client in the table knows that the core was told of it.
-        let mut table = port.clients.table();
+        let mut table = lock(&port.clients.0);
         table.insert(conn, client);
         port.to_core.put(Input::ClientOpened { conn, access });
     }
@@ -379,12 +371,13 @@ async fn converse(
         says_end: Some(says_end),
     };
     let attached = port.to_core.attach_as(source, Box::new(heard));
+    let writing = Writing { port, conn, stream: &stream, unsent: &unsent };
     let ended = tokio::select! {
-        ended = write_all(port, conn, queued, &stream, &unsent, &finished) => ended,
+        ended = writing.write_all(queued, &finished) => ended,
         Ok(ended) = end_said => ended,
         () = unsent.full.notified() => End::Full(unsent.full_why.get().cloned().unwrap_or_default()),
     };
-    port.clients.table().remove(&conn);
+    lock(&port.clients.0).remove(&conn);
     drop(attached);
     port.to_core.put(Input::ClientClosed { conn });
     ended
@@ -444,77 +437,70 @@ enum End {
     Full(String),
 }
 
-async fn write_all(
-    port: &DurusPort,
+/// The sending side of one client's connection.
+struct Writing<'a> {
+    port: &'a DurusPort,
     conn: ConnId,
-    queued: UnboundedReceiver<Outgoing>,
-    stream: &Stream,
-    unsent: &Unsent,
-    finished: &AtomicBool,
-) -> End {
-    let end = match write_queued(port, conn, queued, stream, unsent).await {
-        Ok(End::Closed(Closing { limit: None, .. })) if finished.load(Ordering::Relaxed) => {
-            End::Left
-        }
-        Ok(end) => end,
-        Err(end) => return end,
-    };
-    // Only after the reason is known, since the client closes its side when it sees this.
-    stream.shutdown();
-    end
+    stream: &'a Stream,
+    unsent: &'a Unsent,
 }
 
-/// Returns `Ok` if everything was sent.
-async fn write_queued(
-    port: &DurusPort,
-    conn: ConnId,
-    mut queued: UnboundedReceiver<Outgoing>,
-    stream: &Stream,
-    unsent: &Unsent,
-) -> Result<End, End> {
-    let mut collected = BytesMut::new();
-    while let Some(first) = queued.recv().await {
-        let mut next = Some(first);
-        while let Some(outgoing) = next {
-            match outgoing {
-                Outgoing::Data(bytes) if collected.len() + bytes.len() > COLLECT_BYTES => {
-                    push(port, conn, stream, &collected, unsent).await?;
-                    collected.clear();
-                    // Long data is sent without copying.
-                    push(port, conn, stream, &bytes, unsent).await?;
-                }
-                Outgoing::Data(bytes) => collected.extend_from_slice(&bytes),
-                Outgoing::Close(closing) => {
-                    push(port, conn, stream, &collected, unsent).await?;
-                    return Ok(End::Closed(closing));
-                }
+impl Writing<'_> {
+    async fn write_all(&self, queued: UnboundedReceiver<Outgoing>, finished: &AtomicBool) -> End {
+        let end = match self.write_queued(queued).await {
+            Ok(End::Closed(Closing { limit: None, .. })) if finished.load(Ordering::Relaxed) => {
+                End::Left
             }
-            next = queued.try_recv().ok();
-        }
-        push(port, conn, stream, &collected, unsent).await?;
-        // An idle client uses no buffer.
-        collected = BytesMut::new();
+            Ok(end) => end,
+            Err(end) => return end,
+        };
+        // Only after the reason is known, since the client closes its side when it sees this.
+        self.stream.shutdown();
+        end
     }
-    Ok(End::Left)
-}
 
-async fn push(
-    port: &DurusPort,
-    conn: ConnId,
-    stream: &Stream,
-    mut bytes: &[u8],
-    unsent: &Unsent,
-) -> Result<(), End> {
-    while !bytes.is_empty() {
-        let written = timeout(port.stalled, stream.write(bytes)).await.map_err(|_| End::Stalled)?;
-        let written = written.map_err(|error| End::Lost(error.to_string()))?;
-        bytes = &bytes[written..];
-        unsent.bytes.fetch_sub(written, Ordering::SeqCst);
-        if unsent.is_drained() {
-            port.to_core.put(Input::ClientDrained { conn });
+    /// Returns `Ok` if everything was sent.
+    async fn write_queued(&self, mut queued: UnboundedReceiver<Outgoing>) -> Result<End, End> {
+        let mut collected = BytesMut::new();
+        while let Some(first) = queued.recv().await {
+            let mut next = Some(first);
+            while let Some(outgoing) = next {
+                match outgoing {
+                    Outgoing::Data(bytes) if collected.len() + bytes.len() > COLLECT_BYTES => {
+                        self.push(&collected).await?;
+                        collected.clear();
+                        // Long data is sent without copying.
+                        self.push(&bytes).await?;
+                    }
+                    Outgoing::Data(bytes) => collected.extend_from_slice(&bytes),
+                    Outgoing::Close(closing) => {
+                        self.push(&collected).await?;
+                        return Ok(End::Closed(closing));
+                    }
+                }
+                next = queued.try_recv().ok();
+            }
+            self.push(&collected).await?;
+            // An idle client uses no buffer.
+            collected = BytesMut::new();
         }
+        Ok(End::Left)
     }
-    Ok(())
+
+    async fn push(&self, mut bytes: &[u8]) -> Result<(), End> {
+        let Writing { port, conn, stream, unsent } = *self;
+        while !bytes.is_empty() {
+            let written =
+                timeout(port.stalled, stream.write(bytes)).await.map_err(|_| End::Stalled)?;
+            let written = written.map_err(|error| End::Lost(error.to_string()))?;
+            bytes = &bytes[written..];
+            unsent.bytes.fetch_sub(written, Ordering::SeqCst);
+            if unsent.is_drained() {
+                port.to_core.put(Input::ClientDrained { conn });
+            }
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

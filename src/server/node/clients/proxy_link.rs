@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, Bytes, BytesMut};
 use packmaster_core::node::io::Input;
@@ -22,6 +22,7 @@ use crate::net::frame::{FrameError, FrameReader, Taken};
 use crate::runtime::reactor;
 use crate::runtime::reactor::{InputSender, ReadStatus, Source};
 use crate::security::{Records, Socket};
+use crate::system::lock;
 
 /// Bytes that are encrypted and written at a time.
 const PIECE_BYTES: usize = 128 << 10;
@@ -58,10 +59,6 @@ impl Drop for Entered<'_> {
         lock(&self.0.open).remove(&self.1);
         self.0.to_core.put(Input::LinkClosed { link: self.1 });
     }
-}
-
-fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
-    it.lock().expect("a thread panicked while it used a link")
 }
 
 impl ProxyLinks {

@@ -23,7 +23,7 @@ use super::prepare::{FIRST, PrepareError};
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
 use crate::runtime::whereabouts::IN_PLAYGROUND;
-use crate::system::wall_us;
+use crate::system::{wall_us, with_suffix};
 
 /// The mark for one file and one data directory. It need not exist.
 pub(in crate::node) struct Mark {
@@ -49,9 +49,8 @@ impl Mark {
         let is_lasting = std::env::var_os(IN_PLAYGROUND).is_none();
         let file = absolute(config.import.as_ref().filter(|_| is_single && is_lasting)?);
         let data = absolute(&config.data);
-        let mut path = file.clone().into_os_string();
-        path.push(format!(".imported-{:08x}", crc32c::crc32c(data.as_os_str().as_bytes())));
-        Some(Mark { file, data, path: path.into() })
+        let hash = crc32c::crc32c(data.as_os_str().as_bytes());
+        Some(Mark { path: with_suffix(&file, &format!(".imported-{hash:08x}")), file, data })
     }
 
     /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be mounted there.

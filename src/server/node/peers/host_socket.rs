@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::hello::{HelloError, Visitor};
-use super::listener::{PeerPort, ProtocolError, answer_admin, send};
+use super::listener::{PeerPort, ProtocolError, answer_admin};
 use crate::config::{Config, Host, HostSocket, UnixSockets};
 use crate::net::bind::{BindError, unix};
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
@@ -116,7 +116,8 @@ async fn converse(
         Err(why) => Err(why.into()),
     };
     let refused = shown.as_ref().err().map(ToString::to_string).unwrap_or_default();
-    send(frames.stream(), &Hello { refused, ..port.me.hello(Lane::Control) }).await?;
+    let answer = Hello { refused, ..port.me.hello(Lane::Control) };
+    frame::send(frames.stream(), &answer).await.map_err(frame::FrameError::Io)?;
     let shown = shown.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
     tokio::select! {
         ended = answer_admin(port, frames, Shown::User(shown, user)) => ended,

@@ -10,7 +10,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN, Role};
 use packmaster_core::datadir::founders::has_votes;
@@ -20,7 +19,6 @@ use packmaster_core::types::NodeId;
 use packmaster_proto::control;
 use packmaster_proto::control::{Hello, Lane};
 use slog::{Logger, warn};
-use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -252,10 +250,7 @@ async fn ask_all(
 
 async fn ask(address: &str, me: &Me, guard: &Guard) -> Result<Hello, NoAnswer> {
     let mut socket = guard.connect(TcpStream::connect(address).await?).await?;
-    let mut out = BytesMut::new();
-    frame::encode(&me.hello(Lane::Control), &mut out);
-    socket.write_all(&out).await?;
-    socket.flush().await?;
+    frame::send(&mut socket, &me.hello(Lane::Control)).await?;
     let answer = FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await?;
     let hello: Hello = frame::decode("hello", answer.ok_or(NoAnswer::Silent)?)?;
     me.check_version_and_cluster(&hello, false)?;

@@ -23,7 +23,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -51,6 +51,7 @@ use crate::node::clients::limits;
 use crate::node::clients::limits::Limits;
 use crate::runtime::reactor::InputSender;
 use crate::security::Guard;
+use crate::system::lock;
 
 mod dial;
 mod elsewhere;
@@ -105,6 +106,7 @@ struct Link {
 }
 
 /// State that is shared by the sender, the task and the listener.
+#[derive(Default)]
 struct Gate {
     /// Whether messages wait; otherwise they are dropped.
     accepts: AtomicBool,
@@ -158,13 +160,9 @@ impl Drop for Charge {
 pub struct Bells(Arc<Mutex<BTreeMap<NodeId, Arc<Gate>>>>);
 
 impl Bells {
-    fn gates(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<Gate>>> {
-        self.0.lock().expect("a thread panicked while it held the links")
-    }
-
     /// The peer has opened its control connection, so it is running.
     pub fn opened(&self, peer: NodeId) {
-        if let Some(gate) = self.gates().get(&peer) {
+        if let Some(gate) = lock(&self.0).get(&peer) {
             gate.dial_now.notify_one();
         }
     }
@@ -176,7 +174,7 @@ impl Bells {
 
     /// The peer's control connection has closed, so its port must be checked.
     pub fn closed(&self, peer: NodeId) {
-        if let Some(gate) = self.gates().get(&peer) {
+        if let Some(gate) = lock(&self.0).get(&peer) {
             gate.verify.notify_one();
         }
     }
@@ -207,7 +205,7 @@ impl Links {
             self.open(peer, addresses, book);
         }
         self.links.retain(|id, _| members.iter().any(|member| member.id == *id));
-        self.bells.gates().retain(|id, _| self.links.contains_key(id));
+        lock(&self.bells.0).retain(|id, _| self.links.contains_key(id));
     }
 
     /// From now on, nodes of another cluster with the same name are refused. Empty: it is not known yet.
@@ -247,7 +245,7 @@ impl Links {
                 others: if lane == Lane::Control { gates[1..].to_vec() } else { Vec::new() },
                 to_core: to_core.clone(),
                 stop: stop.clone(),
-                log: log.new(slog::o!("peer" => peer.name.clone(), "lane" => name(lane))),
+                log: log.new(slog::o!("peer" => peer.name.clone(), "lane" => lane.as_str_name().to_lowercase())),
                 up: false,
                 failing: false,
                 turned_away: None,
@@ -256,7 +254,7 @@ impl Links {
             let (round, round_era, limits) = (BytesMut::new(), 0, limits.clone());
             Link { queue, gate, peer: peer.id, lane, limits, round, round_era }
         });
-        self.bells.gates().insert(peer.id, gates[Lane::Control as usize].clone());
+        lock(&self.bells.0).insert(peer.id, gates[Lane::Control as usize].clone());
         self.links.insert(peer.id, Lanes { addresses, lanes });
     }
 
@@ -308,7 +306,7 @@ impl Link {
         // writing.
         let (waits, bytes) = if gate.queued_bytes.load(Ordering::Acquire) == 0
             && gate.era.load(Ordering::Acquire) == self.round_era
-            && let Some(line) = &*gate.line()
+            && let Some(line) = &*lock(&gate.line)
         {
             match line.try_send(frames) {
                 Unsent::Nothing => return,
@@ -356,24 +354,8 @@ impl Gate {
         self.new_era();
     }
 
-    fn line(&self) -> MutexGuard<'_, Option<Arc<Line>>> {
-        self.line.lock().expect("a thread panicked while it held a link's connection")
-    }
-
     fn new(queued_bytes_max: usize) -> Gate {
-        Gate {
-            accepts: AtomicBool::new(true),
-            era: AtomicU64::new(0),
-            queued_bytes: AtomicUsize::new(0),
-            queued_bytes_max,
-            connected: AtomicBool::new(false),
-            pulses: AtomicBool::new(false),
-            line: Mutex::new(None),
-            overflowed: AtomicBool::new(false),
-            overflow: Notify::new(),
-            dial_now: Notify::new(),
-            verify: Notify::new(),
-        }
+        Gate { accepts: AtomicBool::new(true), queued_bytes_max, ..Gate::default() }
     }
 }
 
@@ -499,15 +481,6 @@ async fn refused(gate: &Gate, route: &Route) {
         if matches!(route.connect().await, Err(Failure::Refused)) {
             return;
         }
-    }
-}
-
-fn name(lane: Lane) -> &'static str {
-    match lane {
-        Lane::Control => "control",
-        Lane::Live => "live",
-        Lane::Bulk => "bulk",
-        Lane::Requests => "requests",
     }
 }
 

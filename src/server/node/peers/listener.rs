@@ -10,7 +10,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -22,7 +22,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
 use packmaster_proto::control::{Hello, Lane, OddityKind, PeerMessage};
 use slog::{Logger, debug, info, warn};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
@@ -45,6 +45,7 @@ use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor;
 use crate::runtime::reactor::{InputSender, ReadStatus, Source};
 use crate::security::{Guard, HandshakeError, Identity, Records, Role, Shown, Socket};
+use crate::system::lock;
 use crate::telemetry::log::Seldom;
 
 const TOOL_IDLE: Duration = Duration::from_secs(120);
@@ -101,7 +102,7 @@ impl Current {
     fn enter(&self, node: NodeId, lane: Lane) -> (u64, Arc<Notify>) {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let replaced = Arc::new(Notify::new());
-        let older = self.of().insert((node, lane.into()), (number, replaced.clone()));
+        let older = lock(&self.of).insert((node, lane.into()), (number, replaced.clone()));
         if let Some((_, older)) = older {
             older.notify_one();
         }
@@ -110,17 +111,13 @@ impl Current {
 
     /// Returns true if this connection was still the newest.
     fn leave(&self, node: NodeId, lane: Lane, number: u64) -> bool {
-        let mut of = self.of();
+        let mut of = lock(&self.of);
         let key = (node, lane.into());
         let newest = of.get(&key).is_some_and(|(newest, _)| *newest == number);
         if newest {
             of.remove(&key);
         }
         newest
-    }
-
-    fn of(&self) -> MutexGuard<'_, Newest> {
-        self.of.lock().expect("a thread panicked while it held the table of peers")
     }
 }
 
@@ -226,7 +223,7 @@ async fn converse(
                 program_version: String::new(),
                 ..versions::hello()
             };
-            send(frames.stream(), &answer).await?;
+            frame::send(frames.stream(), &answer).await.map_err(FrameError::Io)?;
             return Err(ProtocolError::Stranger(why));
         }
     };
@@ -260,7 +257,7 @@ async fn converse(
     let members = if lane == Lane::Control { port.book.told() } else { Vec::new() };
     let refused_text = refused.clone().unwrap_or_default();
     let answer = Hello { refused: refused_text, members, proxy: hello.proxy, ..hello_back };
-    send(frames.stream(), &answer).await?;
+    frame::send(frames.stream(), &answer).await.map_err(FrameError::Io)?;
     let address = from.ip().to_canonical();
     let shown = shown.map_or(Shown::Address(address), |it| Shown::Certificate(it, address));
     match admitted? {
@@ -524,7 +521,7 @@ pub(in crate::node) async fn answer_admin(
                 AdminReply { id, outcome, message, ..AdminReply::default() }
             }
         };
-        send(frames.stream(), &reply).await?;
+        frame::send(frames.stream(), &reply).await.map_err(FrameError::Io)?;
     }
     Ok(())
 }
@@ -540,17 +537,6 @@ fn make_printable(request: &mut AdminRequest) {
         _ => return,
     };
     *reason = printable(reason);
-}
-
-pub(in crate::node) async fn send(
-    to: &mut (impl AsyncWrite + Unpin),
-    message: &impl prost::Message,
-) -> Result<(), ProtocolError> {
-    let mut out = BytesMut::new();
-    frame::encode(message, &mut out);
-    to.write_all(&out).await.map_err(FrameError::Io)?;
-    // TLS may have encrypted the message without sending all of it.
-    Ok(to.flush().await.map_err(FrameError::Io)?)
 }
 
 #[cfg(test)]

@@ -19,6 +19,8 @@ use bytes::Bytes;
 use packmaster_core::types::NodeId;
 use packmaster_proto::control::Hello;
 
+use crate::system::lock;
+
 /// Length of a token in bytes.
 const LEN: usize = 16;
 /// Number of tokens kept for a member besides the proved one, since anyone can send some.
@@ -78,19 +80,19 @@ impl Tokens {
     pub fn add(&self, peer: NodeId) {
         let new =
             || Peer { ours: new_token().expect("there was one at the start"), ..Peer::default() };
-        self.all().entry(peer).or_insert_with(new);
+        lock(&self.0).entry(peer).or_insert_with(new);
     }
 
     /// The member has moved: its new address gets a new token.
     pub fn renew(&self, peer: NodeId) {
-        if let Some(peer) = self.all().get_mut(&peer) {
+        if let Some(peer) = lock(&self.0).get_mut(&peer) {
             peer.ours = new_token().expect("there was one at the start");
         }
     }
 
     /// Adds our token to the hello of a connection to `peer`'s address.
     pub fn put(&self, peer: NodeId, hello: &mut Hello) {
-        if let Some(peer) = self.all().get(&peer) {
+        if let Some(peer) = lock(&self.0).get(&peer) {
             hello.token = peer.ours.clone();
             hello.shown = peer.proved.iter().chain(&peer.claimed).cloned().collect();
         }
@@ -98,7 +100,7 @@ impl Tokens {
 
     /// Judges the hello of a connection in `peer`'s name.
     pub fn judge(&self, peer: NodeId, hello: &Hello, now: Instant) -> Judged {
-        let mut all = self.all();
+        let mut all = lock(&self.0);
         let Some(peer) = all.get_mut(&peer) else {
             return Judged { proved: false, news: false, stranger: true };
         };
@@ -127,13 +129,9 @@ impl Tokens {
 
     /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to date.
     pub fn may_wait_for_dns(&self, peer: NodeId, address: &str) -> bool {
-        let turned_away = self.all().get(&peer).and_then(|peer| peer.turned_away);
+        let turned_away = lock(&self.0).get(&peer).and_then(|peer| peer.turned_away);
         address.parse::<SocketAddr>().is_err()
             && turned_away.is_some_and(|(since, last)| last.duration_since(since) < NAME_LAGS)
-    }
-
-    fn all(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Peer>> {
-        self.0.lock().expect("a thread panicked while it held the tokens")
     }
 }
 

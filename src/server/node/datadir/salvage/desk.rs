@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use packmaster_core::admin::shell::printable;
@@ -13,6 +13,7 @@ use packmaster_proto::admin::{AdminReply, AdminRequest, Salvage, SalvageDecision
 
 use super::{decide, examine, rescue_of};
 use crate::runtime::reactor::InputSender;
+use crate::system::lock;
 
 /// An answer lists at most this many objects, so that it fits into a message.
 const OBJECTS_MAX: usize = 100_000;
@@ -53,7 +54,7 @@ impl Desk {
 
     /// Begins the examination, unless another one is running. The answer has no JSON until it has ended.
     fn examine(self: &Arc<Desk>, number: u64) -> AdminReply {
-        let mut all = self.examinations();
+        let mut all = lock(&self.examinations);
         if let Some((_, Some(reply))) = all.iter().find(|(other, _)| *other == number) {
             return reply.clone();
         }
@@ -65,7 +66,7 @@ impl Desk {
             let desk = self.clone();
             tokio::task::spawn_blocking(move || {
                 let reply = desk.read_file();
-                if let Some((_, result)) = desk.examinations().back_mut() {
+                if let Some((_, result)) = lock(&desk.examinations).back_mut() {
                     *result = Some(reply);
                 }
             });
@@ -94,7 +95,7 @@ impl Desk {
         let desk = self.clone();
         let store = move || {
             // The lock keeps two administrators from writing at once.
-            let _one = desk.examinations();
+            let _one = lock(&desk.examinations);
             if desk.is_decided() {
                 return Err(
                     "another salvage is being carried out: see `packmaster ctl status`".to_owned()
@@ -117,9 +118,5 @@ impl Desk {
             Ok(()) => done_reply(0, String::new(), Vec::new()),
             Err(why) => refusal(0, why),
         }
-    }
-
-    fn examinations(&self) -> MutexGuard<'_, VecDeque<(u64, Option<AdminReply>)>> {
-        self.examinations.lock().expect("no thread panics while it holds this")
     }
 }

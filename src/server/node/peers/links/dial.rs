@@ -4,13 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
 use packmaster_core::admin::shell;
 use packmaster_core::delays::FOUND_AFTER_MS;
 use packmaster_core::node::io::Input;
 use packmaster_proto::control::{Hello, Lane, OddityKind};
 use slog::{debug, info};
-use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
@@ -23,6 +21,7 @@ use crate::node::peers::agreed;
 use crate::node::peers::hello::HelloError;
 use crate::runtime::backoff::Backoff;
 use crate::security::{HandshakeError, Socket, explain};
+use crate::system::lock;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::from_millis(20, 250);
@@ -238,12 +237,9 @@ impl Dialler {
         hello: &Hello,
     ) -> Result<(Socket, Hello), Failure> {
         let stream = route.connect().await?;
-        let mut out = BytesMut::new();
-        frame::encode(hello, &mut out);
         let answered = timeout(ANSWER_WITHIN, async {
             let mut socket = self.protect(stream).await?;
-            socket.write_all(&out).await?;
-            socket.flush().await?;
+            frame::send(&mut socket, hello).await?;
             let mut frames = FrameReader::new(&mut socket);
             match frames.next(HELLO_BYTES_MAX).await {
                 Ok(Some(answer)) => Ok((socket, answer)),
@@ -306,7 +302,7 @@ impl Dialler {
     async fn carry(&mut self, socket: Socket) -> End {
         let certificate = socket.peer_certificate();
         let (gate, line) = (self.gate.clone(), Arc::new(Line::new(socket)));
-        *gate.line() = Some(line.clone());
+        *lock(&gate.line) = Some(line.clone());
         let end = tokio::select! {
             end = write_queued(&mut self.queued, &gate, &line) => end,
             why = line.read_nothing() => End::Lost(why),
@@ -314,7 +310,7 @@ impl Dialler {
             () = overflow(&gate) => End::Lost("too much data was waiting to be sent".into()),
             () = refused(&gate, self.routes.present()) => End::Refused,
         };
-        *gate.line() = None;
+        *lock(&gate.line) = None;
         end
     }
 }

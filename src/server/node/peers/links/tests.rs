@@ -69,7 +69,7 @@ async fn a_partly_sent_message_is_completed_whatever_its_era() {
     let line = Arc::new(Line::new(Socket::Plain(stream)));
     let gate = Arc::new(Gate::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
-    *gate.line() = Some(line.clone());
+    *lock(&gate.line) = Some(line.clone());
     link.send(beat("x".repeat(ROUND_BYTES - 1000)));
     link.flush();
     let left = gate.queued_bytes.load(Ordering::Acquire);
@@ -100,11 +100,11 @@ async fn the_rest_of_a_message_is_not_sent_on_another_connection() {
     let gate = Arc::new(Gate::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
     let (lost, _its_end) = narrow().await;
-    *gate.line() = Some(Arc::new(Line::new(Socket::Plain(lost))));
+    *lock(&gate.line) = Some(Arc::new(Line::new(Socket::Plain(lost))));
     link.send(beat("x".repeat(ROUND_BYTES - 1000)));
     link.flush();
     assert!(gate.queued_bytes.load(Ordering::Acquire) > 0);
-    *gate.line() = None;
+    *lock(&gate.line) = None;
     gate.new_era();
     link.send(beat("next".into()));
     link.flush();
