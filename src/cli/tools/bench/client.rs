@@ -1,106 +1,29 @@
 //! A small blocking Durus client: one request, one answer.
 
+use std::fs::File;
 use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::time::Duration;
 
-use mio::event::Source;
-use mio::{Interest, Registry, Token};
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
 
 const PROTOCOL: [u8; 4] = [0, 0, 0, 1];
 /// Longer than any pause of a cluster.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+pub const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 /// A greater length of a record counts as an error.
 pub const RECORD_BYTES_MAX: u32 = 1 << 30;
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// A TCP connection or a Unix socket. Once it is set up, both are read and written like a file.
+pub type Socket = File;
+
 pub struct Client {
-    read: BufReader<Blocking>,
-    write: BufWriter<Blocking>,
+    read: BufReader<Socket>,
+    write: BufWriter<Socket>,
     scratch: Vec<u8>,
-}
-
-/// A TCP connection or a Unix socket.
-pub enum Either<T, U> {
-    Tcp(T),
-    Unix(U),
-}
-
-type Blocking = Either<TcpStream, UnixStream>;
-
-/// A non-blocking connection.
-pub type Socket = Either<mio::net::TcpStream, mio::net::UnixStream>;
-
-impl Blocking {
-    fn prepare(&self) -> io::Result<()> {
-        let within = Some(ANSWER_WITHIN);
-        match self {
-            Blocking::Tcp(stream) => {
-                stream.set_nodelay(true)?;
-                stream.set_read_timeout(within)?;
-                stream.set_write_timeout(within)
-            }
-            Blocking::Unix(stream) => {
-                stream.set_read_timeout(within)?;
-                stream.set_write_timeout(within)
-            }
-        }
-    }
-
-    fn try_clone(&self) -> io::Result<Blocking> {
-        Ok(match self {
-            Blocking::Tcp(stream) => Blocking::Tcp(stream.try_clone()?),
-            Blocking::Unix(stream) => Blocking::Unix(stream.try_clone()?),
-        })
-    }
-}
-
-impl<T: Read, U: Read> Read for Either<T, U> {
-    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Either::Tcp(stream) => stream.read(buf),
-            Either::Unix(stream) => stream.read(buf),
-        }
-    }
-}
-
-/// Nothing is buffered, so there is nothing to flush.
-impl<T: Write, U: Write> Write for Either<T, U> {
-    fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        match self {
-            Either::Tcp(stream) => stream.write(buf),
-            Either::Unix(stream) => stream.write(buf),
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Source for Socket {
-    fn register(&mut self, at: &Registry, token: Token, interest: Interest) -> io::Result<()> {
-        match self {
-            Socket::Tcp(stream) => stream.register(at, token, interest),
-            Socket::Unix(stream) => stream.register(at, token, interest),
-        }
-    }
-
-    fn reregister(&mut self, at: &Registry, token: Token, interest: Interest) -> io::Result<()> {
-        match self {
-            Socket::Tcp(stream) => stream.reregister(at, token, interest),
-            Socket::Unix(stream) => stream.reregister(at, token, interest),
-        }
-    }
-
-    fn deregister(&mut self, at: &Registry) -> io::Result<()> {
-        match self {
-            Socket::Tcp(stream) => stream.deregister(at),
-            Socket::Unix(stream) => stream.deregister(at),
-        }
-    }
 }
 
 /// The answer to a load.
@@ -123,16 +46,18 @@ pub enum Committed {
 impl Client {
     /// `address` is HOST:PORT, the path of a Unix socket, or @ and the name of an abstract one.
     pub fn connect(address: &str) -> io::Result<Client> {
-        let stream = match address {
-            path if path.starts_with(['/', '.', '@']) => {
-                Blocking::Unix(match path.strip_prefix('@') {
-                    Some(name) => UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?)?,
-                    None => UnixStream::connect(path)?,
-                })
-            }
-            address => Blocking::Tcp(TcpStream::connect(address)?),
+        let socket: OwnedFd = if let Some(name) = address.strip_prefix('@') {
+            UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?)?.into()
+        } else if address.starts_with(['/', '.']) {
+            UnixStream::connect(address)?.into()
+        } else {
+            let stream = TcpStream::connect(address)?;
+            stream.set_nodelay(true)?;
+            stream.into()
         };
-        stream.prepare()?;
+        set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_WITHIN))?;
+        set_socket_timeout(&socket, Timeout::Send, Some(ANSWER_WITHIN))?;
+        let stream = Socket::from(socket);
         let mut client = Client {
             read: BufReader::with_capacity(BUFFER_BYTES, stream.try_clone()?),
             write: BufWriter::with_capacity(BUFFER_BYTES, stream),
@@ -152,16 +77,8 @@ impl Client {
     /// Turns the client into a non-blocking connection. No request may be open.
     pub fn into_socket(self) -> io::Result<Socket> {
         let stream = self.write.into_inner().map_err(|error| error.into_error())?;
-        Ok(match stream {
-            Blocking::Tcp(stream) => {
-                stream.set_nonblocking(true)?;
-                Socket::Tcp(mio::net::TcpStream::from_std(stream))
-            }
-            Blocking::Unix(stream) => {
-                stream.set_nonblocking(true)?;
-                Socket::Unix(mio::net::UnixStream::from_std(stream))
-            }
-        })
+        rustix::io::ioctl_fionbio(&stream, true)?;
+        Ok(stream)
     }
 
     fn ask(&mut self, parts: &[&[u8]]) -> io::Result<()> {
@@ -189,14 +106,7 @@ impl Client {
     /// Length of the record in bytes; None if the object is gone or another client has changed it.
     pub fn load(&mut self, oid: u64) -> io::Result<Option<u64>> {
         self.ask(&[b"L", &oid.to_be_bytes()])?;
-        self.loaded()
-    }
-
-    fn loaded(&mut self) -> io::Result<Option<u64>> {
-        Ok(match self.answer()? {
-            Answer::Record => Some(self.scratch.len() as u64),
-            Answer::Missing | Answer::Invalid => None,
-        })
+        Ok((self.answer()? == Answer::Record).then_some(self.scratch.len() as u64))
     }
 
     /// Reads the answer to one load. A record is put into `scratch`.

@@ -3,15 +3,15 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
-use super::client::{RECORD_BYTES_MAX, Socket, broken, commit_data};
+use super::client::{ANSWER_WITHIN, RECORD_BYTES_MAX, Socket, broken, commit_data};
 
-/// How long a client waits for an answer. Longer than any pause of a cluster.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 /// How often `stop` is checked while no answers arrive.
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 256 << 10;
@@ -33,6 +33,7 @@ pub struct Outcome {
 }
 
 /// The state of one client's protocol. `fed` continues with the bytes that have arrived.
+#[derive(Default)]
 struct Conversation {
     awaits: Awaits,
     done: Outcome,
@@ -44,7 +45,9 @@ struct Conversation {
     read: usize,
 }
 
+#[derive(Default)]
 enum Awaits {
+    #[default]
     Nothing,
     Objects(usize),
     Invalid,
@@ -52,18 +55,6 @@ enum Awaits {
 }
 
 impl Conversation {
-    fn new() -> Conversation {
-        let done = Outcome::default();
-        Conversation {
-            awaits: Awaits::Nothing,
-            done,
-            data: Vec::new(),
-            stores: done,
-            buf: Vec::new(),
-            read: 0,
-        }
-    }
-
     /// Starts a request. Returns the first bytes to send.
     fn begin(&mut self, request: Request) -> io::Result<Vec<u8>> {
         self.done = Outcome::default();
@@ -189,20 +180,16 @@ struct Driven {
 
 impl Driven {
     fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.unsent.is_empty() {
-            let mut rest = bytes;
-            while !rest.is_empty() {
-                match self.socket.write(rest) {
-                    Ok(len) => rest = &rest[len..],
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                    Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                    Err(error) => return Err(error),
-                }
+        let mut rest = bytes;
+        while self.unsent.is_empty() && !rest.is_empty() {
+            match self.socket.write(rest) {
+                Ok(len) => rest = &rest[len..],
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
             }
-            self.unsent.extend(rest);
-            return Ok(());
         }
-        self.unsent.extend(bytes);
+        self.unsent.extend(rest);
         Ok(())
     }
 
@@ -225,10 +212,10 @@ pub fn drive(
     let mut events = Events::with_capacity(256);
     let mut scratch = vec![0; READ_BYTES];
     let mut clients = Vec::with_capacity(sockets.len());
-    for (nth, mut socket) in sockets.into_iter().enumerate() {
+    for (nth, socket) in sockets.into_iter().enumerate() {
         let interest = Interest::READABLE | Interest::WRITABLE;
-        poll.registry().register(&mut socket, Token(nth), interest)?;
-        let conversation = Conversation::new();
+        poll.registry().register(&mut SourceFd(&socket.as_raw_fd()), Token(nth), interest)?;
+        let conversation = Conversation::default();
         clients.push(Driven { socket, conversation, began: None, unsent: VecDeque::new() });
     }
     let mut busy = 0;
@@ -296,7 +283,7 @@ mod tests {
     fn converse(request: impl Fn() -> Request, answer: &[u8]) -> (Vec<u8>, Outcome) {
         let mut all = Vec::new();
         for cut in 0..answer.len() {
-            let mut conversation = Conversation::new();
+            let mut conversation = Conversation::default();
             let mut sent = conversation.begin(request()).unwrap();
             let (more, early) = conversation.fed(&answer[..cut]).unwrap();
             assert_eq!(early, None, "after {cut} bytes");
@@ -327,12 +314,12 @@ mod tests {
 
     #[test]
     fn invalid_answers_are_errors() {
-        let mut conversation = Conversation::new();
+        let mut conversation = Conversation::default();
         assert!(conversation.fed(b"x").is_err());
-        let mut conversation = Conversation::new();
+        let mut conversation = Conversation::default();
         conversation.begin(Request::Load(vec![1])).unwrap();
         assert!(conversation.fed(b"O\xff\xff\xff\xff").is_err());
-        let mut conversation = Conversation::new();
+        let mut conversation = Conversation::default();
         conversation.begin(Request::Commit(vec![(1, vec![])])).unwrap();
         assert!(conversation.fed(b"\0\0\0\0?").is_err());
     }
