@@ -16,6 +16,7 @@ use packmaster_core::admin::shell;
 use packmaster_core::versions;
 use packmaster_proto::control::{Hello, Lane};
 use packmaster_server::security::{Credentials, Stream};
+use packmaster_server::system::lock;
 
 use super::frame::{ConnectionError, receive, send};
 use super::{Client, left, other_port};
@@ -51,7 +52,7 @@ pub(super) struct Greetings<'a> {
 
 impl<'a> Greetings<'a> {
     pub(super) fn new(client: &'a Client, deadline: Instant) -> Self {
-        let slow = client.slow().clone();
+        let slow = lock(&client.slow).clone();
         let (later, first): (Vec<_>, Vec<_>) =
             client.nodes.iter().cloned().partition(|node| slow.contains(node));
         let waiting = first.into_iter().chain(later).collect();
@@ -87,7 +88,7 @@ impl<'a> Greetings<'a> {
             match greeted {
                 Ok(stream) => {
                     let overtaken = self.under_way.iter().take(place).cloned();
-                    self.client.slow().extend(overtaken);
+                    lock(&self.client.slow).extend(overtaken);
                     return Some((node, stream));
                 }
                 Err(NoGreeting::Unreachable(why) | NoGreeting::Failed(why)) => {
@@ -132,7 +133,8 @@ pub(crate) fn greet(
                 continue;
             }
         };
-        match introduce(stream, node, credentials) {
+        let greeted = credentials.connect(node, stream).map_err(ConnectionError::from);
+        match greeted.and_then(|mut stream| hello(&mut stream).map(|theirs| (stream, theirs))) {
             Ok((stream, accepted)) if accepted.refused.is_empty() => return Ok((stream, accepted)),
             Ok((_, turned_away)) => {
                 return Err(NoGreeting::TurnedAway(shell::printable(&turned_away.refused)));
@@ -171,16 +173,6 @@ fn connect_here(path: &str, patience: Duration) -> Result<Stream, ConnectionErro
     let limits = stream.set_read_timeout(Some(patience));
     limits.and_then(|()| stream.set_write_timeout(Some(patience))).map_err(ConnectionError::Io)?;
     Ok(Stream::Unix(stream))
-}
-
-fn introduce(
-    stream: TcpStream,
-    node: &str,
-    credentials: &Credentials,
-) -> Result<(Stream, Hello), ConnectionError> {
-    let mut stream = credentials.connect(node, stream)?;
-    let theirs = hello(&mut stream)?;
-    Ok((stream, theirs))
 }
 
 /// Exchanges hellos, and returns that of the other side.

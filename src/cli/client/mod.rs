@@ -24,6 +24,7 @@ use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
 use packmaster_server::security::{Credentials, Stream};
+use packmaster_server::system::lock;
 use packmaster_server::telemetry::parse_status;
 use serde::de::DeserializeOwned;
 
@@ -105,7 +106,7 @@ impl Client {
 
     /// Sends a request that changes something, to one node only. A missing answer is an unknown outcome.
     pub fn change(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        self.ask(verb, true)
+        self.reply_to(verb, true).and_then(accepted)
     }
 
     /// The same, but a node's refusal is returned as its reply.
@@ -115,7 +116,7 @@ impl Client {
 
     /// Sends a request that changes nothing.
     pub fn look(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        self.ask(verb, false)
+        self.reply_to(verb, false).and_then(accepted)
     }
 
     pub fn status(&self) -> Result<Status, Failure> {
@@ -145,7 +146,7 @@ impl Client {
 
     /// Sends a request for data and decodes the answer.
     pub fn read<T: DeserializeOwned>(&self, verb: Verb) -> Result<T, Failure> {
-        let reply = self.ask(verb, false)?;
+        let reply = self.look(verb)?;
         serde_json::from_slice(&reply.json).map_err(not_understood)
     }
 
@@ -199,10 +200,6 @@ impl Client {
         told
     }
 
-    fn ask(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
-        self.reply_to(verb, changes).and_then(accepted)
-    }
-
     fn reply_to(&self, verb: Verb, changes: bool) -> Result<AdminReply, Failure> {
         let deadline = Instant::now() + self.timeout;
         let mut troubles = Vec::new();
@@ -218,7 +215,7 @@ impl Client {
                     return Err(unknown(&format!("{node}: {why}")));
                 }
                 Err(Trouble::After(why)) => {
-                    self.slow().insert(node.clone());
+                    lock(&self.slow).insert(node.clone());
                     silent = true;
                     troubles.push(format!("{node}: {why}"));
                 }
@@ -246,10 +243,6 @@ impl Client {
     /// In the given order.
     pub fn nodes(&self) -> &[String] {
         &self.nodes
-    }
-
-    fn slow(&self) -> std::sync::MutexGuard<'_, BTreeSet<String>> {
-        self.slow.lock().expect("no thread panics while it holds this")
     }
 
     fn ask_one(

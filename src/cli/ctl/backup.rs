@@ -250,8 +250,8 @@ pub(super) fn take(source: &Shared, options: Options, dest: &Path) -> Result<Rep
     let refused = |error: anyhow::Error| ReplicaError::Refused(format!("{error:#}"));
     let (dir, name) = place(dest).map_err(refused)?;
     let disk = Arc::new(PosixDisk::new(dir).for_copies().writing_behind());
-    let mut replica = Replica::new(disk.clone(), name, options, progress().map_err(refused)?)
-        .hashed_by(HashBehind::start);
+    let mut replica =
+        Replica::new(disk.clone(), name, options, progress()).hashed_by(HashBehind::start);
     let round = replica.round(source);
     let part = part_name(name);
     let left = match round {

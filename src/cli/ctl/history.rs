@@ -8,9 +8,10 @@ use packmaster_core::admin::render;
 use packmaster_core::admin::shell::printable;
 use packmaster_server::config::Output;
 
-use super::{Answer, try_print};
+use super::Answer;
 use crate::client::{Client, Failure};
 use crate::tools::shelf::past::time_us;
+use crate::tools::try_print;
 
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
 

@@ -11,6 +11,7 @@ use packmaster_proto::admin::{Metrics, ReadLog, SetLogLevel};
 use packmaster_server::config::Output;
 use packmaster_server::telemetry::log::{Excerpt, Line, rooms};
 
+use super::record::client_of;
 use super::{Answer, POLL};
 use crate::client::{Client, Failure};
 
@@ -107,13 +108,13 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
 }
 
 fn sources(client: &Client, args: &Args) -> Result<Vec<Source>, Failure> {
-    let source = |name: &str, address: &str| {
+    let source = |name: &str, client: Client| {
         let [room, level, trace] =
             [&args.room, &args.level, &args.trace].map(|it| it.clone().unwrap_or_default());
         let for_seconds = args.lasts.as_secs().try_into().unwrap_or(u32::MAX);
         Source {
             name: name.to_owned(),
-            client: client.only(address),
+            client,
             level: args.level.clone().map(|level| SetLogLevel {
                 room: room.clone(),
                 level,
@@ -126,7 +127,7 @@ fn sources(client: &Client, args: &Args) -> Result<Vec<Source>, Failure> {
         Ok(status) => status,
         // Only the names need a core that works.
         Err(_) if args.target.is_none() => {
-            return Ok(client.nodes().iter().map(|it| source(it, it)).collect());
+            return Ok(client.nodes().iter().map(|it| source(it, client.only(it))).collect());
         }
         Err(failure) => return Err(failure),
     };
@@ -134,12 +135,8 @@ fn sources(client: &Client, args: &Args) -> Result<Vec<Source>, Failure> {
         None => status.nodes.iter().collect(),
         Some(name) => super::verify::wanted(&status, Some(name))?,
     };
-    let found = rows.into_iter().map(|row| match client.nodes() {
-        // It may be the socket on this host, which needs no certificate.
-        [given] if row.name == status.answered_by => source(&row.name, given),
-        _ => source(&row.name, &row.addresses.peer),
-    });
-    Ok(found.collect())
+    // The given address may be the socket on this host, which needs no certificate.
+    Ok(rows.into_iter().map(|row| source(&row.name, client_of(client, &status, row))).collect())
 }
 
 impl Source {

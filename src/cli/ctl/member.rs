@@ -17,6 +17,7 @@ use packmaster_server::config::DurusAddress;
 use self::request::request;
 use super::{Answer, POLL, done, peer_address};
 use crate::client::{Client, Failure, unknown};
+use crate::tools::word_of;
 
 /// Shortest time between two lines of progress.
 const SHOW_EVERY: Duration = Duration::from_secs(1);
@@ -65,16 +66,6 @@ enum Role {
     Learner,
     /// Keeps no data. Its vote lets one of two voters continue without the other
     Witness,
-}
-
-impl Role {
-    fn name(self) -> &'static str {
-        match self {
-            Role::Voter => "voter",
-            Role::Learner => "learner",
-            Role::Witness => "witness",
-        }
-    }
 }
 
 /// What all changes have in common.
@@ -185,7 +176,7 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
         Verb::Add(Add { common, peer, role }) => {
             let (node, dry_run, reason) = common.fields();
             let (peer, role) =
-                (peer.clone().unwrap_or_default(), role.map_or("", Role::name).into());
+                (peer.clone().unwrap_or_default(), role.map(word_of).unwrap_or_default());
             let add = admin::AddMember { node, peer, dry_run, role, reason };
             let reply = request(client, Request::AddMember(add), common.wait)?;
             follow(client, common, reply, "is a member and in step", has_settled)
@@ -222,7 +213,7 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
 }
 
 /// Whether the node has taken all steps to its role, and is in step.
-fn has_its_role(row: &NodeStatus) -> bool {
+pub(super) fn has_its_role(row: &NodeStatus) -> bool {
     let counts = (row.is_data_voter() || row.is(NodeRole::Witness)) && row.raft_voter;
     row.in_step && (counts || row.is(NodeRole::Learner))
 }
@@ -231,7 +222,7 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     let Set { common, change: asked, force } = args;
     let new = MemberChange {
         name: asked.name.clone(),
-        role: asked.role.map(|role| role.name().to_owned()),
+        role: asked.role.map(word_of),
         priority: asked.priority,
         may_be_master: asked.may_be_master.map(|choice| choice == Choice::Yes),
         peer: asked.peer.clone(),

@@ -29,7 +29,6 @@ mod verify;
 mod watch;
 mod what_if;
 
-use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -41,9 +40,9 @@ use packmaster_server::security::TlsOption;
 use packmaster_server::system::fail;
 pub use pause::member_as_argument;
 
+use crate::client::Client;
 pub use crate::client::{self, Failure};
-use crate::client::{Client, refused};
-use crate::tools::destination::check_new_file;
+use crate::tools::print;
 
 /// The peer ports of a playground.
 const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
@@ -146,7 +145,7 @@ struct Answer {
 impl Answer {
     /// Everything was printed already.
     fn silent() -> Answer {
-        Answer { json: serde_json::Value::Null, ..Answer::default() }
+        Answer::default()
     }
 }
 
@@ -192,7 +191,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Support(args) => support::run(&client, &args),
         Verb::Backup(args) => backup::run(&client, &args, output),
         Verb::At(args) => backup::at(&client, &args),
-        Verb::Orphans(verb) => check_export(&verb).and_then(|()| orphans::run(&client, &verb)),
+        Verb::Orphans(verb) => orphans::run(&client, &verb),
         Verb::Member(verb) => member::run(&client, &verb),
         Verb::Rescue(verb) => rescue::run(&client, &verb),
         Verb::Salvage(args) => salvage::run(&client, &args),
@@ -221,25 +220,6 @@ pub fn run(args: Args) -> ExitCode {
             ExitCode::from(failure.code())
         }
     }
-}
-
-/// An export tries one node after the other, and a bad destination must not look like the fault of each.
-fn check_export(verb: &orphans::Verb) -> Result<(), Failure> {
-    match verb {
-        orphans::Verb::Export { dest, .. } => check_new_file(dest).map_err(refused),
-        _ => Ok(()),
-    }
-}
-
-/// Prints to standard output, with a newline. It is no error if the reader has closed the pipe (`| head`).
-fn print(text: &str) {
-    let _ = try_print(text);
-}
-
-/// The same for commands that run until nobody reads.
-fn try_print(text: &str) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
-    writeln!(out, "{text}").and_then(|()| out.flush())
 }
 
 /// The answer of a command that only reports success.

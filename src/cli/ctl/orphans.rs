@@ -20,7 +20,8 @@ use serde_json::json;
 
 use super::Answer;
 use super::backup::take;
-use crate::client::{Client, Failure};
+use crate::client::{Client, Failure, refused};
+use crate::tools::destination::check_new_file;
 use crate::tools::replicate::remote::{READ_BYTES, Remote};
 use crate::tools::shelf::past::class_of;
 
@@ -165,9 +166,7 @@ fn list(client: &Client) -> Result<Answer, Failure> {
     }
     let mut text = match orphans.is_empty() {
         true => "no node has cut off or replaced any data".to_owned(),
-        false => {
-            table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
-        }
+        false => table.trim_fmt(),
     };
     for trouble in &troubles {
         let _ = write!(text, "\n{trouble}");
@@ -238,11 +237,8 @@ fn show(client: &Client, name: &str) -> Result<Answer, Failure> {
 }
 
 fn export(client: &Client, name: &str, dest: &Path) -> Result<Answer, Failure> {
-    if dest.exists() {
-        let why =
-            format!("{} already exists: choose another name, or move it away", dest.display());
-        return Err(Failure::Refused(why));
-    }
+    // The nodes are tried one after the other, and a bad destination must not look like the fault of each.
+    check_new_file(dest).map_err(refused)?;
     let (orphan, cut) = find(client, name)?;
     let tail = orphan.transactions(client, &cut)?;
     let mut troubles = Vec::new();

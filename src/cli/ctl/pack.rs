@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use packmaster_core::admin::history::without_pack_id;
 use packmaster_core::admin::model::{PackStatus, Status};
 use packmaster_core::admin::render;
@@ -14,6 +14,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use super::promote::clients_waited_ms;
 use super::{Answer, POLL, done};
 use crate::client::{Client, Failure, unknown};
+use crate::tools::style;
 
 /// Outside a terminal a line is written at least this often.
 const LINE_EVERY: Duration = Duration::from_secs(5);
@@ -48,7 +49,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         }
         None => eprintln!("{}", ask(client, PackVerb::Start)?.text),
     }
-    Follow::new(before).run(client)
+    let mut follow = Follow::new(before);
+    let result = follow.until_settled(client);
+    follow.bar.finish_and_clear();
+    result
 }
 
 fn ask(client: &Client, verb: PackVerb) -> Result<Answer, Failure> {
@@ -70,16 +74,9 @@ struct Follow {
 
 impl Follow {
     fn new(before: Status) -> Follow {
-        let style = ProgressStyle::with_template("{msg}").expect("the template is right");
-        let bar = ProgressBar::new_spinner().with_style(style);
+        let bar = ProgressBar::new_spinner().with_style(style("{msg}"));
         let (decisions, now) = (before.decisions, Instant::now());
         Follow { before, decisions, news: now, shown: String::new(), said: now, bar }
-    }
-
-    fn run(mut self, client: &Client) -> Result<Answer, Failure> {
-        let result = self.until_settled(client);
-        self.bar.finish_and_clear();
-        result
     }
 
     fn until_settled(&mut self, client: &Client) -> Result<Answer, Failure> {

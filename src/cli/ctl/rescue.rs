@@ -84,20 +84,14 @@ fn show(found: &Found) -> Result<Answer, Failure> {
     }
     match best {
         _ if remains.works().is_some() => {
-            let _ = write!(text, "\nThe cluster has a master: nothing has to be rescued.");
+            text += "\nThe cluster has a master: nothing has to be rescued.";
         }
         _ if remains.is_majority() => {
-            let _ = write!(
-                text,
-                "\nThese nodes are a majority: the cluster continues when they run. Nothing has to be rescued."
-            );
+            text += "\nThese nodes are a majority: the cluster continues when they run. Nothing has to be rescued.";
         }
         None => {
-            let _ = write!(
-                text,
-                "\nNo survivor has a usable data file. Stop a node, put a backup in place of current.durus in its data directory (cp \
-                 --remove-destination), and repeat this command with that directory."
-            );
+            text += "\nNo survivor has a usable data file. Stop a node, put a backup in place of current.durus in its data directory (cp \
+                 --remove-destination), and repeat this command with that directory.";
         }
         Some(best) => {
             let lost = remains.loss(best, tip)?;
@@ -161,7 +155,7 @@ fn table(remains: &Remains) -> String {
             state,
         ]);
     }
-    table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+    table.trim_fmt()
 }
 
 fn row(it: &Survivor) -> serde_json::Value {

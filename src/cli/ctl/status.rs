@@ -7,8 +7,9 @@ use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render;
 use packmaster_server::config::Output;
 
-use super::{Answer, try_print};
+use super::Answer;
 use crate::client::{Client, Failure, understood};
+use crate::tools::try_print;
 
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 

@@ -14,6 +14,7 @@ use packmaster_proto::admin::Top;
 use packmaster_proto::admin::admin_request::Verb;
 
 use super::Answer;
+use super::record::client_of;
 use crate::client::{Client, Failure, refused};
 
 #[derive(Debug, clap::Args)]
@@ -43,14 +44,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
             return Err(refused(&node.state));
         }
         // The given address may be the only one that this user can reach, such as the socket on this host.
-        let address = match client.nodes() {
-            [given] if node.name == status.answered_by => given,
-            _ => &node.addresses.peer,
-        };
+        let address = client_of(client, &status, node).nodes().to_vec();
         // It may join a longer count of somebody else. Only `change` waits for that long.
         let patience = client.timeout() + Duration::from_millis(COUNT_MS_MAX.into());
-        let client =
-            Client::new(vec![address.clone()], patience).with(client.credentials().clone());
+        let client = Client::new(address, patience).with(client.credentials().clone());
         serde_json::from_slice(&client.change(Verb::Top(Top { for_ms: args.for_ms }))?.json)
             .map_err(refused)
     };

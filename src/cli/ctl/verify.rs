@@ -45,17 +45,13 @@ struct Asked {
     outcome: Option<Outcome>,
 }
 
-struct Outcome {
-    good: bool,
-    text: String,
-}
+/// What to report of a node: an error if its file is damaged, or if it could not be asked.
+type Outcome = Result<String, String>;
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     let status = client.status()?;
-    let mut asked = Vec::new();
-    for row in wanted(&status, args.target.as_deref())? {
-        asked.push(ask(client, row));
-    }
+    let rows = wanted(&status, args.target.as_deref())?;
+    let mut asked: Vec<Asked> = rows.into_iter().map(|row| ask(client, row)).collect();
     if args.wait {
         follow(&mut asked, client.timeout());
     }
@@ -89,7 +85,7 @@ fn ask(client: &Client, row: &NodeStatus) -> Asked {
             eprintln!("{}: {}", row.name, reply.message);
             None
         }
-        Err(failure) => Some(Outcome { good: false, text: failure.to_string() }),
+        Err(failure) => Some(Err(failure.to_string())),
     };
     Asked { name: row.name.clone(), client: own, before, heard: Instant::now(), outcome }
 }
@@ -116,8 +112,7 @@ fn follow(asked: &mut [Asked], patience: Duration) {
                     under_way.extend(progress(&status, &node.name));
                 }
                 Err(failure) if node.heard.elapsed() > patience => {
-                    let text = format!("no longer answers ({failure})");
-                    node.outcome = Some(Outcome { good: false, text });
+                    node.outcome = Some(Err(format!("no longer answers ({failure})")));
                 }
                 Err(_) => {}
             }
@@ -135,7 +130,7 @@ fn outcome(node: &Asked, status: &Status) -> Option<Outcome> {
     let row = status.node(&node.name)?;
     let scrub = row.scrub.as_ref()?;
     if let Some(found) = &scrub.found {
-        return Some(Outcome { good: false, text: found.clone() });
+        return Some(Err(found.clone()));
     }
     let at = proved_at(status, &node.name);
     if scrub.running || at == node.before {
@@ -154,7 +149,7 @@ fn outcome(node: &Asked, status: &Status) -> Option<Outcome> {
             format!("{text}; damaged blocks repaired since its start: {blocks}. Check its disk")
         }
     };
-    Some(Outcome { good: true, text })
+    Some(Ok(text))
 }
 
 fn progress(status: &Status, name: &str) -> Option<String> {
@@ -164,14 +159,14 @@ fn progress(status: &Status, name: &str) -> Option<String> {
 
 fn answer(asked: &[Asked], waited: bool) -> Answer {
     let line = |node: &Asked| match &node.outcome {
-        Some(outcome) => format!("{}: {}", node.name, outcome.text),
+        Some(Ok(text) | Err(text)) => format!("{}: {text}", node.name),
         None => format!("{}: started; `packmaster ctl status` shows the progress", node.name),
     };
-    let good = |node: &Asked| node.outcome.as_ref().is_none_or(|outcome| outcome.good);
+    let good = |node: &Asked| node.outcome.as_ref().is_none_or(Result::is_ok);
     let nodes: Vec<serde_json::Value> = asked
         .iter()
         .map(|node| {
-            let message = node.outcome.as_ref().map(|outcome| outcome.text.as_str());
+            let message = node.outcome.as_ref().map(|(Ok(text) | Err(text))| text);
             let proved = waited.then(|| good(node));
             serde_json::json!({"name": node.name, "proved": proved, "message": message})
         })

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use hdrhistogram::Histogram;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use serde_json::json;
 
 pub(crate) mod client;
@@ -20,8 +20,9 @@ mod drive;
 
 use client::{Client, Committed, Socket, record, root};
 use drive::{Outcome, Request};
+use packmaster_server::config::Output;
 
-use super::error_text;
+use super::{error_text, style, word_of};
 
 /// Number of objects in one commit while they are created.
 const MAKE_BATCH: usize = 500;
@@ -76,25 +77,6 @@ enum Workload {
     Commit,
     /// Nine loads, then a commit
     Mixed,
-}
-
-impl Workload {
-    fn name(self) -> &'static str {
-        match self {
-            Workload::Load => "load",
-            Workload::Bulk => "bulk",
-            Workload::Commit => "commit",
-            Workload::Mixed => "mixed",
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Output {
-    /// For people
-    Table,
-    /// For scripts
-    Json,
 }
 
 /// The results of one client, or of all together.
@@ -153,10 +135,8 @@ fn bench(args: &Args) -> Result<()> {
 }
 
 fn make_objects(args: &Args, client: &mut Client) -> Result<Vec<u64>> {
-    let bar = ProgressBar::new(u64::from(args.objects)).with_style(
-        ProgressStyle::with_template("creating objects {bar:40} {pos}/{len}")
-            .context("the progress bar's template")?,
-    );
+    let bar = ProgressBar::new(u64::from(args.objects))
+        .with_style(style("creating objects {bar:40} {pos}/{len}"));
     if client.load(0)?.is_none() {
         // The database is new: the root must be created first, as a stock Connection does.
         if client.new_oids(1)? != [0] {
@@ -195,10 +175,8 @@ fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(Done, f64
     let stop = AtomicBool::new(false);
     let requests = AtomicU64::new(0);
     let all = Barrier::new(threads(clients.len()) + 1);
-    let bar = ProgressBar::new(args.time.as_millis() as u64).with_style(
-        ProgressStyle::with_template("{bar:40} {percent}% {msg}")
-            .context("the progress bar's template")?,
-    );
+    let bar = ProgressBar::new(args.time.as_millis() as u64)
+        .with_style(style("{bar:40} {percent}% {msg}"));
     let mut total = Done::new()?;
     let mut seconds = 0.0;
     std::thread::scope(|scope| -> Result<()> {
@@ -326,7 +304,7 @@ fn print(args: &Args, done: &Done, seconds: f64) {
     let rate = |count: u64| count as f64 / seconds;
     if args.output == Output::Json {
         let result = json!({
-            "version": 1, "workload": args.workload.name(), "clients": args.clients, "address": args.address,
+            "version": 1, "workload": word_of(args.workload), "clients": args.clients, "address": args.address,
             "size_bytes": args.size, "bulk": args.bulk, "per_commit": args.per_commit, "seconds": seconds,
             "requests": requests, "requests_per_second": rate(requests), "objects_per_second": rate(done.objects),
             "bytes_per_second": rate(done.bytes), "conflicts": done.conflicts,
@@ -340,7 +318,7 @@ fn print(args: &Args, done: &Done, seconds: f64) {
     }
     println!(
         "{}: {} clients on {}, objects of {} bytes, {seconds:.1} s",
-        args.workload.name(),
+        word_of(args.workload),
         args.clients,
         args.address.join(", "),
         args.size

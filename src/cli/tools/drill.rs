@@ -19,12 +19,13 @@ use std::time::{Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use clients::{Clients, Python};
+use packmaster_server::system::fail;
 use report::{Report, StepReport, Verdict};
 use site::Site;
 use steps::{Cost, Drill, LONG, SHORT, STEPS, Step};
 
-use super::playground::{Home, Output, Stop, print};
-use super::{error_text, stamp};
+use super::playground::{Home, Output, Stop};
+use super::{error_text, print, stamp};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -61,10 +62,7 @@ pub fn run(args: Args) -> ExitCode {
     match drill_and_report(&args) {
         Ok(Verdict::Passed) => ExitCode::SUCCESS,
         Ok(Verdict::Failed | Verdict::Interrupted) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("packmaster drill: {}", error_text(&error));
-            ExitCode::FAILURE
-        }
+        Err(error) => fail("packmaster drill", error_text(&error)),
     }
 }
 

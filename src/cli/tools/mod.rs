@@ -11,11 +11,16 @@ pub mod replay;
 pub mod replicate;
 pub mod shelf;
 
+use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use indicatif::{ProgressBar, ProgressStyle};
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::disk::private;
 use time::OffsetDateTime;
 use time::macros::format_description;
 
@@ -23,8 +28,23 @@ use time::macros::format_description;
 pub(crate) fn place(file: &Path) -> Result<(&Path, &str)> {
     let name = file.file_name().and_then(|name| name.to_str());
     let name = name.with_context(|| format!("{} is not the name of a file", file.display()))?;
-    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-    Ok((dir.unwrap_or(Path::new(".")), name))
+    Ok((private::parent(file), name))
+}
+
+/// Opens a file for reading, without locking it.
+pub(crate) fn open_read_only(file: &Path) -> Result<Arc<dyn DiskFile>> {
+    let (dir, name) = place(file)?;
+    Ok(PosixDisk::read_only(dir).open(name)?)
+}
+
+/// Prints a line. A reader that has left, such as `head`, is no error.
+pub(crate) fn print(line: &str) {
+    let _ = try_print(line);
+}
+
+pub(crate) fn try_print(line: &str) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    writeln!(out, "{line}").and_then(|()| out.flush())
 }
 
 /// An error and its causes in one line. Some errors repeat their cause in their own text: then the cause is left out.
@@ -67,23 +87,29 @@ pub(crate) fn stamp() -> String {
 }
 
 /// A progress bar for bytes. It is only visible on a terminal.
-pub(crate) fn progress_bar() -> Result<ProgressBar> {
-    Ok(ProgressBar::new(0).with_style(
-        ProgressStyle::with_template("{bar:40} {bytes}/{total_bytes} {bytes_per_sec}")
-            .context("the progress bar's template")?,
-    ))
+pub(crate) fn progress_bar() -> ProgressBar {
+    ProgressBar::new(0).with_style(style("{bar:40} {bytes}/{total_bytes} {bytes_per_sec}"))
+}
+
+pub(crate) fn style(template: &'static str) -> ProgressStyle {
+    ProgressStyle::with_template(template).expect("the template is right")
 }
 
 /// The same as a function that takes the bytes done and the total.
-pub(crate) fn progress() -> Result<Box<dyn FnMut(u64, u64) + Send>> {
-    let bar = progress_bar()?;
-    Ok(Box::new(move |done, whole| {
+pub(crate) fn progress() -> Box<dyn FnMut(u64, u64) + Send> {
+    let bar = progress_bar();
+    Box::new(move |done, whole| {
         bar.set_length(whole);
         bar.set_position(done);
         if done == whole {
             bar.finish_and_clear();
         }
-    }))
+    })
+}
+
+/// The word by which the command line names `value`.
+pub(crate) fn word_of(value: impl clap::ValueEnum) -> String {
+    value.to_possible_value().expect("no value is skipped").get_name().to_owned()
 }
 
 #[cfg(test)]

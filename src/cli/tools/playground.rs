@@ -12,25 +12,26 @@ mod stop;
 mod words;
 mod writers;
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use chaos::Event;
 pub(super) use home::Home;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressDrawTarget};
 use nodes::{Node, Plan};
 use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_server::security::Published;
+use packmaster_server::system::fail;
 use relay::Relays;
 pub(super) use stop::Stop;
 
 use crate::client::Client;
-use crate::tools::error_text;
+use crate::tools::{error_text, print, style};
 
 /// Interval between checks of the processes.
 const TICK: Duration = Duration::from_millis(50);
@@ -108,10 +109,7 @@ fn restart_after(text: &str) -> anyhow::Result<RestartAfter> {
 pub fn run(args: Args) -> ExitCode {
     match play(&args) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("packmaster playground: {}", error_text(&error));
-            ExitCode::FAILURE
-        }
+        Err(error) => fail("packmaster playground", error_text(&error)),
     }
 }
 
@@ -134,21 +132,25 @@ fn play(args: &Args) -> anyhow::Result<()> {
     plan.nodes.iter_mut().for_each(|node| node.is_restarted = restarts);
     plan.write_configurations()?;
     let mut nodes = Vec::new();
-    let mut play = Play::new(args, &plan, &stop, relays);
-    let result = start(&plan, &mut nodes).and_then(|()| play.run(&mut nodes));
+    let mut play = Play {
+        args,
+        plan: &plan,
+        stop: &stop,
+        screen: Screen::new(args.output == Output::Human),
+        opened: false,
+        waiting_since: Instant::now(),
+        relays,
+        chaos: None,
+    };
+    // Each started node is in `nodes`, and so is stopped, even if a later one cannot be started.
+    let started =
+        plan.nodes.iter().try_for_each(|node| Node::start(node).map(|node| nodes.push(node)));
+    let result = started.and_then(|()| play.run(&mut nodes));
     nodes::stop_all(&mut nodes, STOP_MAX, || stop.count() > 1);
     if result.is_err() && play.chaos.is_some() {
         eprintln!("The logs and data of the nodes are kept in {}", home.keep().display());
     }
     result
-}
-
-/// Adds each started node to `nodes`, even if a later one cannot be started.
-fn start(plan: &Plan, nodes: &mut Vec<Node>) -> anyhow::Result<()> {
-    for node in &plan.nodes {
-        nodes.push(Node::start(node)?);
-    }
-    Ok(())
 }
 
 /// Requests the status in a separate thread, since a suspended node may delay the answer.
@@ -185,26 +187,7 @@ struct Play<'a> {
     chaos: Option<Receiver<Event>>,
 }
 
-impl<'a> Play<'a> {
-    fn new(
-        args: &'a Args,
-        plan: &'a Plan,
-        stop: &'a Stop,
-        relays: Option<Arc<Relays>>,
-    ) -> Play<'a> {
-        let screen = Screen::new(args.output == Output::Human);
-        Play {
-            args,
-            plan,
-            stop,
-            screen,
-            opened: false,
-            waiting_since: Instant::now(),
-            relays,
-            chaos: None,
-        }
-    }
-
+impl Play<'_> {
     /// Runs until asked to stop. Returns an error if the cluster never opened.
     fn run(&mut self, nodes: &mut [Node]) -> anyhow::Result<()> {
         let peers = self.plan.nodes.iter().map(|node| node.peer.clone()).collect();
@@ -326,12 +309,6 @@ impl<'a> Play<'a> {
     }
 }
 
-/// Prints to standard output. It is no error if the reader has closed the pipe.
-pub(super) fn print(text: &str) {
-    let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "{text}").and_then(|()| out.flush());
-}
-
 /// Standard error: on a terminal one line that is refreshed in place, otherwise a line for each change.
 struct Screen {
     bar: ProgressBar,
@@ -341,15 +318,11 @@ struct Screen {
 
 impl Screen {
     fn new(human: bool) -> Screen {
-        static STYLE: OnceLock<ProgressStyle> = OnceLock::new();
-        let style = STYLE.get_or_init(|| {
-            ProgressStyle::with_template("{wide_msg}").expect("the template is right")
-        });
         let target = match human && std::io::stderr().is_terminal() {
             true => ProgressDrawTarget::stderr(),
             false => ProgressDrawTarget::hidden(),
         };
-        let bar = ProgressBar::with_draw_target(None, target).with_style(style.clone());
+        let bar = ProgressBar::with_draw_target(None, target).with_style(style("{wide_msg}"));
         Screen { bar, shown: String::new() }
     }
 

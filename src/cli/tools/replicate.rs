@@ -3,7 +3,6 @@
 //! The module `replica` compares and writes the files. This command reaches the source (on this machine, on another one
 //! by ssh, a node of a cluster, or an archive), decides when to check it, and reports to people and scripts.
 
-use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -25,7 +24,7 @@ use serde_json::json;
 use crate::tools::archive::{self, Reader, UpTo, Wish};
 use crate::tools::destination::check_file;
 use crate::tools::shelf::past::At;
-use crate::tools::{command_with, place, progress};
+use crate::tools::{command_with, place, print, progress};
 
 mod archiving;
 mod changes;
@@ -219,7 +218,7 @@ fn check(args: &Args) -> anyhow::Result<()> {
 fn prepare(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
     check(args)?;
     let (dir, name) = place(&args.dest)?;
-    let progress = if args.follow { Box::new(|_, _| {}) } else { progress()? };
+    let progress = if args.follow { Box::new(|_, _| {}) } else { progress() };
     let Args { rebase, verify_all, .. } = *args;
     let options = Options { rebase, verify_all, until: args.at.moment() };
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
@@ -290,10 +289,4 @@ fn reach(args: &Args) -> Result<Shared, SourceError> {
             Arc::new(Mutex::new(remote))
         }
     })
-}
-
-/// Prints to standard output. It is no error if the reader has closed the pipe.
-pub(crate) fn print(line: &str) {
-    let mut out = io::stdout().lock();
-    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }

@@ -34,6 +34,7 @@ pub(crate) mod serve;
 mod verify;
 mod versions;
 
+pub use packmaster_server::config::Output;
 pub use verify::{Examined, Next, examine};
 
 #[derive(Debug, clap::Args)]
@@ -109,15 +110,6 @@ Examples: packmaster shelf import old.durus site.durus
     /// Remove objects that the root does not reach, in a file that no server uses; the old file is kept as FILE.prepack
     #[command(after_help = "Example: packmaster shelf pack site.durus")]
     Pack { file: PathBuf },
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Output {
-    /// For people
-    #[default]
-    Table,
-    /// For scripts
-    Json,
 }
 
 pub fn run(args: Args) -> ExitCode {

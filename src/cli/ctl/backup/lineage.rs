@@ -5,17 +5,15 @@
 //! generations must do. The first base proves nothing: all databases have it that began empty or with the same file.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use packmaster_core::replica::{KnownBase, Origin, Shared, base_of, locked};
 use packmaster_core::shelf::{Moment, Scan};
-use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Chain, Generation};
-use packmaster_server::disk::posix::PosixDisk;
 
 use super::transfer::Plan;
 use crate::tools::last::Last;
-use crate::tools::place;
+use crate::tools::open_read_only;
 
 /// A file that ends with a chained transaction. The order is that of the states, and then of the names.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -33,18 +31,19 @@ pub(super) struct Lineage<'a> {
 
 impl Backup {
     pub fn open(path: &Path) -> Option<Backup> {
-        let file = open(path)?;
+        let file = open_read_only(path).ok()?;
         let last = last_of(&*file, file.len().ok()?)?;
         Some(Backup { last, name: file.name().to_owned(), path: path.to_owned() })
     }
 
     fn begins_with(&self, other: &Backup) -> bool {
-        open(&self.path).and_then(|file| last_of(&*file, other.last.len)) == Some(other.last)
+        open_read_only(&self.path).ok().and_then(|file| last_of(&*file, other.last.len))
+            == Some(other.last)
     }
 
     /// The chain of its transaction at which the pack for `next` was cut.
     fn chain_at_cut(&self, next: &KnownBase) -> Option<Chain> {
-        let scan = Scan::up_to(open(&self.path)?, self.last.len);
+        let scan = Scan::up_to(open_read_only(&self.path).ok()?, self.last.len);
         let mut scan = scan.skipping_base().at_moment(Some(Moment::Seq(next.cut)));
         scan.finish(&mut |_| {}).ok()?;
         scan.sealed().map(|(_, tip)| tip.chain)
@@ -90,7 +89,7 @@ impl Lineage<'_> {
     }
 
     fn is_of_removed_generation(&self, backup: &Backup) -> bool {
-        let base = open(&backup.path).and_then(|file| base_of(&file).ok());
+        let base = open_read_only(&backup.path).ok().and_then(|file| base_of(&file).ok());
         let Some((Some(generation), base_hash)) = base else { return false };
         let known = |number: u64| {
             self.plan.provenance.bases.iter().find(|base| base.generation == Generation(number))
@@ -106,11 +105,6 @@ impl Lineage<'_> {
             && known(generation.0).is_some_and(|base| base.base_hash == base_hash);
         is_packed_here && !is_refuted
     }
-}
-
-fn open(path: &Path) -> Option<Arc<dyn DiskFile>> {
-    let (dir, name) = place(path).ok()?;
-    PosixDisk::read_only(dir).open(name).ok()
 }
 
 fn last_of(file: &dyn DiskFile, len: u64) -> Option<Last> {

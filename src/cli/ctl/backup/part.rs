@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use packmaster_core::replica::Origin;
 use packmaster_server::disk::private;
+use packmaster_server::system::with_suffix;
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use time::OffsetDateTime;
 
@@ -38,7 +39,7 @@ pub(super) struct Part {
 impl Part {
     /// For a backup with the name `dest`.
     pub fn claim(dest: &Path) -> Result<Part, Failure> {
-        let path = path_of(dest);
+        let path = with_suffix(dest, SUFFIX);
         remove_abandoned(&path);
         Part::create(dest)?.ok_or_else(|| {
             refused(format!(
@@ -64,7 +65,7 @@ impl Part {
 
     /// None if the name is in use.
     fn create(dest: &Path) -> Result<Option<Part>, Failure> {
-        let path = path_of(dest);
+        let path = with_suffix(dest, SUFFIX);
         let file = match private::create_file(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(None),
             created => created.map_err(|error| refused(failed("create", &path, &error)))?,
@@ -134,12 +135,6 @@ pub(super) fn remove_abandoned(path: &Path) -> bool {
     is_abandoned && has_name(&file, path) && fs::remove_file(path).is_ok()
 }
 
-fn path_of(dest: &Path) -> PathBuf {
-    let mut path = dest.as_os_str().to_owned();
-    path.push(SUFFIX);
-    path.into()
-}
-
 fn has_name(file: &File, path: &Path) -> bool {
     match (file.metadata(), path.symlink_metadata()) {
         (Ok(open), Ok(named)) => (open.dev(), open.ino()) == (named.dev(), named.ino()),
@@ -170,10 +165,10 @@ mod tests {
     fn a_part_is_removed_only_when_nobody_writes_it() {
         let dir = tempfile::tempdir().unwrap();
         let dest = dir.path().join("site.durus");
-        fs::write(path_of(&dest), "left by a killed backup").unwrap();
+        fs::write(with_suffix(&dest, SUFFIX), "left by a killed backup").unwrap();
         let mut part = Part::claim(&dest).unwrap();
         part.write_all(b"new").unwrap();
-        assert!(!remove_abandoned(&path_of(&dest)));
+        assert!(!remove_abandoned(&with_suffix(&dest, SUFFIX)));
         assert!(Part::claim(&dest).err().unwrap().to_string().contains("another process"));
         part.finish().unwrap();
         assert_eq!(fs::read(&dest).unwrap(), b"new");

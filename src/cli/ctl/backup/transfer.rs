@@ -15,7 +15,7 @@ use packmaster_core::storage::DiskError;
 use packmaster_core::storage::view::{ReadOnly, View};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
-use packmaster_server::system::lock;
+use packmaster_server::system::{disk_error, lock};
 
 use super::State;
 use super::damage::{self, Waited};
@@ -202,7 +202,7 @@ impl<'a> Transfer<'a> {
         let mut scan = Scan::up_to(file.clone(), plan.chosen.len)
             .hashed_by(HashBehind::start())
             .at_moment(self.moment);
-        let mut show = progress().map_err(|error| Setback::Final(refused(error)))?;
+        let mut show = progress();
         let has_stopped = loop {
             let step = scan.step(STEP_BYTES, &mut |_| {});
             match step.map_err(|error| of_node(ReplicaError::from(error)))? {
@@ -353,11 +353,8 @@ impl View for Reading {
         if new.is_empty() {
             return Ok(());
         }
-        self.fetch(at, new).map_err(|error| DiskError::Io {
-            verb: "read",
-            name: self.file.name.clone(),
-            source: io::Error::other(error),
-        })?;
+        self.fetch(at, new)
+            .map_err(|error| disk_error("read", self.name(), io::Error::other(error)))?;
         if is_in_order && pending.bytes.len() < PENDING_MAX {
             pending.bytes.extend_from_slice(new);
         }

@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 
 use packmaster_core::storage::DiskError;
 use packmaster_core::storage::view::View;
+use packmaster_server::system::disk_error;
 
 use crate::client::{Failure, refused};
 
@@ -42,16 +43,10 @@ impl View for Unnamed {
     }
 
     fn size(&self) -> Result<u64, DiskError> {
-        let meta = self.0.metadata();
-        meta.map(|meta| meta.len()).map_err(|source| DiskError::Io {
-            verb: "measure",
-            name: self.name().to_owned(),
-            source,
-        })
+        Ok(self.0.metadata().map_err(|error| disk_error("measure", self.name(), error))?.len())
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        let read = self.0.read_exact_at(buf, offset);
-        read.map_err(|source| DiskError::Io { verb: "read", name: self.name().to_owned(), source })
+        self.0.read_exact_at(buf, offset).map_err(|error| disk_error("read", self.name(), error))
     }
 }

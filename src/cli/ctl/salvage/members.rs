@@ -16,6 +16,7 @@ use packmaster_server::salvage::Report;
 
 use crate::client::{Client, Failure, NoStatus, refused, unknown};
 use crate::ctl::POLL;
+use crate::ctl::member::has_its_role;
 
 /// Nodes get this long to start again and to fetch the new file, beyond `--timeout`...
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -171,13 +172,10 @@ impl Members {
         }
         chosen.ask(decide).map_err(interrupted)?;
         let is_whole = |status: Status| {
-            let counts = |row: &NodeStatus| {
-                let votes = (row.is_data_voter() || row.is(NodeRole::Witness)) && row.raft_voter;
-                row.in_step && (votes || row.is(NodeRole::Learner))
-            };
+            let counts = |member: &Member| status.node(&member.name).is_some_and(has_its_role);
             status.epoch > rescue.epoch
                 && status.master.is_some()
-                && self.answering.iter().all(|member| status.node(&member.name).is_some_and(counts))
+                && self.answering.iter().all(counts)
         };
         let what =
             format!("{} has the decision, but not all nodes are in step with it yet", chosen.name);

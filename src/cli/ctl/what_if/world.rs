@@ -31,6 +31,7 @@ const CLIENT_US: u64 = 1000;
 /// A killed node is dialled this often.
 const DIAL_EVERY_US: u64 = 250_000;
 
+#[derive(Default)]
 pub struct Delays {
     pub sync_us: u64,
     pub one_way_us: u64,
@@ -45,6 +46,7 @@ struct Node {
     client: Client,
 }
 
+#[derive(Default)]
 pub struct World {
     nodes: Vec<Node>,
     delays: Delays,
@@ -98,16 +100,7 @@ impl World {
             }
         };
         let nodes = members.iter().map(node).collect();
-        World {
-            nodes,
-            delays,
-            now_us: 1,
-            queue: BTreeMap::new(),
-            queued: 0,
-            cuts: BTreeSet::new(),
-            favourite: None,
-            reply: None,
-        }
+        World { nodes, delays, now_us: 1, ..World::default() }
     }
 
     pub fn index(&self, name: &str) -> usize {

@@ -17,8 +17,8 @@ use super::object::{ObjectError, Point, get_piece};
 use super::store::{self, Store};
 use super::survey::Survey;
 use super::words;
-use crate::tools::progress;
-use crate::tools::replicate::{Output, print};
+use crate::tools::replicate::Output;
+use crate::tools::{print, progress};
 
 /// Bytes that are verified between two steps of the progress bar.
 const STEP_BYTES: u64 = 4 << 20;
@@ -144,7 +144,7 @@ pub fn inspect(store: &Arc<dyn Store>, reads_all: bool) -> Result<Findings, Repl
 
 /// Reads the folder's file as a restore does, and verifies its chain.
 fn verify(folder: &mut Folder) -> Result<(), ReplicaError> {
-    let mut progress = progress().map_err(|error| ReplicaError::Refused(error.to_string()))?;
+    let mut progress = progress();
     while whole_part(folder).is_some() {
         let fetcher = folder.open();
         let mut scan = Scan::up_to(fetcher.as_file(), fetcher.len()).hashed_by(HashBehind::start());

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use packmaster_core::replica::SourceError;
 use packmaster_core::storage::view::{ReadOnly, View};
 use packmaster_core::storage::{DiskError, DiskFile};
-use packmaster_server::system::lock;
+use packmaster_server::system::{disk_error, lock};
 
 use super::names::{FolderName, Piece};
 use super::object::{ObjectError, get_piece};
@@ -157,10 +157,7 @@ impl View for Fetcher {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        self.read(offset, buf).map_err(|error| DiskError::Io {
-            verb: "read",
-            name: self.0.folder.to_string(),
-            source: std::io::Error::other(error),
-        })
+        self.read(offset, buf)
+            .map_err(|error| disk_error("read", self.name(), std::io::Error::other(error)))
     }
 }

@@ -10,6 +10,7 @@ use packmaster_core::types::Seq;
 use super::folder::Folder;
 use super::names::{Base, FolderName, Piece};
 use super::object::Chained;
+use super::upload;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relation {
@@ -42,12 +43,7 @@ pub fn base(file: &Arc<dyn DiskFile>) -> Result<Base, ReplicaError> {
 
 /// Whether the file has the piece's bytes.
 pub fn contains(held: &Held, piece: &Piece) -> Result<bool, ReplicaError> {
-    if piece.to > held.end {
-        return Ok(false);
-    }
-    let mut bytes = vec![0; piece.len() as usize];
-    held.file.read_at(piece.from, &mut bytes)?;
-    Ok(piece.has(&bytes))
+    Ok(piece.to <= held.end && piece.has(&upload::read(held, piece.from, piece.to)?))
 }
 
 impl Candidate<'_> {

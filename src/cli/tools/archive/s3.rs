@@ -126,15 +126,11 @@ impl Settings {
 
 impl S3 {
     pub fn open(url: &Url) -> Result<S3, String> {
-        let is_s3 = matches!(
-            object_store::ObjectStoreScheme::parse(url),
-            Ok((object_store::ObjectStoreScheme::AmazonS3, _))
-        );
-        if !is_s3 || url.port().is_some() || url.query().is_some() || url.fragment().is_some() {
+        let is_bare = url.port().is_none() && url.query().is_none() && url.fragment().is_none();
+        let parsed = object_store::ObjectStoreScheme::parse(url).ok().filter(|_| is_bare);
+        let Some((object_store::ObjectStoreScheme::AmazonS3, root)) = parsed else {
             return Err("write s3://BUCKET/PREFIX, and name another server in AWS_ENDPOINT".into());
-        }
-        let (_, root) =
-            object_store::ObjectStoreScheme::parse(url).map_err(|why| why.to_string())?;
+        };
         let settings = Settings::of_environment()?;
         let endpoint = settings.endpoint()?;
         let asks_machine = settings.asks_machine(endpoint.is_some())?;
@@ -189,12 +185,8 @@ impl S3 {
 
 /// The cause in plain words, if it is a usual one, and then the innermost error.
 fn explain(error: &object_store::Error, asks_machine: bool) -> String {
-    let mut texts = vec![error.to_string()];
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        texts.push(error.to_string());
-        cause = error.source();
-    }
+    let chain = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
+    let mut texts: Vec<String> = chain.map(ToString::to_string).collect();
     // The library keeps the types of these errors private.
     let causes = [
         (

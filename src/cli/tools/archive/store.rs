@@ -36,17 +36,14 @@ pub fn open(place: &str, writes: bool) -> Result<Arc<dyn Store>, SourceError> {
         Some(url) if matches!(url.scheme(), "s3" | "s3a" | "https") => {
             return Ok(Arc::new(S3::open(url).map_err(|why| refused(&why))?));
         }
-        Some(_) => return Err(refused(&"an archive is a directory or s3://BUCKET/PREFIX")),
         None if place.to_ascii_lowercase().starts_with("s3:") => {
             return Err(refused(&"write a place in S3 as s3://BUCKET/PREFIX, with two slashes"));
-        }
-        None if place == "-" => {
-            return Err(refused(&"an archive is a directory or s3://BUCKET/PREFIX"));
         }
         None if place.is_empty() => {
             return Err(SourceError::Refused("the name of the archive is empty".to_owned()));
         }
-        None => PathBuf::from(place),
+        None if place != "-" => PathBuf::from(place),
+        _ => return Err(refused(&"an archive is a directory or s3://BUCKET/PREFIX")),
     };
     check_directory(&path, writes).map_err(|why| SourceError::Refused(why.to_string()))?;
     Ok(Arc::new(Directory::new(path, writes)))

@@ -72,7 +72,7 @@ pub fn plan(
     Ok(plan)
 }
 
-fn read(held: &Held, from: u64, to: u64) -> Result<Vec<u8>, ReplicaError> {
+pub fn read(held: &Held, from: u64, to: u64) -> Result<Vec<u8>, ReplicaError> {
     let mut bytes = vec![0; (to - from) as usize];
     held.file.read_at(from, &mut bytes)?;
     Ok(bytes)

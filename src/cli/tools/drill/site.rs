@@ -152,13 +152,10 @@ impl Site {
         0..self.hosts.len()
     }
 
-    fn running(&self) -> Vec<usize> {
-        self.all().filter(|host| self.hosts[*host].process.is_some()).collect()
-    }
-
     /// The addresses for clients of the nodes that run.
     pub fn addresses(&self) -> Vec<String> {
-        self.running().into_iter().map(|host| self.hosts[host].plan.durus.clone()).collect()
+        let running = self.hosts.iter().filter(|host| host.process.is_some());
+        running.map(|host| host.plan.durus.clone()).collect()
     }
 
     pub fn start(&mut self, host: usize) -> Result<()> {

@@ -24,11 +24,7 @@ impl Home {
             return Ok(Home::Temporary(made.context("cannot create a temporary directory")?));
         };
         let name = path.display();
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(path)
-            .with_context(|| format!("cannot create {name}"))?;
+        create_dirs(path)?;
         let path = path.canonicalize().with_context(|| format!("cannot open {name}"))?;
         // Taken before anything is written, since another playground may run here.
         let lock = PosixDisk::new(&path).lock()?;
@@ -62,6 +58,12 @@ impl Home {
         }
         self.path()
     }
+}
+
+/// Creates a directory and its missing parents, for this user alone.
+pub fn create_dirs(path: &Path) -> anyhow::Result<()> {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    made.with_context(|| format!("cannot create {}", path.display()))
 }
 
 #[cfg(test)]

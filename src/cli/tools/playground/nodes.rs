@@ -1,9 +1,8 @@
 //! The node processes of a playground: planned, started, watched and stopped.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, SeekFrom};
 use std::net::TcpListener;
-use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -16,6 +15,7 @@ use packmaster_server::runtime::whereabouts::{IN_PLAYGROUND, PLAYGROUND_RESTARTS
 use packmaster_server::security::{Authority, DAY, Files, Role, SecurityError, certificate_of};
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::home::create_dirs;
 use super::relay;
 
 pub const CLUSTER: &str = "playground";
@@ -125,11 +125,7 @@ impl Plan {
 
     pub fn write_configurations(&self) -> anyhow::Result<()> {
         for node in &self.nodes {
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&node.data)
-                .with_context(|| format!("cannot create {}", node.data.display()))?;
+            create_dirs(&node.data)?;
             fs::write(&node.config, self.configuration(node).to_toml())
                 .with_context(|| format!("cannot write {}", node.config.display()))?;
         }
@@ -264,8 +260,7 @@ impl Node {
 /// Starts a process in its own process group, so that Ctrl-C on the terminal only reaches the playground.
 fn spawn(plan: &NodePlan) -> anyhow::Result<Child> {
     // Somebody may have removed the directory, to see what happens.
-    let make = || DirBuilder::new().recursive(true).mode(0o700).create(&plan.data);
-    make().with_context(|| format!("cannot create {}", plan.data.display()))?;
+    create_dirs(&plan.data)?;
     let program = plan
         .program
         .clone()

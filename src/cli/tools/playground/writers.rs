@@ -7,9 +7,10 @@
 use std::collections::HashSet;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use packmaster_server::system::lock;
 use serde::Serialize;
 
 use crate::tools::bench::client::{Answer, Client, Committed, broken, whole};
@@ -66,7 +67,7 @@ impl Writers {
 
     /// Looks at this node for all commits that have been acknowledged so far.
     pub fn count_at(&self, address: &str) -> io::Result<Tally> {
-        let acknowledged = self.0.told().numbers.clone();
+        let acknowledged = lock(&self.0.told).numbers.clone();
         let mut client = Client::connect(address)?;
         let mut tally = Tally::default();
         for (head, acknowledged) in self.0.heads.iter().zip(acknowledged) {
@@ -84,12 +85,12 @@ impl Writers {
     }
 
     pub fn have_committed_since(&self, time: Instant) -> bool {
-        self.0.told().last > time
+        lock(&self.0.told).last > time
     }
 
     /// The longest time without any acknowledged commit since the last call.
     pub fn take_longest_pause(&self) -> Duration {
-        std::mem::take(&mut self.0.told().longest_pause)
+        std::mem::take(&mut lock(&self.0.told).longest_pause)
     }
 }
 
@@ -100,10 +101,6 @@ impl Drop for Writers {
 }
 
 impl Shared {
-    fn told(&self) -> MutexGuard<'_, Acknowledged> {
-        self.told.lock().expect("a thread panicked while it held the commits")
-    }
-
     fn write(&self, writer: usize) {
         let (mut node, mut number) = (writer, 0);
         while !self.ended.load(Ordering::Relaxed) {
@@ -120,7 +117,7 @@ impl Shared {
         for _ in (0..COMMITS_PER_CONNECTION).take_while(|_| !self.ended.load(Ordering::Relaxed)) {
             *number += 1;
             if append(&mut client, self.heads[writer], *number)? == Committed::Yes {
-                let mut told = self.told();
+                let mut told = lock(&self.told);
                 told.numbers[writer].push(*number);
                 told.longest_pause = told.longest_pause.max(told.last.elapsed());
                 told.last = Instant::now();

@@ -3,19 +3,20 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
+use packmaster_server::disk::private::parent;
 
 /// How often a file is checked if the system does not report changes.
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// Notices changes of a file, of the file that it links to, and new files in their place.
 pub struct Changes {
-    path: std::path::PathBuf,
+    path: PathBuf,
     heard: Option<(RecommendedWatcher, Receiver<OsString>)>,
 }
 
@@ -30,8 +31,9 @@ impl Changes {
             }
         });
         let heard = watcher.ok().and_then(|mut watcher| {
-            for dir in directories(path) {
-                watcher.watch(Path::new(&dir), RecursiveMode::NonRecursive).ok()?;
+            let paths = with_target(path);
+            for dir in BTreeSet::from_iter(paths.iter().map(|path| parent(path))) {
+                watcher.watch(dir, RecursiveMode::NonRecursive).ok()?;
             }
             Some((watcher, told))
         });
@@ -41,10 +43,10 @@ impl Changes {
     /// Returns after a change, or after `within`.
     pub fn wait(&self, within: Duration) {
         let Some((_, told)) = &self.heard else { return sleep(within.min(POLL_EVERY)) };
-        let names = names(&self.path);
+        let paths = with_target(&self.path);
         let until = Instant::now() + within;
         while let Ok(name) = told.recv_timeout(until.saturating_duration_since(Instant::now())) {
-            if names.contains(&name) {
+            if paths.iter().any(|path| path.file_name() == Some(&name)) {
                 // The next check covers the other changes so far as well.
                 while told.try_recv().is_ok() {}
                 return;
@@ -53,16 +55,7 @@ impl Changes {
     }
 }
 
-/// The directory of the file, and that of the file that it links to.
-fn directories(path: &Path) -> BTreeSet<OsString> {
-    let real = fs::canonicalize(path).ok();
-    let paths = [Some(path.to_owned()), real];
-    let parents = paths.iter().flatten().filter_map(|path| path.parent());
-    parents.map(|dir| if dir.as_os_str().is_empty() { ".".into() } else { dir.into() }).collect()
-}
-
-fn names(path: &Path) -> BTreeSet<OsString> {
-    let real = fs::canonicalize(path).ok();
-    let paths = [Some(path.to_owned()), real];
-    paths.iter().flatten().filter_map(|path| path.file_name().map(OsString::from)).collect()
+/// The path, and that of the file to which it leads if it is a link.
+fn with_target(path: &Path) -> Vec<PathBuf> {
+    [path.to_owned()].into_iter().chain(fs::canonicalize(path)).collect()
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use packmaster_core::replica::{Offered, Source, SourceError};
 use packmaster_core::storage::task::generation_of;
 use packmaster_core::types::Chain;
+use packmaster_server::system::with_suffix;
 use sha1::{Digest, Sha1};
 
 use super::changes::Changes;
@@ -36,9 +37,7 @@ impl LocalFiles {
 
     /// Files from before packs: `shelf pack` and stock Durus keep one, a node keeps older generations.
     fn older(&self) -> Vec<PathBuf> {
-        let mut prepack = self.path.clone().into_os_string();
-        prepack.push(".prepack");
-        let mut older = vec![PathBuf::from(prepack)];
+        let mut older = vec![with_suffix(&self.path, ".prepack")];
         // In a node's data directory, current.durus is a link to the newest generation.
         let real = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let generation = |path: &Path| generation_of(path.file_name()?.to_str()?);
@@ -146,11 +145,7 @@ impl Source for LocalFiles {
     }
 
     fn wait(&mut self, within: Duration) -> Result<()> {
-        let changes = match &self.changes {
-            Some(changes) => changes,
-            None => self.changes.insert(Changes::of(&self.path)),
-        };
-        changes.wait(within);
+        self.changes.get_or_insert_with(|| Changes::of(&self.path)).wait(within);
         Ok(())
     }
 }

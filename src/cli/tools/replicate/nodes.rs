@@ -27,6 +27,7 @@ mod old_version;
 mod tests;
 
 /// See the module. Each list of files may come from another node; reads go to the node of the last list.
+#[derive(Default)]
 pub struct Nodes {
     /// Peer addresses that the user has named.
     given: Vec<String>,
@@ -73,18 +74,7 @@ impl Nodes {
     /// With `allow_stale`, the files of the node that holds most are taken if no node can confirm its files with a
     /// majority.
     pub fn new(addresses: Vec<String>, credentials: Credentials, allow_stale: bool) -> Nodes {
-        Nodes {
-            given: addresses,
-            learned: Vec::new(),
-            origin: None,
-            failed: Vec::new(),
-            credentials,
-            allow_stale,
-            patience: Duration::ZERO,
-            given_listed: None,
-            current: None,
-            provenance: None,
-        }
+        Nodes { given: addresses, credentials, allow_stale, ..Nodes::default() }
     }
 
     /// Tries learned addresses only when the given nodes have offered nothing for this long. A follower is pointed at a

@@ -9,8 +9,8 @@ use packmaster_core::replica::{Provenance, Report, Way};
 use packmaster_server::system::wall_us;
 use serde_json::json;
 
-use super::{Args, Output, print};
-use crate::tools::command_with;
+use super::{Args, Output};
+use crate::tools::{command_with, print};
 
 /// `said` is what a node has said with its files.
 pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took: Duration) {

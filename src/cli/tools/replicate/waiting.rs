@@ -12,7 +12,7 @@ use std::time::Instant;
 use packmaster_core::replica::Held;
 use packmaster_core::storage::Disk;
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::system::lock;
+use packmaster_server::system::{lock, with_suffix};
 
 use crate::tools::archive::Update;
 use crate::tools::place;
@@ -115,9 +115,8 @@ impl Waiting {
             oldest.unlink();
         }
         state.count += 1;
-        let mut link = self.0.replica.clone().into_os_string();
-        link.push(format!(".unarchived-{}", state.count));
-        let link = fs::hard_link(&self.0.replica, &link).ok().map(|()| link.into());
+        let link = with_suffix(&self.0.replica, &format!(".unarchived-{}", state.count));
+        let link = fs::hard_link(&self.0.replica, &link).ok().map(|()| link);
         let number = state.count;
         state.retired.push_back(Retired { number, held, link });
         state.present = None;

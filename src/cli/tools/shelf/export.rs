@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use indicatif::{HumanBytes, ProgressBar};
 use packmaster_core::pack::{Build, Built, Job, JobOutcome, Step};
 use packmaster_core::storage::view::{Beginning, WithFile};
 use packmaster_core::storage::{Disk, DiskFile};
@@ -15,7 +15,7 @@ use packmaster_server::disk::posix::PosixDisk;
 
 use super::past::{self, At};
 use crate::tools::destination::check_new_file;
-use crate::tools::place;
+use crate::tools::{open_read_only, place, style};
 
 /// Name of the source while it is read. No file can have this name.
 const SOURCE: &str = "";
@@ -34,8 +34,7 @@ pub fn export(args: &Args) -> Result<()> {
     let (dir, name) = place(&args.dest)?;
     let dest = args.dest.display();
     let objects = past::open(&args.file, &args.at)?;
-    let (from, from_name) = place(&args.file)?;
-    let file = PosixDisk::read_only(from).open(from_name)?;
+    let file = open_read_only(&args.file)?;
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let built = write(&Beginning::of(file, objects.reached().end), &disk, name)
         .with_context(|| format!("export {}", args.file.display()))?;
@@ -73,10 +72,7 @@ pub(super) fn finish(build: Build, disk: &dyn Disk, name: &str) -> Result<Built>
 
 /// Writes a base, with a progress bar.
 pub fn run(build: Build, disk: &dyn Disk) -> Result<Built> {
-    let bar = ProgressBar::new(1000).with_style(
-        ProgressStyle::with_template("{bar:40} {percent}% {elapsed}, {eta} left")
-            .context("the progress bar's template")?,
-    );
+    let bar = ProgressBar::new(1000).with_style(style("{bar:40} {percent}% {elapsed}, {eta} left"));
     let mut job = Job::Build(build);
     loop {
         match job.step(disk)? {

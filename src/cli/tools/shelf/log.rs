@@ -8,14 +8,13 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::shelf::{Found, Kind, RecordAt, Torn, TxMeta};
-use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Tip;
-use packmaster_server::disk::posix::PosixDisk;
 use serde::Serialize;
 
 use super::past::{At, class_of, oid, time_us};
 use super::{Output, progress_bar, scan_at};
-use crate::tools::place;
+use crate::tools::open_read_only;
 
 /// Bytes that are read of a record to find its class.
 const CLASS_BYTES: u64 = 512;
@@ -68,7 +67,7 @@ impl Args {
 }
 
 /// One transaction in the JSON output. Fields may be added, never changed.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Row {
     /// Missing for transactions of stock Durus.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -110,17 +109,7 @@ impl Row {
     }
 
     fn plain(offset: u64, bytes: u64, objects: usize) -> Row {
-        Row {
-            seq: None,
-            epoch: None,
-            kind: "plain".to_owned(),
-            time: None,
-            objects: objects as u64,
-            offset,
-            bytes,
-            chain: None,
-            generation: None,
-        }
+        Row { kind: "plain".to_owned(), objects: objects as u64, offset, bytes, ..Row::default() }
     }
 
     fn cells(&self) -> [String; 7] {
@@ -138,10 +127,9 @@ impl Row {
 
 pub fn log(args: &Args) -> Result<()> {
     let limit = args.limit.unwrap_or(usize::MAX);
-    let (dir, name) = place(&args.file)?;
-    let file = PosixDisk::read_only(dir).open(name)?;
+    let file = open_read_only(&args.file)?;
     let mut rows = VecDeque::new();
-    let scanned = scan_at(&file, &At::default(), &progress_bar()?, &mut |found| {
+    let scanned = scan_at(&file, &At::default(), &progress_bar(), &mut |found| {
         let (row, meta, records) = match &found {
             Found::Base { .. } => return,
             Found::Plain { offset, bytes, records } => {
@@ -186,12 +174,7 @@ fn print<'a>(rows: impl Iterator<Item = &'a Row>, output: Output) -> Result<()> 
             let mut table = comfy_table::Table::new();
             table.load_preset(comfy_table::presets::NOTHING);
             table.set_header(["SEQ", "EPOCH", "KIND", "TIME", "OBJECTS", "BYTES", "CHAIN"]);
-            for row in rows {
-                table.add_row(row.cells());
-            }
-            for line in table.lines() {
-                writeln!(out, "{}", line.trim_end())?;
-            }
+            writeln!(out, "{}", table.add_rows(rows.map(Row::cells)).trim_fmt())?;
         }
     }
     Ok(out.flush()?)
@@ -200,6 +183,7 @@ fn print<'a>(rows: impl Iterator<Item = &'a Row>, output: Output) -> Result<()> 
 #[cfg(test)]
 mod tests {
     use packmaster_core::shelf::testing::plain_file;
+    use packmaster_core::storage::Disk;
     use packmaster_core::storage::mem::MemDisk;
     use packmaster_core::types::Oid;
 

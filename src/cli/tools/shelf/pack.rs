@@ -33,14 +33,9 @@ pub(super) fn pack(file: &Path) -> Result<()> {
     let open = disk.open(name)?;
     let before_bytes = open.len()?;
     let fresh = format!("{name}.pack");
-    let built = match run(Build::whole(name.to_owned(), fresh.clone()), &disk) {
-        Ok(built) => built,
-        Err(error) => {
-            // The partial file is useless. If it cannot be removed, the next pack replaces it.
-            let _ = disk.remove(&fresh);
-            return Err(error);
-        }
-    };
+    // The partial file is useless. If it cannot be removed, the next pack replaces it.
+    let built = run(Build::whole(name.to_owned(), fresh.clone()), &disk)
+        .inspect_err(|_| _ = disk.remove(&fresh))?;
     let kept = take_the_name(&disk, dir, name, &fresh)?;
     println!(
         "{name}: packed in {:.2} s: {} became {}, {} objects removed; generation {}, base hash {}; the old file is \

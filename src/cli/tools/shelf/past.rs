@@ -8,17 +8,16 @@ use anyhow::{Context, Result, anyhow, bail};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::pack::layout::Objects;
 use packmaster_core::shelf::{Moment, Reached, Scan};
-use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
-use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::system::wall_us;
 use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
 use time::{Date, OffsetDateTime, PrimitiveDateTime, Time};
 
 use super::progress_bar;
-use crate::tools::place;
+use crate::tools::open_read_only;
 
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct At {
@@ -106,15 +105,14 @@ pub fn time_us(text: &str) -> Result<u64> {
 
 /// Reads a file with its objects as of that moment.
 pub fn open(file: &Path, at: &At) -> Result<Objects> {
-    let (dir, name) = place(file)?;
-    let objects = objects(PosixDisk::read_only(dir).open(name)?, at.moment())?;
+    let objects = objects(open_read_only(file)?, at.moment())?;
     at.check(file, objects.reached())?;
     Ok(objects)
 }
 
 /// Reads the objects of an open file, up to a moment or to its end.
 pub(crate) fn objects(file: Arc<dyn DiskFile>, moment: Option<Moment>) -> Result<Objects> {
-    let bar = progress_bar()?;
+    let bar = progress_bar();
     let scan = Scan::new(file, None)?.expecting_chain()?.hashed_by(HashBehind::start());
     let objects = Objects::found_by(scan.at_moment(moment), &mut |done, whole| {
         bar.set_length(whole);

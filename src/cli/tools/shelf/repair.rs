@@ -13,7 +13,7 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::{Disk, DiskFile, kept};
 use packmaster_server::disk::posix::PosixDisk;
 
-use crate::tools::place;
+use crate::tools::{open_read_only, place};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -36,13 +36,7 @@ pub fn repair(args: &Args) -> Result<()> {
         );
     }
     let _lock = is_of_node.then(|| disk.lock()).transpose().context("stop the node first")?;
-    let copy = match &args.from {
-        Some(copy) => {
-            let (dir, name) = place(copy)?;
-            Some(PosixDisk::read_only(dir).open(name)?)
-        }
-        None => None,
-    };
+    let copy = args.from.as_deref().map(open_read_only).transpose()?;
     if (name == CURRENT || disk.read_link(CURRENT)?.as_deref() == Some(name))
         && let Some(kept) = kept::read(&disk)?.filter(|kept| kept.is_all)
         && let Some(copy) = &copy

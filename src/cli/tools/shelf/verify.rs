@@ -20,7 +20,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use super::past::{self, At, class_of};
 use super::proof::{Bad, Proved, prove};
 use super::{progress_bar, scan_at};
-use crate::tools::{error_text, place};
+use crate::tools::{error_text, open_read_only, place};
 
 /// Exit statuses.
 const TORN: u8 = 3;
@@ -137,10 +137,9 @@ fn judge(scan: &Scan, end: &End) -> (String, Option<Next>) {
 /// Prints the result and returns the exit status.
 pub fn verify(args: &Args) -> Result<u8> {
     let Args { file: path, restore_check } = args;
-    let (dir, name) = place(path)?;
-    let file = PosixDisk::read_only(dir).open(name)?;
+    let file = open_read_only(path)?;
     let mut out = io::stdout().lock();
-    let Examined { verdict, state, next } = match examined(&file, &progress_bar()?) {
+    let Examined { verdict, state, next } = match examined(&file, &progress_bar()) {
         Err(error) => match error.downcast_ref() {
             Some(ShelfError::Corrupt { offset, seq, .. }) => {
                 eprintln!("{}", error_text(&error));

@@ -6,15 +6,13 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::shelf::{Found, refs};
-use packmaster_core::storage::Disk;
 use packmaster_core::types::Oid;
-use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::pickle::Reader;
 use serde_json::json;
 
 use super::past::{At, class_of, oid};
 use super::{Output, progress_bar, scan_at};
-use crate::tools::place;
+use crate::tools::open_read_only;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -69,10 +67,9 @@ impl Version {
 
 /// Every state of the object in the file, the oldest first.
 fn versions(args: &Args) -> Result<Vec<Version>> {
-    let (dir, name) = place(&args.file)?;
-    let file = PosixDisk::read_only(dir).open(name)?;
+    let file = open_read_only(&args.file)?;
     let (oid, mut places) = (Oid(args.oid), Vec::new());
-    let (scan, _) = scan_at(&file, &args.at, &progress_bar()?, &mut |found| match found {
+    let (scan, _) = scan_at(&file, &args.at, &progress_bar(), &mut |found| match found {
         Found::Base { oid: its, offset } if its == oid => places.push((offset, None)),
         Found::Plain { offset, records, .. } => {
             let of = records.iter().filter(|at| at.oid == oid);
@@ -178,6 +175,7 @@ pub fn blame(args: &Args) -> Result<()> {
 mod tests {
     use packmaster_core::shelf::Shelf;
     use packmaster_core::shelf::testing::commit;
+    use packmaster_server::disk::posix::PosixDisk;
 
     use super::*;
 

@@ -13,6 +13,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use packmaster_server::system::with_suffix;
 use rusqlite::{Connection, OpenFlags};
 
 use super::Loose;
@@ -84,9 +85,7 @@ fn version(path: &Path) -> Result<Version> {
 }
 
 fn journal(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push("-journal");
-    name.into()
+    with_suffix(path, "-journal")
 }
 
 /// Whether the file may contain a part of a transaction. Until then, SQLite leaves the journal's first byte zero.
