@@ -38,6 +38,7 @@ impl Monitor {
         let (control, log, node) =
             (logging.control.clone(), logging.log.clone(), &config.me().name);
         let monitor = Monitor::new(control.clone(), log.clone(), more);
+        metrics::measure_syncs();
         let measures = monitor.measures.clone();
         let export = |otlp| {
             Exporter::start(

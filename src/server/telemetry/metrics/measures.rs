@@ -26,6 +26,11 @@ type By<M> = Family<[(&'static str, &'static str); 1], M>;
 /// Belongs to the process, since files are opened in many places.
 static FSYNC: LazyLock<By<Histogram>> = LazyLock::new(|| By::new_with_constructor(durations));
 
+/// From now on, the syncs of this process are measured.
+pub(in crate::telemetry) fn measure_syncs() {
+    crate::disk::posix::SYNC_OBSERVER.get_or_init(|| note_fsync);
+}
+
 /// The file with this name was synced.
 pub(super) fn note_fsync(name: &str, took: Duration) {
     let file = match name {
@@ -143,7 +148,6 @@ impl Measures {
 
     /// The registry adds a full stop to each text, and `_total` to the names of counters.
     pub(super) fn register(&self, to: &mut Registry) {
-        crate::disk::posix::SYNC_OBSERVER.get_or_init(|| note_fsync);
         macro_rules! rows {
             ($($name:literal, $help:literal => $metric:expr;)*) => { $(to.register($name, $help, $metric.clone());)* };
         }
