@@ -45,6 +45,8 @@ fn imports(file: &Path, text: &str) -> Vec<PathBuf> {
     }
     let code = text.lines().take_while(|line| *line != "mod tests {");
     let code = String::from_iter(code.flat_map(|line| [line.split("//").next().unwrap(), " "]));
+    // A visibility is no import.
+    let code = code.replace("pub(in crate", "");
     let mut found = Vec::new();
     let mut group: Option<&str> = None;
     for word in code.split(|c: char| !c.is_alphanumeric() && !"_:{;".contains(c)) {
