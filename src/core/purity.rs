@@ -31,7 +31,7 @@ const IMPURE: [&str; 13] = [
     "tokio",
     "mio::",
     "rustix",
-    "getrandom::fill",
+    "getrandom",
     "rand::",
     "std::fs",
     "std::net",
@@ -79,6 +79,8 @@ fn pure_modules_are_pure() {
         let code = text.lines().take_while(|line| *line != "mod tests {");
         for (nth, line) in code.enumerate() {
             let line = line.split("//").next().unwrap_or_default();
+            // The shell draws the numbers; only the type of its error is named here.
+            let line = line.replace("getrandom::Error", "");
             if let Some(what) = IMPURE.iter().find(|what| line.contains(**what)) {
                 wrong.push(format!("{name}:{}: {what}", nth + 1));
             }
