@@ -30,7 +30,7 @@ pub fn poll_outdated(cx: &mut Context) {
     if is_marked {
         return;
     }
-    if matches!(cx.voter.trust, Trust::Succeeded(_)) || others_have_a_leader(cx) {
+    if matches!(cx.voter.trust, Trust::Superseded(_)) || others_have_a_leader(cx) {
         cx.disk(Purpose::Outdated, DiskTask::Create { name: REJOINING.into() });
     } else {
         voter::acquit_if_disproved(cx);
@@ -39,7 +39,7 @@ pub fn poll_outdated(cx: &mut Context) {
 
 /// The mark is on the disk.
 pub fn on_outdated_marked(cx: &mut Context) {
-    let why = match matches!(cx.voter.trust, Trust::Succeeded(_)) {
+    let why = match matches!(cx.voter.trust, Trust::Superseded(_)) {
         true => "its cluster was given up, and has a successor",
         false => "its disk lacks what this node has said",
     };
@@ -65,7 +65,7 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     }
     let stands = cx.peers.claims_mut().make(from, Claim::DiskForgotten, cx.now);
     // An earlier process may have ended between its two marks.
-    if !stands || matches!(cx.voter.trust, Trust::Quarantined(_) | Trust::Succeeded(_)) {
+    if !stands || matches!(cx.voter.trust, Trust::Quarantined(_) | Trust::Superseded(_)) {
         return;
     }
     let (name, me) = (cx.control.name_of(from), cx.control.name_of(cx.setup.id));

@@ -20,7 +20,7 @@ pub enum Trust {
     /// It has forgotten what it promised or acknowledged. `AMNESIAC` and `CONFIRMED` tell later processes (`outdated`).
     Amnesiac(Quarantine),
     /// The same, because its cluster was given up, and has a successor.
-    Succeeded(Quarantine),
+    Superseded(Quarantine),
 }
 
 /// Whether the Raft log remembers what this node has voted for. Unless it does, the node takes no part.
@@ -80,12 +80,12 @@ impl Voter {
                     Trust::Sound | Trust::Quarantined(_) => Trust::Quarantined,
                     Trust::Suspected(_) => Trust::Suspected,
                     Trust::Amnesiac(_) => Trust::Amnesiac,
-                    Trust::Succeeded(_) => Trust::Succeeded,
+                    Trust::Superseded(_) => Trust::Superseded,
                 };
                 self.trust = same_marks(because(QuarantineCause::Contradicted, why));
             }
             Change::Forgot(why) => self.trust = Trust::Amnesiac(forgotten(why)),
-            Change::GivenUp(why) => self.trust = Trust::Succeeded(forgotten(why)),
+            Change::GivenUp(why) => self.trust = Trust::Superseded(forgotten(why)),
             Change::Acquitted => self.trust = Trust::Sound,
             Change::Checked => self.amnesia_check = None,
             Change::ClusterFound => self.raft_log = RaftMemory::Newcomer,
@@ -100,10 +100,10 @@ impl Voter {
     }
 
     pub fn quarantined(&self) -> Option<&Quarantine> {
-        use Trust::{Amnesiac, Quarantined, Sound, Succeeded, Suspected};
+        use Trust::{Amnesiac, Quarantined, Sound, Superseded, Suspected};
         match &self.trust {
             Sound => None,
-            Quarantined(why) | Suspected(why) | Amnesiac(why) | Succeeded(why) => Some(why),
+            Quarantined(why) | Suspected(why) | Amnesiac(why) | Superseded(why) => Some(why),
         }
     }
 
@@ -119,7 +119,7 @@ impl Voter {
 
     /// Whether it is to have `CONFIRMED`, too.
     pub fn is_amnesia_confirmed(&self) -> bool {
-        matches!(self.trust, Trust::Amnesiac(_) | Trust::Succeeded(_))
+        matches!(self.trust, Trust::Amnesiac(_) | Trust::Superseded(_))
     }
 
     pub fn rejoins(&self) -> bool {
