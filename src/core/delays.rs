@@ -1,5 +1,5 @@
 //! How long the core waits: its fixed delays, each with its reason, and `Retry`. Delays of sockets are where they are used, for
-//! example in `node::links`.
+//! example in `peers::links`.
 //!
 //! A wrong delay makes the node slower or noisier, not unsafe, except `FOUND_AFTER_MS`. What an operator may want to change is
 //! not here, but in the node's configuration (`[timing]` and `[limits]`) or a setting of the cluster
@@ -100,7 +100,7 @@ pub const PROCESS_EVERY_MS: u64 = 2000;
 /// A peer that comes with an unknown disk is logged this often.
 pub const COMPLAIN_EVERY_MS: u64 = 10_000;
 /// A node with a new disk forms no cluster before it has listened for this long. Members of an existing one connect within this time, if
-/// they can: `node::links` checks that its pauses are shorter.
+/// they can: `peers::links` checks that its pauses are shorter.
 pub const FOUND_AFTER_MS: u64 = 400;
 /// A node that asks to join does so at least this often.
 pub const NEWCOMER_MS: u64 = 10_000;

@@ -47,7 +47,7 @@ use crate::tools::print;
 /// The peer ports of a playground.
 const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
 
-/// The socket of a node that systemd has started on this host (see `node::host_socket`).
+/// The socket of a node that systemd has started on this host (see `peers::host_socket`).
 const HOST_SOCKET: &str = "/run/packmaster/ctl.sock";
 
 /// Interval between requests when following something in progress.

@@ -2,7 +2,7 @@
 //!
 //! Every node reads its own file. The master is chosen, or without one the node that has most. When the loss is typed, the other
 //! nodes leave the old cluster first, so that it acknowledges nothing any more. Only then the chosen node gets the decision, and
-//! begins the new cluster with all that it has by then (`node::salvage`). Until then it has its damaged file, and the command can be
+//! begins the new cluster with all that it has by then (`datadir::salvage`). Until then it has its damaged file, and the command can be
 //! repeated.
 
 mod members;

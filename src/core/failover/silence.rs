@@ -2,7 +2,7 @@
 //!
 //! The limit `silence_ms` must allow for a core that is busy with one large input, on an overloaded machine. Most clusters
 //! can tell much sooner that a process has stopped or a machine is gone. For that, a thread beside the core sends *pulses* at
-//! regular intervals (`node::links`). They show that the process runs, however busy its core is. The receiver measures how
+//! regular intervals (`peers::links`). They show that the process runs, however busy its core is. The receiver measures how
 //! late they come, and how late its own timer is. The limit is a multiple of the worst recent delay, so it widens at once when
 //! a machine or the network stalls, and narrows again after some calm minutes.
 //!

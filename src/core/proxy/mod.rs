@@ -13,7 +13,7 @@
 //! all sessions end, and it begins again with another id.
 //!
 //! Only a reset of all disks takes committed transactions back. So each node that the proxy comes to proves its position by the chain
-//! (`node::core::proxies::proof`). Without proof there is a gap, and commits from before it are refused. If the position is not in
+//! (`node::machines::proxies::proof`). Without proof there is a gap, and commits from before it are refused. If the position is not in
 //! the history, the cluster forgets the proxy. `reset` notices that epochs were taken back.
 //!
 //! Nothing here decides whether a commit is stored, and safety depends on no timeout.

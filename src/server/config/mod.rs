@@ -74,7 +74,7 @@ pub struct Config {
     /// All members in the order of their ids, including this node.
     pub members: Vec<Member>,
     /// Peer addresses at which this node finds its cluster, in place of a list of members. Then `members` has only this node, with the
-    /// id 1, until `node::join` has filled in what the cluster says.
+    /// id 1, until `peers::join` has filled in what the cluster says.
     pub join: Option<Vec<String>>,
     pub hooks: Vec<Hook>,
     pub timing: RawTiming,

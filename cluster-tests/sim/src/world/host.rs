@@ -29,7 +29,7 @@ pub(super) struct Process {
     pub(super) round_us: u64,
     pub(super) wake_at: Option<u64>,
     pub(super) tasks: Vec<(u64, DiskTask)>,
-    /// Number of tasks that are being written. Later tasks wait until all of these are done, as in `node::threads`.
+    /// Number of tasks that are being written. Later tasks wait until all of these are done, as in `runtime::threads`.
     pub(super) batch: usize,
     pub(super) disk_busy: bool,
     pub(super) performer: Performer,

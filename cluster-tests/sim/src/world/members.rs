@@ -1,7 +1,7 @@
 //! Members that join and leave while everything else happens.
 //!
 //! With `Options::spares`, some hosts are not members at first. They ask to join, and administrators add them and remove others at random.
-//! As in production (`node::book`), a host connects only to the members that its core knows, and accepts only their connections.
+//! As in production (`peers::book`), a host connects only to the members that its core knows, and accepts only their connections.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Members that return with an old state, and disks that are lost beside a witness (`sim/world/away.rs`).
+//! Members that return with an old state, and disks that are lost beside a witness (`sim/src/world/away.rs`).
 
 use packmaster_sim::Options;
 

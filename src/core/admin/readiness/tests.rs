@@ -1,4 +1,4 @@
-//! What the simulator's cuts (`sim/world/cuts.rs`) do not reach.
+//! What the simulator's cuts (`sim/src/world/cuts.rs`) do not reach.
 
 use packmaster_proto::control::{Elect, GenerationRecord, Member};
 
