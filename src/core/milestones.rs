@@ -9,6 +9,7 @@
 use std::cell::RefCell;
 
 use packmaster_proto::control::Reason;
+use packmaster_proto::proxy::Measured;
 use serde::{Deserialize, Serialize};
 
 use crate::types::{CommitId, Epoch, Now, Seq};
@@ -30,6 +31,8 @@ pub enum Milestone {
     Conflict(CommitId, Conflict),
     /// This node has applied a decision. After its start, it also applies old ones again.
     Decided(Box<Decided>),
+    /// A proxy that follows this node has reported what its clients did.
+    Proxied(Box<Measured>),
 }
 
 /// A command of a Durus client.

@@ -253,7 +253,7 @@ pub struct NodeStatus {
     pub why_not: Option<String>,
     /// `leader`, `follower`, `candidate` or `down`.
     pub raft: String,
-    /// Open connections of Durus clients; 0 if it does not answer.
+    /// Open connections of Durus clients, with those of the proxies that follow it; 0 if it does not answer.
     pub clients: u64,
     /// How long its clients waited for a commit, as the mean of the newest second with commits; `null` if there were none.
     #[serde(default)]

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use bytes::Bytes;
-use packmaster_proto::proxy::{Counted, HotObject};
+use packmaster_proto::proxy::{Counted, Durations, HotObject};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
@@ -151,13 +151,17 @@ pub(super) struct Latency {
 
 impl Latency {
     pub(super) fn add(&mut self, arrived: Now, now: Now) {
+        self.add_many(1, now.mono_us.saturating_sub(arrived.mono_us), now);
+    }
+
+    fn add_many(&mut self, commits: u32, sum_us: u64, now: Now) {
         if self.present.commits == 0 || now.since_ms(self.present.first) >= LATENCY_WINDOW_MS {
             self.before =
                 std::mem::replace(&mut self.present, Window { first: now, ..Window::default() });
         }
         self.present.last = now;
-        self.present.sum_us += now.mono_us.saturating_sub(arrived.mono_us);
-        self.present.commits += 1;
+        self.present.sum_us = self.present.sum_us.saturating_add(sum_us);
+        self.present.commits = self.present.commits.saturating_add(commits.into());
     }
 
     /// A complete window counts while it is recent.
@@ -236,6 +240,13 @@ impl Sessions {
         activity.writes.add_counts(by(|it| it.commits));
         activity.conflicts.add_counts(by(|it| it.conflicts));
         activity.loads.add_counts(by(|it| it.loads));
+    }
+
+    /// On a node: lets the commits of a proxy's clients count for the latency.
+    pub fn add_latencies(&mut self, commits: &[Durations], now: Now) {
+        for group in commits.iter().filter(|group| group.count > 0) {
+            self.latency.add_many(group.count, group.sum_us, now);
+        }
     }
 
     /// Ends the count. Idle clients are in it, too.

@@ -162,7 +162,7 @@ impl Core {
 
     fn on_link(&mut self, link: LinkId, message: LinkMessage) {
         if let Some((name, ping)) = self.proxies.as_ping(link, &message) {
-            self.clients.count_proxy(link, name, ping);
+            self.clients.count_proxy(link, name, ping, &self.cx);
         }
         self.proxies.on_message(link, message, &mut self.cx);
     }

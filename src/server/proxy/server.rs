@@ -9,6 +9,7 @@ use packmaster_core::durus::BLOCK_OIDS_MAX;
 use packmaster_core::node::io::{Action, Input, Poll, SMALL_COMMIT_BYTES_MAX};
 use packmaster_core::proxy::{HandoverError, Proxy, Setup};
 use packmaster_core::types::Now;
+use packmaster_proto::proxy::link_message::Kind;
 use slog::{Logger, info, warn};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -43,6 +44,7 @@ use crate::runtime::run_loop::{Clock, Machine, Outlet};
 use crate::runtime::systemd::Watchdog;
 use crate::runtime::{STOP_WITHIN, run_loop, systemd};
 use crate::security::{Callers, Guard, PortTls, Role, SecurityError};
+use crate::telemetry::observer::{Observer, Unreported};
 use crate::telemetry::{self, TelemetryError};
 
 #[derive(Debug, thiserror::Error)]
@@ -75,10 +77,11 @@ pub enum ProxyError {
     Serve(#[from] ServeError),
 }
 
-/// The core, which also needs to know why some links are not made.
+/// The core, with what only the process knows: why some links are not made, and how long commands have taken.
 struct Driven {
     proxy: Proxy,
     dialer: Arc<Dialer>,
+    unreported: Unreported,
 }
 
 impl Machine for Driven {
@@ -86,7 +89,16 @@ impl Machine for Driven {
         if matches!(input, Input::Tick) {
             self.proxy.set_refused_by_other_cluster(self.dialer.is_refused_by_other_cluster());
         }
+        let before = out.len();
         self.proxy.step(now, input, out);
+        for action in &mut out[before..] {
+            if let Action::LinkSend { message, .. } = action
+                && let Some(Kind::Ping(ping)) = &mut message.kind
+                && ping.follows
+            {
+                ping.measured = self.unreported.take();
+            }
+        }
     }
 
     fn deadline(&self) -> u64 {
@@ -125,7 +137,8 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         proxy.remember(origin, addresses);
     }
     let dialer = Dialer::new(guard, cluster.clone(), log.clone());
-    let mut driven = Driven { proxy, dialer: dialer.clone() };
+    let unreported = Unreported::default();
+    let mut driven = Driven { proxy, dialer: dialer.clone(), unreported: unreported.clone() };
     let wiring = Wiring {
         config,
         dialer,
@@ -137,7 +150,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         log: log.clone(),
     };
     let mut outlets = runtime.block_on(wiring.open(passed, inherited.unwrap_or_default()))?;
-    let (clock, mut observer) = (Clock::start(), Default::default());
+    let (clock, mut observer) = (Clock::start(), Observer::of_proxy(unreported));
     let mut watchdog = Watchdog::start("running; `packmaster proxy status` shows its nodes")
         .map_err(|source| ServeError::Start { what: "a thread", source })?;
     while let Some(Pause::Handover) = signals.receive_during(|| {

@@ -9,7 +9,7 @@ pub(super) mod status;
 use std::fmt;
 
 pub use measures::Measures;
-pub(super) use measures::{measure_syncs, reason_name};
+pub(super) use measures::{BOUNDS, measure_syncs, reason_name};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;

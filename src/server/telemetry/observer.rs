@@ -5,6 +5,7 @@
 
 mod commits;
 mod decisions;
+mod proxied;
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use packmaster_core::milestones;
 use packmaster_core::milestones::{Command, Milestone};
 use packmaster_core::types::Now;
 use prometheus_client::metrics::histogram::Histogram;
+pub use proxied::Unreported;
 use slog::{Level, Logger};
 
 use super::log::Control;
@@ -26,6 +28,8 @@ pub struct Observer {
     steps: Vec<(&'static str, Histogram)>,
     commits: Commits,
     decisions: Decisions,
+    /// On a proxy, the milestones go here instead.
+    unreported: Option<Unreported>,
 }
 
 /// Where observations go.
@@ -48,7 +52,11 @@ impl Default for Observer {
 impl Observer {
     pub(super) fn new(node: &str, to: Outputs) -> Observer {
         let decisions = Decisions::new(node, to.measures.started_wall_us);
-        Observer { to, steps: Vec::new(), commits: Commits::default(), decisions }
+        Observer { to, steps: Vec::new(), commits: Commits::default(), decisions, unreported: None }
+    }
+
+    pub fn of_proxy(unreported: Unreported) -> Observer {
+        Observer { unreported: Some(unreported), ..Observer::default() }
     }
 
     /// The core has handled an input of this kind.
@@ -63,6 +71,9 @@ impl Observer {
 
     /// What the input has brought counts from the beginning of the step, and what the step has done from its end.
     fn on_milestone(&mut self, milestone: Milestone, began: Now, ended: Now) {
+        if let Some(unreported) = &self.unreported {
+            return unreported.add(&milestone, ended);
+        }
         let Observer { to, commits, decisions, .. } = self;
         match milestone {
             Milestone::Answered(Command::Load(objects), since) => {
@@ -74,6 +85,9 @@ impl Observer {
             }
             Milestone::Answered(Command::Commit(id, seq), since) => {
                 commits.on_answered(id, seq, (since, ended), to)
+            }
+            Milestone::Proxied(measured) => {
+                proxied::count(&measured, commits.is_master, &to.measures)
             }
             Milestone::Arrived(id) => commits.on_arrived(id, began),
             Milestone::Appended(id, seq) => commits.on_appended(id, seq, ended, to),

@@ -22,8 +22,9 @@ pub fn full_beat(core: &Core) -> Beat {
     core.role.put_report(&mut report, cx);
     core.generations.put_report(&mut report, cx);
     core.leading.put_report(&mut report);
-    report.clients = core.clients.count() as u64;
     report.proxies = core.proxies.report(cx);
+    let of_proxies = report.proxies.iter().map(|proxy| proxy.clients);
+    report.clients = of_proxies.fold(core.clients.count() as u64, u64::saturating_add);
     report.stray_proxies = core.proxies.strays(cx);
     report.commit_latency = core.clients.commit_latency(cx);
     report.scrub = Some(core.scrub.scrubbing(cx));

@@ -14,7 +14,7 @@ use crate::telemetry::timeline::Latency;
 use crate::telemetry::{lock, wall_us};
 
 /// Upper bounds of buckets, in seconds.
-const BOUNDS: [f64; 19] = [
+pub(in crate::telemetry) const BOUNDS: [f64; 19] = [
     0.00001, 0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25,
     0.5, 1.0, 2.5, 5.0, 10.0, 60.0,
 ];
@@ -138,6 +138,10 @@ impl Measures {
         lock(&self.latency).add(Latency { commits: 1, sum_us: us, slowest_us: us });
     }
 
+    pub fn note_latencies(&self, commits: u64, sum_us: u64) {
+        lock(&self.latency).add(Latency { commits, sum_us, slowest_us: 0 });
+    }
+
     pub fn note_slowest(&self, us: u64) {
         lock(&self.latency).add(Latency { slowest_us: us, ..Latency::default() });
     }
@@ -152,7 +156,7 @@ impl Measures {
             ($($name:literal, $help:literal => $metric:expr;)*) => { $(to.register($name, $help, $metric.clone());)* };
         }
         rows! {
-            "commit_duration_seconds", "Stored commits of this node's clients, from their data to the answer"
+            "commit_duration_seconds", "Stored commits of the clients of this node and its proxies, from their data to the answer"
                 => self.commit;
             "commit_part_duration_seconds", "Commits on the master, in three parts: queue, disk and quorum"
                 => self.by_part;
@@ -161,9 +165,9 @@ impl Measures {
             "fsync_duration_seconds", "Calls of fdatasync, by file: data, raft or other" => FSYNC;
             "step_duration_seconds", "Steps of the core, during which a node does nothing else" => self.steps;
             "failover_duration_seconds", "How long clients waited for a new master, planned or not" => self.failover;
-            "commits", "Stored commits of this node's clients" => self.commits;
-            "loads", "Objects that this node's clients have asked for" => self.loads;
-            "conflicts", "Conflicts that this node has found" => self.conflicts;
+            "commits", "Stored commits of the clients of this node and its proxies" => self.commits;
+            "loads", "Objects that the clients of this node and its proxies have asked for" => self.loads;
+            "conflicts", "Conflicts that this node and its proxies have found" => self.conflicts;
             "elections", "Elections that began in the cluster" => self.elections;
             "packs", "Packs of the cluster: done, cancelled, or interrupted by an election" => self.packs;
             "spans_dropped", "Spans that did not reach the OpenTelemetry collector" => self.spans_dropped;

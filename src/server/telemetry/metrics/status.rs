@@ -94,7 +94,7 @@ fn node(status: &Status, own: &NodeStatus, out: &mut Exposition) {
         "lag_transactions", "Transactions behind the newest known commit." => lag.transactions;
         "lag_bytes", "Bytes behind the newest known commit." => lag.bytes;
         "lag_seconds", "Seconds behind the newest known commit." => lag.seconds;
-        "clients", "Connected Durus clients." => own.clients;
+        "clients", "Connected Durus clients, with those of the proxies that follow this node." => own.clients;
         "file_bytes", "Size of the database file." => disk.file_bytes;
         "garbage_bytes", "Estimated bytes of the file that a pack would remove." => disk.garbage_bytes;
         "pack_needs_bytes", "Free disk space that a pack needs." => disk.pack_needs_bytes;

@@ -20,7 +20,7 @@ pub(super) struct Commits {
     open: VecDeque<Open>,
     /// On a slave: not durable yet. Only those that are logged or traced.
     copies: VecDeque<(CommitId, Seq, Now)>,
-    is_master: bool,
+    pub is_master: bool,
 }
 
 struct Open {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopClient, TopObject, class_of};
 use crate::admin::{data_reply, refusal};
 use crate::durus::activity::Activity;
+use crate::milestones::{self, Milestone};
 use crate::node::ground::Context;
 use crate::node::machines::clients::Clients;
 use crate::types::{LinkId, Now};
@@ -55,7 +56,12 @@ impl Clients {
         self.counting.is_some()
     }
 
-    pub fn count_proxy(&mut self, link: LinkId, name: &str, ping: &Ping) {
+    /// The clients of a proxy that follows this node count like its own.
+    pub fn count_proxy(&mut self, link: LinkId, name: &str, ping: &Ping, cx: &Context) {
+        if let Some(measured) = &ping.measured {
+            self.sessions.add_latencies(&measured.commits, cx.now);
+            milestones::reach(Milestone::Proxied(Box::new(measured.clone())));
+        }
         let (Some(counting), Some(it)) = (&mut self.counting, &ping.counted) else { return };
         let (row, clients) = counting.proxies.entry(link).or_default();
         *clients = ping.clients.min(u32::MAX.into());

@@ -1,0 +1,126 @@
+//! The clients of a proxy count in the metrics of the node that it follows, so that nobody has to scrape proxies.
+//!
+//! The proxy adds up its milestones, and sends the sums with its next ping. What has not been sent when the link or the
+//! proxy ends is not counted.
+
+use std::sync::{Arc, Mutex};
+
+use packmaster_core::milestones::{Command, Conflict, Milestone};
+use packmaster_core::types::Now;
+use packmaster_proto::proxy::{Durations, Measured};
+use prometheus_client::metrics::histogram::Histogram;
+
+use super::micros;
+use crate::system::lock;
+use crate::telemetry::metrics::{BOUNDS, Measures};
+
+/// A histogram takes one value at a time, so this bounds the work for one ping. No proxy serves that many commands between two.
+const COMMANDS_MAX: u32 = 200_000;
+
+/// On a proxy: what its clients did since the last ping.
+#[derive(Clone, Default)]
+pub struct Unreported(Arc<Mutex<Option<Measured>>>);
+
+impl Unreported {
+    pub(super) fn add(&self, milestone: &Milestone, now: Now) {
+        let mut sums = lock(&self.0);
+        let sums = sums.get_or_insert_default();
+        match *milestone {
+            Milestone::Answered(Command::Load(objects), since) => {
+                add(&mut sums.loads, micros(since, now));
+                let objects = u32::try_from(objects).unwrap_or(u32::MAX);
+                sums.loaded_objects = sums.loaded_objects.saturating_add(objects);
+            }
+            Milestone::Answered(Command::Sync, since) => add(&mut sums.syncs, micros(since, now)),
+            Milestone::Answered(Command::Commit(_, Some(_)), since) => {
+                add(&mut sums.commits, micros(since, now));
+                sums.slowest_commit_us = sums.slowest_commit_us.max(micros(since, now));
+            }
+            Milestone::Conflict(_, Conflict::Aborted) => {
+                sums.aborted = sums.aborted.saturating_add(1)
+            }
+            Milestone::Conflict(_, Conflict::StaleLoad) => {
+                sums.stale_loads = sums.stale_loads.saturating_add(1)
+            }
+            // The master counts the other conflicts.
+            _ => {}
+        }
+    }
+
+    pub fn take(&self) -> Option<Measured> {
+        lock(&self.0).take()
+    }
+}
+
+fn add(buckets: &mut Vec<Durations>, us: u64) {
+    let nth = BOUNDS.partition_point(|bound| *bound < us as f64 / 1e6);
+    if buckets.len() <= nth {
+        buckets.resize(nth + 1, Durations::default());
+    }
+    buckets[nth].count = buckets[nth].count.saturating_add(1);
+    buckets[nth].sum_us = buckets[nth].sum_us.saturating_add(us);
+}
+
+/// On a node. The master has timed these commits itself for its page, though not their wait for an election.
+pub(super) fn count(measured: &Measured, is_master: bool, measures: &Measures) {
+    let commits = observe(&measured.commits, &measures.commit);
+    observe(&measured.loads, &measures.load);
+    observe(&measured.syncs, &measures.sync);
+    measures.commits.inc_by(commits);
+    measures.loads.inc_by(measured.loaded_objects.into());
+    measures.conflict(Conflict::Aborted).inc_by(measured.aborted.into());
+    measures.conflict(Conflict::StaleLoad).inc_by(measured.stale_loads.into());
+    measures.note_slowest(measured.slowest_commit_us);
+    if !is_master {
+        let sums = measured.commits.iter().map(|bucket| bucket.sum_us);
+        measures.note_latencies(
+            commits,
+            sums.fold(0, u64::saturating_add).min(u64::from(u32::MAX) << 8),
+        );
+    }
+}
+
+/// Returns the number of commands. The mean of a bucket is in that bucket, so counts and sum are exact.
+fn observe(buckets: &[Durations], histogram: &Histogram) -> u64 {
+    let mut left = COMMANDS_MAX;
+    for bucket in buckets {
+        let count = bucket.count.min(left);
+        (0..count)
+            .for_each(|_| histogram.observe(bucket.sum_us as f64 / f64::from(bucket.count) / 1e6));
+        left -= count;
+    }
+    (COMMANDS_MAX - left).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::types::{CommitId, Seq};
+
+    use super::*;
+    use crate::telemetry::metrics::Exposition;
+
+    #[test]
+    fn a_node_counts_each_command_of_a_proxy_in_its_bucket() {
+        let (unreported, measures) = (Unreported::default(), Measures::default());
+        let at = |mono_us| Now { mono_us, wall_us: 0 };
+        let commit = |seq| Milestone::Answered(Command::Commit(CommitId::NONE, seq), at(0));
+        for us in [200_000, 240_000, 260_000] {
+            unreported.add(&commit(Some(Seq(1))), at(us));
+        }
+        unreported.add(&commit(None), at(1));
+        unreported.add(&Milestone::Answered(Command::Load(7), at(0)), at(5));
+        unreported.add(&Milestone::Conflict(CommitId::NONE, Conflict::Aborted), at(0));
+        count(&unreported.take().unwrap(), false, &measures);
+        assert_eq!(unreported.take(), None);
+        let text = Exposition::default().text(&measures);
+        for line in [
+            "packmaster_commits_total 3",
+            "packmaster_commit_duration_seconds_bucket{le=\"0.25\"} 2",
+            "packmaster_commit_duration_seconds_count 3",
+            "packmaster_loads_total 7",
+            "packmaster_conflicts_total{reason=\"aborted\"} 1",
+        ] {
+            assert!(text.lines().any(|there| there == line), "{line} in {text}");
+        }
+    }
+}
