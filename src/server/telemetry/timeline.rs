@@ -29,30 +29,61 @@ impl Latency {
 pub struct Sample {
     pub wall_us: u64,
     pub verdict: Verdict,
-    /// Since the sample before: on the master of all commits, and on a slave of those of its own clients.
+    /// Since the sample before: on the master of all commits, and on a slave of those of its own clients and proxies.
     pub latency: Latency,
     /// Transactions that the node lacks which is furthest behind.
     pub lag: u64,
+    /// Commits of the whole cluster since the sample before, and the time between the two; 0 for the first sample.
+    pub commits: u64,
+    pub span_us: u64,
+}
+
+impl Sample {
+    pub fn commits_per_s(&self) -> Option<f64> {
+        (self.span_us > 0).then(|| self.commits as f64 * 1e6 / self.span_us as f64)
+    }
 }
 
 /// Oldest first.
 #[derive(Default)]
-pub struct Timeline(VecDeque<Sample>);
+pub struct Timeline {
+    samples: VecDeque<Sample>,
+    /// The newest committed transaction and the epoch, at the last sample.
+    reached: Option<(u64, u64)>,
+}
 
 impl Timeline {
     pub fn push(&mut self, wall_us: u64, status: &Status, latency: Latency) {
         // The clock may have been set back.
-        while self.0.pop_back_if(|sample| sample.wall_us >= wall_us).is_some() {}
-        while self.0.pop_front_if(|sample| sample.wall_us + KEPT_US <= wall_us).is_some() {}
+        while self.samples.pop_back_if(|sample| sample.wall_us >= wall_us).is_some() {}
+        while self.samples.pop_front_if(|sample| sample.wall_us + KEPT_US <= wall_us).is_some() {}
         let known = status
             .nodes
             .iter()
             .filter(|node| !node.is(NodeRole::Witness) && node.seen_ms_ago.is_some());
         let lag = known.map(|node| node.lag.transactions).max().unwrap_or(0);
-        self.0.push_back(Sample { wall_us, verdict: status.verdict, latency, lag });
+        let seq = status.nodes.iter().map(|node| node.committed_seq).max().unwrap_or(0);
+        let before = self.reached.zip(self.samples.back());
+        // The transaction that begins an epoch is no commit.
+        let (commits, span_us) = before.map_or((0, 0), |((seq_before, epoch), sample)| {
+            let epochs = status.epoch.saturating_sub(epoch);
+            (seq.saturating_sub(seq_before).saturating_sub(epochs), wall_us - sample.wall_us)
+        });
+        // A node that has just started does not know yet how far the cluster is.
+        if status.master.is_some() || self.reached.is_some() {
+            self.reached = Some((seq, status.epoch));
+        }
+        self.samples.push_back(Sample {
+            wall_us,
+            verdict: status.verdict,
+            latency,
+            lag,
+            commits,
+            span_us,
+        });
     }
 
     pub fn samples(&self) -> Vec<Sample> {
-        self.0.iter().copied().collect()
+        self.samples.iter().copied().collect()
     }
 }

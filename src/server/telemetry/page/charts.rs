@@ -1,4 +1,4 @@
-//! Commit latency, lag, the verdict, elections and packs on one time axis.
+//! The rate and the latency of commits, lag, the verdict, elections and packs on one time axis.
 //!
 //! Horizontal positions are percentages, and only the curves are stretched. So text keeps its size on any screen.
 
@@ -46,11 +46,25 @@ pub fn section(page: &Page, events: &[Event]) -> Markup {
                     }
                 }
             }
+            (rate(&axis))
             (latency(&axis))
             div.title { h3 { "Lag" } span.note { "transactions that the slowest node lacks, at most " b { (count(lag)) } } }
             (axis.plot(&format!("Lag over time, at most {lag} transactions"), &[("lag", |it| Some(it.lag as f64))], Scale::count(lag)))
             (axis.lanes())
         }
+    }
+}
+
+fn rate(axis: &Axis<'_>) -> Markup {
+    let rates = || axis.points.iter().filter_map(Sample::commits_per_s);
+    let (newest, most) = (rates().next_back().unwrap_or(0.0), rates().fold(0.0, f64::max));
+    let label = format!("Commits a second over time, at most {most:.1}");
+    html! {
+        div.title {
+            h3 { "Commits a second" }
+            span.note { "in the whole cluster, now " b { (format!("{newest:.1}")) } ", at most " b { (format!("{most:.1}")) } }
+        }
+        (axis.plot(&label, &[("mean", Sample::commits_per_s)], Scale::count(most.ceil() as u64)))
     }
 }
 
@@ -206,6 +220,8 @@ fn merge(samples: &[Sample]) -> Sample {
         merged.wall_us = sample.wall_us;
         merged.latency.add(sample.latency);
         merged.lag = merged.lag.max(sample.lag);
+        merged.commits += sample.commits;
+        merged.span_us += sample.span_us;
         merged.verdict = std::cmp::max_by_key(merged.verdict, sample.verdict, |it| check_code(*it));
     }
     merged
