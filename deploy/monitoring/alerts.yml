@@ -26,6 +26,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer Prometheus."
           runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasternodedown"
+      - alert: PackmasterLearnerCutOff
+        expr: max by (job, node) (packmaster_learner_in_step) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The learner {{ $labels.node }} does not follow the master, so its copy may lack commits."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterlearnercutoff"
       - alert: PackmasterFailover
         expr: max by (job, reason) (increase(packmaster_elections_total{reason=~"master_.*|not_opened"}[10m])) > 0
         labels: {severity: info}

@@ -80,9 +80,14 @@ pub fn row(node: &NodeStatus, age_ms: u64) -> [String; 8] {
         printable(&node.role),
         or_dash(has_data.then(|| node.seq.to_string())),
         // The master's heartbeat can only be older than those of its slaves.
-        or_dash(
-            (has_data && !node.is(NodeRole::Master)).then(|| node.lag.transactions.to_string()),
-        ),
+        or_dash((has_data && !node.is(NodeRole::Master)).then(|| match node.lag.seconds {
+            1.0.. => format!(
+                "{} ({})",
+                node.lag.transactions,
+                seconds((node.lag.seconds * 1000.0) as u64)
+            ),
+            _ => node.lag.transactions.to_string(),
+        })),
         or_dash(node.answering.then(|| node.clients.to_string())),
         or_dash(recent_latency_ms(node).map(milliseconds)),
         or_dash(node.seen_ms_ago.map(age)),

@@ -289,6 +289,9 @@ pub struct NodeStatus {
     pub stopped: Option<String>,
     /// Bytes of file data that rebases have fetched from other nodes since the node started.
     pub fetched_bytes: u64,
+    /// The same for repairs of damaged blocks.
+    #[serde(default)]
+    pub repair_bytes: u64,
     /// The method of the last rebase; `null` if there was none.
     pub rebase: Option<String>,
     /// Statistics of its rebases, and the one in progress.
@@ -522,7 +525,7 @@ pub struct Lag {
     pub transactions: u64,
     /// How much file data it lacks.
     pub bytes: u64,
-    /// Difference between the times of the newest transactions on both nodes.
+    /// The age of the oldest committed transaction that it lacks.
     pub seconds: f64,
 }
 

@@ -116,7 +116,7 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
 
 /// How many transactions and bytes this node lacks, if it counts as behind.
 fn lag_of(view: &ClusterView, node: NodeId) -> Option<(u64, u64)> {
-    let lag = lag(view, view.fresh_beat(node)?);
+    let lag = lag(view, node, view.fresh_beat(node)?);
     let is_behind = lag.transactions > BEHIND_TRANSACTIONS || lag.bytes > BEHIND_BYTES;
     is_behind.then_some((lag.transactions, lag.bytes))
 }

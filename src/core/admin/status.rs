@@ -117,7 +117,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         tip_epoch: tip.epoch,
         durable_seq: tip.seq,
         committed_seq: beat.committed_seq,
-        lag: if view.is_witness(id) { Default::default() } else { lag(view, beat) },
+        lag: if view.is_witness(id) { Default::default() } else { lag(view, id, beat) },
         verified: verified(view, beat),
         scrub: beat.report().scrub.as_ref().map(|scrub| ScrubStatus {
             running: scrub.running,
@@ -152,6 +152,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         failing: non_empty(&beat.failing),
         stopped: non_empty(&beat.stopped),
         fetched_bytes: beat.report().fetched_bytes,
+        repair_bytes: beat.report().repair_bytes,
         rebase: non_empty(&beat.report().rebase),
         rebases: beat.report().rebases.as_ref().map(rebases).unwrap_or_default(),
         odd_build: odd_build(view, member),

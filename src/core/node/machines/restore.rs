@@ -277,7 +277,7 @@ impl Restoring {
         }
         let copy = attempt.copies.entry(from).or_default();
         for block in reply.blocks {
-            cx.file.count_fetched(block.data.len() as u64);
+            cx.file.count_repair(block.data.len() as u64);
             copy.insert(block.offset, block.data);
         }
         let is_full = copy.len() * CHECK_BLOCK as usize >= DIFFERING_BYTES_MAX;

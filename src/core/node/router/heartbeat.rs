@@ -25,6 +25,7 @@ pub fn full_beat(core: &Core) -> Beat {
     report.proxies = core.proxies.report(cx);
     let of_proxies = report.proxies.iter().map(|proxy| proxy.clients);
     report.clients = of_proxies.fold(core.clients.count() as u64, u64::saturating_add);
+    report.lacking = core.beats.lacking();
     report.stray_proxies = core.proxies.strays(cx);
     report.commit_latency = core.clients.commit_latency(cx);
     report.scrub = Some(core.scrub.scrubbing(cx));

@@ -3,6 +3,7 @@
 use packmaster_core::admin::model::{
     Disbelieved, NodeStatus, PackNode, RebaseStatus, Status, Verdict,
 };
+use packmaster_core::admin::words::NodeRole;
 
 use super::Exposition;
 use crate::metrics;
@@ -12,6 +13,7 @@ pub fn put(status: &Status, out: &mut Exposition) {
     if let Some(own) = status.own() {
         node(status, own, out);
     }
+    let learners = status.nodes.iter().filter(|node| node.is(NodeRole::Learner));
     let disbelieved = |node: &NodeStatus| -> u64 {
         let is_own =
             |case: &&Disbelieved| case.kind == "number" && case.seen_by == status.answered_by;
@@ -20,6 +22,10 @@ pub fn put(status: &Status, out: &mut Exposition) {
     metrics! { out;
         "peer_seen_seconds", "Seconds since a member was last heard from.",
             for node in &status.nodes => {"node": &node.name} node.seen_ms_ago.map(|ms| ms as f64 / 1000.0);
+        "peer_lag_seconds", "Age of the oldest commit that a member lacks.",
+            for node in &status.nodes => {"node": &node.name} node.lag.seconds;
+        "learner_in_step", "1: a learner answers, and follows the master.",
+            for node in learners => {"node": &node.name} node.in_step;
         "disbelieved_total", "Implausible messages in a member's name that this node ignored.",
             for node in &status.nodes => {"node": &node.name} disbelieved(node);
         "peer_disk_full", "1: a member has stopped because its disk is full.",
@@ -93,7 +99,7 @@ fn node(status: &Status, own: &NodeStatus, out: &mut Exposition) {
         "committed_seq", "Newest transaction known to be committed." => own.committed_seq;
         "lag_transactions", "Transactions behind the newest known commit." => lag.transactions;
         "lag_bytes", "Bytes behind the newest known commit." => lag.bytes;
-        "lag_seconds", "Seconds behind the newest known commit." => lag.seconds;
+        "lag_seconds", "Age of the oldest commit that this node is known to lack." => lag.seconds;
         "clients", "Connected Durus clients, with those of the proxies that follow this node." => own.clients;
         "file_bytes", "Size of the database file." => disk.file_bytes;
         "garbage_bytes", "Estimated bytes of the file that a pack would remove." => disk.garbage_bytes;
@@ -102,6 +108,7 @@ fn node(status: &Status, own: &NodeStatus, out: &mut Exposition) {
         "verified_seq", "The file was verified up to this transaction."
             => own.verified.as_ref().map_or(0, |verified| verified.seq);
         "rebase_fetched_bytes_total", "File data that rebases have fetched from other nodes." => own.fetched_bytes;
+        "repair_fetched_bytes_total", "File data that repairs have fetched from other nodes." => own.repair_bytes;
         "rot_blocks_found_total", "Damaged 4 KiB blocks that reads have found." => rot.found_blocks;
         "rot_blocks_repaired_total", "Damaged blocks that were repaired." => rot.repaired_blocks;
         "rot_tables_mended_total", "Blocks that were right, while their stored checksum was wrong."

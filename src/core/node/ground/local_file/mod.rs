@@ -65,6 +65,8 @@ pub struct LocalFile {
     held_nameless: Option<(Generation, Tip)>,
     /// Bytes of file data that this process has received from other nodes.
     fetched_bytes: u64,
+    /// The same for repairs.
+    repair_bytes: u64,
     /// Free bytes on the disk when it was last checked; None if that is unknown.
     free_bytes: Option<u64>,
 }
@@ -91,6 +93,7 @@ impl LocalFile {
             nameless: None,
             held_nameless: None,
             fetched_bytes: 0,
+            repair_bytes: 0,
             free_bytes: None,
             shelf,
         }
@@ -98,7 +101,7 @@ impl LocalFile {
 
     getters!(as_ref next: Next, dropped: RoaringTreemap, nameless: String);
     getters!(copy durable: Tip, committed: Seq, applied_epoch: Epoch, verified: (Seq, u64));
-    getters!(copy cutting: bool, fetched_bytes: u64, free_bytes: Option<u64>);
+    getters!(copy cutting: bool, fetched_bytes: u64, repair_bytes: u64, free_bytes: Option<u64>);
     getters!(ref shelf: Shelf, old: BTreeMap<Generation, Shelf>);
     getters!(ref lists: BTreeMap<Generation, (Chain, Listed)>, checker: CommitChecker);
     getters!(ref incoming: Incoming);
@@ -126,7 +129,8 @@ impl LocalFile {
     /// The file, if it is exactly as the start has verified it.
     pub fn into_untouched(self) -> Option<Shelf> {
         let tip = self.shelf.tip();
-        let is_unused = self.applied_epoch == Epoch(0) && self.fetched_bytes == 0;
+        let is_unused =
+            self.applied_epoch == Epoch(0) && self.fetched_bytes + self.repair_bytes == 0;
         let is_same =
             (self.durable, self.verified.0, self.shelf.indexed()) == (tip, tip.seq, tip.seq);
         let is_sound = self.verified.1 != 0 && !self.shelf.has_doubts() && self.nameless.is_none();
@@ -169,6 +173,10 @@ impl LocalFile {
     pub fn note_nameless(&mut self, why: Option<String>) -> Option<(Generation, Tip)> {
         self.nameless = why;
         self.held_nameless.take_if(|_| self.nameless.is_none())
+    }
+
+    pub fn count_repair(&mut self, bytes: u64) {
+        self.repair_bytes += bytes;
     }
 
     pub fn count_fetched(&mut self, bytes: u64) {

@@ -476,7 +476,7 @@ impl Mending {
                 ((at - offset) as usize, ((at - offset) + CHECK_BLOCK).min(len) as usize);
             case.got.insert(at, reply.data.slice(begin..end));
         }
-        cx.file.count_fetched(len);
+        cx.file.count_repair(len);
         self.set_case_stage(RepairStage::Asking { from: Some(from), asked: None });
         self.ask(cx);
         Ok(())

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_proto::control::{Beat, Disbelief, NodeReport};
+use packmaster_proto::control::{Beat, Disbelief, Lacking, NodeReport};
 use serde::{Deserialize, Serialize};
 
+use super::lacking::OldestLacking;
 use crate::delays::{
     BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
 };
@@ -24,6 +25,7 @@ pub struct Beats {
     free_space_read: Retry,
     /// For each connected peer: when it last got a report on the present connection.
     told: BTreeMap<NodeId, Told>,
+    lacking: OldestLacking,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -153,8 +155,16 @@ impl Beats {
         let due = cx.now.mono_us >= self.due_us(cx) && !cx.is_exited();
         if due {
             self.read_free_space(cx);
+            if cx.setup.timing.reports_times && self.reports(cx) {
+                self.lacking.update(cx);
+            }
         }
         due
+    }
+
+    /// For this node's report.
+    pub fn lacking(&self) -> Vec<Lacking> {
+        self.lacking.report()
     }
 
     /// Whether the next heartbeat has a report for any peer: at once if there is news, and otherwise at intervals.
@@ -241,6 +251,7 @@ pub fn report(cx: &Context) -> NodeReport {
         verified_seq: cx.file.verified().0.0,
         verified_wall_us: cx.file.verified().1,
         fetched_bytes: cx.file.fetched_bytes(),
+        repair_bytes: cx.file.repair_bytes(),
         slow_disk_ms: local_file::slow_disk_ms(cx).unwrap_or(0),
         disbeliefs: told_disbeliefs(cx),
         keep_generations: u64::from(cx.setup.keep_generations),

@@ -3,3 +3,4 @@
 pub(in crate::node) mod admin;
 pub(in crate::node) mod beats;
 pub(in crate::node) mod copies;
+mod lacking;
