@@ -27,6 +27,7 @@ pub mod replication;
 pub mod shelf;
 pub mod storage;
 mod tape;
+pub mod typed;
 pub mod types;
 pub mod versions;
 pub mod work;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const PURE: [&str; 21] = [
+const PURE: [&str; 22] = [
     "admin",
     "control",
     "datadir",
@@ -24,6 +24,7 @@ const PURE: [&str; 21] = [
     "shelf",
     "storage",
     "tape.rs",
+    "typed.rs",
     "types.rs",
     "versions.rs",
 ];

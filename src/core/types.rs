@@ -210,25 +210,7 @@ impl From<NodeId> for u64 {
     }
 }
 
-/// Reads "17", "500MB" (powers of 1000) or "20GiB" and "20G" (powers of 1024).
+/// [`crate::typed::bytes`] without the reason.
 pub fn parse_bytes(text: &str) -> Option<u64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let unit = unit.trim().to_ascii_lowercase();
-    let power = |unit: &str| match unit {
-        "k" => Some(1),
-        "m" => Some(2),
-        "g" => Some(3),
-        "t" => Some(4),
-        _ => None,
-    };
-    let factor = match unit.as_str() {
-        "" | "b" => 1,
-        unit => match (unit.strip_suffix("ib"), unit.strip_suffix('b')) {
-            (Some(binary), _) => 1024_u64.pow(power(binary)?),
-            (None, Some(decimal)) => 1000_u64.pow(power(decimal)?),
-            (None, None) => 1024_u64.pow(power(unit)?),
-        },
-    };
-    number.parse::<u64>().ok()?.checked_mul(factor)
+    crate::typed::bytes(text).ok()
 }

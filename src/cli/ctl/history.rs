@@ -10,7 +10,7 @@ use packmaster_server::config::Output;
 
 use super::Answer;
 use crate::client::{Client, Failure};
-use crate::tools::shelf::past::time_us;
+use crate::tools::moments::time_us;
 use crate::tools::try_print;
 
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);

@@ -67,7 +67,7 @@ pub struct Args {
     #[arg(long, global = true, value_enum, default_value_t = Output::Table)]
     output: Output,
     /// How long to wait for an answer, such as 10s or 1m
-    #[arg(long, global = true, default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, global = true, default_value = "10s", value_parser = packmaster_core::typed::duration)]
     timeout: Duration,
     #[command(flatten)]
     tls: TlsOption,

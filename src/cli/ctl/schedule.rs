@@ -1,11 +1,9 @@
 //! `ctl promote --at` and `--when-idle`. The cluster keeps the schedule, so ctl need not keep running.
 
-use std::time::UNIX_EPOCH;
-
 use packmaster_proto::admin::SchedulePromote;
 use packmaster_proto::admin::admin_request::Verb;
 
-use crate::tools::shelf::past::time_us;
+use crate::tools::moments::future_us;
 
 #[derive(Debug, Default, clap::Args)]
 #[group(multiple = false, conflicts_with_all = ["force", "accept_loss"])]
@@ -34,15 +32,4 @@ impl When {
         };
         (self.at.is_some() || self.when_idle || cancel).then_some(Verb::SchedulePromote(request))
     }
-}
-
-/// Microseconds since 1970; never 0.
-fn future_us(text: &str) -> anyhow::Result<u64> {
-    let at = match humantime::parse_duration(text) {
-        Ok(span) => u64::try_from(UNIX_EPOCH.elapsed()?.saturating_add(span).as_micros()).ok(),
-        Err(_) => time_us(text).ok(),
-    };
-    at.filter(|at| *at != 0).ok_or_else(|| {
-        anyhow::anyhow!("expected a time: 2027-01-09T03:00:00+01:00, \"2027-01-09 02:00\" (UTC), or a time from now such as 2h")
-    })
 }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
+use packmaster_server::config::{DURUS_PORT, split_list, with_port};
 use serde_json::json;
 
 pub(crate) mod client;
@@ -39,7 +40,7 @@ Example: packmaster bench --workload commit --clients 16 --address 127.0.0.1:297
 pub struct Args {
     /// Address of the server: HOST:PORT, the path of a Unix socket, or @NAME for an abstract one; clients are spread
     /// over several addresses
-    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', default_value = "127.0.0.1:2972")]
+    #[arg(long, visible_aliases = ["node", "nodes"], value_name = "ADDRESS", value_delimiter = ',', default_value = "127.0.0.1:2972")]
     address: Vec<String>,
     /// Kind of requests
     #[arg(long, value_enum, default_value_t = Workload::Mixed)]
@@ -60,7 +61,7 @@ pub struct Args {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     per_commit: u32,
     /// How long to measure, such as 10s
-    #[arg(long, default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "10s", value_parser = packmaster_core::typed::duration)]
     time: Duration,
     /// Format of standard output
     #[arg(long, value_enum, default_value_t = Output::Table)]
@@ -102,7 +103,9 @@ impl Done {
     }
 }
 
-pub fn run(args: Args) -> ExitCode {
+pub fn run(mut args: Args) -> ExitCode {
+    let listed = args.address.iter().flat_map(|list| split_list(list));
+    args.address = listed.map(|address| with_port(&address, DURUS_PORT)).collect();
     match bench(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -324,7 +327,7 @@ fn print(args: &Args, done: &Done, seconds: f64) {
         args.size
     );
     println!(
-        "{:.0} requests/s, {:.0} objects/s, {:.1} MB/s, {} conflicts",
+        "{:.0} requests/s, {:.0} objects/s, {:.1} MiB/s, {} conflicts",
         rate(requests),
         rate(done.objects),
         rate(done.bytes) / 1e6,

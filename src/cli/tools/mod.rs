@@ -6,6 +6,7 @@ pub(crate) mod destination;
 pub mod drill;
 pub(crate) mod last;
 pub mod manual;
+pub(crate) mod moments;
 pub mod playground;
 pub mod replay;
 pub mod replicate;

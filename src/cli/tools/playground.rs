@@ -100,9 +100,9 @@ fn restart_after(text: &str) -> anyhow::Result<RestartAfter> {
     if text == "never" {
         return Ok(RestartAfter(None));
     }
-    let time = humantime::parse_duration(text);
+    let time = packmaster_core::typed::duration(text);
     time.map(|time| RestartAfter(Some(time)))
-        .map_err(|_| anyhow::anyhow!("expected a time such as 5s, or never"))
+        .map_err(|why| anyhow::anyhow!("{why}; or write never"))
 }
 
 /// Runs until a signal arrives. Exit status: 0 stopped as requested, 1 could not start, or `--chaos` has found a fault.

@@ -15,6 +15,7 @@ use local::LocalFiles;
 use nodes::Nodes;
 use packmaster_core::replica::{Options, Replica, ReplicaError, Shared, SourceError};
 use packmaster_core::storage::task::CURRENT;
+use packmaster_server::config::{PEER_PORT, split_list, with_port};
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::security::{SecurityError, TlsOption};
@@ -56,8 +57,17 @@ Examples: packmaster replicate -s /srv/site.durus -d /backup/site.durus
 pub struct Args {
     /// Source: a Durus file, which a server may be using; node:HOST:PORT,... for a cluster, by the peer address of one
     /// or more of its nodes; or archive:DIR-OR-URL for an archive that --archive has created
-    #[arg(short, long)]
+    #[arg(
+        short,
+        long,
+        required_unless_present = "node",
+        default_value = "",
+        hide_default_value = true
+    )]
     source: String,
+    /// The same as --source node:HOST:PORT,...
+    #[arg(long, visible_alias = "nodes", value_name = "HOST:PORT,...", conflicts_with = "source")]
+    node: Option<String>,
     /// The replica, which is created, or updated by appending what is missing
     #[arg(short, long, value_name = "REPLICA")]
     dest: PathBuf,
@@ -169,7 +179,7 @@ pub fn run(mut args: Args) -> ExitCode {
 fn interval(text: &str) -> anyhow::Result<Duration> {
     let limits = Duration::from_millis(100)..=Duration::from_secs(86_400);
     let interval =
-        humantime::parse_duration(text).ok().filter(|interval| limits.contains(interval));
+        Some(packmaster_core::typed::duration(text)?).filter(|interval| limits.contains(interval));
     interval.ok_or_else(|| anyhow!("expected a duration from 100ms to 24h, such as 10s or 5m"))
 }
 
@@ -270,9 +280,10 @@ fn reach(args: &Args) -> Result<Shared, SourceError> {
     }
     if let Some(addresses) = node(args) {
         let refused = |error: SecurityError| SourceError::Refused(error.to_string());
-        let addresses = addresses.split(',').map(str::trim).filter(|address| !address.is_empty());
-        let addresses = addresses.map(|address| address.trim_start_matches("node:").to_owned());
-        let addresses: Vec<_> = addresses.collect();
+        let addresses = split_list(addresses).into_iter();
+        let addresses: Vec<_> = addresses
+            .map(|address| with_port(address.trim_start_matches("node:"), PEER_PORT))
+            .collect();
         if addresses.is_empty() {
             return Err(SourceError::Refused("give a peer address: -s node:HOST:PORT".to_owned()));
         }

@@ -12,15 +12,14 @@ use serde::{Deserialize, Serialize};
 use super::State;
 use super::apply::AUTOMATIC;
 use crate::replication::quorum::{DURABILITIES, Durability};
-use crate::types::parse_bytes;
+use crate::typed::{self, DURATION_MAX, TypedError};
 
 /// The value that restores the default.
 pub const DEFAULT: &str = "default";
 /// A cluster has at most this many voters, and only voters build.
 const BUILDERS_MAX: u64 = 7;
 const GENERATIONS_MAX: u64 = 1_000_000;
-/// A hundred years. Longer durations would overflow times.
-const DURATION_S_MAX: u64 = 100 * 365 * 86_400;
+
 const HOUR_US: u64 = 3_600_000_000;
 const HAND_OVER: &str = "hand_over";
 const REPLACED_DISK: &str = "repair.replaced_disk";
@@ -192,10 +191,23 @@ pub enum SettingError {
     Unknown(String),
     #[error("{name} cannot be {value:?}: the value must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
     Value { name: &'static str, value: String, kind: Kind },
+    #[error("{name}: {why}")]
+    Ambiguous { name: &'static str, why: TypedError },
 }
 
 fn names() -> String {
     TABLE.map(|definition| definition.name).join(", ")
+}
+
+/// [`check`] for what a person has typed. The result is proposed, since every version reads it alike.
+pub fn canonical(name: &str, value: &str) -> Result<Option<String>, SettingError> {
+    if let Some(Definition { name, kind: Kind::Duration, .. }) = definition(name)
+        && let Err(why @ (TypedError::MinutesOrMonths { .. } | TypedError::NoUnit(_))) =
+            typed::duration(value)
+    {
+        return Err(SettingError::Ambiguous { name, why });
+    }
+    check(name, value)
 }
 
 /// Returns the canonical text of a value, or None for the default.
@@ -227,7 +239,7 @@ impl Value {
                 let number = text.parse().ok().filter(|number| (min..=max).contains(number));
                 number.map(Value::Number)
             }
-            Kind::Bytes => parse_bytes(text).map(Value::Number),
+            Kind::Bytes => typed::bytes(text).ok().map(Value::Number),
             Kind::Duration => parse_seconds(text).map(Value::Duration),
             Kind::Hours => Hours::parse(text).map(Value::Hours),
             Kind::Choice(words) => {
@@ -248,12 +260,10 @@ impl Value {
     }
 }
 
+/// A leader of 0.2.0 proposes the text as it was typed, and there M means months.
 fn parse_seconds(text: &str) -> Option<u64> {
-    if text == "0" {
-        return Some(0);
-    }
-    let time = humantime::parse_duration(text).ok()?;
-    (time.subsec_nanos() == 0 && time.as_secs() <= DURATION_S_MAX).then_some(time.as_secs())
+    let time = typed::duration(text).ok().or_else(|| humantime::parse_duration(text).ok())?;
+    (time.subsec_nanos() == 0 && time <= DURATION_MAX).then_some(time.as_secs())
 }
 
 /// Hours of the day in UTC. An empty list means every hour.
@@ -272,7 +282,7 @@ impl Hours {
             let (from, to) = (hour(from, 23)?, hour(to, 24)?);
             (from != to % 24 || (from, to) == (0, 24)).then_some((from, to))
         };
-        text.split(',').map(span).collect::<Option<Vec<_>>>().map(Hours)
+        text.trim_end_matches(',').split(',').map(span).collect::<Option<Vec<_>>>().map(Hours)
     }
 
     fn text(&self) -> String {
@@ -376,5 +386,13 @@ mod tests {
         assert!(hours.contain(at(24 * 20_000 + 23)), "on any day");
         assert!((0..24).all(|hour| Hours::default().contain(at(hour))));
         assert!((0..24).all(|hour| set(&[("pack.hours", "0-24")]).hours.contain(at(hour))));
+    }
+
+    #[test]
+    fn what_is_typed_is_proposed_in_a_form_that_0_2_0_reads() {
+        assert_eq!(canonical("keep.age", "1H").unwrap().unwrap(), "1h");
+        assert_eq!(canonical("keep.bytes", "1.5 GiB").unwrap().unwrap(), "1610612736");
+        assert!(canonical("keep.age", "1M").unwrap_err().to_string().ends_with("1min or 1months"));
+        assert_eq!(check("keep.age", "1M").unwrap().unwrap(), "1month");
     }
 }

@@ -1,12 +1,18 @@
-//! The addresses on which a node listens for Durus clients.
+//! Addresses and lists of them, as people write them.
 
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
 /// Longest name of a Unix socket in bytes. The address has one more byte: the zero at the end of a path, or the one
 /// that marks an abstract name.
 const UNIX_NAME_BYTES_MAX: usize = 107;
+/// The ports of a host that is named without one.
+pub const DURUS_PORT: u16 = 2972;
+pub const PEER_PORT: u16 = 3972;
+pub const HTTP_PORT: u16 = 4972;
+
 const TCP_FORM: &str = "HOST:PORT, such as 10.0.0.1:2972 or [fd00::1]:2972";
 
 /// An address for Durus clients.
@@ -31,7 +37,7 @@ pub enum AddressError {
     )]
     UnknownForm(String),
     #[error(
-        "{0:?} cannot be a Unix socket: its name must be 1 to {UNIX_NAME_BYTES_MAX} bytes without a zero"
+        "{0:?} cannot be a Unix socket: its name must be 1 to {UNIX_NAME_BYTES_MAX} bytes without control characters"
     )]
     UnixName(String),
 }
@@ -44,11 +50,12 @@ impl FromStr for DurusAddress {
             Some(name) => name,
             None if text.starts_with('/') => text,
             None => {
-                check_tcp(text).map_err(|_| AddressError::UnknownForm(text.to_owned()))?;
-                return Ok(DurusAddress::Tcp(text.to_string()));
+                let address = with_port(text, DURUS_PORT);
+                check_tcp(&address).map_err(|_| AddressError::UnknownForm(text.to_owned()))?;
+                return Ok(DurusAddress::Tcp(address));
             }
         };
-        if name.is_empty() || name.len() > UNIX_NAME_BYTES_MAX || name.contains('\0') {
+        if name.is_empty() || name.len() > UNIX_NAME_BYTES_MAX || name.contains(char::is_control) {
             return Err(AddressError::UnixName(text.to_owned()));
         }
         Ok(match text.starts_with('@') {
@@ -78,7 +85,52 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
         // An IPv6 address without brackets is ambiguous.
         None => Some(host).filter(|host| !host.contains([':', '[', ']'])),
     };
-    host.filter(|host| !host.is_empty()).map(|host| (host, port))
+    host.filter(|host| {
+        !host.is_empty() && !host.contains(|c: char| c.is_control() || c.is_whitespace())
+    })
+    .map(|host| (host, port))
+}
+
+/// The entries of a list, between commas or spaces. The name of a socket may contain both, and ends at a comma and a space.
+pub fn split_list(text: &str) -> Vec<String> {
+    let (mut entries, mut rest) = (Vec::new(), text);
+    let is_separator = |c: char| c == ',' || c.is_whitespace();
+    loop {
+        rest = rest.trim_matches(is_separator);
+        if rest.is_empty() {
+            return entries;
+        }
+        let end =
+            if rest.starts_with(['/', '@']) { rest.find(", ") } else { rest.find(is_separator) };
+        let (entry, after) = rest.split_at(end.unwrap_or(rest.len()));
+        entries.push(entry.to_owned());
+        rest = after;
+    }
+}
+
+/// Adds `port` to a host without one. Anything else is returned as it is, to be checked by the caller.
+pub fn with_port(text: &str, port: u16) -> String {
+    let text = text.trim();
+    let is_name = text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+        && text.contains(|c: char| !c.is_ascii_digit())
+        && !text.ends_with(".sock");
+    match text.trim_start_matches('[').trim_end_matches(']').parse::<Ipv6Addr>() {
+        // Without brackets, the last group may be meant as a port.
+        Ok(host) if text.starts_with('[') || host.segments()[7] < 0x100 => {
+            format!("[{host}]:{port}")
+        }
+        _ if is_name => format!("{text}:{port}"),
+        _ => text.to_owned(),
+    }
+}
+
+/// The peer addresses in these lists, each with its port. Paths of sockets stay as they are.
+pub fn peer_addresses(lists: &[String]) -> Vec<String> {
+    lists
+        .iter()
+        .flat_map(|list| split_list(list))
+        .map(|address| with_port(&address, PEER_PORT))
+        .collect()
 }
 
 pub(super) fn check_tcp(address: &str) -> Result<(), AddressError> {
@@ -105,6 +157,18 @@ mod tests {
             ["", "@", "::1:2972", "[::1]2972", "[]:1", ":2972", "h:0", "h:65536", "run/sock", &long]
         {
             text.parse::<DurusAddress>().unwrap_err();
+        }
+    }
+
+    #[test]
+    fn lists_may_have_spaces_a_trailing_comma_and_hosts_without_a_port() {
+        let read = |text: &str| peer_addresses(&[text.to_owned()]);
+        assert_eq!(read(" db1, db2:4000 10.0.0.3,\n"), ["db1:3972", "db2:4000", "10.0.0.3:3972"]);
+        assert_eq!(read("::1,[fd00::2972]"), ["[::1]:3972", "[fd00::2972]:3972"]);
+        assert_eq!(read("/my dir/a,b.sock, db1"), ["/my dir/a,b.sock", "db1:3972"]);
+        assert!(read(" , ").is_empty());
+        for unclear in ["3972", "fd00::1:3972", "durus.sock", "run/durus"] {
+            assert_eq!(host_and_port(&read(unclear)[0]), None, "{unclear}");
         }
     }
 }

@@ -23,6 +23,10 @@ type Result<T> = std::result::Result<T, ConfigError>;
 
 impl RawConfig {
     pub fn check(self) -> Result<Config> {
+        self.with_ports().check_complete()
+    }
+
+    fn check_complete(self) -> Result<Config> {
         check_name("cluster", &self.cluster)?;
         let members = check_members(&super::join::members(&self)?, self.join.is_some())?;
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();

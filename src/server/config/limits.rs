@@ -93,7 +93,12 @@ packmaster_core::client_limits! { declare node {
 } }
 
 pub(super) fn check_limits(raw: RawLimits, members: usize) -> Result<Limits> {
-    let limits = check_ranges(raw)?;
+    let is_record_given = raw.record_bytes_max.is_some();
+    let mut limits = check_ranges(raw)?;
+    if !is_record_given {
+        let durus::Limits { record_bytes_max, transaction_bytes_max, .. } = &mut limits.clients;
+        *record_bytes_max = (*record_bytes_max).min(*transaction_bytes_max);
+    }
     check_limits_fit(&limits.clients)?;
     check_queue_fits(&limits.clients, limits.peer_queue_bytes_max as u64, members)?;
     Ok(limits)

@@ -23,7 +23,10 @@ mod units;
 
 use std::path::{Path, PathBuf};
 
-pub use address::{DurusAddress, host_and_port};
+pub use address::{
+    DURUS_PORT, DurusAddress, HTTP_PORT, PEER_PORT, host_and_port, peer_addresses, split_list,
+    with_port,
+};
 pub use command::{Args, run};
 pub use hooks::{Hook, HookAction, RawHook};
 pub use host::{Finding, Host};

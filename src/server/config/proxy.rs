@@ -23,6 +23,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawProxy {
+    #[serde(deserialize_with = "super::units::list")]
     pub nodes: Vec<String>,
     pub members_file: Option<PathBuf>,
     pub cluster: Option<String>,
@@ -73,6 +74,7 @@ impl RawProxy {
     }
 
     pub fn check(mut self) -> Result<ProxyConfig, ConfigError> {
+        self.nodes = super::peer_addresses(&self.nodes);
         if self.nodes.is_empty() {
             return Err(invalid(
                 "nodes",

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};
 use toml::{Table, Value};
 
-use super::{ByteSize, ConfigError, OneOrMore, RawLimits};
+use super::{
+    ByteSize, ConfigError, DURUS_PORT, HTTP_PORT, OneOrMore, PEER_PORT, RawLimits, with_port,
+};
 use crate::security::PortFiles;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -20,6 +22,7 @@ pub struct RawConfig {
     pub cluster: String,
     pub node: String,
     pub data: PathBuf,
+    #[serde(default, deserialize_with = "super::units::list")]
     pub join: Option<Vec<String>>,
     pub advertise: Option<String>,
     pub role: Option<String>,
@@ -176,6 +179,26 @@ impl RawConfig {
     /// `origin` names the source of the text in error messages.
     pub fn parse(text: &str, origin: &str, overrides: &[String]) -> Result<RawConfig, ConfigError> {
         parse(text, origin, overrides)
+    }
+
+    /// Gives the usual ports to hosts that are named without one.
+    pub(super) fn with_ports(mut self) -> RawConfig {
+        let complete = |address: &mut String, port| *address = with_port(address, port);
+        for RawMember { durus, peer, http, .. } in &mut self.member {
+            complete(durus, DURUS_PORT);
+            complete(peer, PEER_PORT);
+            complete(http, HTTP_PORT);
+        }
+        let RawListen { durus, peer, http, .. } = &mut self.listen;
+        let listeners = self.listener.iter_mut().map(|listener| &mut listener.address);
+        durus
+            .iter_mut()
+            .flat_map(|all| &mut all.0)
+            .chain(listeners)
+            .for_each(|address| complete(address, DURUS_PORT));
+        self.join.iter_mut().flatten().chain(peer).for_each(|address| complete(address, PEER_PORT));
+        http.iter_mut().for_each(|address| complete(address, HTTP_PORT));
+        self
     }
 
     /// The text of a configuration file.

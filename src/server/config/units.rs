@@ -3,10 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use packmaster_core::types::parse_bytes;
+use packmaster_core::typed;
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Error, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::address::split_list;
 
 /// A number of bytes: an integer, or a text with a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,9 +18,16 @@ pub struct ByteSize(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span(pub Duration);
 
-/// One text or a list of them.
+/// Addresses or networks: one text with any number of them, or a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OneOrMore(pub Vec<String>);
+
+/// Reads a list that is written as [`OneOrMore`].
+pub(super) fn list<'de, D: Deserializer<'de>, T: From<Vec<String>>>(
+    from: D,
+) -> Result<T, D::Error> {
+    OneOrMore::deserialize(from).map(|list| list.0.into())
+}
 
 const UNITS: [(&str, u64); 4] =
     [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
@@ -39,9 +48,7 @@ impl<'de> Deserialize<'de> for ByteSize {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<ByteSize, E> {
-                parse_bytes(text)
-                    .map(ByteSize)
-                    .ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
+                typed::bytes(text).map(ByteSize).map_err(E::custom)
             }
         }
         from.deserialize_any(Read)
@@ -70,8 +77,11 @@ impl<'de> Deserialize<'de> for Span {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<Span, E> {
-                let read = humantime::parse_duration(text);
-                read.map(Span).map_err(|_| E::invalid_value(Unexpected::Str(text), &self))
+                typed::duration(text).map(Span).map_err(E::custom)
+            }
+
+            fn visit_i64<E: Error>(self, number: i64) -> Result<Span, E> {
+                self.visit_str(&number.to_string())
             }
         }
         from.deserialize_any(Read)
@@ -95,11 +105,12 @@ impl<'de> Deserialize<'de> for OneOrMore {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<OneOrMore, E> {
-                Ok(OneOrMore(vec![text.to_string()]))
+                Ok(OneOrMore(split_list(text)))
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, from: A) -> Result<OneOrMore, A::Error> {
-                Vec::deserialize(SeqAccessDeserializer::new(from)).map(OneOrMore)
+                let texts = Vec::<String>::deserialize(SeqAccessDeserializer::new(from))?;
+                Ok(OneOrMore(texts.iter().flat_map(|text| split_list(text)).collect()))
             }
         }
         from.deserialize_any(Read)

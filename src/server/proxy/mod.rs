@@ -15,7 +15,7 @@ mod status;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::config::{ConfigError, OneOrMore, Output, ProxyConfig, RawProxy, RawTls};
+use crate::config::{ConfigError, OneOrMore, Output, ProxyConfig, RawProxy, RawTls, split_list};
 use crate::security::Files;
 use crate::system::fail;
 
@@ -36,7 +36,7 @@ pub struct Args {
     #[arg(long, value_name = "ADDRESS", num_args = 1..)]
     listen: Vec<String>,
     /// The peer addresses of the nodes, as for ctl
-    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
+    #[arg(long, visible_alias = "node", value_name = "HOST:PORT,...")]
     nodes: Vec<String>,
     /// Directory with ca.pem, cert.pem and key.pem, for nodes with TLS; `packmaster cert proxy` makes one
     #[arg(long, value_name = "DIR")]
@@ -89,7 +89,8 @@ pub fn run(args: Args) -> ExitCode {
 fn config(args: Args) -> Result<ProxyConfig, ConfigError> {
     let mut raw = RawProxy::load(args.config.as_deref(), &args.overrides)?;
     if !args.listen.is_empty() {
-        raw.listen.durus = Some(OneOrMore(args.listen));
+        raw.listen.durus =
+            Some(OneOrMore(args.listen.iter().flat_map(|list| split_list(list)).collect()));
     }
     if !args.nodes.is_empty() {
         raw.nodes = args.nodes;

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use anyhow::{Context, Result, anyhow, bail};
 use packmaster_core::admin::rfc3339;
@@ -11,12 +10,10 @@ use packmaster_core::shelf::{Moment, Reached, Scan};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
-use packmaster_server::system::wall_us;
-use time::format_description::well_known::Rfc3339;
-use time::macros::format_description;
-use time::{Date, OffsetDateTime, PrimitiveDateTime, Time};
 
 use super::progress_bar;
+use crate::tools::moments::past_us;
+pub use crate::tools::moments::time_us;
 use crate::tools::open_read_only;
 
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -25,7 +22,7 @@ pub struct At {
     #[arg(long, value_name = "N", conflicts_with = "at_time")]
     at_seq: Option<u64>,
     /// State at this time: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00" (UTC), or a time ago such as 2h
-    #[arg(long, value_name = "T", value_parser = past_time_us)]
+    #[arg(long, value_name = "T", value_parser = past_us)]
     at_time: Option<u64>,
 }
 
@@ -70,37 +67,6 @@ pub(crate) fn check_reached(moment: Moment, reached: &Reached) -> Result<()> {
         ),
         _ => Ok(()),
     }
-}
-
-/// Nobody knows the state of a time that has not come yet.
-fn past_time_us(text: &str) -> Result<u64> {
-    let (time, now) = (time_us(text)?, wall_us());
-    if time > now {
-        let now = rfc3339(now).unwrap_or_default();
-        bail!(
-            "that time is in the future: it is now {now}, and a time without a zone counts as UTC"
-        );
-    }
-    Ok(time)
-}
-
-/// Microseconds since 1970-01-01 UTC.
-pub fn time_us(text: &str) -> Result<u64> {
-    let now = OffsetDateTime::from(SystemTime::now());
-    let minutes = format_description!("[year]-[month]-[day] [hour]:[minute]");
-    let seconds = format_description!("[year]-[month]-[day] [hour]:[minute]:[second]");
-    let day = format_description!("[year]-[month]-[day]");
-    let utc = |time: PrimitiveDateTime| time.assume_utc();
-    let time = OffsetDateTime::parse(text, &Rfc3339)
-        .or_else(|_| PrimitiveDateTime::parse(text, &minutes).map(utc))
-        .or_else(|_| PrimitiveDateTime::parse(text, &seconds).map(utc))
-        .or_else(|_| Date::parse(text, &day).map(|day| day.with_time(Time::MIDNIGHT).assume_utc()))
-        .ok()
-        .or_else(|| now.checked_sub(humantime::parse_duration(text).ok()?.try_into().ok()?));
-    let time_us = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1000).ok());
-    time_us.ok_or_else(|| {
-        anyhow::anyhow!("expected a time: 2026-12-19T14:00:00Z, \"2026-12-19 14:00\" (UTC), or a time ago such as 2h")
-    })
 }
 
 /// Reads a file with its objects as of that moment.

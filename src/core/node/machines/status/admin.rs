@@ -162,13 +162,13 @@ fn ask_setting(
     cx: &Context,
 ) -> Result<Asks, Refusal> {
     let ConfigSet { name, value } = set;
-    let checked = settings::check(&name, &value)?;
+    let checked = settings::canonical(&name, &value)?;
     let shown = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
     if checked.as_deref() == cx.control.setting(&name) {
         return Ok(Asks::Already(format!("{name} is {shown:?} already")));
     }
     let after = seen.setting_changed;
-    Ok(Asks::For(CommandKind::Setting(Setting { name, value, asked_by, after })))
+    Ok(Asks::For(CommandKind::Setting(Setting { name, value: shown, asked_by, after })))
 }
 
 fn lag_of(target: NodeId, cx: &Context) -> String {

@@ -1,0 +1,57 @@
+//! Moments on the command line. Each parser repeats on standard error how it has understood its text.
+
+use anyhow::{Result, bail};
+use packmaster_core::admin::render::seconds;
+use packmaster_core::admin::rfc3339;
+use packmaster_core::typed::{Side, moment_us};
+use packmaster_server::system::wall_us;
+
+/// Microseconds since 1970-01-01 UTC. A duration counts back from now.
+pub fn time_us(text: &str) -> Result<u64> {
+    let now = wall_us();
+    Ok(repeated(text, moment_us(text, now, Side::Past)?, now))
+}
+
+/// The same for an earlier state. Nobody knows the state of a time that has not come yet.
+pub(crate) fn past_us(text: &str) -> Result<u64> {
+    let now = wall_us();
+    let time = moment_us(text, now, Side::Past)?;
+    if time > now {
+        bail!(
+            "{} is in the future: it is now {}, and a time without a zone counts as UTC",
+            written(time),
+            written(now)
+        );
+    }
+    Ok(repeated(text, time, now))
+}
+
+/// A duration counts from now on. Never 0.
+pub(crate) fn future_us(text: &str) -> Result<u64> {
+    let now = wall_us();
+    Ok(repeated(text, moment_us(text, now, Side::Future)?, now).max(1))
+}
+
+fn repeated(text: &str, time: u64, now: u64) -> u64 {
+    let (distance, side) =
+        (seconds(now.abs_diff(time) / 1000), if time > now { "from now" } else { "ago" });
+    eprintln!("{text:?} means {}, which is {distance} {side}", written(time));
+    time
+}
+
+fn written(time_us: u64) -> String {
+    rfc3339(time_us.max(1)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_state_cannot_be_in_the_future() {
+        assert!(past_us("0s").is_ok());
+        for text in ["2999-01-01", "in 1h"] {
+            assert!(past_us(text).unwrap_err().to_string().contains("in the future"));
+        }
+    }
+}
