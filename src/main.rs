@@ -1,16 +1,18 @@
 //! The binary `packmaster`, with one subcommand for each task.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::error::{ContextKind, ErrorKind};
+use clap::{CommandFactory, FromArgMatches, Parser};
 use packmaster::{config, ctl, node, proxy, security, tools};
 
 /// A highly available storage server for Durus
 #[derive(Debug, Parser)]
 #[command(
     version,
-    after_help = "Example: packmaster playground, then packmaster ctl status in another terminal\n\
-        The directory guides/ is in /usr/share/doc/packmaster, and in deploy/ of the source."
+    after_help = "The directory guides/ is in /usr/share/doc/packmaster, and in deploy/ of the source.\n\
+                  Examples: packmaster playground\n  packmaster status   # in another terminal"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -32,6 +34,8 @@ enum Command {
     Cluster(node::init::Verb),
     /// Manage a running cluster
     Ctl(ctl::Args),
+    /// Show the cluster at a glance; the same as `ctl status`
+    Status(ctl::StatusArgs),
     /// Keep a copy of a Durus file up to date, without a cluster
     Replicate(tools::replicate::Args),
     /// List or verify an archive that `replicate --archive` has written
@@ -56,14 +60,37 @@ enum Command {
     Man(tools::manual::ManArgs),
 }
 
+/// `--json` is `--output json` in every command that has that option. Only clap knows whether a word is an option or a value.
+fn parse(mut words: Vec<OsString>) -> Result<Command, clap::Error> {
+    let attempt = |words: &[OsString]| {
+        let matches = tools::manual::fitted(Cli::command()).try_get_matches_from(words)?;
+        Cli::from_arg_matches(&matches).map(|cli| cli.command)
+    };
+    let is_unknown = |error: &clap::Error, option: &str| {
+        error.kind() == ErrorKind::UnknownArgument
+            && error.get(ContextKind::InvalidArg).is_some_and(|word| word.to_string() == option)
+    };
+    let error = match attempt(&words) {
+        Err(error) if is_unknown(&error, "--json") => error,
+        parsed => return parsed,
+    };
+    if let Some(word) = words.iter_mut().find(|word| *word == "--json") {
+        *word = "--output=json".into();
+    }
+    attempt(&words).map_err(|later| if is_unknown(&later, "--output") { error } else { later })
+}
+
 fn main() -> ExitCode {
-    match Cli::parse_from(ctl::member_as_argument(std::env::args_os().collect())).command {
+    match parse(ctl::member_as_argument(std::env::args_os().collect()))
+        .unwrap_or_else(|error| error.exit())
+    {
         Command::Playground(args) => tools::playground::run(args),
         Command::Drill(args) => tools::drill::run(args),
         Command::Node(args) => node::run(args),
         Command::Proxy(args) => proxy::run(args),
         Command::Cluster(verb) => node::init::run(verb),
         Command::Ctl(args) => ctl::run(args),
+        Command::Status(args) => ctl::run(args.into()),
         Command::Replicate(args) => tools::replicate::run(args),
         Command::Archive(verb) => tools::archive::run(verb),
         Command::Source(args) => tools::replicate::serve::run(args),

@@ -15,7 +15,8 @@ use packmaster_proto::control::MemberChange;
 use packmaster_server::config::DurusAddress;
 
 use self::request::request;
-use super::{Answer, POLL, done, peer_address};
+use super::options::{http_address, peer_address};
+use super::{Answer, POLL, done};
 use crate::client::{Client, Failure, unknown};
 use crate::tools::word_of;
 
@@ -98,7 +99,7 @@ pub struct Add {
     #[command(flatten)]
     common: Common,
     /// Refuse unless the node reports this peer address
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
     peer: Option<String>,
     /// Default: the role in the node's configuration, or voter
     #[arg(long, value_enum)]
@@ -138,7 +139,7 @@ struct Change {
     #[arg(long, value_name = "ADDRESS")]
     durus: Option<DurusAddress>,
     /// Address of the status pages, as the status shows it
-    #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = http_address)]
     http: Option<String>,
 }
 

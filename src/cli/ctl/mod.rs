@@ -12,6 +12,7 @@ mod generations;
 mod history;
 mod log;
 mod member;
+mod options;
 mod orphans;
 mod pack;
 mod pause;
@@ -29,26 +30,18 @@ mod verify;
 mod watch;
 mod what_if;
 
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use packmaster_proto::admin::AdminReply;
 pub use packmaster_server::config::Output;
-use packmaster_server::config::host_and_port;
-use packmaster_server::security::TlsOption;
+
 use packmaster_server::system::fail;
 pub use pause::member_as_argument;
 
-use crate::client::Client;
+use self::options::Options;
 pub use crate::client::{self, Failure};
 use crate::tools::print;
-
-/// The peer ports of a playground.
-const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
-
-/// The socket of a node that systemd has started on this host (see `peers::host_socket`).
-const HOST_SOCKET: &str = "/run/packmaster/ctl.sock";
 
 /// Interval between requests when following something in progress.
 const POLL: Duration = Duration::from_millis(100);
@@ -58,21 +51,25 @@ const POLL: Duration = Duration::from_millis(100);
 Exit status: 0 done; 1 refused or failed; 2 usage; 3 no node could be reached; 4 timed out, outcome unknown.
 Example: packmaster ctl --node db1:3972,db2:3972,db3:3972 status")]
 pub struct Args {
-    /// Peer addresses of nodes, which are tried one after the other, or the path of a node's socket on this host [default: the
-    /// service on this host, or else a playground]
-    #[arg(long, global = true, env = "PACKMASTER_NODES", value_name = "HOST:PORT", value_delimiter = ',',
-          value_parser = peer_address)]
-    node: Vec<String>,
-    /// Format of standard output
-    #[arg(long, global = true, value_enum, default_value_t = Output::Table)]
-    output: Output,
-    /// How long to wait for an answer, such as 10s or 1m
-    #[arg(long, global = true, default_value = "10s", value_parser = packmaster_core::typed::duration)]
-    timeout: Duration,
     #[command(flatten)]
-    tls: TlsOption,
+    options: Options,
     #[command(subcommand)]
     verb: Verb,
+}
+
+/// `packmaster status`.
+#[derive(Debug, clap::Args)]
+pub struct StatusArgs {
+    #[command(flatten)]
+    options: Options,
+    #[command(flatten)]
+    status: status::Args,
+}
+
+impl From<StatusArgs> for Args {
+    fn from(StatusArgs { options, status }: StatusArgs) -> Args {
+        Args { options, verb: Verb::Status(status) }
+    }
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -149,30 +146,11 @@ impl Answer {
     }
 }
 
-/// An empty address counts as none, since PACKMASTER_NODES may be set but empty.
-fn peer_address(text: &str) -> anyhow::Result<String> {
-    match text.trim() {
-        "" => Ok(String::new()),
-        text if text.starts_with('/') || host_and_port(text).is_some() => Ok(text.to_owned()),
-        _ => anyhow::bail!("not HOST:PORT, such as db1:3972 (`peer` in the node's configuration)"),
-    }
-}
-
-/// Which nodes to ask.
-fn nodes(mut given: Vec<String>) -> Vec<String> {
-    given.retain(|address| !address.is_empty());
-    match given.is_empty() {
-        false => given,
-        true if Path::new(HOST_SOCKET).exists() => vec![HOST_SOCKET.to_owned()],
-        true => PLAYGROUND.split(',').map(str::to_owned).collect(),
-    }
-}
-
 /// Runs the command, prints the result and returns the exit status.
 pub fn run(args: Args) -> ExitCode {
-    let Args { node, output, timeout, tls, verb } = args;
-    let client = match tls.credentials() {
-        Ok(credentials) => Client::new(nodes(node), timeout).with(credentials),
+    let Args { options, verb } = args;
+    let (client, output) = match options.client() {
+        Ok(client) => (client, options.output),
         Err(error) => return fail("packmaster ctl", error),
     };
     let result = match verb {
@@ -249,17 +227,22 @@ mod tests {
 
     #[test]
     fn common_flags_stand_before_or_after_the_verb() {
-        let args = parse("--timeout 3s status --check --output json --node a:1,b:2").unwrap();
-        assert_eq!(args.node, ["a:1", "b:2"]);
-        assert_eq!((args.timeout, args.output), (Duration::from_secs(3), Output::Json));
-        let args = parse("promote n2 --node a:1").unwrap();
-        assert_eq!(args.node, ["a:1"], "the node to promote is not one to ask");
-        let args = parse("verify n2 --node a:1").unwrap();
-        assert_eq!(args.node, ["a:1"], "nor is the one to verify");
-        let args = parse("pause").unwrap();
-        assert!(args.node.is_empty() && !nodes(args.node).is_empty());
-        assert_eq!(parse("pause --node /run/x.sock").unwrap().node, ["/run/x.sock"]);
-        assert_eq!((args.timeout, args.output), (Duration::from_secs(10), Output::Table));
+        let nodes = |line| parse(line).unwrap().options.nodes().unwrap();
+        let line = "--timeout 3s status --check --output json --nodes a:1,b,";
+        assert_eq!(nodes(line), ["a:1", "b:3972"]);
+        let options = parse(line).unwrap().options;
+        assert_eq!(
+            (options.client().unwrap().timeout(), options.output),
+            (Duration::from_secs(3), Output::Json)
+        );
+        assert_eq!(
+            nodes("promote n2 --node a:1"),
+            ["a:1"],
+            "the node to promote is not one to ask"
+        );
+        assert_eq!(nodes("verify n2 --node a:1"), ["a:1"], "nor is the one to verify");
+        assert!(!nodes("pause").is_empty());
+        assert_eq!(nodes("pause --node /run/x.sock"), ["/run/x.sock"]);
     }
 
     #[test]
@@ -272,7 +255,7 @@ mod tests {
             "--timeout soon status",
             "config",
             "config set x",
-            "--node db1 status",
+            "--node 3972 status",
             "--node db1:x status",
         ] {
             assert_eq!(parse(line).unwrap_err().exit_code(), 2, "{line}");

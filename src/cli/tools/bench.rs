@@ -330,7 +330,7 @@ fn print(args: &Args, done: &Done, seconds: f64) {
         "{:.0} requests/s, {:.0} objects/s, {:.1} MiB/s, {} conflicts",
         rate(requests),
         rate(done.objects),
-        rate(done.bytes) / 1e6,
+        rate(done.bytes) / f64::from(1 << 20),
         done.conflicts
     );
     println!(

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Command;
+use packmaster_core::admin::wrap;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: source <(packmaster completions bash)")]
@@ -58,4 +59,37 @@ fn with_paragraphs(command: Command) -> Command {
         None => command,
     };
     command.mut_subcommands(with_paragraphs)
+}
+
+/// The width of help, in columns.
+const WIDTH: usize = 80;
+
+/// Lets the help of a command and of all below it fit a terminal.
+pub fn fitted(command: clap::Command) -> clap::Command {
+    let after_help = command.get_after_help().map(|text| reflowed(&text.to_string()));
+    let command = command.max_term_width(WIDTH).mut_subcommands(fitted);
+    match after_help {
+        Some(text) => command.after_help(text),
+        None => command,
+    }
+}
+
+/// Joins the lines of a sentence, which clap then breaks. Examples are broken here, so that they can still be pasted.
+fn reflowed(text: &str) -> String {
+    let (mut out, mut in_examples) = (String::new(), false);
+    for line in text.lines() {
+        let heading = line.split_once(": ").filter(|_| line.starts_with("Example"));
+        in_examples = heading.is_some() || in_examples && line.starts_with(' ');
+        if in_examples {
+            out.extend(heading.map(|(heading, _)| format!("\n{heading}:")));
+            out += "\n";
+            out += wrap::example(heading.map_or(line, |(_, command)| command), WIDTH).trim_end();
+        } else {
+            let goes_on = out.ends_with(|c| !".:\n".contains(c)) && line.starts_with(|c| c != ' ');
+            let is_example = out.lines().last().is_some_and(|last| last.starts_with(' '));
+            out += if goes_on && !is_example { " " } else { "\n" };
+            out += line;
+        }
+    }
+    out.trim_start_matches('\n').to_owned()
 }

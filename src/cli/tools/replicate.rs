@@ -122,7 +122,7 @@ pub struct Args {
 pub(crate) enum Output {
     /// For people
     Text,
-    /// For scripts
+    /// For scripts; --json means the same
     Json,
 }
 
@@ -144,6 +144,9 @@ impl Failure {
 }
 
 pub fn run(mut args: Args) -> ExitCode {
+    if let Some(addresses) = args.node.take() {
+        args.source = format!("node:{addresses}");
+    }
     // A pack renames a new file over the replica, which would replace a link and leave its target behind.
     if args.dest.is_symlink()
         && let Ok(target) = args.dest.canonicalize()

@@ -37,6 +37,16 @@ pub fn advice(line: &str, width: usize) -> String {
         + &fill(format!("{comment}{why}").split(' '), "", &comment, width)
 }
 
+/// An indented command that can be pasted into a shell, after its comment if it has one.
+pub fn example(line: &str, width: usize) -> String {
+    let (command, comment) = line.trim().split_once(" # ").unwrap_or((line.trim(), ""));
+    let (command, mut outside) = (format!("  {}", command.trim_end()), outside_quotes());
+    let comment =
+        (!comment.is_empty()).then(|| fill(format!("  # {comment}").split(' '), "", "  # ", width));
+    comment.unwrap_or_default()
+        + &fill(command.split(|c| outside(c) && c == ' '), " \\", "      ", width)
+}
+
 /// Is given the characters of a command in order, and says of each whether it is outside the quotes of `shell::quoted`.
 fn outside_quotes() -> impl FnMut(char) -> bool {
     let (mut quoted, mut escaped) = (false, false);

@@ -7,6 +7,7 @@
 mod address;
 mod check;
 mod command;
+pub(crate) mod file;
 mod hooks;
 mod host;
 mod join;
@@ -28,6 +29,7 @@ pub use address::{
     with_port,
 };
 pub use command::{Args, run};
+pub use file::addresses_in;
 pub use hooks::{Hook, HookAction, RawHook};
 pub use host::{Finding, Host};
 pub use limits::{EXAMPLE, Limits, RawLimits};
@@ -49,12 +51,27 @@ use crate::security::{Files, Role};
 pub enum ConfigError {
     #[error("cannot read the configuration {}: {source}", path.display())]
     Read { path: PathBuf, source: std::io::Error },
-    #[error("{origin}: {message}")]
+    #[error("{}: {}", brief(origin), brief(message))]
     Syntax { origin: String, message: String },
-    #[error("--set {given}: {why}")]
+    #[error("--set {}: {why}", brief(given))]
     Override { given: String, why: String },
-    #[error("{key}: {why}")]
+    #[error("{}: {}", brief(key), brief(why))]
     Invalid { key: String, why: String },
+}
+
+/// Messages quote what was given, which may be long. The middle of a long line is left out, since the end has the reason.
+fn brief(text: &str) -> String {
+    const KEPT: usize = 400;
+    let line = |line: &str| match (
+        line.char_indices().nth(KEPT / 2),
+        line.char_indices().nth_back(2 * KEPT),
+    ) {
+        (Some((head, _)), Some((tail, _))) if head < tail => {
+            format!("{}…{}", &line[..head], &line[tail..])
+        }
+        _ => line.to_owned(),
+    };
+    text.lines().take(12).map(line).collect::<Vec<_>>().join("\n")
 }
 
 /// A checked configuration: members are unique, and this node is one of them.
@@ -167,9 +184,7 @@ pub enum LogFormat {
 impl Config {
     /// Reads and checks a file, with overrides of the form KEY=VALUE.
     pub fn load(path: &Path, overrides: &[String]) -> Result<Config, ConfigError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|source| ConfigError::Read { path: path.to_path_buf(), source })?;
-        Config::parse(&text, &path.display().to_string(), overrides)
+        Config::parse(&file::read(path)?, &path.display().to_string(), overrides)
     }
 
     /// `origin` names the source of the text in error messages.
@@ -190,7 +205,7 @@ pub enum Output {
     /// For people
     #[default]
     Table,
-    /// For scripts
+    /// For scripts; --json means the same
     Json,
 }
 

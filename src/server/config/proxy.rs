@@ -68,9 +68,7 @@ impl RawProxy {
     /// Overrides have the form KEY=VALUE.
     pub fn load(path: Option<&Path>, overrides: &[String]) -> Result<RawProxy, ConfigError> {
         let Some(path) = path else { return raw::parse("", "the defaults", overrides) };
-        let text = std::fs::read_to_string(path)
-            .map_err(|source| ConfigError::Read { path: path.to_path_buf(), source })?;
-        raw::parse(&text, &path.display().to_string(), overrides)
+        raw::parse(&super::file::read(path)?, &path.display().to_string(), overrides)
     }
 
     pub fn check(mut self) -> Result<ProxyConfig, ConfigError> {

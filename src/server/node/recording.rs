@@ -86,7 +86,7 @@ fn abort() -> ! {
 
 impl RecordedCore {
     pub fn new(core: Core, config: &Config, process: &Process, log: Logger) -> RecordedCore {
-        let text = std::fs::read_to_string(&process.config).unwrap_or_default();
+        let text = crate::config::file::read(process.config.as_ref()).unwrap_or_default();
         let data = redacted(&text, &process.overrides).into();
         RecordedCore {
             core,

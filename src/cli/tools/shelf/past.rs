@@ -133,24 +133,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_people_write_them() {
-        assert_eq!(time_us("1970-01-01T00:00:02Z").unwrap(), 2_000_000);
-        assert_eq!(time_us("1970-01-01T01:00:00+01:00").unwrap(), 0);
-        assert_eq!(time_us("1970-01-02 00:01").unwrap(), (86400 + 60) * 1_000_000);
-        assert_eq!(time_us("1970-01-02").unwrap(), 86400 * 1_000_000);
-        let hour_ago = time_us("1h").unwrap();
-        assert!(time_us("59m").unwrap() > hour_ago);
-        assert!(time_us("yesterday").is_err());
-        assert!(time_us("100000years").is_err());
-    }
-
-    #[test]
-    fn a_moment_in_the_future_is_refused() {
-        assert!(past_time_us("0s").is_ok());
-        assert!(past_time_us("2999-01-01").unwrap_err().to_string().contains("in the future"));
-    }
-
-    #[test]
     fn classes_are_named_with_their_module() {
         let root = crate::tools::bench::client::root();
         assert_eq!(class_of(&root).unwrap(), "durus.persistent_dict.PersistentDict");

@@ -1,0 +1,81 @@
+//! The options that all commands of `ctl` have: which nodes to ask, and how.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use packmaster_core::typed;
+use packmaster_server::config::{
+    HTTP_PORT, Output, PEER_PORT, addresses_in, host_and_port, peer_addresses, with_port,
+};
+use packmaster_server::security::TlsOption;
+
+use crate::client::Client;
+
+/// The peer ports of a playground.
+const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
+/// The socket of a node that systemd has started on this host (see `peers::host_socket`).
+const HOST_SOCKET: &str = "/run/packmaster/ctl.sock";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Options {
+    /// Peer addresses of nodes, which are tried one after the other, or the path of a node's socket on this host [default: the
+    /// service on this host, or else a playground]
+    #[arg(long, visible_alias = "nodes", global = true, env = "PACKMASTER_NODES", value_name = "HOST:PORT", value_delimiter = ',',
+          value_parser = checked_list)]
+    node: Vec<String>,
+    /// Take the addresses from this configuration of a node, instead of --node
+    #[arg(long, global = true, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Format of standard output
+    #[arg(long, global = true, value_enum, default_value_t = Output::Table)]
+    pub output: Output,
+    /// How long to wait for an answer, such as 10s or 1m
+    #[arg(long, global = true, default_value = "10s", value_parser = typed::duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    pub tls: TlsOption,
+}
+
+impl Options {
+    pub fn client(&self) -> anyhow::Result<Client> {
+        Ok(Client::new(self.nodes()?, self.timeout).with(self.tls.credentials()?))
+    }
+
+    pub(super) fn nodes(&self) -> anyhow::Result<Vec<String>> {
+        let given = match &self.config {
+            Some(file) => addresses_in(file)?,
+            None => peer_addresses(&self.node),
+        };
+        Ok(match given {
+            given if !given.is_empty() => given,
+            _ if Path::new(HOST_SOCKET).exists() => vec![HOST_SOCKET.to_owned()],
+            _ => peer_addresses(&[PLAYGROUND.to_owned()]),
+        })
+    }
+}
+
+/// The list may be empty, since PACKMASTER_NODES may be set but empty.
+fn checked_list(text: &str) -> anyhow::Result<String> {
+    let addresses = peer_addresses(&[text.to_owned()]);
+    addresses
+        .iter()
+        .filter(|address| !address.starts_with('/'))
+        .try_for_each(|address| peer_address(address).map(drop))?;
+    Ok(text.to_owned())
+}
+
+pub(super) fn peer_address(text: &str) -> anyhow::Result<String> {
+    let address =
+        Some(with_port(text, PEER_PORT)).filter(|address| host_and_port(address).is_some());
+    address.ok_or_else(|| {
+        anyhow::anyhow!(
+            "not HOST:PORT, such as db1:3972 or [fd00::1]:3972 (`peer` in the node's configuration)"
+        )
+    })
+}
+
+pub(super) fn http_address(text: &str) -> anyhow::Result<String> {
+    let address =
+        Some(with_port(text, HTTP_PORT)).filter(|address| host_and_port(address).is_some());
+    address.ok_or_else(|| anyhow::anyhow!("not HOST:PORT, such as db1:4972"))
+}

@@ -1,0 +1,88 @@
+//! Reads a configuration file.
+
+use std::io::{self, Read};
+use std::path::Path;
+
+use toml::{Table, Value};
+
+use super::{ConfigError, peer_addresses, raw};
+
+/// Far more than seven members need.
+const BYTES_MAX: u64 = 1 << 20;
+
+/// The text, without a byte order mark.
+pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
+    let failed = |source| ConfigError::Read { path: path.to_owned(), source };
+    let mut bytes = Vec::new();
+    let file = std::fs::File::open(path).map_err(failed)?;
+    file.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
+    if bytes.len() as u64 > BYTES_MAX {
+        return Err(failed(io::Error::other("it is larger than 1 MiB, which no configuration is")));
+    }
+    let text = String::from_utf8(bytes)
+        .map_err(|_| failed(io::Error::other("it is not text in UTF-8: save it as that")))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Where `ctl` reaches the cluster of this node: its socket if that exists, and the peer addresses, its own first. Keys may be
+/// missing, since `--set` can give them.
+pub fn addresses_in(path: &Path) -> Result<Vec<String>, ConfigError> {
+    let table: Table = raw::parse(&read(path)?, &path.display().to_string(), &[])?;
+    let text = |value: Option<&Value>| value.and_then(Value::as_str).map(str::to_owned);
+    let within = |outer: &str, key: &str| text(table.get(outer).and_then(|inner| inner.get(key)));
+    let mut members = table.get("member").and_then(Value::as_array).cloned().unwrap_or_default();
+    members.sort_by_key(|member| member.get("name") != table.get("node"));
+    let mut lists = Vec::from_iter(members.iter().filter_map(|member| text(member.get("peer"))));
+    if let Some(join) = table.get("join") {
+        let own = within("listen", "peer")
+            .map(|own| own.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:"));
+        let listed = join.as_array().map_or(std::slice::from_ref(join), Vec::as_slice);
+        lists.extend(own.into_iter().chain(listed.iter().filter_map(|entry| text(Some(entry)))));
+    }
+    if lists.is_empty() {
+        let why =
+            format!("{} has no peer address: name the configuration of a node", path.display());
+        return Err(ConfigError::Invalid { key: "--config".into(), why });
+    }
+    let in_data = || Some(format!("{}/ctl.sock", text(table.get("data"))?));
+    let socket = within("ctl", "socket")
+        .or_else(in_data)
+        .and_then(|socket| std::fs::canonicalize(socket).ok());
+    Ok(socket
+        .map(|socket| socket.display().to_string())
+        .into_iter()
+        .chain(peer_addresses(&lists))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(text: &[u8]) -> Result<Vec<String>, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        addresses_in(file.path()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn ctl_asks_the_node_of_the_file_first() {
+        let members = "\u{feff}node = 'b'\r\n[[member]]\r\nname = 'a'\r\npeer = 'a'\r\n[[member]]\r\nname = 'b'\r\npeer = 'b:1'\r\n";
+        assert_eq!(of(members.as_bytes()).unwrap(), ["b:1", "a:3972"]);
+        assert_eq!(
+            of(b"join = 'a, b,'\nlisten.peer = '0.0.0.0:1'").unwrap(),
+            ["127.0.0.1:1", "a:3972", "b:3972"]
+        );
+        assert!(of(b"cluster = 'shop'").unwrap_err().contains("has no peer address"));
+    }
+
+    #[test]
+    fn a_file_that_is_no_configuration_gets_a_short_message() {
+        assert!(
+            read(Path::new("/dev/zero")).unwrap_err().to_string().contains("larger than 1 MiB")
+        );
+        assert!(of(b"\xff\xfea\0").unwrap_err().contains("UTF-8"));
+        let said = of(format!("x = {}", "y".repeat(900_000)).as_bytes()).unwrap_err();
+        assert!(said.contains("line 1") && said.len() < 4000, "{}", said.len());
+    }
+}
