@@ -146,6 +146,12 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within 30 days."
           runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmastercertificateexpires"
+      - alert: PackmasterProxyCertificateExpires
+        expr: min by (job, proxy) (packmaster_peer_certificate_expires_seconds) - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of the proxy {{ $labels.proxy }} expires within 30 days."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterproxycertificateexpires"
       - alert: PackmasterReplicaBehind
         expr: packmaster_replica_lag_seconds > 60 or packmaster_replica_source_up == 0
         for: 5m

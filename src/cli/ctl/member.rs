@@ -1,8 +1,10 @@
 //! `ctl member`: lists, adds, changes and removes members, and replaces their disks.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 mod request;
+mod revocation;
 
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render;
@@ -46,6 +48,7 @@ Examples: packmaster ctl member set n2 --priority 5
     /// Remove a member; it stops when the others go on without it
     #[command(after_help = "\
 A master hands over first. The id of a removed member is never used again.
+Its certificate is revoked if the authority is in certs/, or above the directory of --tls; otherwise the command for that is shown.
 Examples: packmaster ctl member remove n2 --dry-run
           packmaster ctl member remove n2")]
     Remove(Remove),
@@ -156,6 +159,9 @@ pub struct Remove {
     /// Remove it even if the cluster then survives fewer failures
     #[arg(long, requires = "reason")]
     force: bool,
+    /// Do not revoke its certificate, although the authority is at hand
+    #[arg(long)]
+    keep_certificate: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -170,7 +176,12 @@ pub struct Replace {
     force: bool,
 }
 
-pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
+/// `certificate` is the directory of `--tls`.
+pub(super) fn run(
+    client: &Client,
+    verb: &Verb,
+    certificate: Option<&Path>,
+) -> Result<Answer, Failure> {
     let has_settled = |row: Option<&NodeStatus>| row.is_some_and(has_its_role);
     match verb {
         Verb::List => list(client),
@@ -183,14 +194,26 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
             follow(client, common, reply, "is a member and in step", has_settled)
         }
         Verb::Set(args) => set(client, args),
-        Verb::Remove(Remove { common, force }) => {
-            let (node, dry_run, reason) = common.fields();
-            let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
-            let reply = request(client, Request::RemoveMember(remove), false)?;
-            follow(client, common, reply, "is no member any more", |row| row.is_none())
-        }
+        Verb::Remove(args) => remove(client, args, certificate),
         Verb::Replace(args) => replace(client, args),
     }
+}
+
+fn remove(client: &Client, args: &Remove, certificate: Option<&Path>) -> Result<Answer, Failure> {
+    let Remove { common, force, keep_certificate } = args;
+    let (node, dry_run, reason) = common.fields();
+    let before = client.status()?;
+    let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
+    let reply = request(client, Request::RemoveMember(remove), false)?;
+    let mut answer = follow(client, common, reply, "is no member any more", |row| row.is_none())?;
+    if !dry_run
+        && let Some(text) =
+            revocation::revoke(client, &common.node, &before, certificate, !keep_certificate)
+    {
+        answer.text += &format!("\n{text}");
+        answer.json["certificate"] = text.into();
+    }
+    Ok(answer)
 }
 
 fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result<Answer, Failure> {

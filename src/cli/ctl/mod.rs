@@ -170,7 +170,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Backup(args) => backup::run(&client, &args, output),
         Verb::At(args) => backup::at(&client, &args),
         Verb::Orphans(verb) => orphans::run(&client, &verb),
-        Verb::Member(verb) => member::run(&client, &verb),
+        Verb::Member(verb) => member::run(&client, &verb, options.tls.directory()),
         Verb::Rescue(verb) => rescue::run(&client, &verb),
         Verb::Salvage(args) => salvage::run(&client, &args),
         Verb::Upgrade(verb) => upgrade::run(&client, &verb),

@@ -4,10 +4,12 @@
 //! enum exhaustively. The commands contain values that nodes report about themselves. These are quoted, and control
 //! characters are removed, since anyone who can send as a node could put anything into them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use packmaster_proto::control::{Member, OddityKind, Process, QuarantineCause};
 
+use super::certificate::{EXPIRES_SOON_DAYS, expiry_text};
 use super::model::{CertificateStatus, NodeStatus, PackNode, Status, Verdict};
 use super::shell::{printable, quoted};
 use super::view::ClusterView;
@@ -131,6 +133,20 @@ pub enum Advice {
         at: At,
         /// Where the node reads its certificate.
         directory: String,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
+    /// The certificate of a proxy expires soon.
+    RenewProxyCertificate {
+        /// The name in the certificate.
+        name: String,
+        /// Full days until it expires.
+        days_left: i64,
+    },
+    /// An authority in its chain expires before its own certificate, and soon.
+    RenewAuthority {
+        /// The node that this is about.
+        at: At,
         /// The problem, as the advice prints it.
         why: String,
     },
@@ -280,7 +296,10 @@ impl Advice {
             Advice::RenewCertificate { at, .. } => {
                 format!("packmaster cert renew {}", quoted(&at.name))
             }
-            Advice::CheckConfiguration { at, .. } => at.check(),
+            Advice::RenewProxyCertificate { name, .. } => {
+                format!("packmaster cert renew {}", quoted(name))
+            }
+            Advice::CheckConfiguration { at, .. } | Advice::RenewAuthority { at, .. } => at.check(),
             Advice::GoOnWithMajority { .. } => {
                 "packmaster ctl config set durability majority".to_owned()
             }
@@ -372,6 +391,11 @@ impl Advice {
                  certificate {why}. --days sets another lifetime. If the node does not run, start it afterwards",
                 at.name, at.host
             ),
+            Advice::RenewProxyCertificate { name, days_left } => format!(
+                "where the authority's directory certs is; then copy the files in certs/proxy-{name} to that proxy: its certificate {}",
+                expiry_text(*days_left, None)
+            ),
+            Advice::RenewAuthority { at, why } => format!("{at}: its certificate {why}. Renew that authority, or change to a new one: see guides/security.md"),
             Advice::CheckConfiguration { at, why } => format!("{at}: {why}"),
             Advice::FreeSpaceToPack { at, why } => format!("{at} {why}"),
             Advice::GoOnWithMajority { away } => format!("commits continue without {away}"),
@@ -463,10 +487,33 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
         given.push(Advice::ListGenerations);
     }
     given.extend(signs::signs(view, status));
+    let certificates =
+        status.proxies.connected.iter().filter_map(|proxy| proxy.certificate.clone());
+    let expiring = BTreeMap::from_iter(
+        certificates
+            .filter(|it| it.days_left < EXPIRES_SOON_DAYS)
+            .map(|it| (it.name, it.days_left)),
+    );
+    given.extend(
+        expiring
+            .into_iter()
+            .map(|(name, days_left)| Advice::RenewProxyCertificate { name, days_left }),
+    );
     given.extend(better_master(view, status));
-    let asking = view.newcomers.iter().map(|it| (it.name.clone(), it.peer.clone()));
+    let asking = view
+        .newcomers
+        .iter()
+        .filter(|it| !was_removed(view, &it.name))
+        .map(|it| (it.name.clone(), it.peer.clone()));
     given.extend(asking.map(|(name, peer)| Advice::AddMember { name, peer }));
     given
+}
+
+/// A removed node that is started with an empty directory asks to join. Its own log says how to add it on purpose.
+fn was_removed(view: &ClusterView, name: &str) -> bool {
+    let mut removals =
+        view.state.history.iter().filter(|decision| decision.what == "member leaves");
+    removals.any(|removal| removal.why.split(' ').next() == Some(name))
 }
 
 /// The most urgent advice for this node.
@@ -562,8 +609,10 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
 }
 
 fn certificate_advice(at: At, it: &CertificateStatus) -> Advice {
-    let why = it.wrong.clone().unwrap_or_else(|| format!("expires in {} days", it.days_left));
+    let why =
+        it.wrong.clone().unwrap_or_else(|| expiry_text(it.days_left, it.limited_by.as_deref()));
     match it.unused {
+        None if it.limited_by.is_some() && it.expires_soon() => Advice::RenewAuthority { at, why },
         None => Advice::RenewCertificate { at, directory: it.directory().to_owned(), why },
         Some(_) => Advice::CheckConfiguration { at, why: format!("its certificate {why}") },
     }

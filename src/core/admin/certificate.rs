@@ -16,18 +16,37 @@ pub fn days_left(expires_s: i64, now_s: i64) -> i64 {
     expires_s.saturating_sub(now_s).div_euclid(DAY_S)
 }
 
+/// "expires in 3 days", to follow the name of a certificate. `authority` is the one in its chain that ends first.
+pub fn expiry_text(days_left: i64, authority: Option<&str>) -> String {
+    let when = match days_left {
+        ..0 => "has expired".to_owned(),
+        0 => "expires within a day".to_owned(),
+        1 => "expires in 1 day".to_owned(),
+        days => format!("expires in {days} days"),
+    };
+    authority.map_or(when.clone(), |authority| {
+        format!("depends on the authority {authority}, which {when}")
+    })
+}
+
 /// As the node reported it last; None without TLS.
 pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateStatus> {
     let told = view.beat(id)?.report().certificate.as_ref()?;
     let seconds = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let days_left = days_left(seconds(told.expires_s), seconds(view.now_wall_us / 1_000_000));
-    let unused = Some(printable(&told.unused)).filter(|why| !why.is_empty());
+    let given = |text: &str| Some(printable(text)).filter(|text| !text.is_empty());
+    let (unused, limited_by) = (given(&told.unused), given(&told.limited_by));
     let mut wrong = Vec::new();
     if told.revoked {
         wrong.push("was revoked, so the other nodes refuse new connections".to_owned());
     }
     if days_left < 0 {
-        wrong.push("has expired, so the other nodes refuse new connections".to_owned());
+        // Nodes do not check the dates of the authorities that they trust.
+        let effect = if limited_by.is_some() { "may refuse" } else { "refuse" };
+        wrong.push(format!(
+            "{}, so the other nodes {effect} new connections",
+            expiry_text(days_left, limited_by.as_deref())
+        ));
     }
     if let Some(why) = &unused {
         wrong.push(format!("cannot be replaced by the changed files ({why})"));
@@ -39,6 +58,9 @@ pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateS
         file: printable(&told.file),
         wrong: Some(wrong.join(" and ")).filter(|all| !all.is_empty()),
         unused,
+        limited_by,
+        name: given(&told.name),
+        serial: given(&told.serial),
     })
 }
 

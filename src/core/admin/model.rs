@@ -338,7 +338,7 @@ pub struct NodeStatus {
 /// The certificate that a node shows to others.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CertificateStatus {
-    /// RFC 3339.
+    /// The earliest end in its chain, RFC 3339.
     pub expires: Option<String>,
     /// The same in seconds since 1970.
     pub expires_seconds: u64,
@@ -350,6 +350,15 @@ pub struct CertificateStatus {
     pub wrong: Option<String>,
     /// Why its changed files are not used; `null` if they are.
     pub unused: Option<String>,
+    /// The authority in its chain that ends at `expires`; `null` if the certificate itself does.
+    #[serde(default)]
+    pub limited_by: Option<String>,
+    /// The name of its owner; `null` if the node does not report it, like the next field.
+    #[serde(default)]
+    pub name: Option<String>,
+    /// Its serial number, in hexadecimal.
+    #[serde(default)]
+    pub serial: Option<String>,
 }
 
 /// Files of a node that were removed, renamed or replaced while its process ran (`storage::names`).

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::certificate::days_left;
 use super::view::ClusterView;
 use crate::types::NodeId;
 
@@ -31,6 +32,20 @@ pub struct ProxyStatus {
     pub node: String,
     /// Number of its clients.
     pub clients: u64,
+    /// `null` without TLS.
+    #[serde(default)]
+    pub certificate: Option<ProxyCertificate>,
+}
+
+/// The certificate that a proxy shows to nodes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProxyCertificate {
+    /// As `packmaster cert renew` takes it.
+    pub name: String,
+    /// The earliest end in its chain, in seconds since 1970.
+    pub expires_seconds: u64,
+    /// Full days until then.
+    pub days_left: i64,
 }
 
 pub(super) fn proxies(view: &ClusterView) -> ProxiesStatus {
@@ -45,7 +60,23 @@ pub(super) fn proxies(view: &ClusterView) -> ProxiesStatus {
     // The node that a proxy has left may still report it.
     reports.sort_by_key(|(it, _)| it.incarnation);
     let newest = reports.into_iter().map(|(it, node)| {
-        (it.id, ProxyStatus { name: it.name.clone(), node: node.clone(), clients: it.clients })
+        let certificate = i64::try_from(it.certificate_expires_s)
+            .ok()
+            .filter(|expires| *expires > 0)
+            .map(|expires| ProxyCertificate {
+                name: it.certificate_name.clone(),
+                expires_seconds: it.certificate_expires_s,
+                days_left: days_left(expires, (view.now_wall_us / 1_000_000) as i64),
+            });
+        (
+            it.id,
+            ProxyStatus {
+                name: it.name.clone(),
+                node: node.clone(),
+                clients: it.clients,
+                certificate,
+            },
+        )
     });
     let mut connected: Vec<_> = BTreeMap::from_iter(newest).into_values().collect();
     connected.sort();

@@ -6,6 +6,7 @@ use comfy_table::{
 };
 use packmaster_proto::control::OddityKind;
 
+use super::certificate::expiry_text;
 use super::generations::Generations;
 use super::history::{Decision, History};
 use super::model::{NodeStatus, PackNode, PackStatus, Status, Verdict};
@@ -229,7 +230,7 @@ fn open_ports(status: &Status) -> String {
 fn certificates(status: &Status) -> String {
     let soon = status.nodes.iter().filter_map(|node| {
         let it = node.certificate.as_ref().filter(|it| it.wrong.is_none() && it.expires_soon())?;
-        Some(format!("{}'s expires in {} days", node.name, it.days_left))
+        Some(format!("{}'s {}", node.name, expiry_text(it.days_left, it.limited_by.as_deref())))
     });
     let soon: Vec<String> = soon.collect();
     match soon.is_empty() {

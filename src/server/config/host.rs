@@ -4,8 +4,6 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use packmaster_core::admin::certificate::EXPIRES_SOON_DAYS;
-
 use super::{Config, Tls, host_and_port};
 use crate::security::{Files, Role};
 
@@ -127,13 +125,11 @@ impl Config {
                 self.cluster
             )));
         }
-        let days = keys.days_left();
-        if days < EXPIRES_SOON_DAYS {
-            found.push(Finding::Odd(format!(
-                "tls.cert: {cert} expires in {days} days. Then the other nodes refuse this one. To renew it: packmaster \
-                 cert renew {me}, and copy the files here"
-            )));
-        }
+        found.extend(
+            keys.expiry_warning()
+                .map(|warning| Finding::Odd(format!("tls.cert: {cert} {warning}"))),
+        );
+        found.extend(keys.unused_lists.iter().map(|list| Finding::Odd(format!("tls.ca: {list}"))));
     }
 
     fn inspect_directories(&self, host: &Host, found: &mut Vec<Finding>) {

@@ -54,6 +54,12 @@ impl CertificateWatch {
         Ok((keys.clone(), CertificateWatch { keys, read, seen, unused, warned }))
     }
 
+    /// For a process that has not checked its configuration as a node does.
+    pub fn warn_at_start(&self, log: &Logger) {
+        warn_of_expiry(&self.keys, log);
+        self.keys.get().unused_lists.iter().for_each(|list| warn!(log, "{}", list));
+    }
+
     /// Runs as long as the process.
     pub async fn run(mut self, hung_up: Arc<Notify>, to_core: InputSender, log: Logger) {
         to_core.put(Input::Certificate(self.report()));
@@ -89,11 +95,11 @@ impl CertificateWatch {
             if found != Found::Nothing {
                 to_core.put(Input::Certificate(self.report()));
             }
+            if found == Found::Used {
+                self.keys.get().unused_lists.iter().for_each(|list| warn!(log, "{}", list));
+            }
             if self.must_warn(Instant::now()) {
-                let (days, name) = (self.keys.get().days_left(), &self.keys.get().identity.name);
-                warn!(log, "the certificate of this process expires soon or has expired, and then nodes refuse new \
-                            connections. To renew it: packmaster cert renew {}, and copy the files here", name;
-                    "file" => &file, "days_left" => days);
+                warn_of_expiry(&self.keys, &log);
             }
         }
     }
@@ -125,6 +131,9 @@ impl CertificateWatch {
             file: absolute(file).unwrap_or_else(|_| file.clone()).to_string_lossy().into_owned(),
             revoked: keys.is_revoked,
             unused: self.unused.clone(),
+            name: keys.identity.name.clone(),
+            serial: keys.serial.clone(),
+            limited_by: keys.limited_by.clone().unwrap_or_default(),
         }
     }
 
@@ -136,6 +145,12 @@ impl CertificateWatch {
             self.warned = Some(now);
         }
         warns
+    }
+}
+
+fn warn_of_expiry(keys: &KeysInUse, log: &Logger) {
+    if let Some(warning) = keys.get().expiry_warning() {
+        warn!(log, "the certificate of this process {}", warning; "file" => keys.files().cert.display(), "days_left" => keys.get().days_left());
     }
 }
 

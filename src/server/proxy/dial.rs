@@ -17,7 +17,7 @@ use crate::net::sockets::tune;
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::backoff::Backoff;
-use crate::security::{Guard, Role, Socket, explain};
+use crate::security::{Guard, Keys, Role, Socket, explain};
 
 const RETRY: Backoff = Backoff::from_millis(10, 250);
 const NO_NODE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer has this host";
@@ -57,9 +57,9 @@ impl Dialer {
     }
 
     /// None without TLS.
-    pub fn certificate_days_left(&self) -> Option<i64> {
+    pub fn keys(&self) -> Option<Arc<Keys>> {
         let Guard::Tls { keys, .. } = &self.guard else { return None };
-        Some(keys.get().days_left())
+        Some(keys.get())
     }
 
     pub async fn keep_link(self: Arc<Self>, address: String, links: ProxyLinks) {

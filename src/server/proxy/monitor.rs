@@ -71,7 +71,7 @@ impl Monitor {
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").into(),
             listeners: self.listeners.clone(),
-            certificate_days_left: self.dialer.certificate_days_left(),
+            certificate_days_left: self.dialer.keys().map(|keys| keys.days_left()),
             status,
         })
     }

@@ -97,6 +97,10 @@ impl Machine for Driven {
                 && ping.follows
             {
                 ping.measured = self.unreported.take();
+                if let Some(keys) = self.dialer.keys() {
+                    ping.certificate_name.clone_from(&keys.identity.name);
+                    ping.certificate_expires_s = u64::try_from(keys.expires).unwrap_or(1);
+                }
             }
         }
     }
@@ -126,6 +130,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         server::stop_with_stdin(drain.clone(), || false, log.clone())?;
     }
     if let Some(watch) = watch {
+        watch.warn_at_start(log);
         runtime.spawn(watch.run(hung_up, to_core.clone(), log.clone()));
     }
     reactor.set_busy_poll(Duration::from_micros(config.busy_poll_us.unwrap_or(BUSY_POLL_US)));

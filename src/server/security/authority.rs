@@ -14,8 +14,10 @@ use rcgen::{
 };
 use rustls::pki_types::ServerName;
 
-use super::files::{LISTS, certificates, forbid_core_dumps, no_key, refuse_exposed};
+use super::files::{forbid_core_dumps, no_key, refuse_exposed};
 use super::identity::{authority_uri, check_name, cluster_of_authority};
+use super::lists::LISTS;
+use super::pem::certificates;
 use super::revoke::ISSUED;
 use super::{Files, Identity, Role, SecurityError};
 

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use packmaster_core::admin::shell::quoted;
 use time::OffsetDateTime;
 
-use super::files::LISTS;
+use super::lists::LISTS;
 use super::revoke::{Owner, made};
 use super::{Authority, DAY, Files, Made, Role, SecurityError, certificate_of};
 use crate::system::fail;

@@ -1,24 +1,23 @@
 //! The PEM files of a member or an administrator, and what is in them.
 
 use std::fs;
-use std::io::ErrorKind;
+
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use packmaster_core::admin::certificate::days_left;
+use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, days_left, expiry_text};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
-use super::identity::{Identity, Role, expires};
+use super::identity::{Identity, Role, parse};
+use super::lists::{self, LISTS};
+use super::pem::{self, Expiry, certificates};
 use super::verify::{self, Trust};
 use super::{SecurityError, words};
 use crate::system::wall_us;
-
-/// The name of the file with revocation lists, in the directory of the authorities' certificates.
-pub const LISTS: &str = "crl.pem";
 
 /// Where the files are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +33,14 @@ pub struct Files {
 #[derive(Clone, Debug)]
 pub struct Keys {
     pub identity: Identity,
-    /// In seconds since 1970.
+    /// The earliest end in its chain, in seconds since 1970.
     pub expires: i64,
+    /// The authority that ends then; None if it is the certificate itself.
+    pub limited_by: Option<String>,
+    /// In hexadecimal.
+    pub serial: String,
+    /// A sentence for each revocation list that has no effect.
+    pub unused_lists: Vec<String>,
     /// Its authority has revoked the certificate while it was in use.
     pub is_revoked: bool,
     pub trust: Trust,
@@ -65,12 +70,14 @@ impl Files {
     /// The same while `present` is in use. If its certificate has expired or was revoked and there is no other one yet,
     /// the other files count nevertheless, since they say whom to trust.
     pub fn load_after(&self, present: Option<&Keys>) -> Result<Keys, SecurityError> {
-        let chain = certificates(&self.cert)?;
+        let chain = pem::chain(&self.cert)?;
         let key = private_key(&self.key)?;
         let in_cert = |why: String| SecurityError::Invalid { path: self.cert.clone(), why };
         let identity = Identity::of(&chain[0]).map_err(|why| in_cert(why.to_string()))?;
 
-        let (trust, is_node) = (trust(&self.ca)?, identity.role == Role::Node);
+        let (trust, mut unused_lists) = trust(&self.ca, &chain)?;
+        unused_lists.extend(lists::misplaced(self));
+        let is_node = identity.role == Role::Node;
         let is_present = present.is_some_and(|present| present.certificate == chain[0]);
         let mut is_revoked = false;
         match trust.check_own(&chain, is_node) {
@@ -92,9 +99,23 @@ impl Files {
         let invalid_key = |error: Error| SecurityError::invalid(&self.key, words::of_own(&error));
         let server = is_node.then(|| verify::server(trust.clients.clone(), chain.clone(), key));
         let server = server.transpose().map_err(invalid_key)?;
-        let (client, expires) = (client.map_err(invalid_key)?, expires(&chain[0])?);
+        let client = client.map_err(invalid_key)?;
+        let Expiry { at: expires, authority: limited_by } =
+            pem::expiry(&chain, &certificates(&self.ca)?)?;
+        let serial = data_encoding::HEXLOWER.encode(parse(&chain[0])?.raw_serial());
         let certificate = chain[0].clone();
-        Ok(Keys { identity, expires, is_revoked, trust, certificate, client, server })
+        Ok(Keys {
+            identity,
+            expires,
+            limited_by,
+            serial,
+            unused_lists,
+            is_revoked,
+            trust,
+            certificate,
+            client,
+            server,
+        })
     }
 }
 
@@ -103,6 +124,21 @@ impl Keys {
     pub fn days_left(&self) -> i64 {
         days_until(self.expires)
     }
+
+    /// If the certificate expires soon: when, and what to do. The text follows the name of the certificate.
+    pub fn expiry_warning(&self) -> Option<String> {
+        let when = expiry_text(self.days_left(), self.limited_by.as_deref());
+        let remedy = match self.limited_by {
+            None => format!(
+                "To renew it: packmaster cert renew {}, and copy the files here",
+                self.identity.name
+            ),
+            Some(_) => {
+                "Renew that authority, or change to a new one: see guides/security.md".to_owned()
+            }
+        };
+        (self.days_left() < EXPIRES_SOON_DAYS).then(|| format!("{when}. {remedy}"))
+    }
 }
 
 /// Full days until this time in seconds since 1970; negative afterwards.
@@ -110,25 +146,29 @@ pub fn days_until(expires: i64) -> i64 {
     days_left(expires, (wall_us() / 1_000_000) as i64)
 }
 
-/// The authorities in this file, with the revocation lists beside it.
-pub fn trust(ca: &Path) -> Result<Trust, SecurityError> {
-    let mut roots = RootCertStore::empty();
-    for authority in certificates(ca)? {
-        roots.add(authority).map_err(|error| SecurityError::invalid(ca, words::of_tls(&error)))?;
+/// The authorities in this file, with the revocation lists beside it, and a sentence for each list that is not used. `chain` is
+/// that of this side.
+pub fn trust(
+    ca: &Path,
+    chain: &[CertificateDer<'static>],
+) -> Result<(Trust, Vec<String>), SecurityError> {
+    let (mut roots, authorities) = (RootCertStore::empty(), certificates(ca)?);
+    for authority in &authorities {
+        roots
+            .add(authority.clone())
+            .map_err(|error| SecurityError::invalid(ca, words::of_own(&error)))?;
     }
     let path = ca.with_file_name(LISTS);
-    let lists = revocation_lists(&path)?;
-    Trust::new(roots, lists)
-        .map_err(|error| SecurityError::Invalid { path, why: words::of_own(&error) })
+    let lists = lists::newest(&path, &[&authorities, chain].concat())?;
+    let trust = Trust::new(roots, lists.used)
+        .map_err(|error| SecurityError::Invalid { path, why: words::of_own(&error) })?;
+    Ok((trust, lists.unused))
 }
 
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, SecurityError> {
     refuse_exposed(path)?;
     forbid_core_dumps();
-    PrivateKeyDer::from_pem_file(path).map_err(|why| match why {
-        pem::Error::Io(_) => unread(path, &why),
-        _ => no_key(path),
-    })
+    pem::blocks(path)?.into_iter().next().ok_or_else(|| no_key(path))
 }
 
 /// In place of a parser's error, which may quote the file.
@@ -141,41 +181,6 @@ pub fn no_key(path: &Path) -> SecurityError {
 pub fn forbid_core_dumps() {
     // Fails only in a sandbox without prctl, which is no reason not to work.
     let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
-}
-
-/// Empty if the file does not exist.
-pub fn revocation_lists(
-    path: &Path,
-) -> Result<Vec<CertificateRevocationListDer<'static>>, SecurityError> {
-    let all: Result<Vec<_>, _> =
-        CertificateRevocationListDer::pem_file_iter(path).and_then(|lists| lists.collect());
-    match all {
-        Err(pem::Error::Io(error)) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        Ok(none) if none.is_empty() => {
-            Err(SecurityError::invalid(path, "there is no revocation list in PEM format in it"))
-        }
-        all => all.map_err(|why| unread(path, &why)),
-    }
-}
-
-pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
-    let all: Result<Vec<_>, _> =
-        CertificateDer::pem_file_iter(path).and_then(|certificates| certificates.collect());
-    let all = all.map_err(|why| unread(path, &why))?;
-    match all.is_empty() {
-        true => Err(SecurityError::invalid(path, "there is no certificate in it")),
-        false => Ok(all),
-    }
-}
-
-fn unread(path: &Path, why: &pem::Error) -> SecurityError {
-    let why = match why {
-        pem::Error::Io(error) => error.to_string(),
-        pem::Error::NoItemsFound => "there is no PEM block in it".to_owned(),
-        // Its text may quote the file, which may contain a key as well.
-        _ => "it is not in PEM format".to_owned(),
-    };
-    SecurityError::Read { path: path.to_owned(), why }
 }
 
 /// As with PostgreSQL: a key is readable for its owner only, or if that is root, for a group as well.

@@ -16,6 +16,8 @@ mod files;
 mod guard;
 mod identity;
 mod in_use;
+mod lists;
+mod pem;
 mod permissions;
 mod playground;
 mod port;
@@ -37,6 +39,7 @@ pub use permissions::Shown;
 pub use playground::{Published, published};
 pub use port::{Callers, PortFiles, PortTls};
 pub use records::Records;
+pub use revoke::revoke_removed;
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;
 

@@ -14,9 +14,11 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
-use super::files::{LISTS, certificates, days_until, private_key, trust};
+use super::files::{days_until, private_key, trust};
 use super::identity::expires;
 use super::in_use::CHECK_EVERY;
+use super::lists::LISTS;
+use super::pem;
 use super::verify::{self, Trust};
 use super::{HandshakeError, Identity, PeerCertificate, Role, SecurityError, Socket, Stamp, words};
 
@@ -53,6 +55,7 @@ struct Loaded {
     trust: Option<Trust>,
     /// In seconds since 1970.
     expires: i64,
+    unused_lists: Vec<String>,
     stamp: Stamp,
 }
 
@@ -65,9 +68,11 @@ impl PortFiles {
     fn load(&self, callers: Callers) -> Result<Arc<Loaded>, SecurityError> {
         // First, so that a change while they are read is noticed later.
         let stamp = self.stamp();
-        let chain = certificates(&self.cert)?;
-        let expires = expires(&chain[0])?;
-        let trust = self.ca.as_deref().map(trust).transpose()?;
+        let chain = pem::chain(&self.cert)?;
+        let roots = self.ca.as_deref().map(pem::certificates).transpose()?;
+        let expires = pem::expiry(&chain, &roots.unwrap_or_default())?.at;
+        let (trust, unused_lists) =
+            self.ca.as_deref().map(|ca| trust(ca, &chain)).transpose()?.unzip();
         let verifier = match (&trust, callers) {
             (None, _) => WebPkiClientVerifier::no_client_auth(),
             (Some(trust), Callers::Clients) => trust.clients.clone(),
@@ -75,7 +80,13 @@ impl PortFiles {
         };
         let server = verify::server(verifier, chain, private_key(&self.key)?)
             .map_err(|error| SecurityError::invalid(&self.key, words::of_own(&error)))?;
-        Ok(Arc::new(Loaded { server, trust, expires, stamp }))
+        Ok(Arc::new(Loaded {
+            server,
+            trust,
+            expires,
+            unused_lists: unused_lists.unwrap_or_default(),
+            stamp,
+        }))
     }
 }
 
@@ -96,6 +107,11 @@ impl PortTls {
     /// The state of the files that are in use.
     pub fn stamp(&self) -> Stamp {
         self.loaded().stamp.clone()
+    }
+
+    /// A sentence for each revocation list that has no effect.
+    pub fn unused_lists(&self) -> Vec<String> {
+        self.loaded().unused_lists.clone()
     }
 
     /// Full days until the port's certificate expires; negative afterwards.

@@ -15,8 +15,9 @@ use time::OffsetDateTime;
 
 use super::SecurityError;
 use super::authority::{AUTHORITY_DAYS, Authority, DAY, replace};
-use super::files::{LISTS, certificates, revocation_lists};
 use super::identity::{Identity, hosts, parse};
+use super::lists::{self, LISTS};
+use super::pem::{self, certificates};
 
 /// All certificates that the authority has made, in its directory.
 pub const ISSUED: &str = "issued.pem";
@@ -57,7 +58,7 @@ impl Owner {
                 )));
             }
         };
-        let certificate = certificates(&path)?.swap_remove(0);
+        let certificate = pem::chain(&path)?.swap_remove(0);
         let validity = parse(&certificate)?.validity().clone();
         let valid_s = validity.not_after.timestamp() - validity.not_before.timestamp();
         let identity = Identity::of(&certificate)?;
@@ -103,7 +104,7 @@ impl Authority {
     fn revoked(&self) -> Result<Vec<RevokedCertParams>, SecurityError> {
         let path = self.directory.join(LISTS);
         let mut revoked = Vec::new();
-        for list in revocation_lists(&path)? {
+        for list in lists::all(&path)? {
             let (_, list) = x509_parser::parse_x509_crl(&list)
                 .map_err(|why| SecurityError::invalid(&path, why.to_string()))?;
             revoked.extend(list.iter_revoked_certificates().map(|it| RevokedCertParams {
@@ -154,6 +155,27 @@ impl Authority {
             ))),
         }
     }
+}
+
+/// Revokes the certificates of a removed member, if `directory` has the authority that made a certificate with one of these `serials`,
+/// which are those of the cluster's nodes. Returns the file of the new list; None if it has no such authority.
+pub fn revoke_removed(
+    directory: &Path,
+    member: &str,
+    serials: &[String],
+) -> Result<Option<PathBuf>, SecurityError> {
+    let issued = certificates(&directory.join(ISSUED)).unwrap_or_default();
+    let mut issued = issued
+        .iter()
+        .flat_map(parse)
+        .map(|parsed| data_encoding::HEXLOWER.encode(parsed.raw_serial()));
+    if !issued.any(|serial| serials.contains(&serial)) {
+        return Ok(None);
+    }
+    let file = super::certificate_of(directory, super::Role::Node, member).cert;
+    let owner = Owner { certificate: None, ..Owner::find(directory, &file.to_string_lossy())? };
+    Authority::open(directory)?.revoke(&owner)?;
+    Ok(Some(directory.join(LISTS)))
 }
 
 /// The directories of all certificates that an authority has made, by name.

@@ -28,8 +28,17 @@ fn directory(text: &str) -> Result<PathBuf, Infallible> {
 
 impl TlsOption {
     pub fn credentials(&self) -> Result<Credentials, SecurityError> {
-        let given = self.directory.as_deref().filter(|directory| !directory.as_os_str().is_empty());
-        Credentials::load(given)
+        let credentials = Credentials::load(self.directory())?;
+        if let Some((keys, directory)) = credentials.0.as_ref().zip(self.directory())
+            && let Some(warning) = keys.expiry_warning()
+        {
+            eprintln!("warning: the certificate in {} {warning}", directory.display());
+        }
+        Ok(credentials)
+    }
+
+    pub fn directory(&self) -> Option<&Path> {
+        self.directory.as_deref().filter(|directory| !directory.as_os_str().is_empty())
     }
 }
 

@@ -33,6 +33,9 @@ pub fn of_own(error: &Error) -> String {
         Error::InvalidCertificate(why) => format!("this certificate {}", of_certificate(why)),
         Error::InconsistentKeys(_) => "this key does not belong to the certificate".to_owned(),
         Error::InvalidCertRevocationList(why) => of_list(why),
+        Error::General(why) if why.contains("private key") => {
+            "the algorithm of this key is not supported: use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits".to_owned()
+        }
         other => other.to_string(),
     }
 }
@@ -63,14 +66,46 @@ fn of_certificate(why: &CertificateError) -> String {
         NotValidYet | NotValidYetContext { .. } => {
             "is not valid yet: check the clocks of both hosts".to_owned()
         }
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => "was not made by a trusted authority".to_owned(),
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => "was not made by a trusted authority, or its file lacks an intermediate one".to_owned(),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "is not allowed for this purpose: a node needs the extended key usages serverAuth and clientAuth, an \
              administrator clientAuth"
                 .to_owned()
         }
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "is signed with an algorithm that is not supported: use ECDSA (P-256 or P-384) with SHA-256 or SHA-384, Ed25519, or \
+             RSA with at least 2048 bits and SHA-256 or longer"
+                .to_owned()
+        }
+        CertificateError::BadEncoding => "is not a well-formed X.509 certificate".to_owned(),
+        CertificateError::UnhandledCriticalExtension => "has a critical extension that is not known".to_owned(),
+        CertificateError::Other(OtherError(why)) if let Some(why) = why.downcast_ref() => of_path(why),
         other => format!("is invalid: {other}"),
     }
+}
+
+fn of_path(why: &webpki::Error) -> String {
+    let words = match why {
+        webpki::Error::CaUsedAsEndEntity => {
+            "is that of an authority (basicConstraints CA:true): make one with CA:false"
+        }
+        webpki::Error::EndEntityUsedAsCa => {
+            "is signed by a certificate that is no authority (basicConstraints CA:true is missing)"
+        }
+        webpki::Error::UnsupportedCertVersion => {
+            "has version 1, without extensions: sign it with subjectAltName"
+        }
+        webpki::Error::PathLenConstraintViolated => {
+            "has more intermediate authorities than one of them allows (pathlen)"
+        }
+        webpki::Error::NameConstraintViolation | webpki::Error::UnsupportedNameType => {
+            "has a name that the name constraints of its authority do not allow"
+        }
+        webpki::Error::UnsupportedCriticalExtension => "has a critical extension that is not known",
+        other => return format!("is invalid: {other}"),
+    };
+    words.to_owned()
 }
 
 fn of_alert(alert: AlertDescription) -> String {

@@ -31,7 +31,7 @@ impl Fixture {
 }
 
 fn chain(files: &Files) -> Vec<CertificateDer<'static>> {
-    crate::security::files::certificates(&files.cert).unwrap()
+    crate::security::pem::certificates(&files.cert).unwrap()
 }
 
 fn in_days(days: u32) -> UnixTime {

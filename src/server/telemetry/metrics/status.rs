@@ -14,6 +14,13 @@ pub fn put(status: &Status, out: &mut Exposition) {
         node(status, own, out);
     }
     let learners = status.nodes.iter().filter(|node| node.is(NodeRole::Learner));
+    // Several proxies may have certificates with one name. The earliest end counts.
+    let mut certificates =
+        Vec::from_iter(status.proxies.connected.iter().flat_map(|proxy| &proxy.certificate));
+    certificates.sort();
+    certificates.dedup_by_key(|certificate| &certificate.name);
+    let proxies =
+        certificates.iter().map(|certificate| (&certificate.name, certificate.expires_seconds));
     let disbelieved = |node: &NodeStatus| -> u64 {
         let is_own =
             |case: &&Disbelieved| case.kind == "number" && case.seen_by == status.answered_by;
@@ -26,6 +33,8 @@ pub fn put(status: &Status, out: &mut Exposition) {
             for node in &status.nodes => {"node": &node.name} node.lag.seconds;
         "learner_in_step", "1: a learner answers, and follows the master.",
             for node in learners => {"node": &node.name} node.in_step;
+        "peer_certificate_expires_seconds", "When the certificate of a proxy expires, in seconds since 1970.",
+            for (name, expires) in proxies => {"proxy": name} expires;
         "disbelieved_total", "Implausible messages in a member's name that this node ignored.",
             for node in &status.nodes => {"node": &node.name} disbelieved(node);
         "peer_disk_full", "1: a member has stopped because its disk is full.",

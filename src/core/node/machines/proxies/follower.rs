@@ -26,6 +26,8 @@ pub struct Follower {
     clients: u64,
     /// Recent commits and conflicts.
     outcomes: (u64, u64),
+    /// The name in its certificate, and when that expires.
+    certificate: (String, u64),
     feed: Feed,
     claim: Option<Claim>,
     proof: Proof,
@@ -47,6 +49,7 @@ impl Follower {
             name,
             clients: 0,
             outcomes: (0, 0),
+            certificate: Default::default(),
             feed: Feed::new(link, incarnation, follow),
             claim,
             proof: claim.map_or(Proof::Proved, |_| Proof::Pending),
@@ -89,11 +92,17 @@ impl Follower {
             name: self.name.clone(),
             clients: self.clients,
             unproved: !self.is_proved(),
+            certificate_name: self.certificate.0.clone(),
+            certificate_expires_s: self.certificate.1,
         }
     }
 
     pub fn on_ping(&mut self, ping: &Ping) {
         self.clients = ping.clients;
+        self.certificate = (
+            ping.certificate_name.chars().take(super::NAME_MAX).collect(),
+            ping.certificate_expires_s,
+        );
         self.outcomes = (ping.recent_commits, ping.recent_conflicts);
         self.feed.on_ping(ping);
         let has_left_it = self.claim.is_some_and(|claim| ping.oldest_seq > claim.seq.0);

@@ -1,0 +1,65 @@
+//! The certificate of a removed member would still let its holder in as a node, so it is revoked.
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::shell::quoted;
+use packmaster_server::security::revoke_removed;
+
+use crate::client::Client;
+use crate::ctl::POLL;
+
+/// What happens to the certificate of `member`, for the end of the answer. `before` is the status before its removal, and `own` the
+/// directory of the administrator's certificate. None if the cluster has no certificates.
+pub(super) fn revoke(
+    client: &Client,
+    member: &str,
+    before: &Status,
+    own: Option<&Path>,
+    may_revoke: bool,
+) -> Option<String> {
+    before.nodes.iter().find_map(|node| node.certificate.as_ref())?;
+    let name = before
+        .node(member)
+        .and_then(|node| node.certificate.as_ref()?.name.as_deref())
+        .unwrap_or(member);
+    let serials = Vec::from_iter(
+        before.nodes.iter().filter_map(|node| node.certificate.as_ref()?.serial.clone()),
+    );
+    // Where `packmaster cert` makes an authority, and where it makes an administrator's certificate.
+    let mut places = Vec::from_iter(own.and_then(Path::parent).map(Path::to_owned));
+    places.push(PathBuf::from("certs"));
+    places.retain(|place| place.join("ca.key").exists());
+    let mut failure = String::new();
+    // The member needs its certificate to hand over and to learn of its removal.
+    if may_revoke && !places.is_empty() && has_left(client, member) {
+        for place in places {
+            match revoke_removed(&place, name, &serials) {
+                Ok(None) => {}
+                Ok(Some(list)) => {
+                    let list = quoted(&list.to_string_lossy());
+                    return Some(format!(
+                        "Its certificate is revoked. Copy the list to every node:\n  scp {list} HOST:/etc/packmaster/tls/"
+                    ));
+                }
+                Err(error) => failure = format!(" ({error})"),
+            }
+        }
+    }
+    Some(format!(
+        "Its certificate is still valid{failure}. When it has left, revoke it where the authority's directory certs is:\n  packmaster cert revoke {}",
+        quoted(name)
+    ))
+}
+
+fn has_left(client: &Client, member: &str) -> bool {
+    let began = Instant::now();
+    while began.elapsed() < client.timeout() {
+        if client.status().is_ok_and(|status| status.node(member).is_none()) {
+            return true;
+        }
+        std::thread::sleep(POLL);
+    }
+    false
+}

@@ -1,0 +1,114 @@
+//! Chooses the revocation lists that count. rustls takes the first list of an authority, so it gets only the newest one.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
+
+use super::identity::parse;
+use super::{Files, SecurityError, pem};
+
+/// The name of the file with revocation lists, in the directory of the authorities' certificates.
+pub const LISTS: &str = "crl.pem";
+
+type List = CertificateRevocationListDer<'static>;
+
+/// The lists of a file.
+pub struct Lists {
+    pub used: Vec<List>,
+    /// A sentence for each list that has no effect, or may have none.
+    pub unused: Vec<String>,
+}
+
+/// Empty if the file does not exist.
+pub fn all(path: &Path) -> Result<Vec<List>, SecurityError> {
+    if path.try_exists().is_ok_and(|exists| !exists) {
+        return Ok(Vec::new());
+    }
+    let all = Some(pem::blocks(path)?).filter(|all| !all.is_empty());
+    all.ok_or_else(|| {
+        SecurityError::invalid(path, "there is no revocation list in PEM format in it")
+    })
+}
+
+/// The newest list of each authority. `authorities` are those that this side knows.
+pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Lists, SecurityError> {
+    let (mut by_scope, mut unused, file) =
+        (BTreeMap::<_, Vec<_>>::new(), Vec::new(), path.display());
+    for list in all(path)? {
+        let (_, parsed) = x509_parser::parse_x509_crl(&list).map_err(|why| {
+            SecurityError::invalid(path, format!("a revocation list cannot be read: {why}"))
+        })?;
+        let (issuer, made) = (parsed.issuer(), parsed.last_update());
+        let name = format!("the revocation list of {issuer} from {made} in {file}");
+        if !authorities
+            .iter()
+            .flat_map(parse)
+            .any(|known| known.subject().as_raw() == issuer.as_raw())
+        {
+            unused.push(format!("{name} is not from a known authority: it counts only for chains that contain that one"));
+        }
+        let extension = |oid| {
+            parsed
+                .extensions()
+                .iter()
+                .find(|found| found.oid == oid)
+                .map(|found| found.value.to_vec())
+        };
+        let scope = (issuer.as_raw().to_vec(), extension(OID_X509_EXT_ISSUER_DISTRIBUTION_POINT));
+        // Two lists of one second may have the same number.
+        let age = (
+            made.timestamp(),
+            parsed.crl_number().cloned(),
+            parsed.iter_revoked_certificates().count(),
+        );
+        by_scope.entry(scope).or_default().push((age, name, list.clone()));
+    }
+    let mut used = Vec::new();
+    for mut lists in by_scope.into_values() {
+        lists.sort_by(|(one, ..), (other, ..)| one.cmp(other));
+        used.extend(lists.pop().map(|(.., list)| list));
+        unused.extend(
+            lists
+                .iter()
+                .map(|(_, name, _)| format!("{name} is not used, since there is a newer one")),
+        );
+    }
+    Ok(Lists { used, unused })
+}
+
+/// A sentence for each file that looks like a revocation list, and is in a place or has a name that is not read.
+pub fn misplaced(files: &Files) -> Vec<String> {
+    let used = files.lists();
+    let beside = |file: &PathBuf| {
+        fs::read_dir(crate::disk::private::parent(file)).into_iter().flatten().flatten()
+    };
+    let is_list = |path: &PathBuf| {
+        path.file_name().is_some_and(|name| {
+            name.to_string_lossy().split(['.', '-', '_']).any(|part| part == "crl")
+        })
+    };
+    let differs = |path: &PathBuf| path.is_file() && fs::read(path).ok() != fs::read(&used).ok();
+    let mut paths = Vec::from_iter(
+        [&files.ca, &files.cert]
+            .into_iter()
+            .flat_map(beside)
+            .map(|entry| entry.path())
+            .filter(is_list)
+            .filter(differs),
+    );
+    paths.sort();
+    paths.dedup();
+    paths
+        .iter()
+        .map(|path| {
+            format!(
+                "{} is not used: revocation lists are read from {} only",
+                path.display(),
+                used.display()
+            )
+        })
+        .collect()
+}

@@ -1,0 +1,99 @@
+//! Reads PEM files as people have them: with a byte order mark, joined without a newline, or in any order.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use super::SecurityError;
+use super::identity::parse;
+
+/// Enough for long revocation lists.
+const BYTES_MAX: u64 = 64 << 20;
+
+/// All blocks of one kind.
+pub fn blocks<T: PemObject>(path: &Path) -> Result<Vec<T>, SecurityError> {
+    let unread = |why: String| SecurityError::Read { path: path.to_owned(), why };
+    let bytes = read(path).map_err(|error| unread(error.to_string()))?;
+    let why = match bytes[..] {
+        _ if bytes.len() as u64 > BYTES_MAX => "it is larger than 64 MiB",
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "it is in UTF-16: save it as UTF-8",
+        [0x30, 0x81..=0x84, ..] => {
+            "it is in a binary format (DER or PKCS #12): convert it to PEM with openssl"
+        }
+        _ => {
+            let text = String::from_utf8_lossy(&bytes)
+                .replace('\u{feff}', "")
+                .replace("-----BEGIN ", "\n-----BEGIN ");
+            match T::pem_slice_iter(text.as_bytes()).collect() {
+                Ok(all) => return Ok(all),
+                // The parser's text may quote the file, which may contain a key.
+                Err(_) => "it is not in PEM format",
+            }
+        }
+    };
+    Err(unread(why.to_owned()))
+}
+
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// At least one.
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
+    let all = Some(blocks(path)?).filter(|all| !all.is_empty());
+    all.ok_or_else(|| SecurityError::invalid(path, "there is no certificate in it"))
+}
+
+/// The certificate of an owner, followed by those of its authorities.
+pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
+    let mut all = certificates(path)?;
+    let is_owners = |certificate| parse(certificate).is_ok_and(|parsed| !parsed.is_ca());
+    let own = all.iter().position(is_owners).unwrap_or(0);
+    all[..=own].reverse();
+    Ok(all)
+}
+
+/// When a chain stops working.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Expiry {
+    /// In seconds since 1970.
+    pub at: i64,
+    /// The authority that ends then; None if it is the owner's certificate.
+    pub authority: Option<String>,
+}
+
+/// The earliest end on the way from the first certificate of `chain` to its root. Of an authority with several certificates, the
+/// one counts that lasts longest.
+pub fn expiry(
+    chain: &[CertificateDer<'_>],
+    roots: &[CertificateDer<'_>],
+) -> Result<Expiry, SecurityError> {
+    let mut link = parse(&chain[0])?;
+    let mut earliest = Expiry { at: link.validity().not_after.timestamp(), authority: None };
+    let mut others = Vec::from_iter(
+        chain[1..]
+            .iter()
+            .chain(roots)
+            .filter_map(|der| Some((roots.contains(der), parse(der).ok()?))),
+    );
+    others.sort_by_key(|(is_root, other)| (*is_root, other.validity().not_after.timestamp()));
+    while let Some(nth) =
+        others.iter().rposition(|(_, other)| other.subject().as_raw() == link.issuer().as_raw())
+    {
+        let is_root;
+        (is_root, link) = others.remove(nth);
+        let at = link.validity().not_after.timestamp();
+        if at < earliest.at {
+            earliest = Expiry { at, authority: Some(link.subject().to_string()) };
+        }
+        if is_root {
+            break;
+        }
+    }
+    Ok(earliest)
+}
