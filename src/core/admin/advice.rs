@@ -11,6 +11,7 @@ use packmaster_proto::control::{Member, OddityKind, Process, QuarantineCause};
 
 use super::certificate::{EXPIRES_SOON_DAYS, expiry_text};
 use super::model::{CertificateStatus, NodeStatus, PackNode, Status, Verdict};
+use super::secrets::LEFT_OUT;
 use super::shell::{printable, quoted};
 use super::view::ClusterView;
 use crate::policy::disk_space;
@@ -455,7 +456,14 @@ impl Advice {
 /// A line for a shell: the command, and the reason as a comment.
 impl fmt::Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}  # {}", self.command(), printable(&self.why()))
+        let (command, why) = (self.command(), printable(&self.why()));
+        let is_incomplete = command.contains(LEFT_OUT) || why.contains(LEFT_OUT);
+        write!(f, "{command}  # {why}")?;
+        if is_incomplete {
+            write!(f, ". Replace {LEFT_OUT} by the value, which may be secret")
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -25,6 +25,7 @@ pub mod proxies;
 pub mod readiness;
 pub mod render;
 mod safety;
+pub mod secrets;
 pub mod shell;
 pub mod status;
 mod summary;

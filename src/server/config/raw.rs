@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use packmaster_core::admin::secrets::public_override;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};
@@ -229,7 +230,10 @@ pub(super) fn parse<T: DeserializeOwned>(
     let text = table.to_string();
     let read = DeTable::parse(&text).and_then(|table| T::deserialize(Deserializer::from(table)));
     read.map_err(|error| ConfigError::Syntax {
-        origin: format!("{origin}, with {}", overrides.join(", ")),
+        origin: format!(
+            "{origin}, with {}",
+            Vec::from_iter(overrides.iter().map(|given| public_override(given))).join(", ")
+        ),
         message: error.to_string(),
     })
 }

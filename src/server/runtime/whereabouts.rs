@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use packmaster_core::admin::secrets::public_override;
 use packmaster_proto::control::Process;
 
 /// The variable that a playground sets for all its nodes.
@@ -21,7 +22,7 @@ pub(crate) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> P
         pid: u64::from(std::process::id()),
         unit: unit(&cgroup, &main, std::process::id()).unwrap_or_default(),
         config: absolute(config),
-        overrides: overrides.to_vec(),
+        overrides: overrides.iter().map(|given| public_override(given)).collect(),
         data_dir: absolute(data_dir),
         formats: Some(packmaster_core::versions::formats()),
         playground_restarts: std::env::var_os(PLAYGROUND_RESTARTS).is_some(),

@@ -5,6 +5,7 @@ use std::fmt;
 use packmaster_proto::control::{Member, Process};
 
 use super::At;
+use crate::admin::secrets::public_override;
 use crate::admin::shell::quoted;
 use crate::admin::view::ClusterView;
 use crate::storage::task::CURRENT;
@@ -40,12 +41,8 @@ impl At {
         let Some(process) = &self.process else {
             return "packmaster config check --help".to_owned();
         };
-        let overrides = process.overrides.iter().map(|pair| format!(" --set {}", quoted(pair)));
-        format!(
-            "packmaster config check {}{}",
-            quoted(&process.config),
-            overrides.collect::<String>()
-        )
+
+        format!("packmaster config check {}{}", quoted(&process.config), overrides(process))
     }
 
     fn unit(&self) -> Option<String> {
@@ -85,11 +82,16 @@ impl At {
 
 /// The command that starts the node in the foreground as it was started before.
 fn node_command(process: &Process) -> String {
-    let mut command = format!("packmaster node --config {}", quoted(&process.config));
-    for pair in &process.overrides {
-        command.push_str(&format!(" --set {}", quoted(pair)));
-    }
-    command
+    format!("packmaster node --config {}{}", quoted(&process.config), overrides(process))
+}
+
+/// Viewers read the advice, and nodes of 0.2.0 report all values.
+fn overrides(process: &Process) -> String {
+    process
+        .overrides
+        .iter()
+        .map(|given| format!(" --set {}", quoted(&public_override(given))))
+        .collect()
 }
 
 /// For a stopped node: starts a new cluster with the node's present file, and keeps its old directory.

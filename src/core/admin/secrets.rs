@@ -1,0 +1,37 @@
+//! Which values of a configuration others may see.
+
+/// Tables and keys whose values are never secret. Commands and URLs may contain passwords, and so may whatever is added later.
+pub const PUBLIC: [&str; 20] = [
+    "advertise",
+    "cluster",
+    "ctl",
+    "data",
+    "durability",
+    "file",
+    "format",
+    "http",
+    "import",
+    "join",
+    "keep_generations",
+    "level",
+    "limits",
+    "listen",
+    "listener",
+    "member",
+    "node",
+    "role",
+    "timing",
+    "tls",
+];
+/// The keys of this table are names that users choose, which may equal a public key.
+pub const HOOKS: &str = "hook";
+/// Stands for a value that may be secret.
+pub const LEFT_OUT: &str = "(left out)";
+
+/// The argument of a `--set`, without its value if that may be secret.
+pub fn public_override(given: &str) -> String {
+    let Some((key, value)) = given.split_once('=') else { return LEFT_OUT.to_owned() };
+    let mut parts = key.split('.').map(str::trim).take_while(|part| *part != HOOKS);
+    let is_public = parts.any(|part| PUBLIC.contains(&part));
+    format!("{key}={}", if is_public { value } else { LEFT_OUT })
+}
