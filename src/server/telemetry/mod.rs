@@ -13,6 +13,7 @@ pub mod monitor;
 pub mod observer;
 pub mod otlp;
 mod page;
+pub(crate) mod retry_after;
 #[cfg(test)]
 pub(crate) mod testing;
 mod timeline;

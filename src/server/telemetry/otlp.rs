@@ -3,19 +3,22 @@
 //! Messages between nodes carry nothing for this. Each node derives the trace, the parent of its spans, and whether a commit is traced at
 //! all, from the id that the commit or the election has anyway. So there is no context to propagate, which is what the SDK is for.
 //!
-//! The core's thread never waits: if the queue is full or the collector fails, spans are dropped and counted.
+//! The core's thread never waits: if the queue is full or the collector does not take them, spans are dropped and counted. What
+//! the specification calls retryable is sent again first.
 
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use packmaster_core::types::CommitId;
 use prometheus_client::metrics::counter::Counter;
+use reqwest::redirect::Policy;
 use serde_json::{Value, json};
 use sha1::{Digest, Sha1};
 use slog::{Logger, info, warn};
 use tokio::sync::mpsc;
 
 use super::TelemetryError;
+use super::retry_after::retry_after;
 use crate::config::Otlp;
 
 const QUEUE_MAX: usize = 8192;
@@ -23,6 +26,10 @@ const BATCH_MAX: usize = 256;
 /// The pause after a batch that was not full.
 const COLLECT: Duration = Duration::from_millis(250);
 const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// The pauses before a batch is sent again, unless the collector asks for longer ones.
+const RETRY_PAUSES_MS: [u64; 4] = [500, 1000, 2000, 4000];
+/// No more of an answer is read.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Span {
     pub trace: u128,
@@ -51,7 +58,9 @@ impl Exporter {
     ) -> Result<Exporter, TelemetryError> {
         #[allow(deprecated, reason = "the other library takes minutes to build")]
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut client = reqwest::Client::builder().timeout(ANSWER_MAX).no_proxy();
+        // A gateway redirects to its page for logging in, which answers 200.
+        let mut client =
+            reqwest::Client::builder().timeout(ANSWER_MAX).no_proxy().redirect(Policy::none());
         if config.endpoint.scheme() == "http" {
             // The host may have no root certificates.
             client = client.tls_certs_only([]);
@@ -80,6 +89,16 @@ impl Exporter {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum ExportError {
+    #[error(transparent)]
+    Connection(reqwest::Error),
+    #[error("HTTP status {status}")]
+    Status { status: reqwest::StatusCode, pause: Duration },
+    #[error("the collector has rejected {spans} spans: {why}")]
+    Rejected { spans: u64, why: String },
+}
+
 struct Sender {
     client: reqwest::Client,
     endpoint: reqwest::Url,
@@ -91,12 +110,7 @@ impl Sender {
     async fn run(self, mut queued: mpsc::Receiver<Span>, dropped: Counter, log: Logger) {
         let (mut batch, mut worked) = (Vec::new(), true);
         while queued.recv_many(&mut batch, BATCH_MAX).await > 0 {
-            let request =
-                self.client.post(self.endpoint.clone()).header("content-type", "application/json");
-            let answer = request.body(self.body(&batch).to_string()).send().await;
-            let result = answer
-                .and_then(reqwest::Response::error_for_status)
-                .map_err(reqwest::Error::without_url);
+            let result = self.export(&batch).await;
             match &result {
                 Ok(_) if !worked => info!(log, "traces are exported again"),
                 Err(why) if worked => {
@@ -105,13 +119,76 @@ impl Sender {
                 _ => {}
             }
             worked = result.is_ok();
-            if !worked {
-                dropped.inc_by(batch.len() as u64);
+            match result {
+                Ok(()) => {}
+                Err(ExportError::Rejected { spans, .. }) => {
+                    _ = dropped.inc_by(spans.min(batch.len() as u64))
+                }
+                Err(_) => _ = dropped.inc_by(batch.len() as u64),
             }
             if !worked || batch.len() < BATCH_MAX {
                 tokio::time::sleep(COLLECT).await;
             }
             batch.clear();
+        }
+    }
+
+    async fn export(&self, batch: &[Span]) -> Result<(), ExportError> {
+        let body = self.body(batch).to_string();
+        for pause_ms in RETRY_PAUSES_MS {
+            let asked = match self.post(body.clone()).await {
+                Err(ExportError::Status { status, pause })
+                    if matches!(status.as_u16(), 429 | 502..=504) =>
+                {
+                    pause
+                }
+                Err(ExportError::Connection(_)) => Duration::ZERO,
+                ended => return ended,
+            };
+            // With jitter, so that the nodes do not return at once.
+            tokio::time::sleep(
+                asked.max(Duration::from_millis(pause_ms + fastrand::u64(..pause_ms / 4))),
+            )
+            .await;
+        }
+        self.post(body).await
+    }
+
+    async fn post(&self, body: String) -> Result<(), ExportError> {
+        let request =
+            self.client.post(self.endpoint.clone()).header("content-type", "application/json");
+        let mut answer = request
+            .body(body)
+            .send()
+            .await
+            .map_err(|error| ExportError::Connection(error.without_url()))?;
+        if !answer.status().is_success() {
+            return Err(ExportError::Status {
+                status: answer.status(),
+                pause: retry_after(answer.headers()),
+            });
+        }
+        let mut bytes = Vec::new();
+        while bytes.len() < ANSWER_BYTES_MAX
+            && let Ok(Some(chunk)) = answer.chunk().await
+        {
+            bytes.extend_from_slice(&chunk);
+        }
+        let partial =
+            serde_json::from_slice::<Value>(&bytes).unwrap_or_default()["partialSuccess"].clone();
+        // Numbers of 64 bits may be texts.
+        let rejected = &partial["rejectedSpans"];
+        match rejected.as_u64().or_else(|| rejected.as_str()?.parse().ok()) {
+            None | Some(0) => Ok(()),
+            Some(spans) => Err(ExportError::Rejected {
+                spans,
+                why: partial["errorMessage"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .chars()
+                    .take(200)
+                    .collect(),
+            }),
         }
     }
 

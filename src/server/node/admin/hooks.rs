@@ -20,6 +20,7 @@ use tokio::sync::{broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use self::attempt::AttemptError;
 use super::admin_gateway::AdminGateway;
 use crate::config::Hook;
 use crate::net::sockets::StopSeen;
@@ -130,7 +131,8 @@ async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
                 text: format!("{about}: {why}; given up after attempt {attempt}"),
             };
         }
-        sleep(retry.pause).await;
+        let asked = if let AttemptError::Status(_, pause) = why { pause } else { Duration::ZERO };
+        sleep(retry.pause.max(asked)).await;
         (attempt, retry) = (attempt + 1, retry.doubled());
     }
 }

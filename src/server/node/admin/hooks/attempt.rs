@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use packmaster_core::admin::events::Event;
 use packmaster_core::admin::shell::printable;
@@ -13,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
 use crate::config::{Hook, HookAction};
+use crate::telemetry::retry_after::retry_after;
 
 /// So much of the end of a command's standard error is kept for the log.
 const OUTPUT_BYTES_MAX: usize = 1024;
@@ -26,8 +28,9 @@ pub(super) enum AttemptError {
     Start(#[from] io::Error),
     #[error("{0}")]
     Exit(ExitStatus),
+    /// With the pause that the server has asked for.
     #[error("HTTP status {0}")]
-    Status(StatusCode),
+    Status(StatusCode, Duration),
     #[error("cannot post: {0}")]
     Post(String),
 }
@@ -105,6 +108,8 @@ async fn command(
         () = reading => running.0.wait().await?,
         status = running.0.wait() => status?,
     };
+    // Without a reader, such a process would be killed by its next line.
+    tokio::spawn(async move { tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await });
     if status.success() { Ok(()) } else { Err(AttemptError::Exit(status)) }
 }
 
@@ -119,6 +124,11 @@ async fn post(url: &Url, json: String) -> Result<(), AttemptError> {
         client = client.tls_certs_only([]);
     }
     let request = client.build()?.post(url.clone()).header("content-type", "application/json");
-    let status = request.body(json).send().await?.status();
-    if status.is_success() { Ok(()) } else { Err(AttemptError::Status(status)) }
+    let answer = request.body(json).send().await?;
+    let status = answer.status();
+    if status.is_success() {
+        Ok(())
+    } else {
+        Err(AttemptError::Status(status, retry_after(answer.headers())))
+    }
 }
