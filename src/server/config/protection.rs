@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use packmaster_core::admin::certificate::EXPIRES_SOON_DAYS;
+use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, expiry_text};
 use packmaster_core::admin::shell::quoted;
 
 use super::{Allow, Config, DurusAddress, Finding, Host, Listener, Tls, host_and_port};
@@ -27,16 +27,19 @@ impl Config {
         }
     }
 
-    fn inspect_tls(&self, key: &str, files: &PortFiles, callers: Callers) -> Option<Finding> {
-        match PortTls::open(files, callers, &self.cluster).map(|tls| tls.days_left()) {
-            Err(error) => Some(Finding::Wrong(format!("{key}: {error}"))),
-            Ok(EXPIRES_SOON_DAYS..) => None,
-            Ok(days) => Some(Finding::Odd(format!(
-                "{key}: {} {}: renew it",
-                files.cert.display(),
-                if days < 0 { "has expired".into() } else { format!("expires in {days} days") }
-            ))),
-        }
+    fn inspect_tls(&self, key: &str, files: &PortFiles, callers: Callers) -> Vec<Finding> {
+        let tls = match PortTls::open(files, callers, &self.cluster) {
+            Ok(tls) => tls,
+            Err(error) => return vec![Finding::Wrong(format!("{key}: {error}"))],
+        };
+        let soon = Some(tls.days_left()).filter(|days| *days < EXPIRES_SOON_DAYS);
+        let expiry = soon
+            .map(|days| format!("{} {}: renew it", files.cert.display(), expiry_text(days, None)));
+        expiry
+            .into_iter()
+            .chain(tls.unused_lists())
+            .map(|text| Finding::Odd(format!("{key}: {text}")))
+            .collect()
     }
 
     pub(super) fn inspect_permissions(&self, found: &mut Vec<Finding>) {
