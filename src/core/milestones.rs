@@ -6,7 +6,7 @@
 //! Like the counter of `work`, the list belongs to the thread, and the core never reads it. A thread that has not called [`listen`],
 //! such as the simulator's, keeps nothing.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use packmaster_proto::control::Reason;
 use packmaster_proto::proxy::Measured;
@@ -86,8 +86,20 @@ pub struct Decided {
     pub reason: Option<Reason>,
 }
 
+/// A pass over a whole data file, which can take minutes at a start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pass {
+    /// An import copies it.
+    Copy,
+    /// Its chain is verified.
+    Verify,
+    /// What is not known to be synced is written again.
+    WriteAgain,
+}
+
 thread_local! {
     static REACHED: RefCell<Option<Vec<Milestone>>> = const { RefCell::new(None) };
+    static WATCHER: Cell<Option<fn(Pass, u64, u64)>> = const { Cell::new(None) };
 }
 
 /// Keeps the milestones of this thread from now on. The caller must [`take`] them after each step.
@@ -102,6 +114,17 @@ pub fn take(each: impl FnMut(Milestone)) {
             reached.drain(..).for_each(each);
         }
     });
+}
+
+/// From now on, `watcher` is told how many bytes of how many a pass of this thread has done.
+pub fn watch_passes(watcher: Option<fn(Pass, u64, u64)>) {
+    WATCHER.set(watcher);
+}
+
+pub(crate) fn passed(pass: Pass, done: u64, total: u64) {
+    if let Some(watcher) = WATCHER.get() {
+        watcher(pass, done, total);
+    }
 }
 
 pub(crate) fn reach(milestone: Milestone) {

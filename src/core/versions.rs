@@ -63,6 +63,7 @@ pub fn hello() -> Hello {
         protocol_version: PROTOCOLS.oldest,
         protocol_newest: PROTOCOLS.newest,
         program_version: PROGRAM_VERSION.to_owned(),
+        knows_starting: true,
         ..Hello::default()
     }
 }

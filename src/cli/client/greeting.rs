@@ -31,10 +31,17 @@ const HEAD_START: Duration = Duration::from_millis(250);
 pub(crate) enum NoGreeting {
     /// Nothing accepts a connection.
     Unreachable(String),
-    /// Something has accepted the connection, but TLS or the exchange of hellos has failed.
+    /// Something has accepted the connection, but TLS or the exchange of hellos has failed, or the node is starting.
     Failed(String),
     /// It runs, but accepts no requests from here.
     TurnedAway(String),
+}
+
+impl NoGreeting {
+    fn of(refusal: &Hello) -> NoGreeting {
+        let why = shell::printable(&refusal.refused);
+        if refusal.is_starting { NoGreeting::Failed(why) } else { NoGreeting::TurnedAway(why) }
+    }
 }
 
 type Greeted = (String, Result<Stream, NoGreeting>);
@@ -113,7 +120,7 @@ pub(crate) fn greet(
         let mut stream = stream.map_err(|error| NoGreeting::Unreachable(error.to_string()))?;
         return match hello(&mut stream) {
             Ok(accepted) if accepted.refused.is_empty() => Ok((stream, accepted)),
-            Ok(refused) => Err(NoGreeting::TurnedAway(shell::printable(&refused.refused))),
+            Ok(refused) => Err(NoGreeting::of(&refused)),
             Err(error) => Err(NoGreeting::Failed(error.to_string())),
         };
     }
@@ -136,9 +143,7 @@ pub(crate) fn greet(
         let greeted = credentials.connect(node, stream).map_err(ConnectionError::from);
         match greeted.and_then(|mut stream| hello(&mut stream).map(|theirs| (stream, theirs))) {
             Ok((stream, accepted)) if accepted.refused.is_empty() => return Ok((stream, accepted)),
-            Ok((_, turned_away)) => {
-                return Err(NoGreeting::TurnedAway(shell::printable(&turned_away.refused)));
-            }
+            Ok((_, refused)) => return Err(NoGreeting::of(&refused)),
             // The node may have another address.
             Err(ConnectionError::TimedOut) => is_mute = true,
             Err(ConnectionError::Version(why)) => {

@@ -19,7 +19,7 @@ pub(crate) use frame::{receive, receive_next, send};
 use greeting::Greetings;
 pub(crate) use greeting::{NoGreeting, greet, hello};
 use packmaster_core::admin::history::History;
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{STARTING, Status};
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
@@ -232,6 +232,11 @@ impl Client {
         if silent {
             return Err(Failure::Unknown(format!(
                 "no node answered ({told})\nTry a longer --timeout, and see the nodes' logs."
+            )));
+        }
+        if troubles.iter().any(|why| why.contains(STARTING)) {
+            return Err(Failure::Unreachable(format!(
+                "no node is up yet ({told})\nAsk again in a moment."
             )));
         }
         Err(Failure::Unreachable(format!(

@@ -64,6 +64,11 @@ pub enum Advice {
         /// The node that this is about.
         at: At,
     },
+    /// Its process runs, and has not finished its start.
+    AskHowFar {
+        /// The node that this is about.
+        at: At,
+    },
     /// It recovers automatically.
     Watch {
         /// The node that this is about.
@@ -277,7 +282,9 @@ impl Advice {
             }
             Advice::Start { at } => at.start(),
             Advice::Restart { at } => at.restart(),
-            Advice::AskIt { at } => format!("packmaster ctl status --node {}", quoted(&at.peer)),
+            Advice::AskIt { at } | Advice::AskHowFar { at } => {
+                format!("packmaster ctl status --node {}", quoted(&at.peer))
+            }
             Advice::Watch { .. } => "packmaster ctl status --watch".to_owned(),
             Advice::PutDirectoryBack { at } => at.stop(),
             Advice::ReplaceDisk { at } => {
@@ -361,7 +368,8 @@ impl Advice {
             Advice::AskIt { at } => {
                 format!("{at} does not answer and has never been seen: check whether it runs")
             }
-            Advice::Watch { at } => format!("{} recovers automatically", at.name),
+            Advice::AskHowFar { at } => format!("{} is starting: shows how far it is", at.name),
+Advice::Watch { at } => format!("{} recovers automatically", at.name),
             Advice::PutDirectoryBack { at } => format!(
                 "{at} has lost votes or promises; stop it, wait until its process has ended, restore its data directory \
                  exactly as it last was, and start it: {}",
@@ -538,6 +546,9 @@ fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Ad
         Some(true) => return Some(Advice::ReplaceDisk { at }),
         Some(false) => return Some(Advice::Watch { at }),
         None => {}
+    }
+    if view.is_starting(NodeId(member.id)) {
+        return Some(Advice::AskHowFar { at });
     }
     if !node.answering {
         // The others refuse it.

@@ -213,6 +213,9 @@ pub struct Loser {
 /// The `state` of a member that waits for `ctl member replace`.
 pub const NEW_DISK: &str = "has a new disk, which waits to be let in";
 
+/// Why a node that has no core yet refuses connections.
+pub const STARTING: &str = "it is starting";
+
 /// One member: what it last reported about itself, and how it looks to the answering node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {

@@ -324,6 +324,9 @@ fn state(view: &ClusterView, id: NodeId) -> String {
     if view.other_disks.contains_key(&id) {
         return NEW_DISK.to_owned();
     }
+    if view.is_starting(id) {
+        return "starting".to_owned();
+    }
     if view.refused.contains(&id) && id != view.own {
         return "down: its port refuses connections".to_owned();
     }

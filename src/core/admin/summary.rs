@@ -6,7 +6,7 @@ use packmaster_proto::control::{Imported, OddityKind};
 use packmaster_proto::first_clause;
 
 use super::advice::has_successor;
-use super::model::{NodeStatus, Status, Verdict};
+use super::model::{NodeStatus, STARTING, Status, Verdict};
 use super::render;
 use super::safety::{self, Shortfall};
 use super::view::ClusterView;
@@ -97,7 +97,7 @@ fn disbelieved(node: &NodeStatus) -> String {
             it.what, it.seen_by, it.seconds_ago
         );
     }
-    if let Some(it) = newest("turns away") {
+    if let Some(it) = newest("turns away").filter(|it| it.what != STARTING) {
         told += &format!(" {} cannot connect to {name}: {}.", it.seen_by, it.what);
     }
     told

@@ -115,6 +115,13 @@ impl ClusterView {
         report.is_some_and(|report| report.unrestored_from > 0)
     }
 
+    /// Whether a new process of the member answers that it is starting.
+    pub(super) fn is_starting(&self, id: NodeId) -> bool {
+        let mut told = self.beat(self.own).into_iter().flat_map(|beat| &beat.report().disbeliefs);
+        self.refused.contains(&id)
+            && told.any(|told| told.node == id.0 && told.what == super::model::STARTING)
+    }
+
     /// None if the replicated state has no such member.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.state.members.iter().find(|member| member.id == id.0)

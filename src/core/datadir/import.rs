@@ -5,6 +5,7 @@
 
 use std::io::{self, Read};
 
+use crate::milestones::{self, Pass};
 use crate::shelf::{self, Shelf, ShelfError};
 use crate::storage::checked::IMPORTED;
 use crate::storage::task::{CURRENT, FIRST};
@@ -41,7 +42,7 @@ pub fn import(
     if has_data(disk)? {
         return Ok(None);
     }
-    let copied = copy_in(disk, source).map_err(|error| match error {
+    let copied = copy_in(disk, source, len).map_err(|error| match error {
         ImportError::Disk(error) => ImportError::Disk(disk_space::missed(disk, error, len)),
         other => other,
     });
@@ -56,7 +57,7 @@ pub fn import(
 }
 
 /// Creates the sealed copy under a temporary name. Returns the number of copied bytes.
-fn copy_in(disk: &dyn Disk, source: &mut dyn Read) -> Result<u64, ImportError> {
+fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<u64, ImportError> {
     let copy = disk.create(IMPORTED)?;
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut at = 0;
@@ -68,6 +69,7 @@ fn copy_in(disk: &dyn Disk, source: &mut dyn Read) -> Result<u64, ImportError> {
         // The copy is not verified yet. It is read back and verified before it gets its name.
         copy.write_at(at, &chunk[..read])?;
         at += read as u64;
+        milestones::passed(Pass::Copy, at, len);
     }
     copy.sync()?;
     drop(copy);

@@ -16,6 +16,7 @@ use super::transaction::{
     CHAIN_RECORD_LEN, Kind, RecordAt, SEAL_RECORD_LEN, SealInfo, TxError, TxMeta, check_chain,
     parse_chain_record, parse_into, parse_plain_into, u64_at,
 };
+use crate::milestones::{self, Pass};
 use crate::storage::{BlockSums, DiskError, DiskFile};
 use crate::types::{Chain, Oid, Seq, Tip};
 
@@ -365,6 +366,7 @@ impl Scan {
 
     /// Hashes all bytes up to `to`, and moves there.
     fn accept(&mut self, to: u64) -> Result<(), ShelfError> {
+        milestones::passed(Pass::Verify, self.at, self.reader.end());
         if let Some(whole) = &mut self.whole {
             let mut at = self.at;
             while at < to {

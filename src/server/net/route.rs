@@ -34,6 +34,8 @@ const MUTE_MAX: usize = 8;
 pub enum Failure {
     /// All addresses of the peer refuse, so it is not running.
     Refused,
+    /// A new process answers, which has no core yet. So the one before it has ended.
+    Starting,
     /// The connection was accepted and then closed without an answer.
     Reset(String),
     /// The peer answers but refuses this connection.

@@ -31,7 +31,7 @@ use super::clients::limits;
 use super::clients::limits::Limits;
 use super::datadir::identity;
 use super::datadir::identity::{IdentityError, mark_born, new_boot};
-use super::datadir::prepare::{PrepareError, Prepared, prepare, prepare_locked};
+use super::datadir::prepare::{PrepareError, Prepared, lock, prepare_locked};
 use super::datadir::salvage::{Checksums, Desk};
 use super::disk_space::{NeedsSpace, when_there_is_space};
 use super::peers::agreed::timing;
@@ -40,6 +40,7 @@ use super::peers::{book, join};
 use super::server::{
     Exit, Inlet, Parts, mind_signals, runtime, serve, stop_on_signals, stop_with_stdin,
 };
+use super::starting::Starting;
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
 use crate::disk::HashBehind;
 use crate::net::activation::{ActivationError, Passed};
@@ -193,17 +194,18 @@ pub(super) fn begin(
     process: &control::Process,
     (forming, new_disk): (Forming, [u8; 16]),
     kept: Option<(Prepared, Shelf)>,
+    on_locked: &dyn Fn(),
     clock: Clock,
     log: &Logger,
 ) -> Result<Begun, NodeError> {
-    systemd::status("reading and verifying the data file");
     let (before, verified) = kept.unzip();
-    let prepared = match before {
-        Some(Prepared { disk, lock, imported, .. }) => {
-            Prepared { imported, ..prepare_locked((disk, lock), config, new_disk, log)? }
-        }
-        None => prepare(config, new_disk, log)?,
+    let (locked, imported) = match before {
+        Some(Prepared { disk, lock, imported, .. }) => ((disk, lock), imported),
+        None => (lock(config)?, None),
     };
+    on_locked();
+    let mut prepared = prepare_locked(locked, config, new_disk, log)?;
+    prepared.imported = imported.or(prepared.imported);
     let boot = new_boot()?;
     let setup = setup(config, process, &prepared, boot, forming, log);
     let checksums = Checksums::read(&*prepared.disk);
@@ -316,6 +318,7 @@ fn run_core(
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
     let host = check_host(&config, log)?;
     let (guard, certificate) = guard(&config.tls)?;
+    let starting = Starting::begin(&config, &guard, log)?;
     let mut new_disk = identity::new_uuid()?;
     let forming = if config.join.is_some() { Forming::Never } else { Forming::WithAllListed };
     if config.join.is_some() {
@@ -336,7 +339,17 @@ fn run_core(
         };
         Monitor::start(&config, logging, Box::new(more))?
     };
-    let begin = || begin(&config, &process, (forming, new_disk), kept.take(), clock, log);
+    let begin = || {
+        begin(
+            &config,
+            &process,
+            (forming, new_disk),
+            kept.take(),
+            &|| starting.on_locked(),
+            clock,
+            log,
+        )
+    };
     let begun = when_there_is_space(&config, log, begin)?;
     let Begun { prepared, boot, core, raft_log } = begun;
     let mut recorded_core = RecordedCore::new(core, &config, &process, log.clone());
@@ -394,6 +407,7 @@ fn run_core(
     }
     let tables = threads::tables(prepared.disk.clone(), log.clone());
     let tables = tables.map_err(|source| ServeError::Start { what: "a thread", source })?;
+    drop(starting);
     let exit = serve(parts, &mut recorded_core, inlet, runtime)?;
     if exit.failed {
         recorded_core.save("failure", STOP_WITHIN);

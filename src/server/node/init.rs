@@ -74,6 +74,6 @@ fn init(config: &Config) -> Result<()> {
         );
     }
     let (log, disk) = (Logger::root(Discard, o!()), identity::new_uuid()?);
-    begin(config, &Default::default(), (Forming::Now, disk), None, Clock::start(), &log)?;
+    begin(config, &Default::default(), (Forming::Now, disk), None, &|| (), Clock::start(), &log)?;
     Ok(())
 }

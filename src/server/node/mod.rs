@@ -17,6 +17,7 @@ pub mod init;
 pub mod peers;
 pub(crate) mod recording;
 pub mod server;
+mod starting;
 
 pub use command::{Args, run};
 

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use packmaster_core::admin::model::STARTING;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::versions;
 use packmaster_proto::control::{Hello, Lane};
@@ -125,6 +126,7 @@ impl Dialer {
     async fn open(&self, route: &Route) -> Result<(FrameReader<Socket>, Hello), NoLink> {
         let stream = route.connect().await.map_err(|failure| match failure {
             Failure::Refused => NoLink::Unreachable("connection refused".to_owned()),
+            Failure::Starting => NoLink::Unreachable(STARTING.to_owned()),
             Failure::Other(why) => NoLink::Unreachable(why),
             Failure::Reset(why) | Failure::TurnedAway(why) | Failure::Unusable(why) => {
                 NoLink::Refused(why)
@@ -152,6 +154,9 @@ impl Dialer {
             Ok(Some(hello)) if is_other(hello) => NoLink::OtherCluster,
             _ => NoLink::Refused,
         };
+        if matches!(&answer, Ok(Some(hello)) if hello.is_starting && !is_other(hello)) {
+            return Err(NoLink::Unreachable(STARTING.to_owned()));
+        }
         let opened = match answer {
             Ok(Some(it)) if let Err(why) = versions::negotiate(&it) => Err(format!("it {why}")),
             Ok(Some(it)) if it.needs_tls => Err("it requires TLS: make a certificate with `packmaster cert proxy NAME`, and name its \

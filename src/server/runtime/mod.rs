@@ -8,6 +8,7 @@ pub(crate) mod last_signals;
 pub mod reactor;
 pub(crate) mod readers;
 pub mod run_loop;
+pub(crate) mod startup;
 pub mod systemd;
 pub mod threads;
 pub mod whereabouts;

@@ -39,7 +39,7 @@ pub(super) fn others_suffice(view: &ClusterView, member: &Member) -> bool {
 
 /// Whether the member runs, and nothing is known against its disk: it is frozen, or TLS or the versions keep the two nodes apart.
 fn runs_unheard(view: &ClusterView, id: NodeId) -> bool {
-    view.accepting.contains(&id)
+    (view.accepting.contains(&id) || view.is_starting(id))
         && view.fresh_beat(id).is_none()
         && !view.other_disks.contains_key(&id)
 }

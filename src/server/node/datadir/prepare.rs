@@ -92,6 +92,11 @@ pub fn prepare(
     new_disk: [u8; 16],
     log: &Logger,
 ) -> Result<Prepared, PrepareError> {
+    prepare_locked(lock(config)?, config, new_disk, log)
+}
+
+/// The first step of [`prepare`].
+pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError> {
     if let Some(mark) = Mark::of(config) {
         mark.check()?;
     }
@@ -99,11 +104,10 @@ pub fn prepare(
         .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
     let disk = PosixDisk::new(&config.data).private();
     let lock = disk.lock()?;
-    let disk = Arc::new(CheckedDisk::new(Arc::new(disk)));
-    prepare_locked((disk, lock), config, new_disk, log)
+    Ok((Arc::new(CheckedDisk::new(Arc::new(disk))), lock))
 }
 
-/// The same for a directory that this process has open already.
+/// The rest, for a directory that this process has locked.
 pub fn prepare_locked(
     (disk, lock): (Arc<CheckedDisk>, DirLock),
     config: &Config,

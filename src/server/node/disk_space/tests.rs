@@ -1,6 +1,4 @@
 use std::cell::Cell;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 
 use super::*;
 use crate::config::EXAMPLE;
@@ -30,7 +28,7 @@ impl NeedsSpace for Fails {
 fn config(dir: &std::path::Path) -> Config {
     let mut config = Config::parse(EXAMPLE, "example", &[]).unwrap();
     config.data = dir.to_path_buf();
-    config.listen.http = "127.0.0.1:0".into();
+
     config
 }
 
@@ -78,26 +76,4 @@ fn the_start_waits_for_the_recorded_space() {
         "{text}"
     );
     assert!(!text.contains("there is free space: starting"), "{text}");
-}
-
-#[test]
-fn the_pages_show_what_the_node_waits_for() {
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let config = Config::parse(EXAMPLE, "example", &[format!("listen.http={port}")]).unwrap();
-    let pages =
-        serve_word(&config, "no room: 17 bytes".into(), &Lines::default().logger()).unwrap();
-    let ask = |path: &str| {
-        let mut stream = TcpStream::connect(port).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n").unwrap();
-        let mut text = String::new();
-        stream.read_to_string(&mut text).unwrap();
-        text
-    };
-    for path in ["/health", "/status", "/"] {
-        let text = ask(path);
-        assert!(text.starts_with("HTTP/1.1 503") && text.contains("no room: 17 bytes"), "{text}");
-    }
-    let waiting = Waiting { pages: Some(pages) };
-    drop(waiting);
-    assert!(std::net::TcpListener::bind(port).is_ok(), "the node can't have its port");
 }

@@ -34,16 +34,29 @@ pub struct HostListener {
     rules: HostSocket,
 }
 
+impl HostListener {
+    pub async fn accept(&self) -> std::io::Result<UnixStream> {
+        Ok(self.socket.accept().await?.0)
+    }
+}
+
+pub fn path(config: &Config) -> PathBuf {
+    // Systemd names the directory that it has made for this service in /run.
+    let made = std::env::var("RUNTIME_DIRECTORY").ok().filter(|made| made.starts_with('/'));
+    let made = made.and_then(|made| made.split(':').next().map(PathBuf::from));
+    config
+        .ctl
+        .path
+        .clone()
+        .unwrap_or_else(|| made.unwrap_or_else(|| config.data.clone()).join(NAME))
+}
+
 /// Opens the socket. Without a configured path, the node also works without one. Must be called before other threads create files (see
 /// `unix_socket::listen`).
 pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindError> {
     const KEY: &str = "ctl.socket";
     let rules = config.ctl.clone();
-    // Systemd names the directory that it has made for this service in /run.
-    let made = std::env::var("RUNTIME_DIRECTORY").ok().filter(|made| made.starts_with('/'));
-    let made = made.and_then(|made| made.split(':').next().map(PathBuf::from));
-    let usual = || made.unwrap_or_else(|| config.data.clone()).join(NAME);
-    let path = rules.path.clone().unwrap_or_else(usual);
+    let path = path(config);
     // Whoever may connect is still asked for a role.
     let umask = if rules.roles.is_empty() { 0o177 } else { 0o111 };
     let as_ = UnixSockets { umask: Some(umask), ..UnixSockets::default() };

@@ -32,7 +32,7 @@ use crate::net::frame::{FrameError, FrameReader, HELLO_BYTES_MAX};
 use crate::node::datadir::identity;
 use crate::node::datadir::identity::IdentityError;
 use crate::node::datadir::prepare::{PrepareError, make_private};
-use crate::runtime::systemd;
+use crate::runtime::startup;
 use crate::security::{Guard, HandshakeError, SecurityError};
 
 /// The name of the file with the uuid (16 bytes) under which a node without an identity asks to join, followed by the node's name.
@@ -186,7 +186,7 @@ async fn wait_for_members(
         };
         if why != logged {
             warn!(log, "this node waits for its cluster"; "why" => &why);
-            systemd::waiting(&format!("waiting for its cluster: {why}"));
+            startup::waiting(&format!("waiting for its cluster: {why}"));
             logged = why;
         }
         sleep(ASK_EVERY).await;

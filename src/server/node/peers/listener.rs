@@ -211,7 +211,7 @@ async fn converse(
     let hello: Hello = frame::decode("hello", first)?;
     let lane = Lane::try_from(hello.lane).unwrap_or(Lane::Control);
     let certificate = frames.stream().peer_certificate();
-    let shown = match identify(port, frames.stream()) {
+    let shown = match identify(&port.guard, &port.me.cluster, frames.stream()) {
         Ok(shown) => shown,
         Err((why, needs_tls)) => {
             // Strangers learn no more than they need for the right connection.
@@ -338,16 +338,19 @@ async fn greet(
 
 /// Whom the certificate names; None if this node accepts connections without one. The error says why the connection is
 /// refused, and whether that is for the lack of TLS.
-fn identify(port: &PeerPort, socket: &Socket) -> Result<Option<Identity>, (String, bool)> {
+pub(in crate::node) fn identify(
+    guard: &Guard,
+    cluster: &str,
+    socket: &Socket,
+) -> Result<Option<Identity>, (String, bool)> {
     match socket.identity() {
-        Ok(None) if port.guard.is_strict() => Err((
+        Ok(None) if guard.is_strict() => Err((
             "this node accepts only connections with TLS and a certificate: for ctl, name its directory with --tls DIR or \
              in PACKMASTER_TLS"
                 .to_owned(),
             true,
         )),
-        Ok(Some(it)) if it.role == Role::Client || it.cluster != port.me.cluster => {
-            let cluster = &port.me.cluster;
+        Ok(Some(it)) if it.role == Role::Client || it.cluster != cluster => {
             Err((format!("this certificate is that of {it}, not of a node or an administrator of cluster {cluster}"), false))
         }
         Ok(shown) => Ok(shown),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::model::STARTING;
 use packmaster_core::admin::shell;
 use packmaster_core::delays::FOUND_AFTER_MS;
 use packmaster_core::node::io::Input;
@@ -125,9 +126,10 @@ impl Dialler {
         for gate in &self.others {
             gate.shut();
         }
-        let refused = matches!(failure, Failure::Refused);
+        let refused = matches!(failure, Failure::Refused | Failure::Starting);
         let why = match failure {
             Failure::Refused => "connection refused",
+            Failure::Starting => STARTING,
             Failure::Reset(why)
             | Failure::TurnedAway(why)
             | Failure::Unusable(why)
@@ -140,6 +142,10 @@ impl Dialler {
                     self.tell("cannot connect", why);
                     self.is_turned_away(why);
                 }
+            }
+            Failure::Starting => {
+                self.turned_away = Some((Instant::now(), false));
+                self.is_turned_away(STARTING);
             }
             _ => {
                 // What a process has answered says nothing about the next one.
@@ -155,7 +161,9 @@ impl Dialler {
             self.up = false;
             let peer = self.peer.id;
             self.to_core.put(match failure {
-                Failure::Refused | Failure::Other(_) => Input::PeerDown { peer, refused },
+                Failure::Refused | Failure::Starting | Failure::Other(_) => {
+                    Input::PeerDown { peer, refused }
+                }
                 Failure::Reset(_) | Failure::TurnedAway(_) | Failure::Unusable(_) => {
                     Input::PeerUnusable { peer }
                 }
@@ -259,6 +267,9 @@ impl Dialler {
         })??;
         let other = |why: frame::FrameError| Failure::Unusable(why.to_string());
         let hello: Hello = frame::decode("hello", answer).map_err(other)?;
+        if hello.is_starting && hello.cluster == self.me.cluster {
+            return Err(Failure::Starting);
+        }
         self.me.check_answer(&hello, &self.peer).map_err(|error| match error {
             HelloError::OtherOrigin | HelloError::Version(_) => {
                 Failure::TurnedAway(error.to_string())

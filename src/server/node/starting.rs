@@ -1,0 +1,184 @@
+//! Speaks for a node that has no core yet. A start can take minutes, and a wait for space or for the cluster any time.
+//!
+//! The HTTP port answers 503, and the peer port and the socket for `ctl` answer a hello, each with the stage of the start. systemd, the
+//! log and a terminal are told its progress. The Durus ports stay closed. A port that cannot be opened is left to the start, which
+//! says why.
+
+use std::io::{self, IsTerminal};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use indicatif::{ProgressBar, ProgressStyle};
+use packmaster_core::admin::model::STARTING;
+use packmaster_core::{milestones, versions};
+use packmaster_proto::control::Hello;
+use slog::{Logger, info};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+use tokio::time::{sleep, timeout};
+
+use super::admin::http_port::HttpPort;
+use super::peers::{host_socket, listener};
+use crate::config::Config;
+use crate::net::admission::{Admission, Port};
+use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
+use crate::net::strangers::Places;
+use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, ServeError, bind};
+use crate::runtime::STOP_WITHIN;
+use crate::runtime::startup::{self, Stage};
+use crate::security::Guard;
+
+const SHOW_EVERY: Duration = Duration::from_millis(250);
+/// The log gets every fourth report.
+const SHOWN_PER_LINE: u32 = 4;
+
+/// Dropping it closes its ports and connections.
+pub(super) struct Starting {
+    runtime: Option<Runtime>,
+    config: Config,
+    bar: ProgressBar,
+}
+
+impl Starting {
+    /// To be called on the thread that reads the data file.
+    pub fn begin(config: &Config, guard: &Guard, log: &Logger) -> Result<Starting, ServeError> {
+        startup::preparing();
+        milestones::watch_passes(Some(startup::passing));
+        let (runtime, quiet) = (super::server::runtime()?, Logger::root(slog::Discard, slog::o!()));
+        let (listen, admission) =
+            (&config.listen, Arc::new(Admission::new(&config.listen.allow, log.clone())));
+        if let Ok(port) = runtime.block_on(HttpPort::bind(
+            &listen.http,
+            &config.http,
+            &config.cluster,
+            admission.clone(),
+            &quiet,
+        )) {
+            let answer = async || {
+                (
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    format!("this node is starting: {}\n", startup::stage()),
+                )
+            };
+            runtime.spawn(port.serve(axum::Router::new().fallback(answer), std::future::pending()));
+        }
+        if let Ok(port) = runtime.block_on(bind::tcp("listen.peer", &listen.peer)) {
+            runtime.spawn(accept(port, admission, guard.clone(), config.cluster.clone()));
+        }
+        let style = ProgressStyle::with_template("{msg} {bar:30} {bytes}/{total_bytes}")
+            .expect("the template is right");
+        let bar = ProgressBar::new(0).with_style(style);
+        runtime.spawn(report(
+            bar.clone(),
+            config.log.file.is_some() || !io::stderr().is_terminal(),
+            log.clone(),
+        ));
+        let starting = Starting { runtime: Some(runtime), config: config.clone(), bar };
+        if !host_socket::path(config).starts_with(&config.data) {
+            starting.listen_on_host();
+        }
+        Ok(starting)
+    }
+
+    /// A socket in the data directory may be made only now.
+    pub fn on_locked(&self) {
+        startup::preparing();
+        if host_socket::path(&self.config).starts_with(&self.config.data) {
+            self.listen_on_host();
+        }
+    }
+
+    fn listen_on_host(&self) {
+        let Some(runtime) = &self.runtime else { return };
+        let (_inside, cluster) = (runtime.enter(), self.config.cluster.clone());
+        let Ok(Some(socket)) =
+            host_socket::bind(&self.config, &Logger::root(slog::Discard, slog::o!()))
+        else {
+            return;
+        };
+        runtime.spawn(async move {
+            loop {
+                match socket.accept().await {
+                    Ok(stream) => _ = timeout(HELLO_WITHIN, answer(stream, None, &cluster)).await,
+                    Err(_) => sleep(ACCEPT_PAUSE).await,
+                }
+            }
+        });
+    }
+}
+
+impl Drop for Starting {
+    fn drop(&mut self) {
+        milestones::watch_passes(None);
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_timeout(STOP_WITHIN);
+        }
+        self.bar.finish_and_clear();
+    }
+}
+
+/// The bar is visible only on a terminal.
+async fn report(bar: ProgressBar, has_lines: bool, log: Logger) {
+    for shown in 1.. {
+        startup::show();
+        sleep(SHOW_EVERY).await;
+        let stage = startup::stage();
+        if let Stage::Passing(pass, done, total) = stage {
+            bar.set_message(startup::doing(pass));
+            bar.set_length(total);
+            bar.set_position(done);
+        }
+        if has_lines && shown % SHOWN_PER_LINE == 0 && !matches!(stage, Stage::Waiting(_)) {
+            info!(log, "starting"; "stage" => %stage);
+        }
+    }
+}
+
+async fn accept(port: TcpListener, admission: Arc<Admission>, guard: Guard, cluster: String) {
+    let mut places = Places::default();
+    loop {
+        match port.accept().await {
+            Ok((stream, from)) if admission.admits(Port::Peer, from.ip()) => {
+                let (place, guard, cluster) = (places.take().0, guard.clone(), cluster.clone());
+                tokio::spawn(async move {
+                    tokio::select! {
+                        _ = timeout(HELLO_WITHIN, greet(stream, &guard, &cluster)) => {}
+                        _ = place => {}
+                    }
+                });
+            }
+            Ok(_) => {}
+            Err(_) => sleep(ACCEPT_PAUSE).await,
+        }
+    }
+}
+
+async fn greet(stream: TcpStream, guard: &Guard, cluster: &str) -> Option<()> {
+    let socket = guard.accept(stream).await.ok()?;
+    let is_stranger = listener::identify(guard, cluster, &socket).is_err();
+    answer(socket, is_stranger.then_some("it tells more only to holders of a certificate"), cluster)
+        .await
+}
+
+/// A program of 0.2.0 gets no answer, since it would take that for a lasting refusal.
+async fn answer(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    instead: Option<&str>,
+    cluster: &str,
+) -> Option<()> {
+    let mut frames = FrameReader::new(stream);
+    let hello: Hello = frame::decode("hello", frames.next(HELLO_BYTES_MAX).await.ok()??).ok()?;
+    if !hello.knows_starting {
+        return None;
+    }
+    let starting = instead.map_or_else(|| startup::stage().to_string(), str::to_owned);
+    let refused = format!("{STARTING}: {starting}");
+    frame::send(
+        frames.stream(),
+        &Hello { cluster: cluster.to_owned(), refused, is_starting: true, ..versions::hello() },
+    )
+    .await
+    .ok()
+}

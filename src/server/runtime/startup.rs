@@ -1,0 +1,74 @@
+//! What this process does before its run loop begins. `node::starting` tells it to whoever asks.
+
+use std::fmt;
+use std::sync::Mutex;
+
+use packmaster_core::admin::render::bytes;
+use packmaster_core::milestones::Pass;
+
+use super::systemd;
+use crate::system::lock;
+
+static STAGE: Mutex<Stage> = Mutex::new(Stage::Preparing);
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Stage {
+    Preparing,
+    /// The bytes that are done, and all bytes.
+    Passing(Pass, u64, u64),
+    /// For something that only others can provide.
+    Waiting(String),
+}
+
+pub(crate) fn stage() -> Stage {
+    lock(&STAGE).clone()
+}
+
+pub(crate) fn preparing() {
+    *lock(&STAGE) = Stage::Preparing;
+}
+
+pub(crate) fn passing(pass: Pass, done: u64, total: u64) {
+    *lock(&STAGE) = Stage::Passing(pass, done, total);
+}
+
+/// For systemd the process is ready then.
+pub(crate) fn waiting(text: &str) {
+    let mut stage = lock(&STAGE);
+    *stage = Stage::Waiting(text.to_owned());
+    systemd::waiting(text);
+}
+
+/// Lets `systemctl status` show the stage.
+pub(crate) fn show() {
+    let stage = lock(&STAGE);
+    if !matches!(*stage, Stage::Waiting(_)) {
+        systemd::status(&format!("starting: {stage}"));
+    }
+}
+
+pub(crate) fn doing(pass: Pass) -> &'static str {
+    match pass {
+        Pass::Copy => "importing the file",
+        Pass::Verify => "verifying the data file",
+        Pass::WriteAgain => "syncing the data file",
+    }
+}
+
+impl fmt::Display for Stage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Stage::Preparing => f.write_str("opening the data directory"),
+            Stage::Passing(pass, done, total) => {
+                write!(
+                    f,
+                    "{}, {} % of {}",
+                    doing(pass),
+                    done.min(total) * 100 / total.max(1),
+                    bytes(total)
+                )
+            }
+            Stage::Waiting(ref text) => f.write_str(text),
+        }
+    }
+}
