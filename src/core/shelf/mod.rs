@@ -155,11 +155,12 @@ pub enum ShelfError {
 }
 
 impl ShelfError {
-    /// Replaces the file's name by its path, in errors that contain a command to type. Only the caller knows the
-    /// directory.
+    /// Replaces the file's name by its path. Only the caller knows the directory.
     pub fn in_directory(mut self, dir: &Path) -> ShelfError {
         if let ShelfError::Plain { name }
         | ShelfError::ForeignTail { name, .. }
+        | ShelfError::Corrupt { name, .. }
+        | ShelfError::NotShelf { name, .. }
         | ShelfError::Torn { name, .. } = &mut self
         {
             *name = dir.join(&*name).display().to_string();

@@ -33,6 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
+use packmaster_core::datadir::orphans;
 use packmaster_core::storage::{Disk, DiskError, DiskFile};
 use rustix::fs::{Advice, fadvise};
 use rustix::io::{Errno, ReadWriteFlags};
@@ -152,16 +153,15 @@ impl PosixDisk {
     /// Locks the directory for this process. If another process uses it, this is an error.
     pub fn lock(&self) -> Result<DirLock, DiskError> {
         let path = self.path("lock", LOCK)?;
-        let file = self.new_file().open(&path).map_err(failed("lock", LOCK))?;
-        let name = path.display().to_string();
-        flock(&file, &name, "another packmaster node runs in this directory")?;
+        let file = self.new_file().open(&path).map_err(failed("lock", &self.root.join(LOCK)))?;
+        flock(&file, &path, "another packmaster node runs in this directory")?;
         Ok(DirLock { file })
     }
 
     fn path(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
         let plain = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         if name.is_empty() || !plain {
-            return Err(failed(verb, name)(io::Error::new(
+            return Err(failed(verb, &self.root.join(name))(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 "the name leads out of the data directory",
             )));
@@ -174,12 +174,12 @@ impl PosixDisk {
     fn path_to_change(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
         if self.read_only {
             let why = io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened for reading only");
-            return Err(failed(verb, name)(why));
+            return Err(failed(verb, &self.root.join(name))(why));
         }
         let path = self.path(verb, name)?;
-        self.keep_root().map_err(failed(verb, name))?;
+        self.keep_root().map_err(failed(verb, &self.root.join(name)))?;
         if let Some(parent) = path.parent().filter(|parent| *parent != self.root) {
-            self.make_dirs(parent).map_err(failed(verb, name))?;
+            self.make_dirs(parent).map_err(failed(verb, &self.root.join(name)))?;
         }
         Ok(path)
     }
@@ -211,7 +211,7 @@ impl PosixDisk {
 
     /// The handle for a newly opened file: an existing one for the same inode, or this one after it was locked.
     fn handle(&self, name: &str, file: File, empty: bool) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let meta = file.metadata().map_err(failed("open", name))?;
+        let meta = file.metadata().map_err(failed("open", &self.root.join(name)))?;
         let key = (meta.dev(), meta.ino());
         let mut table = self.shared.table();
         let inner = loop {
@@ -232,17 +232,17 @@ impl PosixDisk {
         };
         drop(table);
         if empty {
-            inner.file().set_len(0).map_err(failed("create", name))?;
+            inner.file().set_len(0).map_err(failed("create", &self.root.join(name)))?;
             if self.rules == Rules::Copies {
                 // Also if an interrupted run has left the file: what is written now is a new copy.
                 private::restrict(&inner.file(), private::parent(&self.root.join(name)));
             }
         }
-        Ok(Arc::new(PosixFile { name: name.to_string(), inner }))
+        Ok(Arc::new(PosixFile { name: name.to_string(), path: self.root.join(name), inner }))
     }
 
     fn lock_file(&self, file: &File, name: &str) -> Result<(), DiskError> {
-        match flock(file, name, "another process has it open for writing") {
+        match flock(file, &self.root.join(name), "another process has it open for writing") {
             Err(DiskError::Io { source, .. })
                 if self.rules == Rules::Copies && private::is_unsupported(&source) =>
             {
@@ -261,22 +261,22 @@ impl PosixDisk {
         }
     }
 
-    fn list_below(&self, dir: &Path, names: &mut Vec<String>) -> io::Result<()> {
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            let path = entry.path();
-            if entry.file_type()?.is_dir() {
-                self.list_below(&path, names)?;
-                continue;
-            }
-            // The socket for ctl.
-            if entry.file_type()?.is_socket() {
-                continue;
-            }
-            let below = path.strip_prefix(&self.root).unwrap_or(&path);
+    fn list_below(&self, dir: &Path, names: &mut Vec<String>) -> Result<(), DiskError> {
+        let unreadable = |error| failed("list", dir)(error);
+        for entry in fs::read_dir(dir).map_err(unreadable)? {
+            let entry = entry.map_err(unreadable)?;
+            let (path, kind) = (entry.path(), entry.file_type().map_err(unreadable)?);
             // This program creates only names in UTF-8.
-            if let Some(name) = below.to_str().filter(|name| *name != LOCK) {
-                names.push(name.to_string());
+            let Some(name) = path.strip_prefix(&self.root).unwrap_or(&path).to_str() else {
+                continue;
+            };
+            if kind.is_dir() {
+                // Other directories are not ours, such as lost+found and .snapshot.
+                if format!("{name}/").starts_with(orphans::FOLDER) {
+                    self.list_below(&path, names)?;
+                }
+            } else if !kind.is_socket() && name != LOCK {
+                names.push(name.to_owned());
             }
         }
         Ok(())
@@ -290,7 +290,7 @@ impl Disk for PosixDisk {
             .read(true)
             .write(!self.read_only)
             .open(path)
-            .map_err(failed("open", name))?;
+            .map_err(failed("open", &self.root.join(name)))?;
         self.handle(name, file, false)
     }
 
@@ -299,12 +299,13 @@ impl Disk for PosixDisk {
         // An existing file is emptied only after it was locked.
         let file = self.new_file().read(true).open(&path);
         self.changed(&path);
-        let file = self.handle(name, file.map_err(failed("create", name))?, true)?;
+        let file =
+            self.handle(name, file.map_err(failed("create", &self.root.join(name)))?, true)?;
         Ok(if self.writes_behind { Arc::new(WriteBehind::new(file)?) } else { file })
     }
 
     fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        self.path("look for", name)?.try_exists().map_err(failed("look for", name))
+        self.path("look for", name)?.try_exists().map_err(failed("look for", &self.root.join(name)))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
@@ -316,7 +317,7 @@ impl Disk for PosixDisk {
         let renamed = fs::rename(&source, &target);
         self.changed(&source);
         self.changed(&target);
-        renamed.map_err(failed("rename", from))
+        renamed.map_err(failed("rename", &self.root.join(from)))
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
@@ -328,12 +329,12 @@ impl Disk for PosixDisk {
             self.shared.close(Arc::new(file));
         }
         self.changed(&path);
-        removed.map_err(failed("remove", name))
+        removed.map_err(failed("remove", &self.root.join(name)))
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {
         let mut names = Vec::new();
-        self.list_below(&self.root, &mut names).map_err(failed("list", "data directory"))?;
+        self.list_below(&self.root, &mut names)?;
         names.sort();
         Ok(names)
     }
@@ -344,7 +345,7 @@ impl Disk for PosixDisk {
         let mut syncing = self.shared.syncing();
         if let Some(why) = &*syncing {
             let why = io::Error::other(format!("an earlier sync of a directory failed: {why}"));
-            return Err(failed("sync directory", "data directory")(why));
+            return Err(failed("sync directory", &self.root)(why));
         }
         let changed = std::mem::take(&mut self.shared.table().changed);
         for dir in changed.iter().chain([&self.root]) {
@@ -358,7 +359,7 @@ impl Disk for PosixDisk {
                     true => *syncing = Some(error.to_string()),
                     false => self.shared.table().changed.extend(changed.iter().cloned()),
                 }
-                return Err(failed("sync directory", &dir.to_string_lossy())(error));
+                return Err(failed("sync directory", dir)(error));
             }
         }
         Ok(())
@@ -369,14 +370,14 @@ impl Disk for PosixDisk {
         let fresh = self.path_to_change("link", &format!("{name}.new"))?;
         match fs::remove_file(&fresh) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(failed("link", name)(error));
+                return Err(failed("link", &self.root.join(name))(error));
             }
             _ => {}
         }
         let linked =
             std::os::unix::fs::symlink(target, &fresh).and_then(|()| fs::rename(&fresh, &path));
         self.changed(&path);
-        linked.map_err(failed("link", name))
+        linked.map_err(failed("link", &self.root.join(name)))
     }
 
     fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
@@ -385,13 +386,13 @@ impl Disk for PosixDisk {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             // A file that is not a link.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(None),
-            Err(error) => Err(failed("read link", name)(error)),
+            Err(error) => Err(failed("read link", &self.root.join(name))(error)),
         }
     }
 
     fn free_bytes(&self) -> Result<u64, DiskError> {
         let stat = rustix::fs::statvfs(&self.root)
-            .map_err(|error| failed("measure", "data directory")(error.into()))?;
+            .map_err(|error| failed("measure", &self.root)(error.into()))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 }
@@ -498,6 +499,8 @@ impl Drop for OpenFile {
 
 struct PosixFile {
     name: String,
+    /// For errors.
+    path: PathBuf,
     inner: Arc<OpenFile>,
 }
 
@@ -505,7 +508,7 @@ impl PosixFile {
     fn not_failed(&self, verb: &'static str) -> Result<(), DiskError> {
         if self.inner.failed.load(Ordering::Acquire) {
             let why = io::Error::other("an earlier sync of this file failed");
-            return Err(failed(verb, &self.name)(why));
+            return Err(failed(verb, &self.path)(why));
         }
         Ok(())
     }
@@ -518,18 +521,19 @@ impl DiskFile for PosixFile {
 
     /// Looks up the name without opening a file. Follows a link.
     fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-        match fs::metadata(self.inner.shared.root.join(name)) {
+        let path = self.inner.shared.root.join(name);
+        match fs::metadata(&path) {
             Ok(meta) => Ok((meta.dev(), meta.ino()) == self.inner.key()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(failed("look for", name)(error)),
+            Err(error) => Err(failed("look for", &path)(error)),
         }
     }
 
     fn lead_to(&self, name: &str) -> Result<(), DiskError> {
         let path = self.inner.shared.root.join(name);
-        let opened = OpenOptions::new().read(true).write(true).open(path);
-        let file = opened.map_err(failed("open", name))?;
-        let meta = file.metadata().map_err(failed("open", name))?;
+        let opened = OpenOptions::new().read(true).write(true).open(&path);
+        let file = opened.map_err(failed("open", &path))?;
+        let meta = file.metadata().map_err(failed("open", &path))?;
         let key = (meta.dev(), meta.ino());
         let mut table = self.inner.shared.table();
         while let Some(other) = table.open.get(&key).map(Weak::upgrade) {
@@ -537,11 +541,11 @@ impl DiskFile for PosixFile {
                 // `other` may be the last handle of its file, whose drop locks the table.
                 drop(table);
                 let why = io::Error::other("it is open already as another file");
-                return Err(failed("open", name)(why));
+                return Err(failed("open", &path)(why));
             }
             table = self.inner.shared.wait_closed(table);
         }
-        flock(&file, name, "another process has it open for writing")?;
+        flock(&file, &path, "another process has it open for writing")?;
         let before = self.inner.replace(file, key);
         table.open.remove(&before);
         table.open.insert(key, Arc::downgrade(&self.inner));
@@ -549,7 +553,7 @@ impl DiskFile for PosixFile {
     }
 
     fn len(&self) -> Result<u64, DiskError> {
-        Ok(self.inner.file().metadata().map_err(failed("measure", &self.name))?.len())
+        Ok(self.inner.file().metadata().map_err(failed("measure", &self.path))?.len())
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
@@ -557,7 +561,7 @@ impl DiskFile for PosixFile {
             io::ErrorKind::UnexpectedEof => {
                 DiskError::Short { name: self.name.clone(), offset, wanted: buf.len() as u64 }
             }
-            _ => failed("read", &self.name)(error),
+            _ => failed("read", &self.path)(error),
         })
     }
 
@@ -594,12 +598,12 @@ impl DiskFile for PosixFile {
 
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         self.not_failed("write")?;
-        self.inner.file().write_all_at(data, offset).map_err(failed("write", &self.name))
+        self.inner.file().write_all_at(data, offset).map_err(failed("write", &self.path))
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
         self.not_failed("truncate")?;
-        self.inner.file().set_len(len).map_err(failed("truncate", &self.name))
+        self.inner.file().set_len(len).map_err(failed("truncate", &self.path))
     }
 
     fn sync(&self) -> Result<(), DiskError> {
@@ -609,14 +613,14 @@ impl DiskFile for PosixFile {
         SYNC_OBSERVER.get().inspect(|observe| observe(&self.name, began.elapsed()));
         synced.map_err(|error| {
             self.inner.failed.store(true, Ordering::Release);
-            failed("sync", &self.name)(error)
+            failed("sync", &self.path)(error)
         })
     }
 }
 
-fn flock(file: &File, name: &str, held: &'static str) -> Result<(), DiskError> {
+fn flock(file: &File, path: &Path, held: &'static str) -> Result<(), DiskError> {
     file.try_lock().map_err(|error| {
-        failed("lock", name)(match error {
+        failed("lock", path)(match error {
             TryLockError::WouldBlock => io::Error::new(io::ErrorKind::WouldBlock, held),
             TryLockError::Error(error) => error,
         })
@@ -629,11 +633,14 @@ fn unlock(file: &File) {
     let _ = file.unlock();
 }
 
-fn failed(verb: &'static str, name: &str) -> impl FnOnce(io::Error) -> DiskError {
-    let name = name.to_string();
-    move |source| match source.kind() {
-        io::ErrorKind::NotFound => DiskError::Missing { verb, name },
-        _ => DiskError::Io { verb, name, source },
+/// The error names the whole path.
+fn failed(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
+    move |source| {
+        let name = path.display().to_string();
+        match source.kind() {
+            io::ErrorKind::NotFound => DiskError::Missing { verb, name },
+            _ => DiskError::Io { verb, name, source },
+        }
     }
 }
 

@@ -34,7 +34,9 @@ impl Home {
     /// The same for commands that overwrite data.
     pub fn empty(command: &str, data: Option<&Path>) -> anyhow::Result<Home> {
         if let Some(path) = data {
-            let is_used = std::fs::read_dir(path).is_ok_and(|mut files| files.next().is_some());
+            let is_of_volume = |name: &str| name == "lost+found" || name.starts_with('.');
+            let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+            let is_used = entries.any(|entry| !is_of_volume(&entry.file_name().to_string_lossy()));
             let name = path.display();
             ensure!(
                 !is_used,

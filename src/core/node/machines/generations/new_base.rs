@@ -204,7 +204,7 @@ impl Useless {
             Useless::Job(
                 JobError::Disk(DiskError::Io { verb, name, source })
                 | JobError::Shelf(ShelfError::Io(DiskError::Io { verb, name, source })),
-            ) if super::is_building(name) => {
+            ) if name.rsplit('/').next().is_some_and(super::is_building) => {
                 format!("cannot {verb} the packed file in its data directory: {source}")
             }
             other => other.to_string(),
