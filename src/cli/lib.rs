@@ -1,6 +1,8 @@
 //! The commands of packmaster that run no node and no proxy: `ctl` manages a cluster, and `tools` has all others.
 //! Both reach nodes through `client`.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod client;
 pub mod ctl;
 pub mod tools;

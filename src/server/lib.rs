@@ -2,6 +2,8 @@
 //!
 //! `ARCHITECTURE.md` in the directory above describes the modules.
 
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
 pub mod config;
 pub mod disk;
 pub mod net;
@@ -13,3 +15,4 @@ pub mod salvage;
 pub mod security;
 pub mod system;
 pub mod telemetry;
+pub mod terminal;

@@ -1,5 +1,6 @@
 //! Short forms of calls to the standard library that all parts of the shell make.
 
+use crate::errln;
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ pub fn wall_us() -> u64 {
 
 /// Reports why a command has failed, and returns its exit status.
 pub fn fail(command: &str, error: impl Display) -> ExitCode {
-    eprintln!("{command}: {error}");
+    errln!("{command}: {error}");
     ExitCode::FAILURE
 }
 

@@ -31,6 +31,7 @@ use packmaster_core::storage::{Disk, DiskError};
 use packmaster_server::config::Output;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 use part::Part;
 use serde_json::json;
@@ -104,8 +105,8 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
         }
         let answer = to_standard_output(&transfer)?;
         match output {
-            Output::Table => eprintln!("{}", answer.text),
-            Output::Json => eprintln!("{:#}", answer.json),
+            Output::Table => errln!("{}", answer.text),
+            Output::Json => errln!("{:#}", answer.json),
         }
         return Ok(Answer::silent());
     }
@@ -187,7 +188,7 @@ pub(super) fn at(client: &Client, args: &AtArgs) -> Result<Answer, Failure> {
         .map_err(|error| Failure::Refused(format!("cannot listen on {}: {error}", args.listen)))?;
     let (file, copied) = Transfer::new(client, args.state).run(|_| Unnamed::create())?;
     if let Some(warning) = stale_warning(&copied) {
-        eprintln!("{warning}");
+        errln!("{warning}");
     }
     let objects = past::objects(Arc::new(ReadOnly(file)), None).map_err(refused)?;
     serve::run(&listener, objects, "the cluster").map_err(refused)?;

@@ -7,6 +7,7 @@ use packmaster_core::admin::history::{Decision, History};
 use packmaster_core::admin::render;
 use packmaster_core::admin::shell::printable;
 use packmaster_server::config::Output;
+use packmaster_server::errln;
 
 use super::Answer;
 use crate::client::{Client, Failure};
@@ -93,7 +94,7 @@ fn follow(
                 tell_of_gap(&history, known);
                 new.extend(history.decisions.into_iter().filter(|it| it.number > known));
             }
-            Err(failure) if !was_lost => eprintln!("packmaster ctl: {failure}\nStill following."),
+            Err(failure) if !was_lost => errln!("packmaster ctl: {failure}\nStill following."),
             Err(_) => {}
         }
     }
@@ -101,7 +102,7 @@ fn follow(
 
 fn tell_of_gap(history: &History, known: u64) {
     if let Some(oldest) = history.decisions.first().filter(|it| it.number > known + 1) {
-        eprintln!("decisions {} to {} are no longer kept", known + 1, oldest.number - 1);
+        errln!("decisions {} to {} are no longer kept", known + 1, oldest.number - 1);
     }
 }
 

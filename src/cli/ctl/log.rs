@@ -9,7 +9,9 @@ use clap::builder::PossibleValuesParser;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{Metrics, ReadLog, SetLogLevel};
 use packmaster_server::config::Output;
+use packmaster_server::errln;
 use packmaster_server::telemetry::log::{Excerpt, Line, rooms};
+use packmaster_server::terminal::Escaping;
 
 use super::record::client_of;
 use super::{Answer, POLL};
@@ -90,7 +92,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
     }
     lines.sort_by(|a, b| a.ts.cmp(&b.ts));
     let is_read = print(&lines[lines.len().saturating_sub(args.lines as usize)..], output);
-    notes.iter().for_each(|note| eprintln!("{note}"));
+    notes.iter().for_each(|note| errln!("{note}"));
     let code = u8::from(answered.contains(&false));
     if args.follow && is_read {
         // A thread for each, so that a node that hangs does not delay the lines of the others.
@@ -159,12 +161,12 @@ impl Source {
             match &result {
                 Ok(excerpt) if !print(&excerpt.lines, output) => return,
                 Ok(Excerpt { missed: missed @ 1.., .. }) => {
-                    eprintln!(
+                    errln!(
                         "{}: up to {missed} lines came too fast; they are in the log on its host",
                         self.name
                     );
                 }
-                Err(failure) if answered => eprintln!("{}", self.missing(failure)),
+                Err(failure) if answered => errln!("{}", self.missing(failure)),
                 _ => {}
             }
             answered = result.is_ok();
@@ -188,7 +190,7 @@ fn raised(node: &str, rooms: &[rooms::Raised]) -> Vec<String> {
 
 /// False if nobody reads any more.
 fn print(lines: &[Line], output: Output) -> bool {
-    let mut out = std::io::stdout().lock();
+    let mut out = Escaping(std::io::stdout().lock());
     lines.iter().all(|line| match output {
         Output::Table => writeln!(out, "{line}").is_ok(),
         Output::Json => writeln!(out, "{}", line.json()).is_ok(),

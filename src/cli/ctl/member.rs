@@ -15,6 +15,7 @@ use packmaster_proto::admin::AdminReply;
 use packmaster_proto::admin::admin_request::Verb as Request;
 use packmaster_proto::control::MemberChange;
 use packmaster_server::config::DurusAddress;
+use packmaster_server::errln;
 
 use self::request::request;
 use super::options::{http_address, peer_address};
@@ -230,7 +231,7 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
                 .push_str(". Its disk can be judged only when the nodes connect to that address");
             return Ok(done(moved));
         }
-        eprintln!("{} has the address {peer}; waiting for its new disk", common.node);
+        errln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
     follow(client, common, reply, "is in step on its new disk", |row| row.is_some_and(has_its_role))
@@ -280,7 +281,7 @@ fn follow(
     if !wait {
         return Ok(answer);
     }
-    eprintln!("{}", answer.text);
+    errln!("{}", answer.text);
     let (mut heard, mut shown, mut last) = (Instant::now(), Instant::now(), String::new());
     let mut disk_checked = Instant::now();
     loop {
@@ -299,7 +300,7 @@ fn follow(
             heard = Instant::now();
             let line = row.map(|row| progress(row, &status));
             if let Some(line) = line.filter(|line| *line != last && shown.elapsed() >= SHOW_EVERY) {
-                eprintln!("{line}");
+                errln!("{line}");
                 (shown, last) = (heard, line);
             }
         }

@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use packmaster_proto::admin::AdminReply;
 pub use packmaster_server::config::Output;
+use packmaster_server::errln;
 
 use packmaster_server::system::fail;
 pub use pause::member_as_argument;
@@ -188,7 +189,7 @@ pub fn run(args: Args) -> ExitCode {
             ExitCode::from(answer.code)
         }
         Err(failure) => {
-            eprintln!("packmaster ctl: {failure}");
+            errln!("packmaster ctl: {failure}");
             if output == Output::Json {
                 let told = failure.to_string();
                 print(

@@ -10,6 +10,7 @@ use packmaster_core::admin::render::{bytes, milliseconds};
 use packmaster_proto::admin;
 use packmaster_proto::admin::PackVerb;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::errln;
 
 use super::promote::clients_waited_ms;
 use super::{Answer, POLL, done};
@@ -45,9 +46,9 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     let before = client.status()?;
     match &before.pack {
         Some(pack) => {
-            eprintln!("a pack is already running (asked for by {}): following it", pack.asked_by)
+            errln!("a pack is already running (asked for by {}): following it", pack.asked_by)
         }
-        None => eprintln!("{}", ask(client, PackVerb::Start)?.text),
+        None => errln!("{}", ask(client, PackVerb::Start)?.text),
     }
     let mut follow = Follow::new(before);
     let result = follow.until_settled(client);
@@ -182,7 +183,7 @@ impl Follow {
         let shown = format!("{} {}", pack.phase, phases.join(" "));
         if self.shown != shown || self.said.elapsed() >= LINE_EVERY {
             (self.shown, self.said) = (shown, Instant::now());
-            eprintln!("{}: {}", pack.phase, render::pack_nodes_line(pack));
+            errln!("{}: {}", pack.phase, render::pack_nodes_line(pack));
         }
     }
 
@@ -193,7 +194,7 @@ impl Follow {
         }
         self.shown = text.to_owned();
         if self.bar.is_hidden() {
-            eprintln!("{text}");
+            errln!("{text}");
         } else {
             self.bar.set_message(self.shown.clone());
         }

@@ -6,6 +6,7 @@ use packmaster_core::admin::model::{PromoteStatus, Status};
 use packmaster_core::admin::render::milliseconds;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::errln;
 
 use super::{Answer, POLL, done};
 use crate::client::{Client, Failure, unknown};
@@ -73,7 +74,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
                         0 => "is not in step yet".to_owned(),
                         bytes => format!("lacks {bytes} bytes of the master's file"),
                     };
-                    eprintln!(
+                    errln!(
                         "{} {lacks} and catches up first; the present master continues until then",
                         args.node
                     );

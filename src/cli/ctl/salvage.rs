@@ -17,6 +17,7 @@ use packmaster_core::types::Epoch;
 use packmaster_proto::admin::SalvageDecision;
 use packmaster_proto::control::Rescue;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::errln;
 use packmaster_server::node::datadir::salvage::Finding;
 use packmaster_server::node::datadir::{identity, salvage};
 use packmaster_server::salvage::{Damage, Report};
@@ -91,7 +92,7 @@ fn running(client: &Client, args: &Args) -> Result<Answer, Failure> {
     let findings = members.answering.iter().filter_map(|member| member.finding.as_ref());
     let decision =
         decision(client, (chosen.id, &chosen.name), &listing.figure, findings.collect())?;
-    eprintln!("{}\nThe nodes start again, and {} salvages its file.", listing.text, chosen.name);
+    errln!("{}\nThe nodes start again, and {} salvages its file.", listing.text, chosen.name);
     members.carry_out(&chosen, &decision)?;
     let mut text = format!(
         "The cluster works again, with the salvaged file of {}; accepted loss: {}. The nodes keep their damaged files in orphans/.",

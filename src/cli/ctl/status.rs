@@ -6,6 +6,7 @@ use std::time::Duration;
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render;
 use packmaster_server::config::Output;
+use packmaster_server::terminal::Escaping;
 
 use super::Answer;
 use crate::client::{Client, Failure, understood};
@@ -25,19 +26,30 @@ pub struct Args {
     /// Print one line; exit status 0 healthy, 1 degraded, 2 unavailable, 3 no node could be reached
     #[arg(long)]
     check: bool,
+    /// Show the details of a healthy cluster too: addresses, disks, verifications, and who would take over
+    #[arg(long, conflicts_with = "check")]
+    all: bool,
 }
 
 pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
     if args.watch {
-        return watch(client, output);
+        return watch(client, args.all, output);
     }
     let (status, json) = ask(client)?;
     if args.check {
         let code = render::check_code(status.verdict);
         return Ok(Answer { text: status.summary, json, code });
     }
-    let text = render::status(&status).trim_end().to_owned();
-    Ok(Answer { text, json, code: 0 })
+    if output == Output::Json {
+        return Ok(Answer { json, ..Answer::silent() });
+    }
+    // It has colours, and none of the control characters of others. The reader may have left.
+    let _ = std::io::stdout().write_all(text(&status, args.all).as_bytes());
+    Ok(Answer::silent())
+}
+
+fn text(status: &Status, all: bool) -> String {
+    if all { render::status(status) } else { render::short_status(status) }
 }
 
 pub(super) fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failure> {
@@ -46,15 +58,15 @@ pub(super) fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failur
 }
 
 /// Runs forever and shows an unreachable cluster as such, since that is when people watch.
-fn watch(client: &Client, output: Output) -> Result<Answer, Failure> {
+fn watch(client: &Client, all: bool, output: Output) -> Result<Answer, Failure> {
     if output == Output::Table && std::io::stdout().is_terminal() {
         return super::watch::run(client);
     }
     loop {
         let printed = match (ask(client), output) {
             (Ok((_, json)), Output::Json) => try_print(&json.to_string()),
-            (Ok((status, _)), Output::Table) => try_print(&render::status(&status)),
-            (Err(failure), _) => writeln!(std::io::stderr(), "packmaster ctl: {failure}"),
+            (Ok((status, _)), Output::Table) => try_print(&text(&status, all)),
+            (Err(failure), _) => writeln!(Escaping(std::io::stderr()), "packmaster ctl: {failure}"),
         };
         if printed.is_err() {
             return Ok(Answer::silent());

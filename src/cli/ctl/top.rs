@@ -12,6 +12,7 @@ use packmaster_core::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopOb
 use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin::Top;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::errln;
 
 use super::Answer;
 use super::record::client_of;
@@ -59,7 +60,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
             match asked.join().expect("a request does not panic") {
                 Ok(top) => tops.push(top),
                 Err(why) => {
-                    eprintln!(
+                    errln!(
                         "{} is not counted: {}",
                         node.name,
                         printable(why.to_string().lines().next().unwrap_or_default())

@@ -10,6 +10,7 @@ use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::errln;
 
 use super::{Answer, POLL};
 use crate::client::{Client, Failure};
@@ -82,7 +83,7 @@ fn ask(client: &Client, row: &NodeStatus) -> Asked {
     let before = own.status().ok().and_then(|status| proved_at(&status, &row.name));
     let outcome = match own.change(Verb::Verify(admin::Verify {})) {
         Ok(reply) => {
-            eprintln!("{}: {}", row.name, reply.message);
+            errln!("{}: {}", row.name, reply.message);
             None
         }
         Err(failure) => Some(Err(failure.to_string())),
@@ -119,7 +120,7 @@ fn follow(asked: &mut [Asked], patience: Duration) {
         }
         if said.elapsed() >= every && !under_way.is_empty() {
             said = Instant::now();
-            eprintln!("{}", under_way.join(", "));
+            errln!("{}", under_way.join(", "));
         }
         std::thread::sleep(POLL);
     }

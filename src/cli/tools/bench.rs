@@ -14,6 +14,7 @@ use anyhow::{Context, Result, bail};
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
 use packmaster_server::config::{DURUS_PORT, split_list, with_port};
+use packmaster_server::{errln, outln};
 use serde_json::json;
 
 pub(crate) mod client;
@@ -109,7 +110,7 @@ pub fn run(mut args: Args) -> ExitCode {
     match bench(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("{}", error_text(&error));
+            errln!("{}", error_text(&error));
             ExitCode::FAILURE
         }
     }
@@ -316,24 +317,24 @@ fn print(args: &Args, done: &Done, seconds: f64) {
                 "max": latency.max() as f64 / 1000.0, "mean": latency.mean() / 1000.0,
             },
         });
-        println!("{result}");
+        outln!("{result}");
         return;
     }
-    println!(
+    outln!(
         "{}: {} clients on {}, objects of {} bytes, {seconds:.1} s",
         word_of(args.workload),
         args.clients,
         args.address.join(", "),
         args.size
     );
-    println!(
+    outln!(
         "{:.0} requests/s, {:.0} objects/s, {:.1} MiB/s, {} conflicts",
         rate(requests),
         rate(done.objects),
         rate(done.bytes) / f64::from(1 << 20),
         done.conflicts
     );
-    println!(
+    outln!(
         "latency in ms: median {:.3}, 90 % {:.3}, 99 % {:.3}, 99.9 % {:.3}, most {:.3}",
         at(0.5),
         at(0.9),

@@ -19,6 +19,7 @@ use std::time::{Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use clients::{Clients, Python};
+use packmaster_server::errln;
 use packmaster_server::system::fail;
 use report::{Report, StepReport, Verdict};
 use site::Site;
@@ -85,19 +86,19 @@ fn drill_and_report(args: &Args) -> Result<Verdict> {
         this_program: std::env::current_exe().context("cannot find the path of this program")?,
         old_program,
     };
-    eprintln!("Drilling a cluster of its own in {}. Ctrl-C ends it.\n", home.path().display());
+    errln!("Drilling a cluster of its own in {}. Ctrl-C ends it.\n", home.path().display());
     let mut report = take_steps(drill, &stop, args.short, durus_version);
     if report.verdict == Verdict::Failed || args.data.is_some() {
         report.directory = Some(home.keep().display().to_string());
     }
-    eprintln!();
+    errln!("");
     print(&match args.output {
         Output::Human => report.text(),
         Output::Json => serde_json::to_string(&report)?,
     });
     write!(file, "{}\n{}", report.text(), report.commands()).with_context(unwritable)?;
     let verdict = format!("{:?}", report.verdict).to_uppercase();
-    eprintln!("{verdict}. The report, with all commands that were typed, is in {}", path.display());
+    errln!("{verdict}. The report, with all commands that were typed, is in {}", path.display());
     Ok(report.verdict)
 }
 
@@ -116,9 +117,9 @@ fn take_steps(mut drill: Drill, stop: &Stop, short: bool, durus_version: String)
     let clock = Instant::now();
     let (mut steps, mut verdict) = (Vec::new(), Verdict::Passed);
     for (index, step) in STEPS.iter().enumerate() {
-        eprint!("{:2}/{} {:20} ", index + 1, STEPS.len(), step.name);
+        let _ = write!(std::io::stderr(), "{:2}/{} {:20} ", index + 1, STEPS.len(), step.name);
         let report = take_step(&mut drill, step);
-        eprintln!("{}", report.outcome());
+        errln!("{}", report.outcome());
         if let Some(error) = &report.error {
             let is_signal = stop.asked() && error == shell::INTERRUPTED;
             verdict = if is_signal { Verdict::Interrupted } else { Verdict::Failed };

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use clap::Command;
 use packmaster_core::admin::wrap;
+use packmaster_server::errln;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: source <(packmaster completions bash)")]
@@ -30,7 +31,7 @@ pub fn completions(args: CompletionsArgs, mut command: Command) -> ExitCode {
     clap_complete::generate(args.shell, &mut command, "packmaster", &mut script);
     match io::stdout().write_all(&script) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            eprintln!("packmaster completions: cannot write the script: {error}");
+            errln!("packmaster completions: cannot write the script: {error}");
             ExitCode::FAILURE
         }
         _ => ExitCode::SUCCESS,
@@ -43,7 +44,7 @@ pub fn man(ManArgs { dir }: ManArgs, command: Command) -> ExitCode {
     {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!(
+            errln!(
                 "packmaster man: cannot write to {}: {error}. Use sudo, or another directory",
                 dir.display()
             );

@@ -22,6 +22,7 @@ use packmaster_core::admin::shell::quoted;
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::disk::private;
+use packmaster_server::terminal::Escaping;
 use time::OffsetDateTime;
 use time::macros::format_description;
 
@@ -44,7 +45,7 @@ pub(crate) fn print(line: &str) {
 }
 
 pub(crate) fn try_print(line: &str) -> io::Result<()> {
-    let mut out = io::stdout().lock();
+    let mut out = Escaping(io::stdout().lock());
     writeln!(out, "{line}").and_then(|()| out.flush())
 }
 

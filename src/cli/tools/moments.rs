@@ -4,6 +4,7 @@ use anyhow::{Result, bail};
 use packmaster_core::admin::render::seconds;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::typed::{Side, moment_us};
+use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 
 /// Microseconds since 1970-01-01 UTC. A duration counts back from now.
@@ -35,7 +36,7 @@ pub(crate) fn future_us(text: &str) -> Result<u64> {
 fn repeated(text: &str, time: u64, now: u64) -> u64 {
     let (distance, side) =
         (seconds(now.abs_diff(time) / 1000), if time > now { "from now" } else { "ago" });
-    eprintln!("{text:?} means {}, which is {distance} {side}", written(time));
+    errln!("{text:?} means {}, which is {distance} {side}", written(time));
     time
 }
 

@@ -25,6 +25,7 @@ pub(super) use home::Home;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use nodes::{Node, Plan};
 use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_server::errln;
 use packmaster_server::security::Published;
 use packmaster_server::system::fail;
 use relay::Relays;
@@ -148,7 +149,7 @@ fn play(args: &Args) -> anyhow::Result<()> {
     let result = started.and_then(|()| play.run(&mut nodes));
     nodes::stop_all(&mut nodes, STOP_MAX, || stop.count() > 1);
     if result.is_err() && play.chaos.is_some() {
-        eprintln!("The logs and data of the nodes are kept in {}", home.keep().display());
+        errln!("The logs and data of the nodes are kept in {}", home.keep().display());
     }
     result
 }
@@ -337,17 +338,17 @@ impl Screen {
             self.bar.tick();
         } else if self.shown != gist {
             self.shown = gist.to_owned();
-            eprintln!("{line}");
+            errln!("{line}");
         }
     }
 
     fn event(&self, text: &str) {
-        self.bar.suspend(|| eprintln!("{text}"));
+        self.bar.suspend(|| errln!("{text}"));
     }
 
     fn done(&self, text: &str) {
         self.bar.finish_and_clear();
-        eprintln!("{text}");
+        errln!("{text}");
     }
 }
 

@@ -18,6 +18,7 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::{PEER_PORT, split_list, with_port};
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::errln;
 use packmaster_server::security::{SecurityError, TlsOption};
 use remote::Remote;
 use serde_json::json;
@@ -168,9 +169,9 @@ pub fn run(mut args: Args) -> ExitCode {
     let is_diverged = matches!(failure, Failure::Replica(ReplicaError::Diverged(_)));
     match &failure {
         // Its cause has been printed as soon as it was known.
-        Failure::Advised { advice, .. } => eprintln!("{advice}"),
-        _ if is_diverged => eprintln!("packmaster replicate: {failure}\n{unchanged}"),
-        _ => eprintln!("packmaster replicate: {failure}"),
+        Failure::Advised { advice, .. } => errln!("{advice}"),
+        _ if is_diverged => errln!("packmaster replicate: {failure}\n{unchanged}"),
+        _ => errln!("packmaster replicate: {failure}"),
     }
     if output == Output::Json {
         let outcome = if is_diverged { "diverged" } else { "failed" };

@@ -13,6 +13,7 @@ use anyhow::Result;
 use indicatif::ProgressBar;
 use packmaster_core::shelf::{End, Found, Progress, Scan};
 use packmaster_core::storage::DiskFile;
+use packmaster_server::errln;
 use past::At;
 
 use crate::tools::{error_text, progress_bar};
@@ -134,7 +135,7 @@ pub fn run(args: Args) -> ExitCode {
             // The reader has closed the pipe (`| head`).
             Some(io::ErrorKind::BrokenPipe) => ExitCode::SUCCESS,
             _ => {
-                eprintln!("{}", error_text(&error));
+                errln!("{}", error_text(&error));
                 ExitCode::FAILURE
             }
         },

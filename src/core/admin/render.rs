@@ -10,6 +10,7 @@ use super::certificate::expiry_text;
 use super::generations::Generations;
 use super::history::{Decision, History};
 use super::model::{NodeStatus, PackNode, PackStatus, Status, Verdict};
+use super::shell::printable;
 use super::words::NodeRole;
 use super::{glance, wrap};
 pub use crate::policy::disk_space::bytes;
@@ -141,8 +142,7 @@ fn versions(status: &Status) -> String {
     if known().all(|node| known().all(|other| other.version == node.version)) {
         return String::new();
     }
-    let each =
-        known().map(|node| format!("{} {}", node.name, super::shell::printable(&node.version)));
+    let each = known().map(|node| format!("{} {}", node.name, printable(&node.version)));
     format!("mixed   versions: {}\n", each.collect::<Vec<_>>().join(", "))
 }
 
@@ -170,16 +170,10 @@ pub fn members(status: &Status) -> Table {
         let disk = node.disk_id.as_deref().and_then(|id| id.get(..8)).unwrap_or("-");
         let priority = if node.may_be_master { node.priority.to_string() } else { "never".into() };
         let id = node.id.to_string();
-        table.add_row([
-            name.as_str(),
-            &id,
-            disk,
-            role,
-            &priority,
-            &addresses.peer,
-            &addresses.durus,
-            state,
-        ]);
+        table.add_row(
+            [name.as_str(), &id, disk, role, &priority, &addresses.peer, &addresses.durus, state]
+                .map(printable),
+        );
     }
     table
 }

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use super::single::{self, Single};
 use super::{Config, EXAMPLE, Finding, Host};
 use crate::system::fail;
+use crate::{errln, outln};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -46,9 +47,9 @@ pub fn run(args: Args) -> ExitCode {
                 let mut wrong = false;
                 for finding in findings {
                     match finding {
-                        Finding::Odd(text) => println!("{}: note: {text}", file.display()),
+                        Finding::Odd(text) => outln!("{}: note: {text}", file.display()),
                         Finding::Wrong(text) => {
-                            eprintln!("packmaster: {}: {text}", file.display());
+                            errln!("packmaster: {}: {text}", file.display());
                             wrong = true;
                         }
                     }
@@ -62,7 +63,7 @@ pub fn run(args: Args) -> ExitCode {
                     None => format!("{name} ({}) of cluster {cluster} with {count} members", me.id),
                     Some(_) => format!("{name} of cluster {cluster}, at {}", me.peer),
                 };
-                println!("{}: valid; node {what}", file.display());
+                outln!("{}: valid; node {what}", file.display());
                 ExitCode::SUCCESS
             }
             Err(error) => fail("packmaster", error),

@@ -43,6 +43,7 @@ use super::server::{
 use super::starting::Starting;
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
 use crate::disk::HashBehind;
+use crate::errln;
 use crate::net::activation::{ActivationError, Passed};
 use crate::net::admission::Admission;
 use crate::net::certificate::CertificateWatch;
@@ -118,7 +119,7 @@ pub fn run(args: Args) -> ExitCode {
     let (passed, logging, config) = match begun {
         Ok(all) => all,
         Err(error) => {
-            eprintln!("packmaster: {error}");
+            errln!("packmaster: {error}");
             systemd::status(&format!("cannot start: {error}"));
             return ExitCode::FAILURE;
         }
@@ -141,7 +142,7 @@ pub fn run(args: Args) -> ExitCode {
             systemd::status(&format!("cannot start: {error}"));
             // Neither a terminal nor systemd's journal shows the log file.
             if has_log_file {
-                eprintln!("packmaster: cannot start: {error}");
+                errln!("packmaster: cannot start: {error}");
             }
             ExitCode::FAILURE
         }
@@ -154,7 +155,7 @@ pub fn run(args: Args) -> ExitCode {
 fn start_again(program: &Path, has_passed: bool) -> ExitCode {
     if !has_passed {
         let error = process::Command::new(program).args(std::env::args_os().skip(1)).exec();
-        eprintln!("packmaster: cannot start again by itself: {error}. Start this node again");
+        errln!("packmaster: cannot start again by itself: {error}. Start this node again");
     }
     ExitCode::FAILURE
 }

@@ -13,6 +13,7 @@ use super::peers::join;
 use super::server::runtime;
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
+use crate::outln;
 use crate::runtime::run_loop::Clock;
 use crate::system::fail;
 
@@ -39,7 +40,7 @@ pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
         Ok(()) => {
             let sets: String =
                 overrides.iter().map(|it| format!(" --set {}", quoted(it))).collect();
-            println!(
+            outln!(
                 "The cluster is formed. Start its first node, with systemd or with: packmaster node --config {}{sets}\n\
                  Then start the others. `packmaster ctl status` shows the command that adds each one.",
                 quoted(&config.to_string_lossy())

@@ -39,6 +39,7 @@ use crate::node::peers::hello::HelloError;
 use crate::node::recording::end_on_panic;
 use crate::node::server;
 use crate::node::server::{BUSY_POLL_US, Inlet};
+use crate::outln;
 use crate::runtime::reactor::InputSender;
 use crate::runtime::run_loop::{Clock, Machine, Outlet};
 use crate::runtime::systemd::Watchdog;
@@ -198,7 +199,7 @@ fn try_out(
     let reached = runtime.block_on(dialer.reach_any(&nodes, &trial.origin, trial.may_be_down));
     runtime.shutdown_background();
     reached.map_err(ProxyError::NoNode)?;
-    println!("{}", trial.answer(config));
+    outln!("{}", trial.answer(config));
     Ok(())
 }
 

@@ -15,6 +15,8 @@ use packmaster_core::proxy::{CacheStatus, NodeStatus};
 
 use super::monitor::{RELOAD, Report, SOCKET_PREFIX};
 use crate::config::Output;
+use crate::errln;
+use crate::terminal::Escaping;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const RELOADED_WITHIN: Duration = Duration::from_secs(20);
@@ -32,8 +34,8 @@ pub fn run(address: Option<&str>, output: Output) -> ExitCode {
         Output::Table => Vec::from_iter(reports.iter().map(text)).join("\n"),
     };
     // The reader may have closed the pipe.
-    let _ = io::stdout().write_all(text.as_bytes());
-    errors.iter().for_each(|why| eprintln!("packmaster proxy status: {why}"));
+    let _ = Escaping(io::stdout()).write_all(text.as_bytes());
+    errors.iter().for_each(|why| errln!("packmaster proxy status: {why}"));
     ExitCode::from(u8::from(!errors.is_empty() || reports.iter().any(|it| !it.status.ready)))
 }
 
@@ -41,11 +43,11 @@ pub fn reload(address: Option<&str>) -> ExitCode {
     let (found, mut errors) = find(address);
     for (Report { pid, status, .. }, stream) in found {
         if status.draining {
-            eprintln!("process {pid} is draining, and stays as it is");
+            errln!("process {pid} is draining, and stays as it is");
             continue;
         }
         match reload_one(pid, status.ready, stream) {
-            Ok(it) => eprintln!(
+            Ok(it) => errln!(
                 "process {pid} is reloaded: version {}, {}{}",
                 printable(&it.version),
                 clients(it.status.clients),
@@ -58,7 +60,7 @@ pub fn reload(address: Option<&str>) -> ExitCode {
             Err(why) => errors.push(format!("process {pid} {why}")),
         }
     }
-    errors.iter().for_each(|why| eprintln!("packmaster proxy reload: {why}"));
+    errors.iter().for_each(|why| errln!("packmaster proxy reload: {why}"));
     ExitCode::from(u8::from(!errors.is_empty()))
 }
 

@@ -11,6 +11,7 @@ use super::lists::LISTS;
 use super::revoke::{Owner, made};
 use super::{Authority, DAY, Files, Made, Role, SecurityError, certificate_of};
 use crate::system::fail;
+use crate::terminal::Escaping;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -106,7 +107,7 @@ pub fn run(args: Args) -> ExitCode {
     match done {
         Ok(text) => {
             // The reader may have closed the pipe.
-            let _ = writeln!(std::io::stdout(), "{text}");
+            let _ = writeln!(Escaping(std::io::stdout()), "{text}");
             ExitCode::SUCCESS
         }
         Err(error) => fail("packmaster cert", error),

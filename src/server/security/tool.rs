@@ -1,5 +1,6 @@
 //! The side of tools that connect to a peer port, such as `ctl`.
 
+use crate::errln;
 use std::convert::Infallible;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -32,7 +33,7 @@ impl TlsOption {
         if let Some((keys, directory)) = credentials.0.as_ref().zip(self.directory())
             && let Some(warning) = keys.expiry_warning()
         {
-            eprintln!("warning: the certificate in {} {warning}", directory.display());
+            errln!("warning: the certificate in {} {warning}", directory.display());
         }
         Ok(credentials)
     }

@@ -30,6 +30,7 @@ use tail::Tail;
 
 use super::lock;
 use crate::config::{Log, LogFormat};
+use crate::terminal::escaped;
 
 /// Number of records that can wait to be written.
 const QUEUE_MAX: usize = 8192;
@@ -236,6 +237,18 @@ impl Drain for Writer {
         let json = line.json() + "\n";
         // A line that cannot be written, as on a full disk, is still there for `ctl log`.
         let _ = match &self.format {
+            Format::Text(text) if line.needs_escaping() => {
+                let fixed = slog::RecordStatic {
+                    location: record.location(),
+                    tag: record.tag(),
+                    level: record.level(),
+                };
+                let message = escaped(&line.message(), &[]).into_owned();
+                text.log(
+                    &Record::new(&fixed, &format_args!("{message}"), slog::b!()),
+                    &slog::o!().into(),
+                )
+            }
             Format::Text(text) => text.log(record, values),
             Format::Json(out) => lock(out).write_all(json.as_bytes()),
         };

@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::{Content, Status};
+use packmaster_server::errln;
 
 use crate::client::Client;
 
@@ -35,7 +36,7 @@ pub(super) fn wait(client: &Client) -> Waited {
                     return Waited::Stays(way_on(content));
                 }
                 if last.replace(content).is_none() {
-                    eprintln!(
+                    errln!(
                         "the file is damaged: waiting for its repair, or for a pack that removes the damage"
                     );
                 }

@@ -10,6 +10,7 @@ use packmaster_core::admin::words::NodeRole;
 use packmaster_core::raft::BUSY;
 use packmaster_proto::admin::admin_request::Verb as Request;
 use packmaster_proto::admin::{AdminReply, TryAgain};
+use packmaster_server::errln;
 
 use super::{SHOW_EVERY, has_its_role};
 use crate::client::{Client, Failure, accepted};
@@ -47,7 +48,7 @@ pub(super) fn request(
             return Err(Failure::Refused(why));
         }
         if !was_calm && !shown && began.elapsed() >= SHOW_EVERY {
-            eprintln!("not yet, trying again for up to {} s: {why}", client.timeout().as_secs());
+            errln!("not yet, trying again for up to {} s: {why}", client.timeout().as_secs());
             shown = true;
         }
         std::thread::sleep(POLL);

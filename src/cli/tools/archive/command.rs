@@ -8,6 +8,7 @@ use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_core::shelf::{Found, Progress, Scan};
 use packmaster_server::disk::HashBehind;
+use packmaster_server::errln;
 use serde_json::json;
 
 use super::choice::{Whole, whole_part};
@@ -89,7 +90,7 @@ pub fn run(verb: Verb) -> ExitCode {
         (Ok(found), Output::Text) => print(&as_text(found, place, reads_all)),
         (Ok(found), Output::Json) => print(&as_json(found, reads_all).to_string()),
         (Err(why), output) => {
-            eprintln!("packmaster archive {name}: {why}");
+            errln!("packmaster archive {name}: {why}");
             if output == Output::Json {
                 print(&json!({"outcome": "failed", "message": why}).to_string());
             }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use packmaster_core::node::REMOVED;
 use packmaster_server::config::{RawConfig, RawMember, RawTls};
+use packmaster_server::errln;
 use packmaster_server::runtime::whereabouts::{IN_PLAYGROUND, PLAYGROUND_RESTARTS};
 use packmaster_server::security::{Authority, DAY, Files, Role, SecurityError, certificate_of};
 use rustix::process::{Pid, Signal, kill_process};
@@ -312,7 +313,7 @@ pub fn stop_all(nodes: &mut [Node], within: Duration, hurry: impl Fn() -> bool) 
     }
     for node in nodes {
         if node.is_alive() {
-            eprintln!(
+            errln!(
                 "{} did not stop and was killed (see {})",
                 node.plan.name,
                 node.plan.log.display()

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
 use packmaster_core::replica::{Provenance, Replica, ReplicaError};
+use packmaster_server::errln;
 use packmaster_server::system::lock;
 
 use super::Failure;
@@ -96,7 +97,7 @@ impl Archiver {
                 Some(Next::Retired(number, update)) => {
                     match self.write(&update, Duration::MAX) {
                         Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
-                            eprintln!(
+                            errln!(
                                 "{}: a file from before a pack is left out: {error}",
                                 self.place
                             );
@@ -119,7 +120,7 @@ impl Archiver {
     fn write(&mut self, update: &Update, idle: Duration) -> Result<bool, WriteError> {
         let written = self.writer.update(update, idle.as_micros().try_into().unwrap_or(u64::MAX));
         for remark in self.writer.take_remarks() {
-            eprintln!("{}: {remark}", self.place);
+            errln!("{}: {remark}", self.place);
         }
         *lock(&self.handover.archived) = self.writer.archived();
         let Written::Added(bytes) = written? else { return Ok(false) };
@@ -129,13 +130,13 @@ impl Archiver {
 
     /// Reports the bytes that were added since the last time.
     pub fn tell_added(&mut self) {
-        eprintln!("{}: {} added", self.place, HumanBytes(std::mem::take(&mut self.added)));
+        errln!("{}: {} added", self.place, HumanBytes(std::mem::take(&mut self.added)));
     }
 
     /// Prints the cause of an error.
     pub(super) fn failure(&self, error: &WriteError) -> Failure {
         let why = format!("{}: {error}", self.place);
-        eprintln!("packmaster replicate: {why}");
+        errln!("packmaster replicate: {why}");
         let advice = match error {
             WriteError::NeedsRebase(_) => format!(
                 "The replica was not archived. If the source was rolled back on purpose, let it begin a new timeline; \
@@ -200,7 +201,7 @@ impl Archiver {
         if last.replace(kind.clone()) != Some(kind)
             && let Failure::Advised { advice, .. } = self.failure(error)
         {
-            eprintln!("{advice}");
+            errln!("{advice}");
         }
     }
 }

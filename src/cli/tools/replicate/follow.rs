@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use packmaster_core::replica::{
     Provenance, Replica, ReplicaError, Report, Shared, SourceError, Way, locked,
 };
+use packmaster_server::errln;
 use packmaster_server::runtime::backoff::Backoff;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::{flag, low_level};
@@ -96,7 +97,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
         }
     };
     if let Some(archive) = &archive {
-        eprintln!(
+        errln!(
             "packmaster replicate: updating the archive a last time; another signal ends this at once"
         );
         archive.waiting.call(Call::Last);
@@ -162,7 +163,7 @@ impl Follower {
         };
         let round = self.replica.round(&source);
         if let Some(remark) = self.replica.take_remark() {
-            eprintln!("packmaster replicate: {remark}");
+            errln!("packmaster replicate: {remark}");
         }
         let said = locked(&source).provenance();
         self.on_in_step(&round?, said, current);
@@ -192,7 +193,7 @@ impl Follower {
         {
             let [before, now] =
                 [before, now].map(|name| packmaster_core::admin::shell::printable(&name));
-            eprintln!(
+            errln!(
                 "packmaster replicate: {before} provides no current copy; following {now} instead"
             );
         }
@@ -213,7 +214,7 @@ impl Follower {
     fn on_lost(&mut self, why: &str) {
         self.lag.lost();
         if self.pause.is_none() {
-            eprintln!("packmaster replicate: {why}; retrying until the source answers");
+            errln!("packmaster replicate: {why}; retrying until the source answers");
         }
         // The round may have come some way. The next one reports an error.
         if self.archive.is_some() && self.replica.load().is_ok() {

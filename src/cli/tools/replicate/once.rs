@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{Replica, ReplicaError, Report, Shared, SourceError, Way, locked};
+use packmaster_server::errln;
 use packmaster_server::system::lock;
 
 use super::archiving::Archiver;
@@ -26,7 +27,7 @@ pub(super) fn run(
         None => copy(args, &mut replica),
     };
     if let Some(remark) = replica.take_remark() {
-        eprintln!("packmaster replicate: {remark}");
+        errln!("packmaster replicate: {remark}");
     }
     let (source, report) = match copied {
         Ok(copied) => copied,
@@ -74,7 +75,7 @@ fn copy(args: &Args, replica: &mut Replica) -> Result<(Shared, Report), Failure>
 fn no_majority(args: &Args, causes: &str) -> Failure {
     let unarchived = if args.archive.is_some() { " and is therefore not archived" } else { "" };
     let why = format!("no node provides a current copy ({causes})");
-    eprintln!("packmaster replicate: {why}");
+    errln!("packmaster replicate: {why}");
     let advice = format!(
         "Try again when a majority of the nodes runs. If that cannot be had, take what one running node holds, which \
          may be old{unarchived}:\nnext: {}",
@@ -85,10 +86,10 @@ fn no_majority(args: &Args, causes: &str) -> Failure {
 
 fn restore(args: &Args, place: &str, replica: &mut Replica) -> Result<(Shared, Report), Failure> {
     let reader = read_archive(args, place).map_err(ReplicaError::from)?;
-    match archive::restore(&reader, replica, &mut |why| eprintln!("packmaster replicate: {why}")) {
+    match archive::restore(&reader, replica, &mut |why| errln!("packmaster replicate: {why}")) {
         Ok(report) => {
             if let Some(remark) = lock(&reader).remark() {
-                eprintln!("packmaster replicate: {remark}");
+                errln!("packmaster replicate: {remark}");
             }
             Ok((reader, report))
         }

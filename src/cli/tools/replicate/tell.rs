@@ -6,6 +6,7 @@ use indicatif::{HumanBytes, HumanDuration};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::replica::{Provenance, Report, Way};
+use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 use serde_json::json;
 
@@ -18,10 +19,7 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
     let newest = report.newest;
     let time = newest.and_then(|(_, time_us)| rfc3339(time_us));
     if let Some(said) = stale {
-        eprintln!(
-            "packmaster replicate: {}",
-            warning(said, newest.map_or(0, |(_, time_us)| time_us))
-        );
+        errln!("packmaster replicate: {}", warning(said, newest.map_or(0, |(_, time_us)| time_us)));
     }
     if args.output == Output::Json {
         let (way, kept) = match &report.way {
@@ -65,22 +63,21 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
         took.as_secs_f64(),
     ));
     if report.way == Way::Ahead && !args.allow_stale {
-        eprintln!(
+        errln!(
             "if the source was put back on purpose, take its state, and keep the present replica beside it:\nnext: {}",
             command_with("--rebase")
         );
     }
     if report.unfinished > 0 && !args.follow {
-        eprintln!(
+        errln!(
             "the last {} bytes of {} are an incomplete transaction and were not copied: a server is writing it, or \
              was interrupted",
-            report.unfinished, args.source
+            report.unfinished,
+            args.source
         );
     }
     if let Some(cut) = &report.cut {
-        eprintln!(
-            "the end of the replica had other bytes than its source, which are kept as {cut}"
-        );
+        errln!("the end of the replica had other bytes than its source, which are kept as {cut}");
     }
 }
 

@@ -12,6 +12,7 @@ use std::time::Instant;
 use packmaster_core::replica::Held;
 use packmaster_core::storage::Disk;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::errln;
 use packmaster_server::system::{lock, with_suffix};
 
 use crate::tools::archive::Update;
@@ -108,7 +109,7 @@ impl Waiting {
             .then(|| state.retired.pop_front())
             .flatten()
         {
-            eprintln!(
+            errln!(
                 "packmaster replicate: too many files from before packs wait for the archive, so the oldest is given \
                  up: the archive may have a gap"
             );

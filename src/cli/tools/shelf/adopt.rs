@@ -8,6 +8,7 @@ use packmaster_core::shelf::{Adopted, Shelf, ShelfError, Torn};
 use packmaster_core::storage::Disk;
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::{errln, outln};
 
 use crate::tools::place;
 
@@ -20,10 +21,10 @@ pub fn adopt(file: &Path, cut_torn: bool) -> Result<()> {
         Err(ShelfError::Torn { offset, len, .. }) if cut_torn => {
             let keep_as = format!("{name}.torn-{offset}");
             Shelf::cut_torn(&disk, name, &Torn { offset, len }, &keep_as)?;
-            eprintln!("{len} bytes from offset {offset} on were cut off and kept as {keep_as}");
+            errln!("{len} bytes from offset {offset} on were cut off and kept as {keep_as}");
             match shelf::adopt(&disk, name) {
                 Err(ShelfError::AlreadyChained { .. }) => {
-                    println!("{name}: cut; the file already has its chain");
+                    outln!("{name}: cut; the file already has its chain");
                     return Ok(());
                 }
                 adopted => adopted?,
@@ -32,13 +33,13 @@ pub fn adopt(file: &Path, cut_torn: bool) -> Result<()> {
         adopted => adopted?,
     };
     let Adopted { generation, tip, base_objects, plain_transactions } = adopted;
-    println!(
+    outln!(
         "{name}: adopted as generation {generation}: base hash {}, {base_objects} objects in the base and \
          {plain_transactions} transactions of stock Durus below it",
         tip.chain
     );
     if tip.seq != Seq(0) {
-        eprintln!(
+        errln!(
             "From seq {} on its history differs from that of its old cluster: use it only to start a new cluster.",
             tip.seq
         );

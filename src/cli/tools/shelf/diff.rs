@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use anyhow::Result;
 use packmaster_core::pack::layout::Objects;
 use packmaster_core::types::Oid;
+use packmaster_server::errln;
+use packmaster_server::terminal::Escaping;
 use serde_json::json;
 
 use super::Output;
@@ -50,9 +52,9 @@ pub fn diff(args: &Args) -> Result<()> {
     let mut old = past::open(&args.old, &args.at)?;
     let mut new = past::open(args.new.as_ref().unwrap_or(&args.old), &At::default())?;
     if args.output == Output::Table {
-        eprintln!("from {} to {}", past::describe(&old), past::describe(&new));
+        errln!("from {} to {}", past::describe(&old), past::describe(&new));
     }
-    let mut out = io::BufWriter::new(io::stdout().lock());
+    let mut out = Escaping(io::BufWriter::new(io::stdout().lock()));
     let mut classes: BTreeMap<String, [u64; 3]> = BTreeMap::new();
     compare(&mut old, &mut new, &mut |oid, change, class| {
         classes.entry(class.clone()).or_default()[change as usize] += 1;

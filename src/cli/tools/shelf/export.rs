@@ -12,6 +12,7 @@ use packmaster_core::pack::{Build, Built, Job, JobOutcome, Step};
 use packmaster_core::storage::view::{Beginning, WithFile};
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::outln;
 
 use super::past::{self, At};
 use crate::tools::destination::check_new_file;
@@ -38,7 +39,7 @@ pub fn export(args: &Args) -> Result<()> {
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let built = write(&Beginning::of(file, objects.reached().end), &disk, name)
         .with_context(|| format!("export {}", args.file.display()))?;
-    println!(
+    outln!(
         "{dest}: {}, a plain Durus file of {}; left out {} objects that nothing refers to",
         HumanBytes(built.base_len),
         past::describe(&objects),

@@ -19,6 +19,7 @@ use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_core::types::Oid;
 use packmaster_server::config::host_and_port;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::{errln, outln};
 use roaring::RoaringTreemap;
 
 use super::export::{finish, part};
@@ -52,7 +53,7 @@ pub fn import(args: &Args) -> Result<()> {
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let built =
         write(&args.source, &disk, name).with_context(|| format!("import {}", args.source))?;
-    println!("{dest}: a plain Durus file, {}", HumanBytes(built.base_len));
+    outln!("{dest}: a plain Durus file, {}", HumanBytes(built.base_len));
     Ok(())
 }
 
@@ -170,7 +171,7 @@ fn from_dfs20(mut file: BufReader<File>, to: &mut Loose) -> Result<()> {
         transaction.push((oid.context("a record has no oid")?, record.clone()));
     }
     if !transaction.is_empty() || at < end {
-        eprintln!("the source ends with an incomplete transaction, which is left out");
+        errln!("the source ends with an incomplete transaction, which is left out");
     }
     Ok(())
 }

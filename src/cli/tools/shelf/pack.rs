@@ -15,6 +15,7 @@ use packmaster_core::pack::Build;
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::{errln, outln};
 
 use super::export::run;
 use crate::tools::place;
@@ -37,7 +38,7 @@ pub(super) fn pack(file: &Path) -> Result<()> {
     let built = run(Build::whole(name.to_owned(), fresh.clone()), &disk)
         .inspect_err(|_| _ = disk.remove(&fresh))?;
     let kept = take_the_name(&disk, dir, name, &fresh)?;
-    println!(
+    outln!(
         "{name}: packed in {:.2} s: {} became {}, {} objects removed; generation {}, base hash {}; the old file is \
          {kept}",
         began.elapsed().as_secs_f64(),
@@ -55,7 +56,7 @@ pub(super) fn pack(file: &Path) -> Result<()> {
 fn take_the_name(disk: &PosixDisk, dir: &Path, name: &str, fresh: &str) -> Result<String> {
     let kept = format!("{name}.prepack");
     match fs::remove_file(dir.join(&kept)) {
-        Ok(()) => eprintln!("replacing {kept} of an earlier pack"),
+        Ok(()) => errln!("replacing {kept} of an earlier pack"),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error).with_context(|| format!("replace {kept}")),
     }

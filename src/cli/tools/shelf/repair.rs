@@ -12,6 +12,7 @@ use packmaster_core::storage::kept::Kept;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::{Disk, DiskFile, kept};
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::outln;
 
 use crate::tools::{open_read_only, place};
 
@@ -59,19 +60,20 @@ pub fn repair(args: &Args) -> Result<()> {
         _ => error.into(),
     })?;
     if written.is_empty() && cut.is_none() {
-        println!("{shown}: there is nothing to repair");
+        outln!("{shown}: there is nothing to repair");
         return Ok(());
     }
     for range in &written {
-        println!("{shown}: repaired {} bytes at offset {}", range.end - range.start, range.start);
+        outln!("{shown}: repaired {} bytes at offset {}", range.end - range.start, range.start);
     }
     if let Some(cut) = cut {
-        println!(
+        outln!(
             "{shown}: cut off an incomplete transaction of {} bytes at offset {}",
-            cut.len, cut.offset
+            cut.len,
+            cut.offset
         );
     }
-    println!("{shown}: the file is intact now; the old bytes are kept in: {}", kept.join(" "));
+    outln!("{shown}: the file is intact now; the old bytes are kept in: {}", kept.join(" "));
     Ok(())
 }
 
@@ -84,7 +86,7 @@ fn restore_kept(disk: &dyn Disk, kept: &Kept, copy: &Arc<dyn DiskFile>, shown: &
         })?;
     match merged {
         Merged::Whole(restored) => {
-            println!(
+            outln!(
                 "{shown}: restored up to seq {} with {piece}; the node takes the result when it starts",
                 restored.tip.seq
             );

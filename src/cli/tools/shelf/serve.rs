@@ -20,6 +20,7 @@ use packmaster_core::durus::{Limits, wire};
 use packmaster_core::pack::layout::Objects;
 use packmaster_core::types::Oid;
 use packmaster_server::system::lock;
+use packmaster_server::{errln, outln};
 
 use super::past::{self, At};
 
@@ -55,7 +56,7 @@ pub fn serve(args: &Args) -> Result<()> {
 /// Reports what is served and where, and serves it until the process ends.
 pub fn run(listener: &TcpListener, objects: Objects, whose: &str) -> Result<()> {
     let (what, address) = (past::describe(&objects), listener.local_addr()?);
-    println!("{whose} as of {what}, read-only, at {address}");
+    outln!("{whose} as of {what}, read-only, at {address}");
     accept(listener, objects)
 }
 
@@ -68,11 +69,11 @@ fn accept(listener: &TcpListener, objects: Objects) -> Result<()> {
         let served = served.clone();
         let serving = thread::Builder::new().name("client".to_owned()).spawn(move || {
             if let Err(error) = answer(&served, stream) {
-                eprintln!("lost the client at {from}: {error}");
+                errln!("lost the client at {from}: {error}");
             }
         });
         if let Err(error) = serving {
-            eprintln!("too many clients: {error}");
+            errln!("too many clients: {error}");
         }
     }
 }
@@ -91,7 +92,7 @@ fn answer(served: &Served, mut stream: TcpStream) -> io::Result<()> {
                 if !data.is_empty() {
                     told.put_u8(INVALID);
                     if !served.has_refused.swap(true, Ordering::Relaxed) {
-                        eprintln!(
+                        errln!(
                             "a client tried to commit and got a conflict as its answer: this server is read-only"
                         );
                     }

@@ -16,6 +16,8 @@ use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile};
 use packmaster_core::types::{Chain, Oid, Seq};
 use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::errln;
+use packmaster_server::terminal::Escaping;
 
 use super::past::{self, At, class_of};
 use super::proof::{Bad, Proved, prove};
@@ -138,11 +140,11 @@ fn judge(scan: &Scan, end: &End) -> (String, Option<Next>) {
 pub fn verify(args: &Args) -> Result<u8> {
     let Args { file: path, restore_check } = args;
     let file = open_read_only(path)?;
-    let mut out = io::stdout().lock();
+    let mut out = Escaping(io::stdout().lock());
     let Examined { verdict, state, next } = match examined(&file, &progress_bar()) {
         Err(error) => match error.downcast_ref() {
             Some(ShelfError::Corrupt { offset, seq, .. }) => {
-                eprintln!("{}", error_text(&error));
+                errln!("{}", error_text(&error));
                 tell_damage(path, &file, (*offset, *seq), &mut out)?;
                 return Ok(DAMAGED);
             }

@@ -9,6 +9,7 @@ use time::OffsetDateTime;
 use time::macros::format_description;
 
 use super::rooms;
+use crate::terminal::escaped;
 
 /// Fields may be added, but never changed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,15 +50,13 @@ impl Line {
     }
 
     pub fn json(&self) -> String {
-        serde_json::to_string(self).expect("a line is always representable")
+        escaped(&serde_json::to_string(self).expect("a line is always representable"), &[])
+            .into_owned()
     }
-}
 
-/// For a terminal. Texts may come from clients, so control characters are replaced.
-impl fmt::Display for Line {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Line { ts, level, node, room, msg, .. } = self;
-        let mut text = format!("{ts:.23}Z {node} {level:<7} {room:<11} {msg}");
+    /// The message with its fields, not escaped.
+    pub(super) fn message(&self) -> String {
+        let mut text = self.msg.clone();
         for (key, value) in &self.fields {
             text += &match value {
                 Value::String(word) if !word.contains(' ') => format!(" {key}={word}"),
@@ -66,7 +65,23 @@ impl fmt::Display for Line {
         }
         text.extend(self.trace.iter().map(|id| format!(" trace={id}")));
         text.extend(self.suppressed.map(|count| format!(" suppressed={count}")));
-        f.write_str(&text.replace(char::is_control, "?"))
+        text
+    }
+
+    pub(super) fn needs_escaping(&self) -> bool {
+        let mut texts = self.fields.values().filter_map(Value::as_str).chain([self.msg.as_str()]);
+        texts.any(|text| escaped(text, &[]) != text)
+    }
+}
+
+/// For a terminal.
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Line { ts, level, node, room, .. } = self;
+        f.write_str(&escaped(
+            &format!("{ts:.23}Z {node} {level:<7} {room:<11} {}", self.message()),
+            &[],
+        ))
     }
 }
 

@@ -1,0 +1,79 @@
+//! The edge to terminals and logs. Texts may come from clients, other nodes or files, and control characters in them could command a
+//! terminal. All text leaves the process through [`escaped`]; the crates deny `println!`.
+
+use std::borrow::Cow;
+use std::io::{self, Write};
+
+/// The text with control characters, and those that reorder a line, written as JSON does. So JSON keeps its meaning. The characters
+/// in `kept` stay.
+pub fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
+    let is_unsafe = |c: char| {
+        (c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
+            && !kept.contains(&c)
+    };
+    if !text.contains(is_unsafe) {
+        return text.into();
+    }
+    text.chars()
+        .map(|c| if is_unsafe(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() })
+        .collect::<String>()
+        .into()
+}
+
+/// Escapes all but newlines and tabs. Each write must be whole characters, so a buffer belongs inside.
+pub struct Escaping<W>(pub W);
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(escaped(&String::from_utf8_lossy(bytes), &['\n', '\t']).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Writes a line in one piece. A reader that has left, such as `head`, is no error.
+pub fn write_line(to: impl Write, line: std::fmt::Arguments<'_>) {
+    let _ = Escaping(to).write_all(format!("{line}\n").as_bytes());
+}
+
+/// In place of `println!`.
+#[macro_export]
+macro_rules! outln {
+    ($($format:tt)+) => { $crate::terminal::write_line(std::io::stdout(), format_args!($($format)+)) };
+}
+
+/// In place of `eprintln!`.
+#[macro_export]
+macro_rules! errln {
+    ($($format:tt)+) => { $crate::terminal::write_line(std::io::stderr(), format_args!($($format)+)) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_text_passes_with_a_control_character_and_json_keeps_its_meaning() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..10_000 {
+            let mut any = || {
+                let range = ['\0'..='\u{a0}', '\u{2020}'..='\u{2070}', '\0'..=char::MAX]
+                    [random.usize(..3)]
+                .clone();
+                random.char(range)
+            };
+            let text: String = std::iter::repeat_with(&mut any).take(12).collect();
+            let line = escaped(&text, &[]);
+            assert!(!line.contains(|c: char| c.is_control() || c == '\u{202e}'), "{line:?}");
+            let mut out = Escaping(Vec::new());
+            serde_json::to_writer(&mut out, &text).unwrap();
+            let json = String::from_utf8(out.0).unwrap();
+            assert!(!json.contains(char::is_control), "{json:?}");
+            assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
+        }
+        assert_eq!(escaped("é\x1b[31m\n", &['\n']), "é\\u001b[31m\n");
+    }
+}
