@@ -214,3 +214,18 @@ impl From<NodeId> for u64 {
 pub fn parse_bytes(text: &str) -> Option<u64> {
     crate::typed::bytes(text).ok()
 }
+
+/// "17 B", "1.5 MiB".
+pub fn bytes_text(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
+    if bytes < 1024 {
+        return format!("{bytes} B");
+    }
+    let mut value = bytes as f64 / 1024.0;
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    format!("{value:.1} {}", UNITS[unit])
+}

@@ -8,7 +8,7 @@ use serde_json::Value;
 /// Each stage, and the message in the log with which it ends. The last one ends with the pause.
 pub const STAGES: [(&str, &str); 6] = [
     ("the kernel ends the process", "connection lost"),
-    ("its port refuses", "cannot connect"),
+    ("voters cannot connect to it", "cannot connect"),
     ("Raft: votes if needed, Fence", "decision: fence"),
     ("promises, Raft: Elect", "decision: elect"),
     ("epoch start", "open: serving as master"),

@@ -3,7 +3,7 @@
 use super::model::{NodeStatus, Status, Verdict};
 use super::render::{milliseconds, seconds};
 use super::shell::printable;
-use super::summary::{is_alone, is_majority_damaged};
+use super::summary::{is_alone, is_majority_damaged, learners_apart};
 use super::words::NodeRole;
 use super::wrap::split_advice;
 use crate::replication::quorum::Durability;
@@ -21,7 +21,15 @@ pub fn headline(status: &Status, width: usize) -> String {
         Verdict::Degraded => ("DEGRADED", "Type"),
         Verdict::Unavailable => ("UNAVAILABLE", "Type"),
     };
-    let verdict = format!("{verdict}, {}.", data(status));
+    let apart = learners_apart(status).filter(|_| status.verdict != Verdict::Unavailable);
+    if let Some(apart) = apart.as_ref().filter(|_| status.verdict == Verdict::Healthy) {
+        return printable(&format!("{verdict}, {}, but {apart} in step.", data(status)));
+    }
+    let verdict = format!(
+        "{verdict}, {}{}.",
+        data(status),
+        if apart.is_some() { ", a learner is not in step" } else { "" }
+    );
     let Some((command, why)) = status.next.first().map(|line| split_advice(line)) else {
         return verdict
             + if status.verdict == Verdict::Healthy {

@@ -108,13 +108,13 @@ impl ProxiesStatus {
         (*self != ProxiesStatus::default()).then_some(text)
     }
 
-    pub(super) fn lines(&self) -> String {
+    pub(super) fn lines(&self, lists_each: bool) -> String {
         let Some(summary) = self.summary() else { return String::new() };
         let mut out = format!("proxies {summary}\n");
-        for it in self.connected.iter().take(LISTED_MAX) {
+        for it in self.connected.iter().take(if lists_each { LISTED_MAX } else { 0 }) {
             out += &format!("proxy   {} follows {}, {}\n", it.name, it.node, clients(it.clients));
         }
-        if self.connected.len() > LISTED_MAX {
+        if lists_each && self.connected.len() > LISTED_MAX {
             out +=
                 &format!("proxy   {} more: see --output json\n", self.connected.len() - LISTED_MAX);
         }

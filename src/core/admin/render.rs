@@ -13,29 +13,61 @@ use super::model::{NodeStatus, PackNode, PackStatus, Status, Verdict};
 use super::shell::printable;
 use super::words::NodeRole;
 use super::{glance, wrap};
-pub use crate::policy::disk_space::bytes;
 use crate::replication::quorum::Durability;
+pub use crate::types::bytes_text as bytes;
 
-/// Longest text in the `why` column of the history, in characters. `--explain` shows it in full.
-const WHY_CHARS_MAX: usize = 70;
+/// Longest reason in the history on a terminal, in characters: about two lines. `--explain` shows it in full.
+const WHY_CHARS_MAX: usize = 125;
 /// Longest phase in the table of a pack, in characters, since failures have long reasons.
 const PHASE_CHARS_MAX: usize = 60;
 
 /// The width of `ctl status`.
 const WIDTH: usize = 80;
 
-/// The output of `ctl status`: several lines that end in a newline. Colours only on a terminal.
+/// The output of `ctl status --all`: several lines that end in a newline. Colours only on a terminal.
 pub fn status(status: &Status) -> String {
-    let (headline, nodes) = (glance::headline(status, WIDTH), nodes(status).trim_fmt());
-    format!(
-        "{headline}\n{}\n{nodes}\n\n{}",
-        wrap::paragraph(&status.summary, WIDTH),
-        details(status, WIDTH)
-    )
+    format!("{}{}\n\n{}", verdict(status), nodes(status).trim_fmt(), details(status, WIDTH))
+}
+
+/// The output of `ctl status`. Of a healthy cluster it shows only what is unusual, and one line of facts.
+pub fn short_status(status: &Status) -> String {
+    let (Verdict::Healthy, Some(master)) =
+        (status.verdict, status.master.as_deref().and_then(|name| status.node(name)))
+    else {
+        return self::status(status);
+    };
+    let Status { cluster, epoch, .. } = status;
+    let facts = format!(
+        "cluster {cluster} · epoch {epoch} · generation {} · {}, about {} % garbage\n",
+        master.generation,
+        bytes(master.disk.file_bytes),
+        master.disk.garbage_percent()
+    );
+    let mut table = nodes(status);
+    table
+        .remove_style(TableComponent::HeaderLines)
+        .remove_style(TableComponent::MiddleHeaderIntersections);
+    format!("{}{}\n{}", verdict(status), table.trim_fmt(), below_nodes(status, Some(facts), WIDTH))
+}
+
+/// The summary of a healthy cluster is short enough to be its headline.
+fn verdict(status: &Status) -> String {
+    let summary = wrap::paragraph(&status.summary, WIDTH);
+    if status.verdict == Verdict::Healthy {
+        summary
+    } else {
+        format!("{}\n{summary}\n", glance::headline(status, WIDTH))
+    }
 }
 
 /// What follows the table of nodes, the suggested commands first.
 pub fn details(status: &Status, width: usize) -> String {
+    below_nodes(status, None, width)
+}
+
+/// `short_facts` stands for all that is usual.
+fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> String {
+    let is_full = short_facts.is_none();
     let mut out = status.maintenance.lines(status.paused, status.master.as_deref());
     if let Some(pack) = &status.pack {
         out.push_str(&format!(
@@ -48,13 +80,15 @@ pub fn details(status: &Status, width: usize) -> String {
             "pack    cancelled by an election; starts again automatically (asked for by: {who})\n"
         ));
     }
-    out.push_str(&if_master_died(status));
+    if is_full || status.if_master_died.winner.is_none() {
+        out.push_str(&if_master_died(status));
+    }
     out.push_str(&status.durability_now.lines(&status.durability));
-    out.push_str(&facts(status));
+    out.push_str(&short_facts.unwrap_or_else(|| facts(status)));
     out.push_str(&versions(status));
-    out.push_str(&status.proxies.lines());
+    out.push_str(&status.proxies.lines(is_full));
     out.push_str(&held_back(status));
-    out.push_str(&scrubs(status));
+    out.push_str(&scrubs(status, is_full));
     out.push_str(&open_ports(status));
     out.push_str(&certificates(status));
     let next: String = status.next.iter().map(|line| wrap::advice(line, width)).collect();
@@ -243,7 +277,7 @@ pub fn pack_line(pack: &PackStatus) -> String {
 }
 
 /// Up to where each file was verified, what was repaired, and what was found.
-fn scrubs(status: &Status) -> String {
+fn scrubs(status: &Status, with_usual: bool) -> String {
     let known = status.nodes.iter().filter(|node| node.answering && !node.is(NodeRole::Witness));
     let proved: Vec<String> = known
         .clone()
@@ -257,7 +291,7 @@ fn scrubs(status: &Status) -> String {
             Some(format!("{} to seq {}, {ago} ago{under_way}", node.name, verified.seq))
         })
         .collect();
-    let mut out = match proved.is_empty() {
+    let mut out = match proved.is_empty() || !with_usual {
         true => String::new(),
         false => format!("checked {}\n", proved.join(" · ")),
     };
@@ -327,9 +361,9 @@ pub fn pack_nodes_line(pack: &PackStatus) -> String {
     pack.nodes.iter().map(node).collect::<Vec<_>>().join(", ")
 }
 
-/// "12.3 MB/s".
+/// "12.3 MiB/s".
 fn rate(bytes_per_s: u64) -> String {
-    format!("{:.1} MB/s", bytes_per_s as f64 / 1e6)
+    format!("{}/s", bytes(bytes_per_s))
 }
 
 fn if_master_died(status: &Status) -> String {
@@ -403,26 +437,50 @@ pub fn generations(told: &Generations) -> String {
     out
 }
 
-/// The output of `ctl history`, newest last; ends in a newline. With `cut`, reasons are shortened to fit a line.
+/// The output of `ctl history`, newest last; ends in a newline. With `cut`, long reasons are shortened.
 pub fn history(history: &History, cut: bool) -> String {
     if history.decisions.is_empty() {
         return "nothing was decided yet\n".to_owned();
     }
-    let mut table = plain_table();
-    table.set_header(["no", "time (UTC)", "epoch", "what", "node", "asked by", "waited", "why"]);
+    let row = |number: &str, time: &str, epoch: &str, what: &str| {
+        format!("{number:>5}  {time:19}  {epoch:>5}  {what}")
+    };
+    let mut out = format!(
+        "{}\n{}\n",
+        row("no", "time (UTC)", "epoch", "what, and below it why"),
+        "─".repeat(WIDTH)
+    );
     for decision in &history.decisions {
-        table.add_row([
-            decision.number.to_string(),
-            decision.time.clone().unwrap_or_else(|| "?".to_owned()),
-            decision.epoch.to_string(),
-            decision.what.clone(),
-            decision.node.clone().unwrap_or_default(),
-            decision.asked_by.clone(),
-            decision.clients_waited_ms.map(milliseconds).unwrap_or_default(),
-            if cut { shorten(&decision.why, WHY_CHARS_MAX) } else { decision.why.clone() },
-        ]);
+        let Decision { number, epoch, why, asked_by, .. } = decision;
+        let time = decision
+            .time
+            .as_deref()
+            .and_then(|time| time.get(..19))
+            .unwrap_or("?")
+            .replace('T', " ");
+        out += &wrap::labelled(
+            &row(&number.to_string(), &time, &epoch.to_string(), &printable(&heading(decision))),
+            WIDTH,
+        );
+        let by = (asked_by != "automatic").then(|| format!("asked by {asked_by}"));
+        let why =
+            Vec::from_iter(by.into_iter().chain((!why.is_empty()).then(|| why.clone()))).join(": ");
+        if !why.is_empty() {
+            let why = printable(&if cut { shorten(&why, WHY_CHARS_MAX) } else { why });
+            out += &wrap::labelled(&format!("        {why}"), WIDTH);
+        }
     }
-    format!("{table}\n")
+    out
+}
+
+/// "opened n2, clients waited 81.5 ms".
+fn heading(decision: &Decision) -> String {
+    let mut text = decision.what.clone();
+    text.extend(decision.node.as_ref().map(|node| format!(" {node}")));
+    text.extend(
+        decision.clients_waited_ms.map(|ms| format!(", clients waited {}", milliseconds(ms))),
+    );
+    text
 }
 
 /// One decision in full, and a line for each other decision of its epoch.
@@ -433,7 +491,7 @@ pub fn explain(history: &History, number: u64) -> String {
     let mut out = format!("decision {number}: {}\n", decision.what);
     let mut row = |name: &str, value: &str| {
         if !value.is_empty() {
-            out.push_str(&format!("  {name:<10}{value}\n"));
+            out.push_str(&wrap::indented(&format!("  {name:<10}{value}"), 12, WIDTH));
         }
     };
     row("time", decision.time.as_deref().unwrap_or("unknown"));

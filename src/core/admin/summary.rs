@@ -20,8 +20,8 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
         Verdict::Degraded => degraded(view, status),
         Verdict::Unavailable => unavailable(view, status),
     };
-    if status.verdict != Verdict::Unavailable {
-        line.push_str(&learners(status));
+    if status.verdict == Verdict::Degraded {
+        line.extend(learners_apart(status).map(|apart| format!(" Besides, {apart} in step.")));
     }
     let lost = status.durability_now.lost_transactions;
     if lost > 0 {
@@ -106,19 +106,18 @@ fn disbelieved(node: &NodeStatus) -> String {
 fn healthy(status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };
-    format!("Healthy: {master} is master, all {all} are in step. {}", what_holds(status))
+    let but = learners_apart(status).map(|apart| format!(", but {apart}")).unwrap_or_default();
+    format!("Healthy: {master} is master, all {all} are in step{but}. {}", what_holds(status))
 }
 
-/// Learners that do not follow the master. They do not change the verdict, since neither commits nor elections need them.
-fn learners(status: &Status) -> String {
+/// "the learner n4 is not", for those that do not follow the master. They do not change the verdict, since neither commits nor
+/// elections need them.
+pub(super) fn learners_apart(status: &Status) -> Option<String> {
     let apart = status.nodes.iter().filter(|node| node.is(NodeRole::Learner) && !node.in_step);
     match apart.map(|node| node.name.as_str()).collect::<Vec<_>>()[..] {
-        [] => String::new(),
-        [name] => format!(" The learner {name} is not in step: its copy may lack commits."),
-        ref names => format!(
-            " The learners {} are not in step: their copies may lack commits.",
-            names.join(", ")
-        ),
+        [] => None,
+        [name] => Some(format!("the learner {name} is not")),
+        ref names => Some(format!("the learners {} are not", names.join(", "))),
     }
 }
 
@@ -251,7 +250,10 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
     let state = &view.state;
     let why = match (&state.fencing, view.mastership()) {
         (Some(fence), _) => {
-            format!("epoch {} is fenced, and no master is elected yet", fence.epoch)
+            format!(
+                "the election for epoch {} has begun, and no master is elected yet",
+                fence.epoch
+            )
         }
         (None, None) => not_begun(status),
         (None, Some(elect)) => of_master(view, NodeId(elect.master)),
@@ -285,7 +287,7 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
         _ => "commits wait",
     };
     let mut line = format!(
-        "Unavailable, {waits}: {why}. {answering} of {all} nodes answer {}. {safe}.",
+        "Unavailable, {waits}: {why}. {} hears from {answering} of the {all} nodes, counting itself. {safe}.",
         status.answered_by
     );
     for node in &status.nodes {
@@ -301,7 +303,7 @@ fn of_master(view: &ClusterView, master: NodeId) -> String {
     if view.fresh_beat(master).is_none() {
         format!("{name} is master but does not answer")
     } else if view.open_master().is_none() {
-        format!("{name} is elected but not open yet")
+        format!("{name} is elected, but does not take commits yet")
     } else {
         let (have, need) = (view.in_step_voters().len(), view.majority());
         format!("{name} is master, but only {have} of the {need} voters that it needs are in step")

@@ -12,6 +12,11 @@ pub fn labelled(text: &str, width: usize) -> String {
     text.lines().map(|line| fill(printable(line).split(' '), "", INDENT, width)).collect()
 }
 
+/// One line, which continues in this column.
+pub fn indented(line: &str, column: usize, width: usize) -> String {
+    fill(printable(line).split(' '), "", &" ".repeat(column), width)
+}
+
 /// The same for a text without a label.
 pub fn paragraph(text: &str, width: usize) -> String {
     fill(printable(text).split(' '), "", "", width)

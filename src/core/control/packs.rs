@@ -7,6 +7,7 @@ use super::codec::{get_build, get_chain, get_seal};
 use super::refusal::Refusal;
 use super::state::{OddBuild, Pack, PackAgain, Rested, State, VOTES_MIN};
 use crate::mutants::{self, Mutant};
+use crate::types::bytes_text;
 use crate::types::{Generation, NodeId, PackId, Seq};
 
 impl State {
@@ -237,11 +238,11 @@ impl State {
     }
 }
 
-/// For example ": mark 1.2 s, build 8.0 s, switch 0.1 s; 300.0 MB became 150.0 MB". The times come from the proposers'
+/// For example ": mark 1.2 s, build 8.0 s, switch 0.1 s; 300.0 MiB became 150.0 MiB". The times come from the proposers'
 /// clocks.
 pub(super) fn how_it_went(pack: &Pack, at: u64) -> String {
     let seconds = |from: u64, to: u64| to.saturating_sub(from) as f64 / 1e6;
-    let megabytes = |bytes: u64| bytes as f64 / 1e6;
+
     let readied = pack.readied_wall_us;
     let times = format!(
         ": mark {:.1} s, build {:.1} s, switch {:.1} s",
@@ -250,6 +251,5 @@ pub(super) fn how_it_went(pack: &Pack, at: u64) -> String {
         seconds(readied, at)
     );
     let Some(seal) = pack.seal.as_ref().filter(|seal| seal.file_bytes != 0) else { return times };
-    let (before, after) = (megabytes(seal.file_bytes), megabytes(pack.base_len));
-    format!("{times}; {before:.1} MB became {after:.1} MB")
+    format!("{times}; {} became {}", bytes_text(seal.file_bytes), bytes_text(pack.base_len))
 }

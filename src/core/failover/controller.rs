@@ -392,7 +392,7 @@ impl Controller {
         let who = name(view, master);
         let (reason, why) = if opinions.refused >= enough {
             let why = format!(
-                "{who}'s connections are closed, and its port refuses {} of {} voters",
+                "{who} is down: {} of {} voters cannot connect to it",
                 opinions.refused,
                 voters.len()
             );

@@ -424,7 +424,7 @@ fn elect(
         .iter()
         .map(|(id, report)| {
             let tip = &report.position.tip;
-            format!("{} at epoch {} seq {}", name(state, *id), tip.epoch, tip.seq)
+            format!("{} has seq {} of epoch {}", name(state, *id), tip.seq, tip.epoch)
         })
         .collect();
     Elect {
@@ -435,7 +435,7 @@ fn elect(
         generation: Some(generation),
         floor: Some(put_position(floor)),
         floor_holder: holder.0,
-        why: format!("{} of {}", name(state, winner), compared.join(", ")),
+        why: format!("{} is chosen; {}", name(state, winner), compared.join(", ")),
         reported: counted.keys().map(|id| id.0).collect(),
         lives: 0,
     }

@@ -3,6 +3,7 @@
 //! The check before a pack, the node that is about to build, and the status all use these functions, so they agree
 //! about what is enough.
 
+use crate::types::bytes_text as bytes;
 use packmaster_proto::control::Beat;
 
 /// Bytes that must stay free on a disk, whatever a node fetches, builds or keeps. With less, a node hands over its
@@ -49,21 +50,6 @@ pub fn enough(free_bytes: u64, needed_bytes: u64) -> Result<(), TooLittle> {
         true => Ok(()),
         false => Err(TooLittle { free_bytes, needed_bytes }),
     }
-}
-
-/// "17 B", "1.5 MiB".
-pub fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut value = bytes as f64 / 1024.0;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    format!("{value:.1} {}", UNITS[unit])
 }
 
 #[cfg(test)]
