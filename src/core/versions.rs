@@ -20,6 +20,8 @@ pub const PROGRAM_VERSION: &str = env!("CARGO_PKG_VERSION");
 pub const PROTOCOLS: Protocols = Protocols { oldest: 1, newest: 1 };
 /// The newest format of a data directory that this program can use, and the one that it writes.
 pub const DIRECTORY_FORMAT: u32 = 1;
+/// The oldest one. It stays when the other number is raised: every release opens what earlier ones have stored.
+pub const OLDEST_DIRECTORY_FORMAT: u32 = 1;
 
 /// A range of protocol versions, with both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

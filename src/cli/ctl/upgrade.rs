@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use packmaster_core::admin::model::{Formats, NodeStatus, Status, Verdict};
+use packmaster_core::admin::model::{NodeStatus, Status, Verdict};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::admin::words::NodeRole;
 use packmaster_core::control::COMMAND_LEVEL;
@@ -12,8 +12,6 @@ use serde::Serialize;
 use super::{Answer, POLL};
 use crate::client::{Client, Failure};
 
-/// What version 0.1.0 has, which does not report it.
-const FIRST_FORMATS: Formats = Formats { protocol_oldest: 1, protocol_newest: 1, directory: 1 };
 const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack --wait";
 
 #[derive(Debug, clap::Subcommand)]
@@ -110,7 +108,12 @@ fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
         // `trouble` reports it.
         return None;
     }
-    let formats = node.formats.unwrap_or(FIRST_FORMATS);
+    let Some(formats) = node.formats else {
+        return Some(format!(
+            "{name} runs {version}, beside which newer nodes stall all clients. Stop all nodes first, install {program} on each \
+             host, and start them again: see \"From 0.1.0\" in guides/operate.md."
+        ));
+    };
     let theirs = Protocols { oldest: formats.protocol_oldest, newest: formats.protocol_newest };
     if formats.directory > DIRECTORY_FORMAT {
         return Some(format!(

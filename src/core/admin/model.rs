@@ -270,7 +270,7 @@ pub struct NodeStatus {
     pub seen_ms_ago: Option<u64>,
     /// The version of packmaster that it runs.
     pub version: String,
-    /// `null` if it has not reported them. Version 0.1.0 does not, and all its numbers are 1.
+    /// `null` if it has not reported them. Version 0.1.0 does not.
     #[serde(default)]
     pub formats: Option<Formats>,
     /// Where clients and other nodes reach it.
@@ -285,6 +285,9 @@ pub struct NodeStatus {
     pub priority: i64,
     /// Why it neither votes nor acknowledges; `null` if it is not quarantined.
     pub quarantined: Option<String>,
+    /// Deprecated: the name of `quarantined` in 0.1.0.
+    #[serde(default)]
+    pub suspect: Option<String>,
     /// Why it cannot make progress; `null` if it can.
     pub failing: Option<String>,
     /// The reason why its process stopped, and when. The process starts again automatically.
@@ -501,6 +504,9 @@ pub struct RebaseMethodStatus {
 pub struct LastRebase {
     /// `local`, `tail` or `base`; see [`RebaseStatus`].
     pub method: String,
+    /// Deprecated: the name of `method` in 0.1.0.
+    #[serde(default)]
+    pub rung: String,
     /// The generation that it has reached.
     pub generation: u64,
     /// Bytes fetched from other nodes.
@@ -514,6 +520,9 @@ pub struct LastRebase {
 pub struct RebaseNow {
     /// `local`, `tail` or `base`; see [`RebaseStatus`].
     pub method: String,
+    /// Deprecated: the name of `method` in 0.1.0.
+    #[serde(default)]
+    pub rung: String,
     /// The new generation.
     pub generation: u64,
     /// `build`, `fetch`, `check` (comparing an unfinished earlier fetch) or `verify`.

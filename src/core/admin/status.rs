@@ -149,6 +149,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         written_seq: beat.written_seq,
         priority: member.priority,
         quarantined: beat.quarantined.as_ref().map(|it| it.why.clone()),
+        suspect: beat.quarantined.as_ref().map(|it| it.why.clone()),
         failing: non_empty(&beat.failing),
         stopped: non_empty(&beat.stopped),
         fetched_bytes: beat.report().fetched_bytes,
@@ -252,6 +253,7 @@ fn rebases(told: &Rebases) -> RebaseStatus {
     };
     let last = LastRebase {
         method: method_name(told.last()).to_owned(),
+        rung: method_name(told.last()).to_owned(),
         generation: told.last_generation,
         wire_bytes: told.last_bytes,
         seconds: told.last_ms as f64 / 1000.0,
@@ -273,6 +275,7 @@ fn rebase_now(now: &RebaseProgress) -> RebaseNow {
     let share = |total: u64| now.done_bytes.min(total) as f64 / total as f64;
     RebaseNow {
         method: method_name(now.method()).to_owned(),
+        rung: method_name(now.method()).to_owned(),
         generation: now.generation,
         doing: now.doing.clone(),
         bytes: now.done_bytes,

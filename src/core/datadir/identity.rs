@@ -22,7 +22,7 @@ use crate::raft::RaftLog;
 use crate::storage::names::Kept;
 use crate::storage::{Disk, DiskError, whole};
 use crate::types::NodeId;
-use crate::versions::{DIRECTORY_FORMAT, PROGRAM_VERSION};
+use crate::versions::{DIRECTORY_FORMAT, OLDEST_DIRECTORY_FORMAT, PROGRAM_VERSION};
 
 /// The name of the first file.
 pub const NAME: &str = "identity.toml";
@@ -217,8 +217,8 @@ fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(Identity, bool), Identity
         text.split_inclusive('\n').filter(|line| !line.contains('\t')).collect()
     });
     let identity: Identity = toml::from_str(&text).map_err(|error| damaged(error.message()))?;
-    if identity.format != DIRECTORY_FORMAT {
-        return Err(damaged(&format!("format {}, not {DIRECTORY_FORMAT}", identity.format)));
+    if !(OLDEST_DIRECTORY_FORMAT..=DIRECTORY_FORMAT).contains(&identity.format) {
+        return Err(damaged(&format!("no version has written format {}", identity.format)));
     }
     Ok((identity, mended))
 }

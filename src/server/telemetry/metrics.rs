@@ -6,6 +6,7 @@ mod measures;
 pub mod process;
 pub(super) mod status;
 
+use std::borrow::Cow;
 use std::fmt;
 
 pub use measures::Measures;
@@ -22,7 +23,7 @@ pub struct Exposition(Vec<Family>);
 #[derive(Debug)]
 struct Family {
     name: String,
-    help: &'static str,
+    help: Cow<'static, str>,
     samples: Vec<(Vec<(&'static str, String)>, f64)>,
 }
 
@@ -92,7 +93,7 @@ macro_rules! metrics {
 impl Exposition {
     /// Begins a metric. `name` is complete.
     pub fn family(&mut self, name: &str, help: &'static str) {
-        self.0.push(Family { name: name.to_owned(), help, samples: Vec::new() });
+        self.0.push(Family { name: name.to_owned(), help: help.into(), samples: Vec::new() });
     }
 
     /// A value of the metric that was begun last.
@@ -105,6 +106,29 @@ impl Exposition {
     pub fn single(&mut self, name: &str, help: &'static str, value: impl Number) {
         self.family(&format!("packmaster_{name}"), help);
         self.sample(&[], value);
+    }
+
+    /// Repeats a metric under its name of 0.1.0, which also had `rung` for the label `method`. The names lack the prefix.
+    fn deprecated(&mut self, old: &str, present: &str) {
+        let present = format!("packmaster_{present}");
+        let Some(mut samples) = self
+            .0
+            .iter()
+            .find(|family| family.name == present)
+            .map(|family| family.samples.clone())
+        else {
+            return;
+        };
+        samples
+            .iter_mut()
+            .flat_map(|(labels, _)| labels)
+            .filter(|(key, _)| *key == "method")
+            .for_each(|(key, _)| *key = "rung");
+        self.0.push(Family {
+            name: format!("packmaster_{old}"),
+            help: format!("Deprecated: use {present}.").into(),
+            samples,
+        });
     }
 
     /// Prometheus text exposition format 0.0.4.

@@ -8,6 +8,21 @@ use packmaster_core::admin::words::NodeRole;
 use super::Exposition;
 use crate::metrics;
 
+/// The names of 0.1.0, and the metrics that they repeat.
+const DEPRECATED: [(&str, &str); 11] = [
+    ("suspect", "quarantined"),
+    ("decisions", "decisions_total"),
+    ("pack_total_bytes", "pack_expected_bytes"),
+    ("rebases", "rebases_total"),
+    ("rebase_fetched_bytes", "rebase_fetched_bytes_total"),
+    ("rebase_wire_bytes", "rebase_wire_bytes_total"),
+    ("rebase_reused_bytes", "rebase_reused_bytes_total"),
+    ("rebase_refused_bytes", "rebase_refused_bytes_total"),
+    ("rebase_given_bytes", "rebase_given_bytes_total"),
+    ("rebase_progress_total_bytes", "rebase_progress_expected_bytes"),
+    ("rebase_seconds_left", "rebase_left_seconds"),
+];
+
 pub fn put(status: &Status, out: &mut Exposition) {
     cluster(status, out);
     if let Some(own) = status.own() {
@@ -42,6 +57,9 @@ pub fn put(status: &Status, out: &mut Exposition) {
     }
     if let Some(pack) = &status.pack {
         packing(&pack.nodes, out);
+    }
+    for (old, present) in DEPRECATED {
+        out.deprecated(old, present);
     }
 }
 
@@ -95,7 +113,10 @@ fn cluster(status: &Status, out: &mut Exposition) {
 
 fn node(status: &Status, own: &NodeStatus, out: &mut Exposition) {
     out.family("packmaster_node_info", "Which node this is; the value is always 1.");
-    out.sample(&[("cluster", &status.cluster), ("node", &own.name)], 1.0);
+    out.sample(
+        &[("cluster", &status.cluster), ("node", &own.name), ("version", &own.version)],
+        1.0,
+    );
     let NodeStatus { lag, disk, rot, files, .. } = own;
     metrics! { out;
         "is_master", "1: this node is the open master." => status.master.as_ref() == Some(&own.name);
