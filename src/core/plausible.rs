@@ -30,6 +30,7 @@
 //! | `Register`, `ClientRequest`, `ClientReply`, their answers: epochs | the same |
 //! | `FenceReport.position.generation`, first election | equal to that in the heartbeats of the same process |
 //! | `FenceReport.position` | always: if no node has that position, the elected master cannot open, and the next election asks again |
+//! | `Commit.session` | at most [`SESSION_MAX`]; a proxy's oids pass to that session, so a false number costs the true one its connection |
 //! | `ClientReply` seqs | at most [`SEQ_AHEAD_MAX`] after what this node and the master's heartbeat have; the request is repeated |
 //! | `ProbeReply.file_len` for a tool's list of files | always: that request waits for so many bytes, and is refused after its time limit |
 //! | `ClientReply.copy` | that of the last question, or 0; the question is repeated |
@@ -68,6 +69,8 @@ pub const INDEX_AHEAD_MAX: u64 = 1 << 20;
 pub const SEQ_AHEAD_MAX: u64 = 1 << 20;
 /// Greatest distance above the oid limit, which is many blocks.
 pub const OID_AHEAD_MAX: u64 = 1 << 20;
+/// No process accepts this many connections.
+pub const SESSION_MAX: u64 = 1 << 48;
 /// A claim is accepted after it was made this often...
 pub const CLAIM_REPEATS: u32 = 3;
 /// ...over at least this many milliseconds.

@@ -57,6 +57,7 @@ pub(super) struct Home {
     pub(super) conn: u64,
     pub(super) tip: Option<Hash>,
     pub(super) is_served: bool,
+    pub(super) got_root_oid: bool,
 }
 
 #[derive(Default)]

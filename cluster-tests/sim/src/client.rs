@@ -63,7 +63,6 @@ pub struct Client {
     wait: Wait,
     cache: BTreeMap<u64, (Tag, Object)>,
     pool: Vec<u64>,
-    pub got_root_oid: bool,
     /// The number of oids that it has asked for.
     new_asked: u8,
     plan: Option<Plan>,
@@ -129,7 +128,7 @@ impl Client {
             wait: Wait::Nothing,
             cache: BTreeMap::new(),
             pool: Vec::new(),
-            got_root_oid: false,
+
             new_asked: 0,
             plan: None,
             reads: BTreeMap::new(),
@@ -164,12 +163,12 @@ impl Client {
         let session = book.sessions.len();
         let name = format!("session {session} of c{} at n{}", self.id, node + 1);
         book.sessions.push(Session { name, ..Session::default() });
-        book.homes.push(Home { node, conn, tip: None, is_served: false });
+        book.homes.push(Home { node, conn, tip: None, is_served: false, got_root_oid: false });
         self.connection = Some(Connection { node, conn, session, received: Vec::new() });
         self.last_sent = 0;
         self.cache.clear();
         self.pool.clear();
-        self.got_root_oid = false;
+
         self.plan = None;
         self.hand = None;
         self.todo = None;
@@ -290,7 +289,7 @@ impl Client {
             }
             Wait::Oids => {
                 let oids = answer.chunks_exact(8).map(|oid| be64(oid, 0).expect("8"));
-                self.got_root_oid |= oids.clone().any(|oid| oid == 0);
+                book.homes[session].got_root_oid |= oids.clone().any(|oid| oid == 0);
                 let cached = oids.clone().find(|oid| *oid != 0 && self.cache.contains_key(oid));
                 assert!(
                     cached.is_none(),

@@ -8,6 +8,7 @@
 use packmaster_proto::admin::AdminRequest;
 use packmaster_proto::control::PeerMessage;
 use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication::client_request::Ask;
 use prost::Message as _;
 
 use super::rng::Rng;
@@ -164,6 +165,12 @@ fn sign_new_request(original: &PeerMessage, forged: &mut PeerMessage) {
         let request = AdminRequest { asked_by: "forger".into(), ..request };
         forged.request = request.encode_to_vec().into();
     }
+}
+
+pub fn session_of_commit(message: &PeerMessage) -> Option<u64> {
+    let Some(Kind::ClientRequest(request)) = &message.kind else { return None };
+    let Some(Ask::Commit(commit)) = &request.ask else { return None };
+    Some(commit.session)
 }
 
 #[cfg(test)]

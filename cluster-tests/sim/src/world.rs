@@ -84,6 +84,8 @@ pub struct World {
     proxies: proxies::Proxies,
     /// All disks were put back at least once.
     has_rolled_back: bool,
+    /// The connections whose commit was forged with a session that could exist. The master believes that (`plausible.rs`).
+    false_sessions: Vec<u64>,
     conns_made: u64,
     askers: Askers,
     /// The requests of administrators that are not answered yet, by number.
@@ -234,6 +236,7 @@ impl World {
             clients: machines::clients(options, &mut rng),
             proxies: Default::default(),
             has_rolled_back: false,
+            false_sessions: Vec::new(),
             conns_made: 0,
             askers: Askers::default(),
             open_requests: BTreeMap::new(),

@@ -157,6 +157,13 @@ impl World {
         self.trace.line(format_args!("n{} -> n{}: FORGED {kind}: {what}", from + 1, to + 1));
         self.count("message with a forged number");
         self.ledger.is_deceived(to, &forged);
+        if let (Some(real), Some(said)) =
+            (forge::session_of_commit(&message), forge::session_of_commit(&forged))
+            && said != real
+            && said < 1 << 32
+        {
+            self.false_sessions.push(real);
+        }
         let link = self.link(from, to);
         let (to_life, era) = (link.to_life, link.era);
         if !link.cut {

@@ -348,7 +348,7 @@ impl World {
                 let Some(client) = self.running(proxy).conns.remove(&conn.0) else { return };
                 self.trace
                     .line(format_args!("p{proxy} closes c{}: {reason}", self.clients[client].id));
-                self.check_close(proxy, client, &reason);
+                self.check_close(proxy, client, conn.0, &reason);
                 self.at_in_order(
                     client,
                     100,
@@ -370,7 +370,9 @@ impl World {
         }
     }
 
-    fn check_close(&mut self, proxy: usize, client: usize, reason: &str) {
+    fn check_close(&mut self, proxy: usize, client: usize, conn: u64, reason: &str) {
+        // The client may have hung up, and have another connection by now.
+        let got_root_oid = self.book.homes.iter().any(|home| home.conn == conn && home.got_root_oid);
         let is = |it: CloseReason| it.to_string() == reason;
         let may_be_forgotten = self.options.forgets_proxies
             || self.options.gives_up
@@ -392,10 +394,15 @@ impl World {
                 "client of a proxy in another cluster"
             }
             // As on a node: only one client can create the root, and nothing is guessed.
-            () if is(CloseReason::Revoked) && self.clients[client].got_root_oid
+            () if is(CloseReason::Revoked) && got_root_oid
                 || reason.contains("oid 0 is held") =>
             {
                 "proxy's client lost the race for the root"
+            }
+            () if self.false_sessions.contains(&conn)
+                && reason.contains("is held by another session") =>
+            {
+                "proxy's commit was forged with a possible session"
             }
             () if reason.contains("outcome unknown: based on") => {
                 "proxy's commit is older than the master remembers"

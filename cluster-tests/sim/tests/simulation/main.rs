@@ -88,7 +88,7 @@ const REMEMBERED: [(u64, &str); 16] = [
 ];
 
 /// The same for the soak, whose seeds include the scenarios.
-const SOAKED: [(u64, &str); 6] = [
+const SOAKED: [(u64, &str); 8] = [
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
     (
@@ -98,6 +98,8 @@ const SOAKED: [(u64, &str); 6] = [
     (3019, "nobody ended a pause that had begun late"),
     (3179, "a member that had returned withdrew the claims that the simulator made in its name"),
     (3644, "a disk was reset although only a forged acknowledgement said that it had more"),
+    (15767, "a commit with an impossible session claimed the oids of a proxy's client"),
+    (17139, "a client that had hung up with the root's oid was judged by its next connection"),
 ];
 
 /// In the long run. Before a change of the protocol is taken, `every_fault_and_rare_branch_occurs` runs more of them.

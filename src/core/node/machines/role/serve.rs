@@ -23,7 +23,7 @@ use crate::node::machines::role::Role;
 use crate::node::machines::role::acknowledged::told_to;
 use crate::node::machines::role::large_commits::is_large;
 use crate::node::machines::role::master::next_time_us;
-use crate::plausible::within;
+use crate::plausible::{SESSION_MAX, within};
 use crate::replication::requests::{Reply, Request};
 use crate::shelf::{self, Building, TxMeta};
 use crate::types::{BootId, CommitId, Epoch, Generation, NodeId, Oid, Seq};
@@ -427,7 +427,8 @@ impl Role {
                 // No client was told of transactions that the master does not have. With a base after the master's tip,
                 // the commit could overwrite changes that its client has not seen.
                 let ours = cx.file.tip().seq.0;
-                if let Err(number) = within("base of a commit", commit.base.0, ours, 0)
+                let session = within("session of a commit", commit.session, 0, SESSION_MAX);
+                if let Err(number) = within("base of a commit", commit.base.0, ours, 0).and(session)
                     && !mutants::broken(Mutant::FarSeqBelieved)
                 {
                     if asker.is_of(from) {

@@ -387,6 +387,17 @@ fn delayed_commits_of_an_ended_process_are_dropped() {
     assert_eq!(answered(&out), [(31, 3)]);
 }
 
+/// The oids that a commit claims would stay with a session that does not exist.
+#[test]
+fn a_commit_of_an_impossible_session_is_ignored() {
+    let mut core = two_sessions();
+    let base = core.cx.file.tip().seq;
+    hears(&mut core, at(2), 2, stores(4, u64::MAX, &[1], base));
+    assert_eq!(core.cx.file.tip().seq, base);
+    hears(&mut core, at(3), 2, stores(4, 3, &[1], base));
+    assert_eq!(core.cx.file.tip().seq, base.next());
+}
+
 /// The only node of a cluster. Its clients ask for packs.
 struct Alone {
     core: Core,
