@@ -59,6 +59,9 @@ fn one_node_forms_the_cluster_and_the_others_join_in_any_order() {
     cluster.ctl(&["member", "set", "n2", "--name", "db2", "--wait"]).done();
     cluster.nodes[1].name = "db2".into();
     cluster.terminate(1);
+    cluster.wait_for("n1 to miss the node", 20, |cluster| {
+        cluster.try_status_of(0).ok().filter(|status| !status.is_healthy())
+    });
     put_aside(&cluster, 1, "renamed");
     cluster.launch(1);
     assert_eq!(super::ways_back::follow_advice(&cluster, 0), 1);

@@ -216,14 +216,13 @@ fn an_older_copy_of_a_directory_comes_back_by_itself() {
     cluster.kill(slave);
     put_back(&cluster, slave, &older);
     cluster.launch(slave);
+    // Its file may catch up before it notices what its Raft log lacks.
+    cluster.wait_logged(slave, "lacks what this node has said", 1);
+    // It does not read its file twice.
+    cluster.wait_logged(slave, "starting again with the verified file", 1);
+    cluster.wait_logged(slave, "takes part again", 1);
     wait_back(&cluster);
     assert_eq!(root(&cluster, slave), root(&cluster, master));
-    let log = cluster.nodes[slave].log_text();
-    assert!(log.contains("lacks what this node has said"), "it must have noticed");
-    assert!(
-        log.contains("starting again with the verified file"),
-        "it must not read its file twice"
-    );
     cluster.finish();
 }
 
