@@ -30,7 +30,10 @@ enum Command {
     /// Keep the clients of this host connected, whichever node dies
     Proxy(proxy::Args),
     /// Form a new cluster
-    #[command(subcommand)]
+    #[command(
+        subcommand,
+        after_help = "Example: packmaster cluster init --config /etc/packmaster.toml"
+    )]
     Cluster(node::init::Verb),
     /// Manage a running cluster
     Ctl(ctl::Args),

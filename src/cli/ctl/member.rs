@@ -111,6 +111,7 @@ pub struct Add {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(override_usage = "packmaster ctl member set [OPTIONS] <NODE>")]
 pub struct Set {
     #[command(flatten)]
     common: Common,

@@ -88,7 +88,7 @@ enum Verb {
     /// Show decisions: when, what, why, who asked, and how long clients waited
     History(history::Args),
     /// Show or change the settings of the whole cluster
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example: packmaster ctl config show")]
     Config(config::Verb),
     /// Show which generations each node has on its disk, and why
     #[command(after_help = generations::HELP)]
@@ -108,18 +108,18 @@ enum Verb {
     /// Serve the database of an earlier moment, read-only
     At(backup::AtArgs),
     /// List, show or export data that nodes have cut off or replaced, and kept
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example: packmaster ctl orphans list")]
     Orphans(orphans::Verb),
     /// List, add and remove members, or replace the disk of one
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example: packmaster ctl member list")]
     Member(member::Verb),
     /// Begin a new cluster when a majority of the disks is lost for good
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example: packmaster ctl rescue show db1:3972")]
     Rescue(rescue::Verb),
     /// Go on when the same bytes are damaged on every node and there is no backup: list what is lost, and keep the rest
     Salvage(salvage::Args),
     /// Check whether the version of this program may replace that of the nodes
-    #[command(subcommand)]
+    #[command(subcommand, after_help = "Example: packmaster ctl upgrade check")]
     Upgrade(upgrade::Verb),
     /// Prepare a node for maintenance: hand over, send its clients away, pass it over in elections
     Drain(drain::Args),

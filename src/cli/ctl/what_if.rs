@@ -45,16 +45,19 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Event {
     /// The processes of these nodes are killed
+    #[command(after_help = "Example: packmaster ctl what-if kill n1")]
     Kill {
         #[arg(value_name = "NODE", required = true)]
         names: Vec<String>,
     },
     /// No message passes between the first node and the others; name all others for a host that loses its network
+    #[command(after_help = "Example: packmaster ctl what-if cut n1")]
     Cut {
         #[arg(value_name = "NODE", required = true, num_args = 2..)]
         names: Vec<String>,
     },
     /// A pack is started
+    #[command(after_help = "Example: packmaster ctl what-if pack")]
     Pack,
 }
 

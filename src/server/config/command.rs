@@ -10,6 +10,7 @@ use crate::system::fail;
 use crate::{errln, outln};
 
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Example: packmaster config check /etc/packmaster.toml")]
 pub struct Args {
     #[command(subcommand)]
     verb: Verb,

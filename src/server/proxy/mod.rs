@@ -55,7 +55,9 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
     /// Show the proxies of this host
-    #[command(after_help = "Exit status: 0 all are ready; 1 one is not, or there is none.")]
+    #[command(
+        after_help = "Exit status: 0 all are ready; 1 one is not, or there is none.\nExample: packmaster proxy status /tmp/proxy.sock"
+    )]
     Status {
         /// Only the proxy that listens here
         address: Option<String>,
@@ -65,7 +67,7 @@ enum Verb {
     },
     /// Let the proxies of this host run the installed program with the present configuration, and keep their clients
     #[command(
-        after_help = "Exit status: 0 all are reloaded; 1 one continues unchanged, with the reason, or was ready and is not any more."
+        after_help = "Exit status: 0 all are reloaded; 1 one continues unchanged, with the reason, or was ready and is not any more.\nExample: packmaster proxy reload"
     )]
     Reload {
         /// Only the proxy that listens here

@@ -15,8 +15,10 @@ use crate::terminal::Escaping;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Example, for a cluster \"shop\": packmaster cert init shop; packmaster cert node n1; packmaster cert admin ann --role operator
-Certificates of any other authority work as well: guides/security.md says what they must contain.")]
+Certificates of any other authority work as well: guides/security.md says what they must contain.
+Examples: packmaster cert init shop
+          packmaster cert node n1
+          packmaster cert admin ann --role operator")]
 pub struct Args {
     /// Directory of the authority. Keep it on a safe machine: whoever reads it can enter the cluster
     #[arg(long, global = true, default_value = "certs", value_name = "DIR")]
@@ -28,11 +30,13 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
     /// Make an authority for a cluster
+    #[command(after_help = "Example: packmaster cert init shop")]
     Init {
         /// `cluster` in the nodes' configuration
         cluster: String,
     },
     /// Make the certificate of a member, or renew it
+    #[command(after_help = "Example: packmaster cert node n1 --host db1.example.com")]
     Node {
         /// Its `name` in the configuration
         name: String,
@@ -44,6 +48,7 @@ enum Verb {
         days: u32,
     },
     /// Make the certificate of an administrator, or renew it
+    #[command(after_help = "Example: packmaster cert admin ann --role operator")]
     Admin {
         /// The person, as the history will show it
         name: String,
@@ -54,6 +59,7 @@ enum Verb {
         days: u32,
     },
     /// Make the certificate of a Durus client, or renew it
+    #[command(after_help = "Example: packmaster cert client web")]
     Client {
         /// The application, as the log will show it
         name: String,
@@ -62,6 +68,7 @@ enum Verb {
         days: u32,
     },
     /// Make the certificate of a proxy, or renew it
+    #[command(after_help = "Example: packmaster cert proxy web")]
     Proxy {
         /// Its host or application, as the status will show it
         name: String,
@@ -70,6 +77,7 @@ enum Verb {
         days: u32,
     },
     /// Make a new certificate with a new key for the owner of an old one
+    #[command(after_help = "Example: packmaster cert renew n1")]
     Renew {
         /// The name of a member, administrator, proxy or client, or a file with the old certificate
         #[arg(value_name = "NAME|FILE")]
@@ -79,12 +87,14 @@ enum Verb {
         days: Option<u32>,
     },
     /// Revoke all certificates of a member, administrator, proxy or client, or a single one
+    #[command(after_help = "Example: packmaster cert revoke ann")]
     Revoke {
         /// The name of a member, administrator, proxy or client, or a file with a single certificate
         #[arg(value_name = "NAME|FILE")]
         of: String,
     },
     /// Show whom certificates are for, and until when they are valid
+    #[command(after_help = "Example: packmaster cert show certs/node-n1")]
     Show {
         /// A directory with ca.pem, cert.pem and key.pem; default: all that the authority has made
         path: Option<PathBuf>,
