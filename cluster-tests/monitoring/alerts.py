@@ -15,6 +15,8 @@ import time
 from urllib.parse import urlencode
 
 import jsonschema
+from durus.client_storage import ClientStorage
+from durus.connection import Connection
 from durus.error import ConflictError
 from google.protobuf import json_format
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
@@ -151,22 +153,47 @@ def slow_disks(play, prometheus):
     (play.home / 'delay').write_text('0')
 
 
+def compete(rivals):
+    for rival in rivals:
+        rival.abort()
+        rival.get_root()['shared']['winner'] = id(rival)
+    for rival in rivals:
+        with contextlib.suppress(ConflictError):
+            rival.commit()
+
+
 def bad_clients(play, prometheus):
     with socket.create_connection(play.nodes['n1']['durus'].split(':')) as greedy:
         greedy.sendall(b'B\x7f\xff\xff\xff')
         prometheus.expect('LimitExceeded')
     rivals = [play.connect('n1') for _ in range(12)]
+    prometheus.expect('Conflicts', meanwhile=lambda: compete(rivals))
+    wait_for('advice on the page', lambda: compete(rivals) or 'ended in a conflict' in get(play.url('n2')))
 
-    def compete():
-        for rival in rivals:
-            rival.abort()
-            rival.get_root()['shared']['winner'] = id(rival)
-        for rival in rivals:
-            with contextlib.suppress(ConflictError):
-                rival.commit()
 
-    prometheus.expect('Conflicts', meanwhile=compete)
-    wait_for('advice on the page', lambda: compete() or 'ended in a conflict' in get(play.url('n2')))
+def through_proxy(play, prometheus):
+    """All clients use a proxy, which nobody scrapes."""
+    play.type(f'cert proxy web --dir {play.home}/certs --days 5')
+    address = str(play.home / 'proxy.sock')
+    proxy = play.spawn(BINARY, 'proxy', '--listen', address, '--nodes', play.env['PACKMASTER_NODES'], '--tls', play.home / 'certs/proxy-web')
+    prometheus.expect('ProxyCertificateExpires')
+    play.writing.clear()
+    rivals = [Connection(ClientStorage(address=address)) for _ in range(12)]
+    prometheus.expect('Conflicts', meanwhile=lambda: compete(rivals))
+    (play.home / 'delay').write_text('300')
+    prometheus.expect('SlowCommits', meanwhile=lambda: compete(rivals[:1]))
+    (play.home / 'delay').write_text('0')
+    play.writing.set()
+    proxy.kill()
+
+
+def lost_learner(play, prometheus):
+    play.type('ctl member set n3 --role learner --wait --force --reason test')
+    play.kill('n3')
+    prometheus.expect('LearnerCutOff')
+    play.launch('n3')
+    wait_for('the learner', lambda: play.status()['nodes'][2]['in_step'])
+    play.type('ctl member set n3 --role voter --wait')
 
 
 def neglect(play, prometheus):
@@ -254,7 +281,7 @@ def main():
         follow(play)
         prometheus = Prometheus(play)
         prometheus.expect_none()
-        for incident in [standby, kills, packs, full_disk, removed_file, slow_disks, bad_clients, neglect, loss]:
+        for incident in [standby, kills, packs, full_disk, removed_file, slow_disks, bad_clients, through_proxy, lost_learner, neglect, loss]:
             incident(play, prometheus)
             prometheus.expect_none()
             print(f'ok: {incident.__name__}')

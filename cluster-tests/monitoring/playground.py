@@ -49,6 +49,8 @@ class Playground(contextlib.ExitStack):
         self.home = Path(tempfile.mkdtemp(prefix='playground-'))
         self.push(lambda failed, *_: print(f'kept {self.home}') if failed else shutil.rmtree(self.home))
         self.env = dict(os.environ, USER='ann')
+        self.writing = threading.Event()
+        self.writing.set()
 
     def spawn(self, *words, **options):
         log = self.enter_context(open(self.home / 'output.log', 'a'))
@@ -127,6 +129,7 @@ class Playground(contextlib.ExitStack):
                 with contextlib.suppress(OSError, ShortRead, AssertionError, ConflictError):
                     connection = self.connect(name)
                     while not ended.wait(pause):
+                        self.writing.wait()
                         connection.abort()
                         connection.get_root()[name]['data'] = os.urandom(200)
                         connection.commit()

@@ -29,7 +29,7 @@ fn roles(cluster: &Cluster) -> (usize, usize, usize) {
 }
 
 /// Commits a new root through node `i`.
-fn has_commits(cluster: &Cluster, i: usize, data: &[u8]) {
+pub fn has_commits(cluster: &Cluster, i: usize, data: &[u8]) {
     let mut client = Client::connect(cluster.nodes[i].durus).unwrap();
     client.sync().unwrap();
     if let Loaded::NoSuchObject = client.load(0).unwrap() {
@@ -226,6 +226,13 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         Advice::Resume | Advice::GoOnWithMajority { .. } | Advice::ReadHistory => {
             Ok("advice_resumes_elections_and_commits")
         }
+        Advice::AskHowFar { .. } => Ok("truth.rs, a_starting_node_says_how_far_it_is"),
+        Advice::RenewProxyCertificate { .. } => {
+            Ok("security/certificates.rs, proxies_and_administrators_are_warned")
+        }
+        Advice::RenewAuthority { .. } => {
+            Ok("security/certificates.rs, a_chain_ends_with_its_earliest_certificate")
+        }
         Advice::ResumeNode { .. } | Advice::UndoDrain { .. } => Ok("maintenance.rs"),
         Advice::FollowPack | Advice::ListGenerations => Ok("advice_shows_packs_and_kept_files"),
         Advice::PromoteBetter { .. } => Ok("advice_promotes_the_preferred_node"),
@@ -304,6 +311,9 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::ReadLog { name: "n3".into(), why: why() },
         Advice::CheckClock { at: at(), ahead_s: 60 },
         Advice::PackAgain { why: why() },
+        Advice::AskHowFar { at: at() },
+        Advice::RenewProxyCertificate { name: why(), days_left: 2 },
+        Advice::RenewAuthority { at: at(), why: why() },
         Advice::MeasureDisk { at: at(), ms: 300 },
         Advice::FindConflicts { percent: 80 },
         Advice::RepairFromBackup { at: at() },

@@ -22,7 +22,7 @@ use crate::security::lost_connections;
 const MANY: usize = 600;
 const PATIENCE: Duration = Duration::from_secs(10);
 
-fn page(address: SocketAddr, path: &str) -> String {
+pub fn page(address: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect_timeout(&address, PATIENCE).expect("connect");
     stream.set_read_timeout(Some(PATIENCE)).expect("set a timeout");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").expect("send");

@@ -1,6 +1,7 @@
 //! Who may speak on the peer port: clusters with TLS and stock clients, and everybody who must be refused, with the reason.
 
 mod attacks;
+mod certificates;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
