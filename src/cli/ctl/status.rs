@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn check_exits_with_2_if_unavailable() {
         let (_node, client) = client();
-        let args = Args { watch: false, check: true };
+        let args = Args { watch: false, check: true, all: false };
         let answer = run(&client, &args, Output::Table).unwrap();
         assert_eq!(answer.code, 2);
         assert!(answer.text.starts_with("Unavailable"), "{}", answer.text);
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn without_check_the_exit_status_is_0_whatever_the_verdict() {
         let (_node, client) = client();
-        let args = Args { watch: false, check: false };
+        let args = Args { watch: false, check: false, all: false };
         let answer = run(&client, &args, Output::Json).unwrap();
         assert_eq!((answer.code, answer.json["verdict"].as_str()), (0, Some("unavailable")));
     }

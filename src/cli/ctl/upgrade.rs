@@ -189,6 +189,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
+    use packmaster_core::admin::model::Formats;
     use packmaster_core::admin::status::status;
     use packmaster_core::admin::view::ClusterView;
     use packmaster_proto::admin::AdminReply;
@@ -196,6 +197,8 @@ mod tests {
 
     use super::*;
     use crate::client::fake_node::FakeNode;
+
+    const FIRST_FORMATS: Formats = Formats { protocol_oldest: 1, protocol_newest: 1, directory: 1 };
 
     /// A healthy cluster with the master n1, the slave n2 and the learner n3.
     fn running(versions: [&str; 3]) -> Status {
@@ -206,6 +209,7 @@ mod tests {
         let roles = ["master", "slave", "learner"];
         for ((node, version), role) in status.nodes.iter_mut().zip(versions).zip(roles) {
             (node.version, node.role) = (version.into(), role.into());
+            node.formats = Some(FIRST_FORMATS).filter(|_| version != "0.1.0");
             (node.answering, node.in_step, node.raft_voter) = (true, true, role != "learner");
         }
         status
@@ -213,7 +217,12 @@ mod tests {
 
     #[test]
     fn learners_come_first_and_the_master_last() {
-        let all = check(&running(["0.1.0"; 3]), "0.2.0");
+        let first = check(&running(["0.1.0"; 3]), "0.2.0");
+        assert!(
+            !first.may_proceed && first.obstacles[0].contains("Stop all nodes first"),
+            "{first:?}"
+        );
+        let all = check(&running(["0.2.0"; 3]), "0.3.0");
         assert!(all.may_proceed && all.order == ["n3", "n2", "n1"], "{all:?}");
         let back = check(&running(["0.3.1", "0.2.0", "0.2.0"]), "0.2.0");
         assert!(back.may_proceed && back.order == ["n1"], "{back:?}");
