@@ -370,3 +370,33 @@ tests:
               summary: "packmaster replicate at standby does not answer Prometheus."
               runbook_url: deploy/guides/trouble.md#packmasterreplicadown
       - {alertname: PackmasterReplicaDown, eval_time: 90m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_learner_in_step{job="packmaster",instance="db1",node="n4"}
+        values: 1+0x19 0+0x39 1+0x120
+    alert_rule_test:
+      - {alertname: PackmasterLearnerCutOff, eval_time: 24m}
+      - alertname: PackmasterLearnerCutOff
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, node: n4}
+            exp_annotations:
+              summary: "The learner n4 does not follow the master, so its copy may lack commits."
+              runbook_url: deploy/guides/trouble.md#packmasterlearnercutoff
+      - {alertname: PackmasterLearnerCutOff, eval_time: 91m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_peer_certificate_expires_seconds{job="packmaster",instance="db1",proxy="web"}
+        values: 9000000+0x19 900000+0x39 9000000+0x120
+    alert_rule_test:
+      - {alertname: PackmasterProxyCertificateExpires, eval_time: 19m}
+      - alertname: PackmasterProxyCertificateExpires
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, proxy: web}
+            exp_annotations:
+              summary: "The certificate of the proxy web expires within 30 days."
+              runbook_url: deploy/guides/trouble.md#packmasterproxycertificateexpires
+      - {alertname: PackmasterProxyCertificateExpires, eval_time: 91m}

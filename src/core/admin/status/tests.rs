@@ -705,6 +705,7 @@ fn certificates_that_expire_are_named_with_the_remedy() {
         file: "/etc/packmaster/tls/cert.pem".into(),
         revoked,
         unused: unused.into(),
+        ..Default::default()
     };
     edit(&mut view, 3).report_mut().certificate = Some(certified(now_s + 29 * 86_400, false, ""));
     let told = status(&view);
