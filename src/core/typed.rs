@@ -42,6 +42,10 @@ pub enum TypedError {
 /// Reads "17", "500MB" (powers of 1000), or "1.5 GiB" and "20G" (powers of 1024), in either case.
 pub fn bytes(text: &str) -> Result<u64, TypedError> {
     let text = text.trim();
+    // No size has more, and the library overflows.
+    if text.bytes().filter(u8::is_ascii_digit).count() > 20 {
+        return Err(TypedError::TooLarge);
+    }
     let is_bare = text.ends_with(|c: char| "kmgtp".contains(c.to_ascii_lowercase()));
     let parsed =
         parse_size::parse_size(if is_bare { format!("{text}iB") } else { text.to_owned() });

@@ -201,7 +201,7 @@ fn what_holds(status: &Status) -> String {
         _ if is_majority_damaged(status) => {
             "Most nodes have unrepaired damaged blocks: blocks that no node has intact cannot be read.".to_owned()
         }
-        _ if is_alone(status) => "There is no second copy: only the master has all data.".to_owned(),
+        _ if status.nodes.len() == 1 || is_alone(status) => "There is no second copy: only the master has all data.".to_owned(),
         "all" => "Data is safe: every acknowledged commit is on every voter.".to_owned(),
         _ => "Data is safe: every acknowledged commit is on a majority.".to_owned(),
     };

@@ -405,8 +405,8 @@ mod tests {
             ("name = \"n2\"", "name = \"a/b\"", "must be 1 to 64 letters"),
             (
                 "\"10.0.0.2:2972\"",
-                "\"10.0.0.2\"",
-                "member \"n2\", durus: \"10.0.0.2\" is not HOST:PORT",
+                "\"10.0.0.2:x\"",
+                "member \"n2\", durus: \"10.0.0.2:x\" is not HOST:PORT",
             ),
             (
                 "\"10.0.0.2:2972\"",
@@ -458,7 +458,7 @@ mod tests {
                 "wait_max = \"0s\"",
                 "limits.wait_max: is out of range: 10ms to",
             ),
-            ("# wait_max = \"60s\"", "wait_max = 60", "with its unit, such as \"60s\""),
+            ("# wait_max = \"60s\"", "wait_max = 60", "the unit is missing"),
             (
                 "durus = \"127.0.0.1:2972\"",
                 "durus = [\"0.0.0.0:2972\", \"[::]:2972\"]",

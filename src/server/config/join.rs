@@ -86,7 +86,7 @@ mod tests {
         );
         for (text, set, says) in [
             (JOINS, "node=n5", "advertise: is missing: listen.peer"),
-            (JOINS, "join=['db1']", "join: "),
+            (JOINS, "join=['db1:x']", "join: "),
             (EXAMPLE, "join=[]", "join: replaces the list"),
             (EXAMPLE, "advertise=db4", "advertise: is used only"),
         ] {

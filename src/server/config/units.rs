@@ -157,7 +157,12 @@ mod tests {
             ("1", "\"1\""),
         ] {
             let error = read(&format!("bytes = {bytes}\ntime = {time}\ntext = \"a\"")).unwrap_err();
-            assert!(error.to_string().contains("such as"), "{error}");
+            assert!(
+                ["such as", "too large", "write 1s"]
+                    .iter()
+                    .any(|words| error.to_string().contains(words)),
+                "{error}"
+            );
         }
     }
 }

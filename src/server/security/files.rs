@@ -168,7 +168,10 @@ pub fn trust(
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, SecurityError> {
     refuse_exposed(path)?;
     forbid_core_dumps();
-    pem::blocks(path)?.into_iter().next().ok_or_else(|| no_key(path))
+    let keys = pem::blocks(path).map_err(|error| {
+        if matches!(error, SecurityError::Invalid { .. }) { no_key(path) } else { error }
+    });
+    keys?.into_iter().next().ok_or_else(|| no_key(path))
 }
 
 /// In place of a parser's error, which may quote the file.

@@ -83,7 +83,10 @@ pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Lists, 
 pub fn misplaced(files: &Files) -> Vec<String> {
     let used = files.lists();
     let beside = |file: &PathBuf| {
-        fs::read_dir(crate::disk::private::parent(file)).into_iter().flatten().flatten()
+        fs::read_dir(file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")))
+            .into_iter()
+            .flatten()
+            .flatten()
     };
     let is_list = |path: &PathBuf| {
         path.file_name().is_some_and(|name| {

@@ -30,7 +30,7 @@ pub fn blocks<T: PemObject>(path: &Path) -> Result<Vec<T>, SecurityError> {
             match T::pem_slice_iter(text.as_bytes()).collect() {
                 Ok(all) => return Ok(all),
                 // The parser's text may quote the file, which may contain a key.
-                Err(_) => "it is not in PEM format",
+                Err(_) => return Err(SecurityError::invalid(path, "it is not in PEM format")),
             }
         }
     };

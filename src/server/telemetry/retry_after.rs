@@ -30,7 +30,7 @@ mod tests {
         let of =
             |text: &str| retry_after(&HeaderMap::from_iter([(RETRY_AFTER, text.parse().unwrap())]));
         assert_eq!(of("120"), Duration::from_secs(120));
-        assert_eq!(of("Fri, 31 Dec 2999 23:59:59 GMT"), PAUSE_MAX);
+        assert_eq!(of("Tue, 31 Dec 2999 23:59:59 GMT"), PAUSE_MAX);
         assert_eq!([of("Fri, 31 Dec 1999 23:59:59 GMT"), of("soon")], [Duration::ZERO; 2]);
     }
 }

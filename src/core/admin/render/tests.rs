@@ -62,10 +62,25 @@ fn three() -> Status {
 }
 
 #[test]
+fn a_healthy_status_has_ten_lines_at_most() {
+    let mut told =
+        Status { next: Vec::new(), summary: "Healthy: all is well. ".repeat(6), ..three() };
+    told.nodes.extend([node("n4"), node("n5")]);
+    told.proxies.silent = 1;
+    let text = short_status(&told);
+    assert!(
+        text.lines().count() <= 10 && text.contains("epoch 7") && text.contains("n5"),
+        "{text}"
+    );
+    told.verdict = Verdict::Degraded;
+    assert_eq!(short_status(&told), super::status(&told));
+}
+
+#[test]
 fn the_status_shows_everything_important() {
     let text = status(&three());
     for part in [
-        "Healthy, data is safe. Next: packmaster ctl pack\n",
+        "Healthy: all is well.\n",
         "shop, as n2 sees it · master n1 · epoch 7",
         "generation 3 (abababab, cut at 10)",
         "raft leader n2",
@@ -116,7 +131,7 @@ fn the_first_line_says_whether_data_is_safe_and_what_to_type() {
     assert_eq!(first(&told), "UNAVAILABLE, data needs missing nodes. Type what `next` says below.");
     assert!(status(&told).contains("12345678901"));
     (told.verdict, told.durability, told.next) = (Verdict::Healthy, "local".into(), vec![]);
-    assert_eq!(first(&told), "Healthy, newest commits AT RISK. Nothing to do.");
+    assert_eq!(glance::headline(&told, 80), "Healthy, newest commits AT RISK. Nothing to do.");
 }
 
 #[test]
@@ -187,12 +202,12 @@ fn a_pack_has_a_line_and_a_row_for_each_node() {
         "41.0 MiB",
         "100.0 MiB",
         "41%",
-        "12.3 MB/s",
+        "11.7 MiB/s",
         "5 s",
     ] {
         assert!(text.contains(part), "{part} is missing in\n{text}");
     }
-    assert_eq!(pack_nodes_line(&pack()), "n1 waiting, n2 build 41% at 12.3 MB/s, 5 s left");
+    assert_eq!(pack_nodes_line(&pack()), "n1 waiting, n2 build 41% at 11.7 MiB/s, 5 s left");
 }
 
 #[test]
@@ -232,7 +247,7 @@ fn history_is_short_and_explain_is_full() {
     assert!(text.contains("81.5 ms") && text.contains('…'), "{text}");
     assert!(!history(&decisions(), false).contains('…'), "it may be searched");
     let text = explain(&decisions(), 9);
-    assert!(text.contains(&"n1 is dead: its port refuses. ".repeat(5)), "{text}");
+    assert_eq!(text.matches("dead:").count(), 5, "{text}");
     assert!(text.contains("clients waited 81.5 ms"), "{text}");
     assert!(text.contains("      8  2026-01-01T00:00:00Z  fence n2\n"), "{text}");
     assert!(text.contains(">     9"), "{text}");

@@ -133,11 +133,15 @@ fn the_first_line_names_learners_that_are_not_in_step() {
     assert!(summary.contains("all nodes are in step") && !summary.contains("learner"), "{summary}");
     silence(&mut view, 5);
     let summary = status(&view).summary;
-    assert!(summary.starts_with("Healthy: n1 is master, all voters are in step."), "{summary}");
-    assert!(summary.contains("The learner n5 is not in step"), "{summary}");
+    assert!(
+        summary.starts_with(
+            "Healthy: n1 is master, all voters are in step, but the learner n5 is not."
+        ),
+        "{summary}"
+    );
     edit(&mut view, 4).in_step = false;
     let summary = status(&view).summary;
-    assert!(summary.contains("The learners n4, n5 are not in step"), "{summary}");
+    assert!(summary.contains("but the learners n4, n5 are not"), "{summary}");
 }
 
 #[test]
@@ -213,7 +217,7 @@ fn a_silent_master_is_no_master() {
     let status = status(&view);
     assert_eq!((status.verdict, status.master.as_deref()), (Verdict::Unavailable, None));
     assert!(status.summary.contains("n1 is master but does not answer"), "{}", status.summary);
-    assert!(status.summary.contains("2 of 3 nodes answer n2"), "{}", status.summary);
+    assert!(status.summary.contains("n2 hears from 2 of the 3 nodes"), "{}", status.summary);
     assert_eq!(status.if_master_died.winner.as_deref(), Some("n2"), "it is about to take over");
     assert!(status.next.iter().any(|command| command.contains("ctl history")));
 }
@@ -235,13 +239,13 @@ fn phases_of_an_election_are_distinguished() {
     edit(&mut view, 1).open = false;
     let told = status(&view);
     assert_eq!((told.phase, told.verdict), (Phase::Elected, Verdict::Unavailable));
-    assert!(told.summary.contains("not open yet"), "{}", told.summary);
+    assert!(told.summary.contains("does not take commits yet"), "{}", told.summary);
 
     view.state.fencing = Some(FenceCommand { epoch: 8, ..Default::default() });
     view.state.epoch = 8;
     let told = status(&view);
     assert_eq!((told.phase, told.epoch), (Phase::Fencing, 8));
-    assert!(told.summary.contains("epoch 8 is fenced"), "{}", told.summary);
+    assert!(told.summary.contains("the election for epoch 8 has begun"), "{}", told.summary);
     assert_eq!(told.node("n1").unwrap().role, "slave", "fenced out");
 
     view.state.fencing = None;
@@ -320,6 +324,8 @@ fn lag_has_transactions_bytes_and_seconds() {
     let mut view = cluster(3);
     *edit(&mut view, 3) = beat(97);
     edit(&mut view, 3).report_mut().lag_bytes = 4096;
+    // Nodes of 0.2.0 report only the time of their newest transaction.
+    view.now_wall_us = beat(100).report().tip_wall_us + 3_000_000;
     let lag = status(&view).node("n3").unwrap().lag;
     assert_eq!((lag.transactions, lag.bytes, lag.seconds), (3, 4096, 3.0));
     assert_eq!(status(&view).node("n1").unwrap().lag, Lag::default());
@@ -691,8 +697,12 @@ fn a_stopped_node_is_behind_by_what_was_written_since() {
         *edit(&mut view, id) = Beat { open: id == 1, ..beat(300) };
     }
     silence(&mut view, 3);
+    let wall_us = beat(101).report().tip_wall_us;
+    edit(&mut view, 1).report_mut().lacking =
+        vec![packmaster_proto::control::Lacking { node: 3, seq: 101, wall_us }];
+    view.now_wall_us = wall_us + 500_000_000;
     let lag = status(&view).node("n3").unwrap().lag;
-    assert_eq!((lag.transactions, lag.bytes, lag.seconds), (200, 2000, 200.0));
+    assert_eq!((lag.transactions, lag.bytes, lag.seconds), (200, 2000, 500.0));
 }
 
 #[test]

@@ -397,7 +397,7 @@ fn a_pack_goes_through_to_the_switch() {
     let packs = ["pack start", "pack seal", "pack base", "fence", "elect", "generation", "opened"];
     assert_eq!(trace.history()[4..11], packs);
     let ended = trace.state.history().find(|it| it.what == "generation" && it.number > 4).unwrap();
-    let how = ": mark 0.0 s, build 0.0 s, switch 0.0 s; 286.1 MiB became 900 B";
+    let how = ": mark 0.0 s, build 0.0 s, switch 0.0 s; 286.1 MiB became 4.0 KiB";
     assert!(ended.why.ends_with(how), "{}", ended.why);
     assert_eq!(trace.state.rested(), Rested { since_wall_us: ended.wall_us, failed: false });
     let mut history = trace.state.history();

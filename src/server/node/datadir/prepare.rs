@@ -287,6 +287,8 @@ mod tests {
         for word in ["fs::File", "File::open", "OpenOptions"] {
             for user in users(word) {
                 let may = [
+                    "config/file.rs",
+                    "security/pem.rs",
                     "disk/posix.rs",
                     "disk/private.rs",
                     "disk/release.rs",

@@ -127,7 +127,7 @@ async fn metrics_are_prometheus_text() {
         "packmaster_lag_transactions 5",
         "packmaster_lag_bytes 100",
         "packmaster_verdict 0",
-        "packmaster_node_info{cluster=\"\",node=\"n2\"} 1",
+        "packmaster_node_info{cluster=\"\",node=\"n2\",version=\"\"} 1",
         "packmaster_peer_seen_seconds{node=\"n2\"} 0.02",
         "packmaster_limit{limit=\"clients_max\"} 4096",
         "packmaster_limit_hits_total{limit=\"clients_max\"} 3",

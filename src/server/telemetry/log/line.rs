@@ -133,6 +133,6 @@ mod tests {
     #[test]
     fn a_client_cannot_write_to_the_terminal() {
         let line = Line { msg: "a\x1b[2J\nb".into(), ..Line::default() };
-        assert!(line.to_string().ends_with("a?[2J?b"), "{line}");
+        assert!(line.to_string().ends_with(r"a\u001b[2J\u000ab"), "{line}");
     }
 }

@@ -19,6 +19,11 @@ fn all_metrics() -> String {
         json!({"name": "n2", "phase": "build", "percent": 1, "total_bytes": 1, "seconds_left": 1});
     status.pack =
         from_value(json!({"generation": 2, "phase": "", "asked_by": "", "nodes": [node]})).unwrap();
+    status.nodes[0].role = "learner".into();
+    let certificate = json!({"name": "web", "expires_seconds": 1, "days_left": 1});
+    status.proxies.connected =
+        from_value(json!([{"name": "", "node": "", "clients": 1, "certificate": certificate}]))
+            .unwrap();
     let own = &mut status.nodes[1];
     own.certificate =
         from_value(json!({"expires_seconds": 1, "days_left": 1, "file": ""})).unwrap();
