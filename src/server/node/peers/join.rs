@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use packmaster_core::admin::model::STARTING;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN, Role};
 use packmaster_core::datadir::founders::has_votes;
@@ -253,6 +254,10 @@ async fn ask(address: &str, me: &Me, guard: &Guard) -> Result<Hello, NoAnswer> {
     frame::send(&mut socket, &me.hello(Lane::Control)).await?;
     let answer = FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await?;
     let hello: Hello = frame::decode("hello", answer.ok_or(NoAnswer::Silent)?)?;
+    // Its text may quote this node's own.
+    if hello.is_starting {
+        return Err(NoAnswer::Refused(STARTING.to_owned()));
+    }
     me.check_version_and_cluster(&hello, false)?;
     let Some(member) = &hello.member else { return Err(NoAnswer::Refused(hello.refused)) };
     if let Some(shown) = socket.identity()? {
