@@ -372,7 +372,8 @@ impl World {
 
     fn check_close(&mut self, proxy: usize, client: usize, conn: u64, reason: &str) {
         // The client may have hung up, and have another connection by now.
-        let got_root_oid = self.book.homes.iter().any(|home| home.conn == conn && home.got_root_oid);
+        let got_root_oid =
+            self.book.homes.iter().any(|home| home.conn == conn && home.got_root_oid);
         let is = |it: CloseReason| it.to_string() == reason;
         let may_be_forgotten = self.options.forgets_proxies
             || self.options.gives_up
@@ -394,9 +395,7 @@ impl World {
                 "client of a proxy in another cluster"
             }
             // As on a node: only one client can create the root, and nothing is guessed.
-            () if is(CloseReason::Revoked) && got_root_oid
-                || reason.contains("oid 0 is held") =>
-            {
+            () if is(CloseReason::Revoked) && got_root_oid || reason.contains("oid 0 is held") => {
                 "proxy's client lost the race for the root"
             }
             () if self.false_sessions.contains(&conn)
