@@ -39,7 +39,7 @@ fn users_of_the_host_need_no_certificate() {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").expect("the name of this host");
     let asked_by = format!("@{} (uid {})", host.trim(), rustix::process::geteuid().as_raw());
     let told = String::from_utf8_lossy(&history.stdout);
-    assert!(told.contains("pause ") && told.contains(&asked_by), "{told}");
+    assert!(told.contains("pause\n") && told.contains(&asked_by), "{told}");
 
     // Only root can become another user.
     if rustix::process::geteuid().is_root() {

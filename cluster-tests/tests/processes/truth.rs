@@ -49,7 +49,9 @@ fn the_clients_of_a_proxy_are_counted_once() {
 #[test]
 fn the_lag_is_the_age_of_the_oldest_missing_commit() {
     let mut cluster = Builder::default().prefer(0).start();
-    cluster.ctl(&["member", "set", "n3", "--role", "learner", "--wait"]).done();
+    cluster
+        .ctl(&["member", "set", "n3", "--role", "learner", "--force", "--reason", "test", "--wait"])
+        .done();
     has_commits(&cluster, 0, b"on all");
     cluster.wait_level();
     cluster.kill(2);

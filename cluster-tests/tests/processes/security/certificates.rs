@@ -130,13 +130,13 @@ fn the_newest_revocation_list_counts_and_the_others_are_named() {
 #[test]
 fn proxies_and_administrators_are_warned() {
     let (cluster, authority, _) = with_authority(1);
-    let vic = authority.issue_for(Role::Viewer, "vic", DAY * 3);
+    let vic = authority.issue_for(Role::Viewer, "vic", DAY * 5 / 2);
     let warned = cluster.type_line(&format!("packmaster status --tls {}", vic.display())).done();
     assert!(
         warned.stderr.contains("expires in 2 days. To renew it: packmaster cert renew vic"),
         "{warned:?}"
     );
-    let web = authority.issue_for(Role::Proxy, "web", DAY * 3);
+    let web = authority.issue_for(Role::Proxy, "web", DAY * 5 / 2);
     let proxy = Proxy::start(&cluster, &["--tls", web.to_str().unwrap()]);
     let renew = line(&cluster, 0, "cert renew web");
     assert!(proxy.log_text().contains("expires in 2 days"));
@@ -165,6 +165,8 @@ fn a_removed_member_loses_its_certificate() {
     assert!(kept.stdout.contains("packmaster cert revoke n3"), "{kept:?}");
     cluster.wait_ended(2, 30);
     fs::rename(&cluster.nodes[2].data, cluster.dir().join("removed")).unwrap();
+    let config = cluster.dir().join("n3.toml");
+    fs::write(&config, fs::read_to_string(&config).unwrap().replace("id = 3", "id = 4")).unwrap();
     cluster.launch(2);
     cluster.wait_for("the node to ask", 30, |cluster| {
         cluster.ctl(&["member", "add", "n3", "--dry-run"]).code.filter(|code| *code == 0)
