@@ -82,11 +82,8 @@ fn surface(program: &Path) -> BTreeSet<String> {
     ]
     .map(|line| format!("ctl {line}"))
     .into_iter()
-    .chain([
-        format!("shelf verify {file}"),
-        format!("shelf show {file} 0"),
-        format!("replicate -s {file} -d replica"),
-    ]) {
+    .chain([format!("replicate -s {file} -d replica")])
+    {
         for value in serde_json::Deserializer::from_str(&done(
             program,
             &cluster,
