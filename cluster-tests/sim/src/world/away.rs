@@ -26,6 +26,10 @@ const BELIEVED: &str = "this node has forgotten what it promised";
 /// What a node logs when its quarantine is disproved.
 const ACQUITTED: &str = "the quarantine of this node ends";
 
+/// What the Raft leader logs when no report can prove that a master would have everything.
+const STOPPED: &str = "election stopped: a person must look";
+const RAFT_LOG_RENEWED: &str = "the Raft log is created anew";
+
 /// What a member knew when it left.
 struct OldState {
     member: usize,
@@ -140,11 +144,31 @@ impl World {
             self.restart_all();
             if self.rng.chance(700) {
                 replaced.iter().for_each(|node| self.mark_as_older_version(*node));
+                self.rescue_if_marks_cost_a_majority(replaced.len());
             }
         }
         self.wait_settled();
         if self.trace.said(ACQUITTED) > acquitted {
             self.count("stored quarantine disproved");
+        }
+    }
+
+    /// A mark cannot be disproved once the others have a Raft leader, so its node gives up its promise. If that leaves too few voters
+    /// who know what they have acknowledged, no master may be elected. The way out is a rescue, which must keep every commit.
+    fn rescue_if_marks_cost_a_majority(&mut self, marks: usize) {
+        let (stopped, renewed) = (self.trace.said(STOPPED), self.trace.said(RAFT_LOG_RENEWED));
+        let is_stopped = |world: &World| {
+            marks > 1
+                && world.trace.said(STOPPED) > stopped
+                && world.trace.said(RAFT_LOG_RENEWED) >= renewed + marks as u64
+        };
+        let has_master =
+            |world: &World| (0..world.hosts.len()).any(|node| world.ledger.says(node).is_master);
+        self.begin_calm();
+        self.make_well();
+        self.wait_until("a master", |world| has_master(world) || is_stopped(world));
+        if !has_master(self) && !self.until(self.now + 5_000_000, |world| has_master(world)) {
+            self.lose_most_and_rescue();
         }
     }
 

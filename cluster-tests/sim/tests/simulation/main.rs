@@ -88,7 +88,7 @@ const REMEMBERED: [(u64, &str); 16] = [
 ];
 
 /// The same for the soak, whose seeds include the scenarios.
-const SOAKED: [(u64, &str); 8] = [
+const SOAKED: [(u64, &str); 9] = [
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
     (
@@ -100,6 +100,10 @@ const SOAKED: [(u64, &str); 8] = [
     (3644, "a disk was reset although only a forged acknowledgement said that it had more"),
     (15767, "a commit with an impossible session claimed the oids of a proxy's client"),
     (17139, "a client that had hung up with the root's oid was judged by its next connection"),
+    (
+        30059,
+        "marks of 0.2.0 on most data voters needed a rescue, since the others had a Raft leader",
+    ),
 ];
 
 /// In the long run. Before a change of the protocol is taken, `every_fault_and_rare_branch_occurs` runs more of them.
