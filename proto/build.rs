@@ -6,7 +6,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let here = ".";
     println!("cargo:rerun-if-changed={here}");
     let descriptors = protox::compile(
-        ["control.proto", "replication.proto", "admin.proto", "proxy.proto"],
+        ["control.proto", "replication.proto", "admin.proto", "proxy.proto", "entry.proto"],
         [here],
     )?;
     prost_build::Config::new()

@@ -22,6 +22,10 @@ pub mod admin {
     pub const STALE_FILE: u32 = 1 << 31;
 }
 
+pub mod entry {
+    include!(concat!(env!("OUT_DIR"), "/packmaster.entry.rs"));
+}
+
 pub mod proxy {
     include!(concat!(env!("OUT_DIR"), "/packmaster.proxy.rs"));
 }

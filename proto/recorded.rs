@@ -81,6 +81,7 @@ messages!(
     control::Beat,
     control::CertificateReport,
     control::Command,
+    control::EnrolmentReport,
     control::Maintenance,
     control::Member,
     control::Process,

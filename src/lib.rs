@@ -9,7 +9,7 @@ pub use packmaster_core::{
     shelf, storage, types, work,
 };
 pub use packmaster_proto as proto;
-pub use packmaster_server::{config, disk, security, telemetry};
+pub use packmaster_server::{config, disk, enrolment, security, telemetry};
 
 #[cfg(test)]
 mod layout;

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser};
+use packmaster::tools::setup;
 use packmaster::{config, ctl, node, proxy, security, tools};
 
 /// A highly available storage server for Durus
@@ -12,7 +13,7 @@ use packmaster::{config, ctl, node, proxy, security, tools};
 #[command(
     version,
     after_help = "The directory guides/ is in /usr/share/doc/packmaster, and in deploy/ of the source.\n\
-                  Examples: packmaster playground\n  packmaster status   # in another terminal"
+                  Examples: packmaster serve --file site.durus\n  packmaster status   # in another terminal"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -21,11 +22,21 @@ struct Cli {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    /// Serve a Durus file, in place of `durus -s`
+    Serve(setup::serve::Args),
+    /// Print the line that adds a host or a proxy to the cluster
+    Invite(ctl::InviteArgs),
+    /// Join a cluster with a token of `packmaster invite`
+    Join(setup::join::Args),
+    /// Let systemd run what `serve`, `join` or `proxy --join` has begun
+    Service(setup::service::Args),
+    /// Stop, and write the database into a file for stock Durus
+    Leave(setup::leave::Args),
     /// Start a whole cluster on this machine, to try things out
     Playground(tools::playground::Args),
     /// Rehearse restarts, failures and restores on a cluster of its own, and report on them
     Drill(tools::drill::Args),
-    /// Run one node
+    /// Run one node from a configuration file
     Node(node::Args),
     /// Keep the clients of this host connected, whichever node dies
     Proxy(proxy::Args),
@@ -87,6 +98,11 @@ fn main() -> ExitCode {
     match parse(ctl::member_as_argument(std::env::args_os().collect()))
         .unwrap_or_else(|error| error.exit())
     {
+        Command::Serve(args) => setup::serve::run(&args),
+        Command::Invite(args) => ctl::run(args.into()),
+        Command::Join(args) => setup::join::run(&args),
+        Command::Service(args) => setup::service::run(&args),
+        Command::Leave(args) => setup::leave::run(&args),
         Command::Playground(args) => tools::playground::run(args),
         Command::Drill(args) => tools::drill::run(args),
         Command::Node(args) => node::run(args),

@@ -6,6 +6,7 @@
 
 pub mod config;
 pub mod disk;
+pub mod enrolment;
 pub mod net;
 pub mod node;
 pub mod pickle;

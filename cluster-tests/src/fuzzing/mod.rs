@@ -9,15 +9,17 @@
 //! * `shelf`: data files of any bytes, and damaged valid ones, compared with a separate reader (`packmaster_sim::format`)
 //! * `frames`: frames, hello, and every message by itself
 //! * `certificate`, `greeting`: whom a certificate names, and as whom its owner is accepted
+//! * `entry`: tokens, and what a caller without a certificate sends to the port of entry
 //! * `raft_log`: the two files of the Raft log and the promise, damaged
 //! * `config`: configuration files
 //!
-//! `machine` is a shell around a production core that does only what it is told. Nothing here draws a random number or
-//! reads a clock, so the same input always does the same. The checkers share no code with what they check.
+//! `machine` is a shell around a production core that does only what it is told. Only the authority of `entry` draws random
+//! numbers and reads a clock, so the same input always does the same. The checkers share no code with what they check.
 
 pub mod certificate;
 pub mod config;
 pub mod durus;
+pub mod entry;
 pub mod frames;
 pub mod greeting;
 pub mod machine;
@@ -32,10 +34,11 @@ pub mod shelf;
 pub type Target = fn(&[u8]);
 
 /// Every target, with the name of its corpus.
-pub const TARGETS: [(&str, Target); 8] = [
+pub const TARGETS: [(&str, Target); 9] = [
     ("certificate", certificate::run),
     ("config", config::run),
     ("durus", durus::run),
+    ("entry", entry::run),
     ("frames", frames::run),
     ("greeting", greeting::run),
     ("peer", peer::run),

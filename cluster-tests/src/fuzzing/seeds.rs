@@ -26,6 +26,7 @@ pub fn all() -> BTreeMap<&'static str, Vec<Seed>> {
         ("certificate", super::certificate::seeds()),
         ("config", config()),
         ("durus", durus()),
+        ("entry", super::entry::seeds()),
         ("frames", frames()),
         ("greeting", super::greeting::seeds()),
         ("peer", peer()),

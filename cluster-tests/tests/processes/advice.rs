@@ -233,6 +233,15 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
         Advice::RenewAuthority { .. } => {
             Ok("security/certificates.rs, a_chain_ends_with_its_earliest_certificate")
         }
+        Advice::InviteAgain { .. } => {
+            Ok("enrolment/authority.rs, certificates_renew_themselves_unless_revoked")
+        }
+        Advice::CopyAuthority { .. } => {
+            Ok("enrolment/authority.rs, a_copy_of_the_authority_outlives_the_first_host")
+        }
+        Advice::ReplaceAuthority { .. } => {
+            Ok("enrolment/authority.rs, a_lost_authority_is_replaced_while_clients_commit")
+        }
         Advice::ResumeNode { .. } | Advice::UndoDrain { .. } => Ok("maintenance.rs"),
         Advice::FollowPack | Advice::ListGenerations => Ok("advice_shows_packs_and_kept_files"),
         Advice::PromoteBetter { .. } => Ok("advice_promotes_the_preferred_node"),
@@ -314,6 +323,9 @@ fn every_advice_is_tested_or_has_a_reason_not_to_be() {
         Advice::AskHowFar { at: at() },
         Advice::RenewProxyCertificate { name: why(), days_left: 2 },
         Advice::RenewAuthority { at: at(), why: why() },
+        Advice::InviteAgain { at: at(), why: why() },
+        Advice::CopyAuthority { at: at(), to: at() },
+        Advice::ReplaceAuthority { why: why() },
         Advice::MeasureDisk { at: at(), ms: 300 },
         Advice::FindConflicts { percent: 80 },
         Advice::RepairFromBackup { at: at() },

@@ -41,6 +41,11 @@ fn durus() {
 }
 
 #[test]
+fn entry() {
+    replay("entry");
+}
+
+#[test]
 fn frames() {
     replay("frames");
 }

@@ -1,7 +1,7 @@
 //! Types the commands of the README and the guides, taken from their text, and checks the data with stock clients.
 //!
 //! Only ports, addresses and paths are replaced. Directories stand for hosts, and shell functions for ssh and systemd.
-//! `cluster-tests/deployment` types the installation on hosts with real ones.
+//! `enrolment` types the way with tokens, and `cluster-tests/deployment` types the installation on hosts with real ones.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -57,7 +57,7 @@ systemctl() {
 "#;
 
 /// The first block of code after these words in a document, indented or fenced.
-fn block(document: &str, after: &str) -> String {
+pub fn block(document: &str, after: &str) -> String {
     let text = fs::read_to_string(stock::workspace().join(document)).expect("read a document");
     let (_, rest) = text.split_once(after).unwrap_or_else(|| panic!("{document} lacks {after:?}"));
     let mut paragraphs = rest.split("\n\n").skip(1);
@@ -66,7 +66,7 @@ fn block(document: &str, after: &str) -> String {
     Vec::from_iter(lines.map(|line| line.strip_prefix("    ").unwrap_or(line))).join("\n")
 }
 
-fn wait_for<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+pub fn wait_for<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let began = Instant::now();
     loop {
         match attempt() {
@@ -120,8 +120,7 @@ impl Machines {
     fn new() -> Machines {
         let (base, _ports) = reserve_base();
         let dir = tempfile::tempdir().expect("create a directory");
-        let paths =
-            ["etc/packmaster", "var/lib/packmaster", "var/backups/packmaster", "srv", "backup"];
+        let paths = ["etc/packmaster", "var/lib/packmaster", "var/backups/packmaster", "backup"];
         for host in ["reader", "db1", "db2", "db3"] {
             for path in paths {
                 fs::create_dir_all(dir.path().join(host).join(path)).expect("create a directory");
@@ -140,12 +139,11 @@ impl Machines {
         for offset in [0, 1, 2, 1000, 1001, 1002, 2000] {
             text = text.replace(&(2972 + offset).to_string(), &(self.base + offset).to_string());
         }
-        for path in ["/etc/packmaster", "/var/lib/", "/var/backups/", "/srv/"] {
+        for path in ["/etc/packmaster", "/var/lib/", "/var/backups/"] {
             text = text.replace(path, &format!("{ROOT}{path}"));
         }
         let dir = self.dir.path().display();
         text.replace(" /backup ", " backup ")
-            .replace("durus -s ", "python -m durus -s ")
             .replace("/tmp/proxy.sock", &format!("{dir}/proxy.sock"))
             .replace("/usr/share/doc/packmaster/examples", &dir.to_string())
     }
@@ -223,16 +221,6 @@ impl Machines {
         self.wait_for_status("three healthy nodes", is_whole)
     }
 
-    /// Lets a stock server on db1 store the key `stock`, and replaces it with a single node.
-    fn leave_stock_durus(&mut self) -> Server {
-        let stock = self.start("db1", "durus -s --file /srv/shop.durus --port 2972");
-        assert_eq!(self.commit(DB1, "stock"), "stock");
-        stock.stop();
-        let node = self.start("db1", &block(INSTALL, "## From stock Durus"));
-        assert_eq!(self.commit(DB1, "single"), "single stock");
-        node
-    }
-
     fn type_steps(&mut self, steps: std::ops::RangeInclusive<u8>) {
         for step in steps {
             self.type_in(&block(INSTALL, &format!("**{step}. ")));
@@ -287,47 +275,6 @@ fn the_first_five_minutes() {
     }
     proxy.stop();
     playground.stop();
-}
-
-#[test]
-fn from_stock_durus_and_back_and_forth_again() {
-    let mut machines = Machines::new();
-    let node = machines.leave_stock_durus();
-    node.wait_for_line("not known to be synced");
-    let log = fs::read_to_string(&node.log).expect("read the log");
-    assert!(!log.contains("was not clean"), "an import is no crash: {log}");
-    node.stop();
-
-    let stock = machines.start("db1", &block(INSTALL, "## Back to stock Durus"));
-    assert_eq!(machines.commit(DB1, "back"), "back single stock");
-    stock.stop();
-
-    let node = machines.start("db1", &block(INSTALL, "To come back later"));
-    assert_eq!(machines.commit(DB1, "again"), "again back single stock");
-    node.stop();
-}
-
-#[test]
-fn from_one_node_to_three() {
-    let mut machines = Machines::new();
-    let node = machines.leave_stock_durus();
-    machines.type_steps(2..=4);
-    node.stop();
-    machines.type_in(&block(INSTALL, "## From one node to three"));
-    assert_eq!(machines.commit(DB1, "alone"), "alone single stock");
-
-    for line in block(INSTALL, "Add the others while clients work").lines() {
-        let command = line.trim_start_matches("ssh root@db1 ").trim_end_matches(" --wait");
-        wait_for(command, || {
-            let status = machines.attempt("ssh root@db1 packmaster ctl status")?;
-            if status.contains(command) { Ok(()) } else { Err(status) }
-        });
-        machines.type_in(line);
-    }
-    machines.look_at_the_cluster();
-    machines.type_in("ssh root@db1 systemctl stop packmaster");
-    assert_eq!(machines.commit(DB3, "three"), "alone single stock three");
-    machines.type_in("for i in 2 3; do ssh root@db$i systemctl stop packmaster; done");
 }
 
 #[test]

@@ -23,6 +23,7 @@ mod deploy;
 mod documents;
 mod drill;
 mod durability;
+mod enrolment;
 mod failover;
 mod fairness;
 mod follower;

@@ -154,7 +154,7 @@ fn long_run_thousands_of_clients_share_one_link_one_load_and_one_block_of_oids()
     let wanted = json!({"connected": [{"name": "web1 (127.0.0.1)", "node": "n1", "clients": 5000, "certificate": null}], "silent": 0});
     wait_until(&cluster, "the proxy in the status", || proxies(&cluster) == wanted);
     for text in
-        [cluster.type_line("packmaster ctl status").stdout, page(cluster.nodes[0].http, "/")]
+        [cluster.type_line("packmaster ctl status --all").stdout, page(cluster.nodes[0].http, "/")]
     {
         assert!(text.contains("follows n1, 5000 clients"), "{text}");
     }

@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
-use std::os::unix::net::UnixStream;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -115,7 +114,7 @@ pub(crate) fn greet(
     deadline: Instant,
     credentials: &Credentials,
 ) -> Result<(Stream, Hello), NoGreeting> {
-    if node.starts_with('/') {
+    if node.starts_with(['/', '@']) {
         let stream = connect_here(node, left(deadline).min(GREETING_MAX));
         let mut stream = stream.map_err(|error| NoGreeting::Unreachable(error.to_string()))?;
         return match hello(&mut stream) {
@@ -170,7 +169,7 @@ fn connect(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpStrea
 }
 
 fn connect_here(path: &str, patience: Duration) -> Result<Stream, ConnectionError> {
-    let stream = UnixStream::connect(path).map_err(|error| match error.kind() {
+    let stream = super::here::connect(path).map_err(|error| match error.kind() {
         ErrorKind::PermissionDenied => ConnectionError::NotPermitted,
         ErrorKind::ConnectionRefused | ErrorKind::NotFound => ConnectionError::NoListener,
         _ => ConnectionError::Io(error),

@@ -6,6 +6,7 @@ mod failure;
 pub(crate) mod fake_node;
 mod frame;
 mod greeting;
+pub(crate) mod here;
 mod other_port;
 
 use std::collections::BTreeSet;

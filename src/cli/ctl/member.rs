@@ -184,7 +184,7 @@ pub(super) fn run(
     verb: &Verb,
     certificate: Option<&Path>,
 ) -> Result<Answer, Failure> {
-    let has_settled = |row: Option<&NodeStatus>| row.is_some_and(has_its_role);
+    let has_settled = |row: Option<&NodeStatus>| row.is_some_and(NodeStatus::has_its_role);
     match verb {
         Verb::List => list(client),
         Verb::Add(Add { common, peer, role }) => {
@@ -235,13 +235,9 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
         errln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
-    follow(client, common, reply, "is in step on its new disk", |row| row.is_some_and(has_its_role))
-}
-
-/// Whether the node has taken all steps to its role, and is in step.
-pub(super) fn has_its_role(row: &NodeStatus) -> bool {
-    let counts = (row.is_data_voter() || row.is(NodeRole::Witness)) && row.raft_voter;
-    row.in_step && (counts || row.is(NodeRole::Learner))
+    follow(client, common, reply, "is in step on its new disk", |row| {
+        row.is_some_and(NodeStatus::has_its_role)
+    })
 }
 
 fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
@@ -265,7 +261,7 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
             let has_role =
                 asked.role.is_none_or(|role| (role == Role::Learner) == row.is(NodeRole::Learner));
             let is_there = asked.peer.as_ref().is_none_or(|peer| row.addresses.peer == *peer);
-            has_role && is_there && has_its_role(row)
+            has_role && is_there && row.has_its_role()
         })
     })
 }

@@ -5,11 +5,13 @@
 //! messages to standard error. A command that changes something is never sent twice. If its answer does not arrive, ctl
 //! reports that the outcome is unknown.
 
+mod authority;
 mod backup;
 mod config;
 mod drain;
 mod generations;
 mod history;
+mod invite;
 mod log;
 mod member;
 mod options;
@@ -73,6 +75,21 @@ impl From<StatusArgs> for Args {
     }
 }
 
+/// `packmaster invite`.
+#[derive(Debug, clap::Args)]
+pub struct InviteArgs {
+    #[command(flatten)]
+    invite: invite::Args,
+    #[command(flatten)]
+    options: Options,
+}
+
+impl From<InviteArgs> for Args {
+    fn from(InviteArgs { options, invite }: InviteArgs) -> Args {
+        Args { options, verb: Verb::Invite(invite) }
+    }
+}
+
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
     /// Show the cluster at a glance
@@ -113,6 +130,10 @@ enum Verb {
     /// List, add and remove members, or replace the disk of one
     #[command(subcommand, after_help = "Example: packmaster ctl member list")]
     Member(member::Verb),
+    /// Invite a node, a proxy or an administrator; the same as `packmaster invite`
+    Invite(invite::Args),
+    /// Show who has the key of the cluster's own authority, or make a new one
+    Authority(authority::Args),
     /// Begin a new cluster when a majority of the disks is lost for good
     #[command(subcommand, after_help = "Example: packmaster ctl rescue show db1:3972")]
     Rescue(rescue::Verb),
@@ -172,6 +193,8 @@ pub fn run(args: Args) -> ExitCode {
         Verb::At(args) => backup::at(&client, &args),
         Verb::Orphans(verb) => orphans::run(&client, &verb),
         Verb::Member(verb) => member::run(&client, &verb, options.tls.directory()),
+        Verb::Invite(args) => invite::run(&client, &args),
+        Verb::Authority(args) => authority::run(&client, &args),
         Verb::Rescue(verb) => rescue::run(&client, &verb),
         Verb::Salvage(args) => salvage::run(&client, &args),
         Verb::Upgrade(verb) => upgrade::run(&client, &verb),

@@ -7,9 +7,10 @@ use packmaster_core::typed;
 use packmaster_server::config::{
     HTTP_PORT, Output, PEER_PORT, addresses_in, host_and_port, peer_addresses, with_port,
 };
-use packmaster_server::security::TlsOption;
+use packmaster_server::enrolment::keeper::renew_if_due;
+use packmaster_server::security::{Files, TlsOption};
 
-use crate::client::Client;
+use crate::client::{Client, here};
 
 /// The peer ports of a playground.
 const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
@@ -19,7 +20,7 @@ const HOST_SOCKET: &str = "/run/packmaster/ctl.sock";
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
     /// Peer addresses of nodes, which are tried one after the other, or the path of a node's socket on this host [default: the
-    /// service on this host, or else a playground]
+    /// node on this host, or else a playground]
     #[arg(long, visible_alias = "nodes", global = true, env = "PACKMASTER_NODES", value_name = "HOST:PORT", value_delimiter = ',',
           value_parser = checked_list)]
     node: Vec<String>,
@@ -38,6 +39,10 @@ pub(super) struct Options {
 
 impl Options {
     pub fn client(&self) -> anyhow::Result<Client> {
+        if let Some(directory) = self.tls.directory() {
+            // While the certificate is valid, the command works without. Its last weeks are warned of.
+            let _ = renew_if_due(&Files::of_directory(directory));
+        }
         Ok(Client::new(self.nodes()?, self.timeout).with(self.tls.credentials()?))
     }
 
@@ -49,7 +54,9 @@ impl Options {
         Ok(match given {
             given if !given.is_empty() => given,
             _ if Path::new(HOST_SOCKET).exists() => vec![HOST_SOCKET.to_owned()],
-            _ => peer_addresses(&[PLAYGROUND.to_owned()]),
+            _ => Some(here::addresses()?)
+                .filter(|found| !found.is_empty())
+                .unwrap_or_else(|| peer_addresses(&[PLAYGROUND.to_owned()])),
         })
     }
 }
@@ -59,7 +66,7 @@ fn checked_list(text: &str) -> anyhow::Result<String> {
     let addresses = peer_addresses(&[text.to_owned()]);
     addresses
         .iter()
-        .filter(|address| !address.starts_with('/'))
+        .filter(|address| !address.starts_with(['/', '@']))
         .try_for_each(|address| peer_address(address).map(drop))?;
     Ok(text.to_owned())
 }

@@ -10,6 +10,7 @@ pub(crate) mod moments;
 pub mod playground;
 pub mod replay;
 pub mod replicate;
+pub mod setup;
 pub mod shelf;
 
 use std::io::{self, Write};

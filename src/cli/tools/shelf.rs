@@ -32,7 +32,7 @@ mod proof;
 mod repair;
 mod salvage;
 pub(crate) mod serve;
-mod verify;
+pub(crate) mod verify;
 mod versions;
 
 pub use packmaster_server::config::Output;

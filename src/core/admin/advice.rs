@@ -17,6 +17,7 @@ use super::view::ClusterView;
 use crate::policy::disk_space;
 use crate::types::NodeId;
 
+mod authority;
 mod commands;
 mod damage;
 mod lost;
@@ -139,6 +140,25 @@ pub enum Advice {
         at: At,
         /// Where the node reads its certificate.
         directory: String,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
+    /// Its certificate, which would renew itself, has expired or was revoked.
+    InviteAgain {
+        /// The node that this is about.
+        at: At,
+        /// The problem, as the advice prints it.
+        why: String,
+    },
+    /// Only one member has the key of the cluster's own authority.
+    CopyAuthority {
+        /// That member.
+        at: At,
+        /// Another one.
+        to: At,
+    },
+    /// No member has that key, or the authority expires soon.
+    ReplaceAuthority {
         /// The problem, as the advice prints it.
         why: String,
     },
@@ -304,6 +324,11 @@ impl Advice {
             Advice::RenewCertificate { at, .. } => {
                 format!("packmaster cert renew {}", quoted(&at.name))
             }
+            Advice::InviteAgain { at, .. } => {
+                format!("packmaster invite --name {}", quoted(&at.name))
+            }
+            Advice::CopyAuthority { at, to } => authority::copy_command(at, to),
+            Advice::ReplaceAuthority { .. } => "packmaster ctl authority --replace".to_owned(),
             Advice::RenewProxyCertificate { name, .. } => {
                 format!("packmaster cert renew {}", quoted(name))
             }
@@ -405,6 +430,12 @@ Advice::Watch { at } => format!("{} recovers automatically", at.name),
                 expiry_text(*days_left, None)
             ),
             Advice::RenewAuthority { at, why } => format!("{at}: its certificate {why}. Renew that authority, or change to a new one: see guides/security.md"),
+            Advice::InviteAgain { at, why } => format!(
+                "the certificate of {} {why}. Type this on another host, stop the node, and type the printed line on {} with --data {}",
+                at.name, at.host, at.data_dir().unwrap_or_else(|| "DIR".to_owned())
+            ),
+            Advice::CopyAuthority { at, .. } => format!("{at} alone has the key that invites and renews; this makes a second copy"),
+            Advice::ReplaceAuthority { why } => format!("{why}: this makes a new authority, while clients work"),
             Advice::CheckConfiguration { at, why } => format!("{at}: {why}"),
             Advice::FreeSpaceToPack { at, why } => format!("{at} {why}"),
             Advice::GoOnWithMajority { away } => format!("commits continue without {away}"),
@@ -515,6 +546,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
             .into_iter()
             .map(|(name, days_left)| Advice::RenewProxyCertificate { name, days_left }),
     );
+    authority::add_advice(view, status, &mut given);
     given.extend(better_master(view, status));
     let asking = view
         .newcomers

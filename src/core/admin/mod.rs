@@ -11,6 +11,7 @@
 //! Nothing here reads a clock, a file or a socket.
 
 pub mod advice;
+pub mod authority;
 pub mod certificate;
 pub mod config;
 pub mod durability;

@@ -75,6 +75,9 @@ pub struct Status {
     /// The highest level of commands that the cluster has used. A version that does not know it cannot run here.
     #[serde(default)]
     pub command_level: u32,
+    /// The cluster's own authority; `null` unless `packmaster serve` has begun the cluster.
+    #[serde(default)]
+    pub authority: Option<super::authority::AuthorityStatus>,
 }
 
 /// What the program of a node speaks and writes.

@@ -61,6 +61,7 @@ pub fn status(view: &ClusterView) -> Status {
             .collect(),
         decisions: state.decisions,
         command_level: state.command_level,
+        authority: super::authority::authority(view),
     };
     status.summary = summary::summary(view, &status);
     status.next = advice::advice(view, &status).iter().map(Advice::to_string).collect();

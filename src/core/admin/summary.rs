@@ -40,6 +40,7 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
     }
     line.push_str(&different(status));
     line.extend(imported(view));
+    line.extend(super::authority::originals_used(view));
     line
 }
 
@@ -207,11 +208,18 @@ fn what_holds(status: &Status) -> String {
     };
     let more = match status.survives_failures {
         _ if status.nodes.len() == 1 => "A single node survives no failure.".to_owned(),
-        0 => "The cluster survives no further failure.".to_owned(),
+        0 if has_two_voters(status) => "Two voters are not safer than one: commits stop if either fails. Add a third, or a witness.".to_owned(),
+0 => "The cluster survives no further failure.".to_owned(),
         1 => "The cluster survives one more failure.".to_owned(),
         n => format!("The cluster survives {n} more failures."),
     };
     format!("{worth} {more}")
+}
+
+/// There are two voters, both work, and no other member has a vote or is on its way to one.
+fn has_two_voters(status: &Status) -> bool {
+    let voters = Vec::from_iter(status.nodes.iter().filter(|node| !node.is(NodeRole::Learner)));
+    voters.len() == 2 && voters.iter().all(|node| node.is_data_voter() && node.in_step)
 }
 
 /// The first election needs all members.

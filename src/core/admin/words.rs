@@ -68,6 +68,12 @@ impl NodeStatus {
     pub fn is_data_voter(&self) -> bool {
         self.is(NodeRole::Master) || self.is(NodeRole::Slave)
     }
+
+    /// Whether it has taken all steps to its role, and is in step.
+    pub fn has_its_role(&self) -> bool {
+        let counts = (self.is_data_voter() || self.is(NodeRole::Witness)) && self.raft_voter;
+        self.in_step && (counts || self.is(NodeRole::Learner))
+    }
 }
 
 impl Disbelieved {

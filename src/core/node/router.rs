@@ -111,6 +111,7 @@ impl Core {
             }
             Input::PeerOdd { peer, kind, what } => consensus::on_peer_odd(peer, kind, &what, cx),
             Input::Certificate(report) => peers::on_certificate(report, cx),
+            Input::Enrolment(report) => peers::on_enrolment(report, cx),
             Input::Newcomer { member, last_node } => members::on_newcomer(member, last_node, cx),
             Input::Moved { node, disk, peer, certified } => {
                 members::on_moved(node, disk, peer, certified, cx)

@@ -19,7 +19,7 @@ mod protection;
 mod proxy;
 mod raw;
 pub mod redact;
-mod single;
+pub mod single;
 mod units;
 
 use std::path::{Path, PathBuf};

@@ -29,20 +29,20 @@ keeps the node from copying it again if --data is missing later.";
 #[derive(Debug, clap::Args)]
 pub struct Single {
     /// The Durus file to start with; if it does not exist, the node starts empty
-    #[arg(long, value_name = "FILE")]
-    file: PathBuf,
+    #[arg(long, value_name = "FILE", required = true)]
+    pub file: Option<PathBuf>,
     /// Directory for the node's files [default: FILE with the suffix .packmaster instead of its own]
     #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
+    pub data: Option<PathBuf>,
     /// Host to listen on; ::1 and :: are IPv6
     #[arg(long, default_value = HOST)]
-    host: String,
+    pub host: String,
     /// Port to listen on
     #[arg(long, default_value_t = PORT, value_parser = clap::value_parser!(u16).range(1..))]
-    port: u16,
+    pub port: u16,
     /// A Unix socket instead of host and port: its path, or @NAME for an abstract one; can be repeated
     #[arg(long, value_name = "ADDRESS", conflicts_with = "host")]
-    address: Vec<String>,
+    pub address: Vec<String>,
     /// Owner of the Unix socket, by name or number
     #[arg(long, requires = "address")]
     owner: Option<String>,
@@ -73,13 +73,14 @@ pub struct Single {
 /// Returns the text of a checked configuration.
 pub fn write(options: &Single) -> Result<String, ConfigError> {
     let raw = raw(options)?;
+    let given = options.file.clone().unwrap_or_default();
     let text = raw.to_toml();
     let checked = Config::parse(&text, "the options", &[])?;
     let mut out = String::new();
     let _ = writeln!(
         out,
         "# A single packmaster node, instead of `durus -s --file {}`.",
-        options.file.display()
+        given.display()
     );
     out += "# `packmaster config example` explains all keys.\n";
     let _ = match &checked.import {
@@ -89,15 +90,17 @@ pub fn write(options: &Single) -> Result<String, ConfigError> {
             file.display()
         ),
         None => {
-            writeln!(out, "# {} does not exist: the node starts empty.", options.file.display())
+            writeln!(out, "# {} does not exist: the node starts empty.", given.display())
         }
     };
     out.push('\n');
     Ok(out + &text)
 }
 
-fn raw(options: &Single) -> Result<RawConfig, ConfigError> {
-    let file = absolute("file", &options.file)?;
+/// The configuration that these options describe, before its checks.
+pub fn raw(options: &Single) -> Result<RawConfig, ConfigError> {
+    let file =
+        absolute("file", options.file.as_ref().ok_or_else(|| invalid("file", "is missing"))?)?;
     let data = match &options.data {
         Some(data) => absolute("data", data)?,
         None => file.with_extension("packmaster"),

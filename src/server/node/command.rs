@@ -27,6 +27,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use super::admin::enrolment::{Enrolment, ask_for_admission, do_duties};
 use super::clients::limits;
 use super::clients::limits::Limits;
 use super::datadir::identity;
@@ -43,6 +44,8 @@ use super::server::{
 use super::starting::Starting;
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
 use crate::disk::HashBehind;
+use crate::enrolment::EnrolmentError;
+use crate::enrolment::home::Home;
 use crate::errln;
 use crate::net::activation::{ActivationError, Passed};
 use crate::net::admission::Admission;
@@ -61,6 +64,7 @@ use crate::system::disk_error;
 use crate::telemetry::metrics::{self, Exposition};
 use crate::telemetry::monitor::Monitor;
 use crate::telemetry::{self, Logging, TelemetryError};
+use futures_util::FutureExt;
 
 /// Greatest size of a commit that is repeated in full, in bytes. For a longer one the node first asks by its id, on the
 /// same lane.
@@ -93,6 +97,8 @@ pub(super) enum NodeError {
     Security(#[from] SecurityError),
     #[error(transparent)]
     Activation(#[from] ActivationError),
+    #[error(transparent)]
+    Enrolment(#[from] EnrolmentError),
     #[error(transparent)]
     Telemetry(#[from] TelemetryError),
     #[error(transparent)]
@@ -130,7 +136,7 @@ pub fn run(args: Args) -> ExitCode {
     let process = whereabouts::process(&args.config, &args.overrides, &config.data);
     let has_log_file = config.log.file.is_some();
     let has_passed = !passed.is_empty();
-    match run_node(config, process, passed, args.exit_with_stdin, &logging) {
+    match run_node(config, process, passed, &args, &logging) {
         Ok(exit) if exit.again => {
             drop(logging);
             start_again(&program, has_passed)
@@ -254,10 +260,10 @@ struct Lasting {
 }
 
 fn run_node(
-    config: Config,
+    mut config: Config,
     process: control::Process,
     mut passed: Vec<Passed>,
-    exit_with_stdin: bool,
+    args: &Args,
     logging: &Logging,
 ) -> Result<Exit, NodeError> {
     let log = &logging.log;
@@ -267,7 +273,7 @@ fn run_node(
     mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
     let (stop, asked_to_stop) = Stop::pair();
     let stop = Arc::new(stop);
-    if exit_with_stdin {
+    if args.exit_with_stdin {
         let early_signals = early_signals.clone();
         stop_with_stdin(stop.clone(), move || early_signals.are_fatal(), log.clone())?;
     }
@@ -280,6 +286,8 @@ fn run_node(
         asked_to_stop,
         kept: None,
     };
+    ask_for_admission(&config, log)
+        .map_err(|source| ServeError::Start { what: "a thread", source })?;
     // Passed sockets are closed with the core that has used them.
     let can_stay = passed.is_empty();
     loop {
@@ -300,6 +308,10 @@ fn run_node(
             return Ok(exit);
         }
         info!(log, "starting again with the verified file");
+        // Such a node changes its configuration while it runs.
+        if Home::of_node(&config).is_some() {
+            config = Config::load(&args.config, &args.overrides)?;
+        }
     }
 }
 
@@ -361,6 +373,9 @@ fn run_core(
     let inlet = Inlet::new()?;
     let salvage = Desk::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
     let desk = salvage.clone();
+    let enrolment = Enrolment::of(&config, &guard, log)?;
+    let ((_duties, duties_end), to_core) =
+        (tokio::sync::oneshot::channel::<()>(), inlet.to_core.clone());
     let parts = Parts {
         config: Arc::new(config),
         limits: limits.clone(),
@@ -373,6 +388,11 @@ fn run_core(
         pages: Box::new(|gateway| {
             gateway.set_monitor(monitor.clone());
             gateway.set_salvage(desk);
+            if let Some(enrolment) = enrolment {
+                gateway.set_enrolment(enrolment.clone());
+                let duties = Box::pin(do_duties(enrolment, gateway.clone(), to_core));
+                tokio::spawn(futures_util::future::select(duties, duties_end).map(drop));
+            }
             let ask = move |request| {
                 let gateway = gateway.clone();
                 async move { gateway.ask(request).await }

@@ -2,10 +2,12 @@
 //!
 //! Listeners, clients' connections and the run loop are those of `node`. `server` connects the parts, `dial` keeps a link to each node,
 //! `monitor` answers questions about the proxy, and `status` asks them. `handover` replaces the running program.
-//! Nothing here writes a file, except the log and the list of `members` that the proxy has learned.
+//! `join` sets a proxy up from a token. Nothing else writes a file, except the log, its certificate, and the list of
+//! `members` that the proxy has learned.
 
 mod dial;
 mod handover;
+mod join;
 mod members;
 mod monitor;
 mod server;
@@ -15,7 +17,9 @@ mod status;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+pub use self::join::join;
 use crate::config::{ConfigError, OneOrMore, Output, ProxyConfig, RawProxy, RawTls, split_list};
+use crate::enrolment::token;
 use crate::security::Files;
 use crate::system::fail;
 
@@ -24,7 +28,8 @@ use crate::system::fail;
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "\
-Example: packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972
+Examples: packmaster proxy --join TOKEN
+          packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972
 
 SIGTERM and SIGINT close the listeners at once, so that another proxy can take the addresses. Clients may stay for
 the time `drain`, and are then disconnected between two commands. SIGHUP opens the log and reads the certificate again."
@@ -35,6 +40,13 @@ pub struct Args {
     /// Where Durus clients connect: /PATH, @NAME or HOST:PORT; can be repeated
     #[arg(long, value_name = "ADDRESS", num_args = 1..)]
     listen: Vec<String>,
+    /// Set this proxy up with a token of `packmaster invite --proxy`, a file that has one, or - for standard input. Clients
+    /// then connect to 127.0.0.1:2972, or beside a node to port 2990, unless there is --listen
+    #[arg(long, value_name = "TOKEN", conflicts_with_all = ["nodes", "tls", "config"])]
+    join: Option<String>,
+    /// With --join: the directory for its key and configuration [default: CLUSTER-NAME.proxy]
+    #[arg(long, value_name = "DIR", requires = "join")]
+    data: Option<PathBuf>,
     /// The peer addresses of the nodes, as for ctl
     #[arg(long, visible_alias = "node", value_name = "HOST:PORT,...")]
     nodes: Vec<String>,
@@ -80,6 +92,13 @@ pub fn run(args: Args) -> ExitCode {
         Some(Verb::Status { address, output }) => return status::run(address.as_deref(), *output),
         Some(Verb::Reload { address }) => return status::reload(address.as_deref()),
         None => {}
+    }
+    if let Some(given) = &args.join {
+        let mut more = Vec::from_iter(args.overrides.iter().map(|given| format!("--set={given}")));
+        more.extend(args.exit_with_stdin.then(|| "--exit-with-stdin".to_owned()));
+        let Err(error) = token::read(given)
+            .and_then(|token| join(&token, args.data.as_deref(), &args.listen, &more));
+        return fail("packmaster proxy", error);
     }
     let exit_with_stdin = args.exit_with_stdin;
     match config(args).map_err(Into::into).and_then(|config| server::run(config, exit_with_stdin)) {

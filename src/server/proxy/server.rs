@@ -21,6 +21,8 @@ use super::members::{self, Learned, MembersFile};
 use super::monitor::Monitor;
 use super::signals::Signals;
 use crate::config::{ConfigError, Finding, Host, ProxyConfig};
+use crate::enrolment::home::Home;
+use crate::enrolment::keeper;
 use crate::net::activation::{ActivationError, Passed};
 use crate::net::admission::Admission;
 use crate::net::bind::Bound;
@@ -133,6 +135,14 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     if let Some(watch) = watch {
         watch.warn_at_start(log);
         runtime.spawn(watch.run(hung_up, to_core.clone(), log.clone()));
+    }
+    if let (Some(home), Guard::Tls { keys, .. }) = (config.tls.as_ref().and_then(Home::of), &guard)
+    {
+        let (keys, log) = (keys.clone(), log.clone());
+        let keeping = std::thread::Builder::new()
+            .name("certificate".into())
+            .spawn(move || keeper::keep(&home, &keys, &log));
+        keeping.map_err(|source| ServeError::Start { what: "a thread", source })?;
     }
     reactor.set_busy_poll(Duration::from_micros(config.busy_poll_us.unwrap_or(BUSY_POLL_US)));
     let mut proxy = core(&mut config, name, inherited.as_ref(), log)?;

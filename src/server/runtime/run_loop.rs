@@ -164,7 +164,7 @@ fn kind(input: &Input) -> &'static str {
         Input::PeerUp { .. } => "peer up",
         Input::PeerDown { .. } | Input::PeerUnusable { .. } => "peer down",
         Input::PeerOdd { .. } => "odd peer",
-        Input::Certificate(_) => "certificate",
+        Input::Certificate(_) | Input::Enrolment(_) => "certificate",
         Input::Newcomer { .. } => "newcomer",
         Input::Moved { .. } => "moved member",
         Input::MembersTold { .. } => "members told",

@@ -2,7 +2,7 @@
 //! administrator. Such a directory is complete, and is copied to the host of its owner.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
 };
 use rustls::pki_types::ServerName;
 
@@ -104,14 +104,31 @@ impl Authority {
         hosts: &[String],
         validity: Duration,
     ) -> Result<Made, SecurityError> {
+        let identity = Identity { cluster: self.cluster.clone(), role, name: name.to_owned() };
+        let key = new_key()?;
+        let pem = self.sign(&identity, &key, hosts, params(name, validity))?;
+        let files = certificate_of(&self.directory, role, name);
+        let directory = self.directory.join(directory_name(role, name));
+        replace(&files.key, &key.serialize_pem(), 0o600)?;
+        replace(&files.cert, &pem, 0o644)?;
+        Ok(Made { identity, directory })
+    }
+
+    /// Returns the certificate as PEM. The owner's directory gets all files but that and the key.
+    pub(super) fn sign(
+        &self,
+        identity: &Identity,
+        key: &impl PublicKeyData,
+        hosts: &[String],
+        mut params: CertificateParams,
+    ) -> Result<String, SecurityError> {
+        let (role, name) = (identity.role, &identity.name);
         check_name("a cluster", &self.cluster)?;
         check_name(
             if role == Role::Node { "a member" } else { "an administrator or client" },
             name,
         )?;
-        let identity = Identity { cluster: self.cluster.clone(), role, name: name.to_owned() };
-        let key = new_key()?;
-        let mut params = params(name, validity);
+
         params.subject_alt_names = vec![uri(&identity.uri())?];
         for name in hosts {
             params.subject_alt_names.push(host(name)?);
@@ -122,7 +139,7 @@ impl Authority {
             params.insert_extended_key_usage(ExtendedKeyUsagePurpose::ServerAuth);
         }
         params.use_authority_key_identifier_extension = true;
-        let certificate = params.signed_by(&key, &self.issuer)?;
+        let certificate = params.signed_by(key, &self.issuer)?;
 
         // First, so that every certificate that exists can be revoked.
         let (issued, pem) = (self.directory.join(ISSUED), certificate.pem());
@@ -134,9 +151,7 @@ impl Authority {
             replace(&files.lists(), &revoked, 0o644)?;
         }
         replace(&files.ca, &self.certificate, 0o644)?;
-        replace(&files.key, &key.serialize_pem(), 0o600)?;
-        replace(&files.cert, &pem, 0o644)?;
-        Ok(Made { identity, directory })
+        Ok(pem)
     }
 }
 
@@ -150,12 +165,12 @@ fn directory_name(role: Role, name: &str) -> String {
 }
 
 /// P-256 has the fastest signatures that all libraries know.
-fn new_key() -> Result<KeyPair, rcgen::Error> {
+pub(super) fn new_key() -> Result<KeyPair, rcgen::Error> {
     forbid_core_dumps();
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
-fn params(common_name: &str, validity: Duration) -> CertificateParams {
+pub(super) fn params(common_name: &str, validity: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
     params.distinguished_name.push(DnType::CommonName, common_name);
@@ -180,7 +195,7 @@ fn host(text: &str) -> Result<SanType, SecurityError> {
     }
 }
 
-fn make_directory(path: &Path) -> Result<(), SecurityError> {
+pub(super) fn make_directory(path: &Path) -> Result<(), SecurityError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
 }
@@ -197,10 +212,23 @@ fn write(options: &OpenOptions, path: &Path, text: &str) -> Result<(), SecurityE
     written.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
 }
 
-pub(super) fn replace(path: &Path, text: &str, mode: u32) -> Result<(), SecurityError> {
+pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> Result<(), SecurityError> {
     let new = path.with_extension("new");
     // An earlier attempt may have left it.
     let _ = fs::remove_file(&new);
     write_new(&new, text, mode)?;
-    fs::rename(&new, path).map_err(|source| SecurityError::Write { path: path.to_owned(), source })
+    fs::rename(&new, path)
+        .and_then(|()| sync_parent(path))
+        .map_err(|source| SecurityError::Write { path: path.to_owned(), source })
+}
+
+fn sync_parent(path: &Path) -> std::io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    match File::open(parent.unwrap_or(Path::new(".")))?.sync_all() {
+        // Some shares cannot do this.
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
+            Ok(())
+        }
+        synced => synced,
+    }
 }

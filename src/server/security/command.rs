@@ -213,7 +213,18 @@ fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
 }
 
 fn show(path: &Path) -> Result<String, SecurityError> {
-    let keys = Files::of_directory(path).load()?;
+    let files = Files::of_directory(path);
+    if !files.key.exists()
+        && let Ok(issued) = super::issuing::Issued::read(&files.cert)
+        && issued.renews_itself
+    {
+        return Ok(format!(
+            "{}: {}, was invited; renews itself, and has its key on its own host",
+            path.display(),
+            issued.identity
+        ));
+    }
+    let keys = files.load()?;
     let until = OffsetDateTime::from_unix_timestamp(keys.expires).map_or_else(
         |_| "for ever".to_owned(),
         |until| format!("until {} ({} days)", until.date(), keys.days_left()),

@@ -48,6 +48,8 @@ pub struct Keys {
     pub client: Arc<ClientConfig>,
     /// Only for nodes.
     pub server: Option<Arc<ServerConfig>>,
+    /// The same for the port of entry.
+    pub(super) entry: Option<Arc<ServerConfig>>,
 }
 
 impl Files {
@@ -97,11 +99,14 @@ impl Files {
         }
         let client = verify::client(&trust, &identity.cluster, chain.clone(), key.clone_key());
         let invalid_key = |error: Error| SecurityError::invalid(&self.key, words::of_own(&error));
+        let authorities = certificates(&self.ca)?;
+        let entry =
+            is_node.then(|| super::entry::server(&trust, &chain, &authorities, key.clone_key()));
+        let entry = entry.transpose().map_err(invalid_key)?;
         let server = is_node.then(|| verify::server(trust.clients.clone(), chain.clone(), key));
         let server = server.transpose().map_err(invalid_key)?;
         let client = client.map_err(invalid_key)?;
-        let Expiry { at: expires, authority: limited_by } =
-            pem::expiry(&chain, &certificates(&self.ca)?)?;
+        let Expiry { at: expires, authority: limited_by } = pem::expiry(&chain, &authorities)?;
         let serial = data_encoding::HEXLOWER.encode(parse(&chain[0])?.raw_serial());
         let certificate = chain[0].clone();
         Ok(Keys {
@@ -115,6 +120,7 @@ impl Files {
             certificate,
             client,
             server,
+            entry,
         })
     }
 }

@@ -3,15 +3,17 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use bytes::BytesMut;
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
-use super::{Identity, KeysInUse, Records, SecurityError, words};
+use super::{Identity, KeysInUse, Records, SecurityError, entry, words};
 
 /// The first byte of every TLS connection. A frame begins with 0, the highest byte of its length.
 const TLS_BEGINS_WITH: u8 = 0x16;
@@ -61,6 +63,14 @@ impl Guard {
         matches!(self, Guard::Tls { also_plain: false, .. })
     }
 
+    /// The same certificate, but connections without TLS are accepted as well.
+    pub(crate) fn lenient(&self) -> Guard {
+        match self {
+            Guard::Plain => Guard::Plain,
+            Guard::Tls { keys, .. } => Guard::Tls { keys: keys.clone(), also_plain: true },
+        }
+    }
+
     pub fn uses_tls(&self) -> bool {
         matches!(self, Guard::Tls { .. })
     }
@@ -77,8 +87,19 @@ impl Guard {
                 Err(HandshakeError::Unexpected)
             }
             Guard::Tls { keys, .. } if is_tls => {
-                let config = keys.get().server.clone().expect("a node's keys are for both sides");
-                let accepted = TlsAcceptor::from(config).accept(stream).await;
+                let begun = LazyConfigAcceptor::new(Acceptor::default(), stream)
+                    .await
+                    .map_err(HandshakeError::of)?;
+                let asks_for_entry = begun
+                    .client_hello()
+                    .alpn()
+                    .is_some_and(|mut names| names.any(|name| name == entry::PROTOCOL));
+                let (is_entry, keys) =
+                    (asks_for_entry && keys.has_entry.load(Ordering::Relaxed), keys.get());
+                let config = if is_entry { &keys.entry } else { &keys.server };
+                let accepted = begun
+                    .into_stream(config.clone().expect("a node's keys are for both sides"))
+                    .await;
                 let accepted = accepted.map_err(HandshakeError::of)?;
                 Ok(Socket::Tls(Box::new(accepted.into())))
             }
@@ -109,6 +130,13 @@ impl Guard {
 /// The certificate of the other side, followed by intermediate ones; empty without TLS.
 pub struct PeerCertificate(pub(super) Vec<CertificateDer<'static>>);
 
+impl PeerCertificate {
+    /// That of the other side itself.
+    pub(crate) fn own(&self) -> Option<&CertificateDer<'static>> {
+        self.0.first()
+    }
+}
+
 /// rustls asks for a name, but `verify` does not use it.
 pub fn any_name() -> ServerName<'static> {
     ServerName::try_from("node").expect("it is a valid name")
@@ -125,6 +153,11 @@ impl Socket {
         let Socket::Tls(stream) = self else { return PeerCertificate(Vec::new()) };
         let (_, connection) = stream.get_ref();
         PeerCertificate(connection.peer_certificates().unwrap_or_default().to_vec())
+    }
+
+    /// Whether it is for the port of entry, where the other side may have shown no certificate.
+    pub(crate) fn is_entry(&self) -> bool {
+        matches!(self, Socket::Tls(stream) if stream.get_ref().1.alpn_protocol() == Some(entry::PROTOCOL))
     }
 
     /// Whom the certificate of the other side names; None without TLS.

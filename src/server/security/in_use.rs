@@ -8,6 +8,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_secs(5);
 pub struct KeysInUse {
     files: Files,
     keys: RwLock<Arc<Keys>>,
+    /// Whether the node has a port of entry.
+    pub(super) has_entry: AtomicBool,
 }
 
 /// What the file system says about the files of a certificate. It differs after each change.
@@ -51,7 +54,12 @@ impl Stamp {
 impl KeysInUse {
     pub fn open(files: Files) -> Result<KeysInUse, SecurityError> {
         let keys = RwLock::new(Arc::new(files.load()?));
-        Ok(KeysInUse { files, keys })
+        Ok(KeysInUse { files, keys, has_entry: AtomicBool::new(false) })
+    }
+
+    /// From now on, handshakes for the port of entry are accepted.
+    pub(crate) fn open_entry(&self) {
+        self.has_entry.store(true, Ordering::Relaxed);
     }
 
     pub fn files(&self) -> &Files {

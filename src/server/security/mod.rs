@@ -5,17 +5,20 @@
 //! encrypts and decrypts between sockets and the core's thread, and `tool` is the side of `ctl`. `in_use` replaces the
 //! certificate of a running node, and checks open connections again. `permissions` says which role a request needs.
 //! `authority` makes and `revoke` revokes certificates, for `packmaster cert` and the playground. `port` is
-//! TLS for Durus listeners and the HTTP port.
+//! TLS for Durus listeners and the HTTP port. `entry` is TLS for those who were invited, and `issuing` certifies keys that
+//! they have made themselves.
 //!
 //! Nothing here decides who is a member: the caller compares the names. No certificate is accepted for a name that it
 //! does not have, and nothing falls back to plain TCP unless the configuration says so.
 
 mod authority;
 mod command;
+pub mod entry;
 mod files;
 mod guard;
 mod identity;
 mod in_use;
+pub(crate) mod issuing;
 mod lists;
 mod pem;
 mod permissions;

@@ -35,6 +35,7 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
         Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
             (Role::Operator, "copying the database")
         }
+        Verb::Enrol(_) => (Role::Admin, "invite and authority"),
         Verb::ReplaceDisk(_) => (Role::Admin, "member replace"),
         Verb::NoteHook(_) => (Role::Admin, "writing to the history"),
         Verb::AddMember(_) => (Role::Admin, "member add"),

@@ -71,12 +71,20 @@ impl Authority {
     /// Adds the owner's certificates to the revocation list, and writes that to the authority's directory and to those
     /// of all certificates. Returns how many certificates were added.
     pub fn revoke(&self, owner: &Owner) -> Result<usize, SecurityError> {
+        self.revoke_serials(&self.serials(owner)?)
+    }
+
+    /// The same for certificates with these serial numbers.
+    pub(super) fn revoke_serials(
+        &self,
+        serials: &BTreeSet<Vec<u8>>,
+    ) -> Result<usize, SecurityError> {
         let path = self.directory.join(LISTS);
         let now = OffsetDateTime::from(SystemTime::now());
         let mut revoked = self.revoked()?;
         let known: BTreeSet<Vec<u8>> =
             revoked.iter().map(|it| it.serial_number.to_bytes()).collect();
-        let new: BTreeSet<Vec<u8>> = self.serials(owner)?.difference(&known).cloned().collect();
+        let new: BTreeSet<Vec<u8>> = serials.difference(&known).cloned().collect();
         revoked.extend(new.iter().map(|serial| RevokedCertParams {
             serial_number: SerialNumber::from_slice(serial),
             revocation_time: now,

@@ -29,7 +29,7 @@ use super::identity::{Identity, Role};
 /// rustls marks its provider for ring as deprecated, since ring has no key exchange that resists quantum computers. The
 /// library that has one, aws-lc, would be a second library of ciphers in this program.
 #[expect(deprecated)]
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     use ring::cipher_suite::{
         TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
     };
@@ -136,15 +136,19 @@ pub fn client(
 
 /// Accepts the nodes of one cluster.
 #[derive(Debug)]
-struct NodesOf {
-    cluster: String,
-    trust: Trust,
+pub(super) struct NodesOf {
+    pub cluster: String,
+    pub trust: Trust,
 }
 
 /// A valid certificate with a wrong name.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct WrongName(pub String);
+
+pub(super) fn wrong_name(why: String) -> Error {
+    Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(WrongName(why)))))
+}
 
 impl ServerCertVerifier for NodesOf {
     fn verify_server_cert(
@@ -163,13 +167,10 @@ impl ServerCertVerifier for NodesOf {
         if self.trust.has_lists {
             self.trust.check(&chain, now)?;
         }
-        let wrong = |why: String| {
-            Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(WrongName(why)))))
-        };
-        let identity = Identity::of(certificate).map_err(|error| wrong(error.to_string()))?;
+        let identity = Identity::of(certificate).map_err(|error| wrong_name(error.to_string()))?;
         if (identity.role, &identity.cluster) != (Role::Node, &self.cluster) {
             let cluster = &self.cluster;
-            return Err(wrong(format!(
+            return Err(wrong_name(format!(
                 "its certificate is that of {identity}, not of a node of cluster {cluster}"
             )));
         }

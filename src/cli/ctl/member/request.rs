@@ -12,7 +12,7 @@ use packmaster_proto::admin::admin_request::Verb as Request;
 use packmaster_proto::admin::{AdminReply, TryAgain};
 use packmaster_server::errln;
 
-use super::{SHOW_EVERY, has_its_role};
+use super::SHOW_EVERY;
 use crate::client::{Client, Failure, accepted};
 use crate::ctl::POLL;
 
@@ -62,7 +62,7 @@ fn shows_change(client: &Client, change: &Request, may_be_starting: bool) -> boo
             && (row.state == NEW_DISK || (may_be_starting && !row.answering))
     };
     let is_changing = |row: &NodeStatus| {
-        is_awaited(row) || (row.answering && !row.is(NodeRole::Learner) && !has_its_role(row))
+        is_awaited(row) || (row.answering && !row.is(NodeRole::Learner) && !row.has_its_role())
     };
     client.statuses().iter().flat_map(|status| &status.nodes).any(is_changing)
 }

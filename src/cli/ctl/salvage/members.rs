@@ -16,7 +16,6 @@ use packmaster_server::salvage::Report;
 
 use crate::client::{Client, Failure, NoStatus, refused, unknown};
 use crate::ctl::POLL;
-use crate::ctl::member::has_its_role;
 
 /// Nodes get this long to start again and to fetch the new file, beyond `--timeout`...
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -172,7 +171,8 @@ impl Members {
         }
         chosen.ask(decide).map_err(interrupted)?;
         let is_whole = |status: Status| {
-            let counts = |member: &Member| status.node(&member.name).is_some_and(has_its_role);
+            let counts =
+                |member: &Member| status.node(&member.name).is_some_and(|node| node.has_its_role());
             status.epoch > rescue.epoch
                 && status.master.is_some()
                 && self.answering.iter().all(counts)

@@ -5,6 +5,7 @@ use std::fmt;
 use packmaster_proto::control::{Member, Process};
 
 use super::At;
+use crate::admin::authority::CONFIGURATION;
 use crate::admin::secrets::public_override;
 use crate::admin::shell::quoted;
 use crate::admin::view::ClusterView;
@@ -97,6 +98,15 @@ fn overrides(process: &Process) -> String {
 /// For a stopped node: starts a new cluster with the node's present file, and keeps its old directory.
 pub fn begin_anew(process: &Process) -> String {
     let old = format!("{}.old", process.data_dir);
+    if let Some(name) = process.config.strip_prefix(&process.data_dir)
+        && name == format!("/{CONFIGURATION}")
+    {
+        let (data, file) = (quoted(&process.data_dir), quoted(&format!("{old}/{CURRENT}")));
+        return format!(
+            "mv {data} {} && packmaster serve --file {file} --data {data}",
+            quoted(&old)
+        );
+    }
     let import = quoted(&format!("import={old}/{CURRENT}"));
     let start = node_command(process);
     format!("mv {} {} && {start} --set {import}", quoted(&process.data_dir), quoted(&old))

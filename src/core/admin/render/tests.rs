@@ -30,6 +30,7 @@ fn three() -> Status {
         readiness: Default::default(),
         broken_links: Vec::new(),
         command_level: 0,
+        authority: None,
         version: 1,
         cluster: "shop".into(),
         verdict: Verdict::Healthy,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{
-    CertificateReport, Lane, Member, OddityKind, PeerMessage, RaftRecord,
+    CertificateReport, EnrolmentReport, Lane, Member, OddityKind, PeerMessage, RaftRecord,
 };
 use packmaster_proto::proxy::{LinkMessage, link_message};
 use packmaster_proto::replication::ClientReply;
@@ -195,6 +195,8 @@ pub enum Input {
         /// From `LinkOpened`.
         link: LinkId,
     },
+    /// What this node knows of the cluster's own authority.
+    Enrolment(EnrolmentReport),
 }
 
 /// Something that the shell must do.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use packmaster_proto::control::CertificateReport;
+use packmaster_proto::control::{CertificateReport, EnrolmentReport};
 use packmaster_proto::replication::Register;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,8 @@ pub struct Peers {
     begun: Now,
     /// What the others are told of this node's certificate. None without TLS.
     certificate: Option<CertificateReport>,
+    /// None unless `serve` or `join` has begun this node.
+    enrolment: Option<EnrolmentReport>,
 }
 
 impl Peers {
@@ -41,10 +43,12 @@ impl Peers {
             awaited: BTreeMap::new(),
             begun: now,
             certificate: None,
+            enrolment: None,
         }
     }
 
     getters!(as_ref certificate: CertificateReport);
+    getters!(as_ref enrolment: EnrolmentReport);
     getters!(copy begun: Now);
     getters!(ref health: Health, claims: Claims, disbelieved: Memory);
     getters!(ref awaited: BTreeMap<NodeId, Seq>);
@@ -111,6 +115,11 @@ pub fn believes_answer(from: NodeId, answer: &Answer, cx: &mut Context) -> bool 
         _ => Ok(()),
     };
     number.map_err(|number| consensus::disbelieve(from, &number.to_string(), cx)).is_ok()
+}
+
+pub fn on_enrolment(report: EnrolmentReport, cx: &mut Context) {
+    cx.peers.enrolment = Some(report);
+    cx.beat_soon();
 }
 
 pub fn on_certificate(report: CertificateReport, cx: &mut Context) {

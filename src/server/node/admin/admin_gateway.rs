@@ -11,6 +11,7 @@ use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::enrolment::{Enrolment, answer_administrator};
 use crate::node::clients::client_names::ClientNames;
 use crate::node::datadir::salvage::Desk;
 use crate::runtime::reactor::InputSender;
@@ -27,6 +28,7 @@ struct Inner {
     to_core: InputSender,
     monitor: OnceLock<Arc<Monitor>>,
     salvage: OnceLock<Arc<Desk>>,
+    enrolment: OnceLock<Arc<Enrolment>>,
     next: AtomicU64,
     names: ClientNames,
     waiting: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
@@ -46,11 +48,12 @@ impl Drop for Waiting {
 
 impl AdminGateway {
     pub fn new(to_core: InputSender) -> AdminGateway {
-        let (monitor, salvage, names, waiting) = Default::default();
+        let (monitor, salvage, enrolment, names, waiting) = Default::default();
         AdminGateway(Arc::new(Inner {
             to_core,
             monitor,
             salvage,
+            enrolment,
             names,
             next: AtomicU64::new(1),
             waiting,
@@ -67,18 +70,35 @@ impl AdminGateway {
         self.0.salvage.get_or_init(|| desk);
     }
 
+    /// From now on, `enrolment` answers orders about invitations.
+    pub(in crate::node) fn set_enrolment(&self, enrolment: Arc<Enrolment>) {
+        self.0.enrolment.get_or_init(|| enrolment);
+    }
+
+    /// None for a node that was configured by hand.
+    pub(in crate::node) fn enrolment(&self) -> Option<&Arc<Enrolment>> {
+        self.0.enrolment.get()
+    }
+
     /// Sends a request to the core and waits for the answer.
     pub async fn ask(&self, message: AdminRequest) -> AdminReply {
         if let (Some(Verb::Salvage(salvage)), Some(desk)) = (&message.verb, self.0.salvage.get()) {
             return desk.answer(&message, salvage).await;
         }
-        let ask_core = |message| self.ask_within(message, ANSWER_WITHIN);
+        if let Some(Verb::Enrol(order)) = &message.verb {
+            return answer_administrator(self, &message, order).await;
+        }
+        let ask_core = |message| self.ask_core(message);
         if let Some(monitor) = self.0.monitor.get()
             && let Some(reply) = monitor.answer(&message, ask_core).await
         {
             return reply;
         }
         ask_core(message).await
+    }
+
+    pub(super) async fn ask_core(&self, message: AdminRequest) -> AdminReply {
+        self.ask_within(message, ANSWER_WITHIN).await
     }
 
     async fn ask_within(&self, message: AdminRequest, within: Duration) -> AdminReply {

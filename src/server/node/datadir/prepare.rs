@@ -95,6 +95,12 @@ pub fn prepare(
     prepare_locked(lock(config)?, config, new_disk, log)
 }
 
+/// Refuses what a first start would refuse to import, before anything is created.
+pub fn check_import(config: &Config) -> Result<(), PrepareError> {
+    Mark::of(config).iter().try_for_each(Mark::check)?;
+    config.import.iter().try_for_each(|path| open_unused(path).map(drop))
+}
+
 /// The first step of [`prepare`].
 pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError> {
     if let Some(mark) = Mark::of(config) {
@@ -174,7 +180,7 @@ fn founders(disk: &dyn Disk, config: &Config, log: &Logger) -> Result<Vec<NodeId
 
 /// Creates the data directory with access for the node's user only. An existing one keeps its permissions, and so do
 /// the directories above.
-pub(in crate::node) fn make_private(data: &Path) -> io::Result<()> {
+pub fn make_private(data: &Path) -> io::Result<()> {
     if let Some(above) = data.parent() {
         std::fs::create_dir_all(above)?;
     }
@@ -190,18 +196,24 @@ pub fn import(disk: &dyn Disk, path: &Path) -> Result<Option<u64>, PrepareError>
         return Ok(None);
     }
     let failed = |source| PrepareError::Import { path: path.to_path_buf(), source };
-    let mut source = File::open(path).map_err(failed)?;
-    // A shared lock keeps a stock server out, but allows other nodes of this machine to import the same file.
-    source.try_lock_shared().map_err(|error| match error {
-        std::fs::TryLockError::WouldBlock => PrepareError::ImportInUse { path: path.into() },
-        std::fs::TryLockError::Error(error) => failed(error),
-    })?;
+    let mut source = open_unused(path)?;
     let len = source.metadata().map_err(failed)?.len();
     import::import(disk, &mut source, len).map_err(|error| match error {
         ImportError::Read(source) => failed(source),
         ImportError::Disk(error) => PrepareError::Disk(error),
         ImportError::Shelf(error) => of_source(error, path),
     })
+}
+
+/// A shared lock keeps a stock server out, but allows other nodes of this machine to import the same file.
+fn open_unused(path: &Path) -> Result<File, PrepareError> {
+    let failed = |source| PrepareError::Import { path: path.to_path_buf(), source };
+    let file = File::open(path).map_err(failed)?;
+    file.try_lock_shared().map_err(|error| match error {
+        std::fs::TryLockError::WouldBlock => PrepareError::ImportInUse { path: path.into() },
+        std::fs::TryLockError::Error(error) => failed(error),
+    })?;
+    Ok(file)
 }
 
 /// Names the source in the error, since that must be repaired.
@@ -282,12 +294,13 @@ mod tests {
         assert_eq!(here.matches("PosixDisk::").count(), 1);
         assert!(here.contains("CheckedDisk::new(Arc::new(disk))"));
         // No other code can open a file of a data directory: the remaining places open a configuration, a log, a
-        // socket, an imported file, a certificate, or a proxy's sessions and members.
+        // socket, an imported file, a certificate, a token, or a proxy's sessions and members.
         // `release` only closes files, and `private` creates copies outside of data directories.
         for word in ["fs::File", "File::open", "OpenOptions"] {
             for user in users(word) {
                 let may = [
                     "config/file.rs",
+                    "enrolment/token.rs",
                     "security/pem.rs",
                     "disk/posix.rs",
                     "disk/private.rs",

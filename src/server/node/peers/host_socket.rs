@@ -4,6 +4,8 @@
 //! Root and the user of the node have the role `admin`. Other users get their role from the groups in `[ctl]`.
 
 use std::ffi::CString;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,6 +19,8 @@ use tokio::time::{sleep, timeout};
 use super::hello::{HelloError, Visitor};
 use super::listener::{PeerPort, ProtocolError, answer_admin};
 use crate::config::{Config, Host, HostSocket, UnixSockets};
+use crate::enrolment::findable;
+use crate::enrolment::home::Home;
 use crate::net::bind::{BindError, unix};
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
 use crate::net::strangers::{Place, Places};
@@ -29,14 +33,15 @@ const NAME: &str = "ctl.sock";
 
 pub struct HostListener {
     // Fields are dropped in this order.
-    socket: UnixListener,
-    _file: SocketFile,
+    sockets: Vec<UnixListener>,
+    _file: Option<SocketFile>,
     rules: HostSocket,
 }
 
 impl HostListener {
     pub async fn accept(&self) -> std::io::Result<UnixStream> {
-        Ok(self.socket.accept().await?.0)
+        let accepting = self.sockets.iter().map(|socket| Box::pin(socket.accept()));
+        Ok(futures_util::future::select_all(accepting).await.0?.0)
     }
 }
 
@@ -61,34 +66,44 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
     let umask = if rules.roles.is_empty() { 0o177 } else { 0o111 };
     let as_ = UnixSockets { umask: Some(umask), ..UnixSockets::default() };
     let name = path.display().to_string();
+    let failed = |source| BindError::Socket { key: KEY, name: name.clone(), source };
+    let (mut sockets, mut file) = (Vec::new(), None);
     match unix_socket::listen(&path, &as_) {
-        Ok((listener, file)) => {
+        Ok((listener, made)) => {
             info!(log, "listening for ctl on this host"; "listener" => &name);
-            let socket = unix(listener);
-            let socket = socket.map_err(|source| BindError::Socket { key: KEY, name, source })?;
-            Ok(Some(HostListener { socket, _file: file, rules }))
+            sockets.push(unix(listener).map_err(failed)?);
+            file = Some(made);
         }
-        Err(source) if rules.path.is_some() => Err(BindError::Unix { key: KEY, name, source }),
+        Err(source) if rules.path.is_some() => {
+            return Err(BindError::Unix { key: KEY, name, source });
+        }
         Err(error) => {
-            info!(log, "no socket for ctl on this host; the peer port also serves ctl"; "path" => name, "why" => %error);
-            Ok(None)
+            info!(log, "no socket for ctl on this host; the peer port also serves ctl"; "path" => &name, "why" => %error);
         }
     }
+    if Home::of_node(config).is_some() {
+        let address =
+            SocketAddr::from_abstract_name(findable::name(&config.cluster, &config.me().name));
+        let listener =
+            address.and_then(|address| std::os::unix::net::UnixListener::bind_addr(&address));
+        sockets.push(listener.and_then(unix).map_err(failed)?);
+    }
+    Ok((!sockets.is_empty()).then_some(HostListener { sockets, _file: file, rules }))
 }
 
 /// Accepts until the node stops.
 pub async fn accept(port: Arc<PeerPort>, listener: HostListener) {
     let mut connections = JoinSet::new();
     let mut places = Places::default();
-    let rules = Arc::new(listener.rules);
+    let rules = Arc::new(listener.rules.clone());
     loop {
         let accepted = tokio::select! {
-            accepted = listener.socket.accept() => accepted,
+            accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
             () = port.stop.seen() => break,
         };
         match accepted {
-            Ok((stream, _)) => {
+            Ok(stream) => {
                 let (port, rules, place) = (port.clone(), rules.clone(), places.take().0);
                 connections.spawn(async move {
                     let ended = tokio::select! {

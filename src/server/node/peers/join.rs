@@ -28,13 +28,15 @@ use super::book;
 use super::hello::{HelloError, Me};
 use crate::config::{Config, Member};
 use crate::disk::posix::PosixDisk;
+use crate::enrolment::home::Home;
 use crate::net::frame;
 use crate::net::frame::{FrameError, FrameReader, HELLO_BYTES_MAX};
+use crate::node::admin::enrolment::is_joining;
 use crate::node::datadir::identity;
 use crate::node::datadir::identity::IdentityError;
 use crate::node::datadir::prepare::{PrepareError, make_private};
 use crate::runtime::startup;
-use crate::security::{Guard, HandshakeError, SecurityError};
+use crate::security::{Guard, HandshakeError, SecurityError, explain};
 
 /// The name of the file with the uuid (16 bytes) under which a node without an identity asks to join, followed by the node's name.
 const ANNOUNCED: &str = "joining";
@@ -165,6 +167,11 @@ async fn wait_for_members(
             }
             Ok(told) => {
                 members = told;
+                if is_joining(config) {
+                    startup::waiting("it was invited, and waits to be let in");
+                    sleep(ASK_EVERY).await;
+                    continue;
+                }
                 format!(
                     "it is no member yet. To add it: packmaster ctl member add {}",
                     quoted(&me.name)
@@ -174,6 +181,9 @@ async fn wait_for_members(
                 let remedy = match has_id {
                     true => {
                         "If they are lost for good, stop this node and see `packmaster ctl rescue show --help`"
+                    }
+                    false if Home::of_node(config).is_some() => {
+                        "If this node was removed, it needs a new invitation: packmaster invite"
                     }
                     false => {
                         "Only if there has never been a cluster, stop one node and run `packmaster cluster init` for it"
@@ -252,7 +262,14 @@ async fn ask_all(
 async fn ask(address: &str, me: &Me, guard: &Guard) -> Result<Hello, NoAnswer> {
     let mut socket = guard.connect(TcpStream::connect(address).await?).await?;
     frame::send(&mut socket, &me.hello(Lane::Control)).await?;
-    let answer = FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await?;
+    // A refused certificate shows only now.
+    let answer =
+        FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await.map_err(
+            |error| match &error {
+                FrameError::Io(io) if let Some(why) = explain(io) => NoAnswer::Refused(why),
+                _ => error.into(),
+            },
+        )?;
     let hello: Hello = frame::decode("hello", answer.ok_or(NoAnswer::Silent)?)?;
     // Its text may quote this node's own.
     if hello.is_starting {

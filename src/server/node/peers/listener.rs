@@ -40,6 +40,7 @@ use crate::net::sockets::{StopSeen, tune};
 use crate::net::strangers::{PLACES, Place, Places};
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::admin::admin_gateway::AdminGateway;
+use crate::node::admin::enrolment::Move;
 use crate::node::clients::limits::Quota;
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor;
@@ -67,6 +68,24 @@ pub struct PeerPort {
     pub proxies: ProxyLinks,
     /// That of Durus clients. A proxy counts as one.
     pub quota: Quota,
+}
+
+impl PeerPort {
+    /// The rules for connections that are accepted now.
+    fn accepting(&self) -> Guard {
+        if self.gateway.enrolment().is_some_and(|enrolment| enrolment.is_private()) {
+            self.guard.lenient()
+        } else {
+            self.guard.clone()
+        }
+    }
+
+    async fn next_move(&self) -> Move {
+        match self.gateway.enrolment() {
+            Some(enrolment) => enrolment.next_move().await,
+            None => std::future::pending().await,
+        }
+    }
 }
 
 /// Limits how often each kind of invalid connection is logged.
@@ -142,13 +161,18 @@ pub(in crate::node) enum ProtocolError {
 }
 
 /// Accepts until the node stops. Connections notice that themselves and are not waited for.
-pub async fn accept(port: Arc<PeerPort>, listener: TcpListener) {
+pub async fn accept(port: Arc<PeerPort>, mut listener: TcpListener) {
     let mut connections = JoinSet::new();
     let mut places = Places::default();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
+            (address, answer) = port.next_move() => {
+                let Some(moved) = listen_at(listener, &address, answer).await else { break };
+                listener = moved;
+                continue;
+            }
             () = port.stop.seen() => break,
         };
         match accepted {
@@ -163,6 +187,23 @@ pub async fn accept(port: Arc<PeerPort>, listener: TcpListener) {
         }
     }
     while connections.join_next().await.is_some() {}
+}
+
+/// The old address is given up first, since the new one may include it. After a failure it is opened again.
+async fn listen_at(
+    old: TcpListener,
+    address: &str,
+    answer: oneshot::Sender<io::Result<()>>,
+) -> Option<TcpListener> {
+    let before = old.local_addr().ok()?;
+    drop(old);
+    let (listener, outcome) = match TcpListener::bind(address).await {
+        Ok(listener) => (Some(listener), Ok(())),
+        Err(error) => (TcpListener::bind(before).await.ok(), Err(error)),
+    };
+    // Fails if the administrator has left.
+    let _ = answer.send(outcome);
+    listener
 }
 
 async fn serve(port: Arc<PeerPort>, stream: TcpStream, from: SocketAddr, place: Place) {
@@ -208,10 +249,16 @@ async fn converse(
         // Somebody has only checked whether the port is open.
         return Ok(());
     };
+    if frames.stream().is_entry() {
+        return tokio::select! {
+            ended = super::entry::converse(port, frames, first, from.ip().to_canonical()) => ended,
+            _ = place => Err(ProtocolError::Crowded),
+        };
+    }
     let hello: Hello = frame::decode("hello", first)?;
     let lane = Lane::try_from(hello.lane).unwrap_or(Lane::Control);
     let certificate = frames.stream().peer_certificate();
-    let shown = match identify(&port.guard, &port.me.cluster, frames.stream()) {
+    let shown = match identify(&port.accepting(), &port.me.cluster, frames.stream()) {
         Ok(shown) => shown,
         Err((why, needs_tls)) => {
             // Strangers learn no more than they need for the right connection.
@@ -253,7 +300,14 @@ async fn converse(
         Err(why) => Some(why.to_string()),
     };
     // The hello has the greatest id of a member, and must be no newer than the list.
-    let hello_back = port.me.hello(lane);
+    let mut hello_back = port.me.hello(lane);
+    if let Some((member, peer)) = hello_back
+        .member
+        .as_mut()
+        .zip(port.gateway.enrolment().and_then(|enrolment| enrolment.moved_to()))
+    {
+        member.peer = peer;
+    }
     let members = if lane == Lane::Control { port.book.told() } else { Vec::new() };
     let refused_text = refused.clone().unwrap_or_default();
     let answer = Hello { refused: refused_text, members, proxy: hello.proxy, ..hello_back };
@@ -331,8 +385,14 @@ async fn greet(
     port: &PeerPort,
     stream: TcpStream,
 ) -> Result<(FrameReader<Socket>, Option<Bytes>), ProtocolError> {
-    let mut frames = FrameReader::new(port.handshakes.accept(port.guard.clone(), stream).await?);
-    let first = frames.next(HELLO_BYTES_MAX).await?;
+    let mut frames = FrameReader::new(port.handshakes.accept(port.accepting(), stream).await?);
+    // A node passes on its revocation lists there.
+    let is_long = frames.stream().is_entry()
+        && frames
+            .stream()
+            .identity()
+            .is_ok_and(|shown| shown.is_some_and(|shown| shown.role == Role::Node));
+    let first = frames.next(if is_long { ADMIN_BYTES_MAX } else { HELLO_BYTES_MAX }).await?;
     Ok((frames, first))
 }
 

@@ -258,6 +258,7 @@ pub fn report(cx: &Context) -> NodeReport {
         version: cx.setup.version.clone(),
         process: Some(cx.setup.process.clone()),
         certificate: cx.peers.certificate().cloned(),
+        enrolment: cx.peers.enrolment().cloned(),
         ..NodeReport::default()
     }
 }

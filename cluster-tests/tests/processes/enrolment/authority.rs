@@ -1,0 +1,108 @@
+//! Certificates renew themselves and are revoked, and the authority outlives its host.
+
+use std::fs;
+
+use packmaster::admin::model::Status;
+
+use super::hosts::{APP, Hosts, wait_for};
+
+const CERT: &str = "packmaster cert --dir site.packmaster/authority";
+
+fn certificate(status: &Status, node: &str) -> Option<(String, i64)> {
+    let certificate = status.node(node)?.certificate.clone()?;
+    Some((certificate.serial?, certificate.days_left))
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_certificates_renew_themselves_unless_revoked() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [_first, second, mut third] = hosts.three_nodes();
+    let (proxy, before) = (hosts.proxy(0), certificate(&hosts.wait_healthy(0, 3), "n2").unwrap());
+    second.stop();
+    let tls = hosts.path(1, "site-n2.packmaster/tls");
+    hosts.type_in(
+        0,
+        &format!(
+            "{CERT} node n2 --days 20; cp site.packmaster/authority/node-n2/{{cert,key}}.pem '{}'",
+            tls.display()
+        ),
+    );
+    let second = hosts.start(1, "packmaster join");
+    hosts.wait_until(0, "the renewal", |status| {
+        certificate(status, "n2").is_some_and(|now| now.0 != before.0 && now.1 > 300)
+    });
+
+    hosts.type_in(0, &format!("{CERT} revoke n2; {CERT} revoke proxy1"));
+    proxy.wait_for_text("was revoked");
+    second.wait_for_text("was revoked");
+    let invite = hosts.advice(1, "packmaster invite --name n2");
+    drop(second);
+    let line = hosts.type_in(0, &invite);
+    let _second = hosts.start(1, &line);
+    hosts.wait_healthy(1, 3);
+
+    hosts.type_in(1, "packmaster ctl member remove n3 --force --reason test --wait");
+    assert!(third.wait_ended().success());
+    // It comes back with an empty directory, but with its certificate.
+    hosts.type_in(2, "find site-n3.packmaster -mindepth 1 -maxdepth 1 ! -name tls ! -name packmaster.toml -exec rm -r {} +");
+    hosts.start(2, "packmaster join").wait_for_text("was revoked");
+    assert_eq!(hosts.wait_healthy(0, 2).next.concat().matches("n3").count(), 0);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_copy_of_the_authority_outlives_the_first_host() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [first, _second, _third] = hosts.three_nodes();
+    let copy = hosts.advice(0, "alone has the key");
+    hosts.type_in(0, &format!("scp() {{ cp -rp \"$3\" \"${{4#*:}}\"; }}; {copy}"));
+    hosts.wait_until(0, "the copy", |status| status.next.is_empty());
+    let serial = certificate(&hosts.wait_healthy(0, 3), "n1").unwrap().0;
+
+    drop(first);
+    hosts.wait_until(2, "another master", |status| {
+        status.master.as_ref().is_some_and(|master| master != "n1")
+    });
+    let _fourth = hosts.join(2, APP);
+    hosts.type_in(2, "packmaster ctl member remove n1 --wait");
+    hosts.wait_healthy(APP, 3);
+    let listed = format!(
+        "openssl crl -in site-n4.packmaster/tls/crl.pem -noout -text | grep -i {}",
+        serial.trim_start_matches('0')
+    );
+    wait_for("the revocation", || hosts.attempt(APP, &listed));
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_lost_authority_is_replaced_while_clients_commit() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let ([first, second, _third], _proxy) = (hosts.three_nodes(), hosts.proxy(0));
+    let writers = hosts.writers(APP, "w");
+    let old = hosts.type_in(0, "packmaster invite --role admin");
+    let exports = hosts.type_in(0, &old);
+    drop(first);
+    hosts.wait_until(1, "the loss", |status| !status.nodes[0].answering && status.master.is_some());
+    hosts.refuses(1, "packmaster ctl authority --replace", "member remove n1");
+    hosts.refuses(1, "packmaster invite", "authority --replace");
+    hosts.type_in(1, "packmaster ctl member remove n1 --wait");
+    hosts.type_in(1, &hosts.advice(1, "authority --replace"));
+
+    let refusal = hosts.attempt(0, &format!("{exports}; packmaster status")).unwrap_err();
+    assert!(refusal.contains("trusted authority"), "{refusal}");
+    for file in [
+        hosts.path(2, "site-n3.packmaster/tls/ca.pem"),
+        hosts.path(APP, "site-proxy1.proxy/tls/ca.pem"),
+    ] {
+        let trusted = || fs::read_to_string(&file).unwrap();
+        wait_for("one authority", || {
+            if trusted().matches("BEGIN").count() == 1 { Ok(()) } else { Err(trusted()) }
+        });
+    }
+    let _fourth = hosts.join(2, 0);
+    hosts.wait_healthy(0, 3);
+    drop(second);
+    writers.wait_for_commits();
+    hosts.check_undisturbed(writers, 0);
+}

@@ -1,0 +1,252 @@
+//! Four hosts, each with a network namespace and a directory, on which tests type commands. The last is the application's.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use cluster_tests::binary::packmaster;
+use cluster_tests::cluster::command_on;
+use cluster_tests::fixture::print;
+use cluster_tests::net::Net;
+use cluster_tests::python::Workload;
+use cluster_tests::{journal, permit, stock};
+use packmaster::admin::model::{Status, Verdict};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+pub use crate::guides::wait_for;
+
+pub const APP: usize = 3;
+pub const SERVE: &str = "packmaster serve --file site.durus --port 2972";
+
+pub struct Hosts {
+    pub net: Net,
+    /// The directory with the program.
+    pub bin: PathBuf,
+    dir: TempDir,
+    terminals: usize,
+}
+
+/// A command that runs until it is stopped.
+pub struct Terminal {
+    child: Child,
+    log: PathBuf,
+}
+
+/// Two stock clients of port 2972 on their host, with a journal of the answers.
+pub struct Writers {
+    workload: Workload,
+    journal: PathBuf,
+}
+
+impl Hosts {
+    /// None if this machine allows no network namespaces.
+    pub fn new() -> Option<Hosts> {
+        permit::take();
+        let skipped = |why| print(&format!("SKIPPED: enrolment: no network namespaces: {why}"));
+        let (net, dir) =
+            (Net::make(APP + 1, 1).map_err(skipped).ok()?, tempfile::tempdir().unwrap());
+        let hosts =
+            Hosts { net, bin: packmaster().parent().unwrap().to_owned(), dir, terminals: 0 };
+        (0..=APP).for_each(|host| fs::create_dir(hosts.path(host, "")).unwrap());
+        Some(hosts)
+    }
+
+    pub fn path(&self, host: usize, name: &str) -> PathBuf {
+        self.dir.path().join(format!("host {host}")).join(name)
+    }
+
+    fn shell(&self, host: usize, lines: &str) -> Command {
+        let path = format!(
+            "{}:{}:{}",
+            self.bin.display(),
+            stock::python().parent().unwrap().display(),
+            std::env::var("PATH").unwrap()
+        );
+        let mut shell = command_on(&self.net.command(host), Path::new("bash"));
+        shell
+            .args(["-e", "-o", "pipefail", "-c", lines])
+            .current_dir(self.path(host, ""))
+            .env("PATH", path)
+            .stdin(Stdio::null());
+        shell
+    }
+
+    /// The standard output if the lines succeed, and otherwise all that they have printed.
+    pub fn attempt(&self, host: usize, lines: &str) -> Result<String, String> {
+        let done = self.shell(host, lines).output().unwrap();
+        let [out, err] = [done.stdout, done.stderr].map(|text| String::from_utf8(text).unwrap());
+        if done.status.success() { Ok(out.trim().to_owned()) } else { Err(out + &err) }
+    }
+
+    #[track_caller]
+    pub fn type_in(&self, host: usize, lines: &str) -> String {
+        self.attempt(host, lines).unwrap_or_else(|printed| panic!("{lines}\n{printed}"))
+    }
+
+    /// A command that would go on running fails the test as well.
+    #[track_caller]
+    pub fn refuses(&self, host: usize, line: &str, says: &str) -> String {
+        let printed = self.attempt(host, &format!("timeout 60 {line}")).expect_err(line);
+        assert!(printed.contains(says), "{line}\n{printed}");
+        printed
+    }
+
+    pub fn start(&mut self, host: usize, line: &str) -> Terminal {
+        self.terminals += 1;
+        let log = self.dir.path().join(format!("terminal-{}.log", self.terminals));
+        let (file, mut shell) =
+            (File::create(&log).unwrap(), self.shell(host, &format!("exec {line}")));
+        Terminal {
+            child: shell.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap(),
+            log,
+        }
+    }
+
+    pub fn serve(&mut self) -> Terminal {
+        let node = self.start(0, SERVE);
+        self.wait_until(0, "a master", |status| status.master.is_some());
+        node
+    }
+
+    /// Invites on the host `by`.
+    pub fn join(&mut self, by: usize, host: usize) -> Terminal {
+        let node = self.start(host, &self.type_in(by, "packmaster invite"));
+        node.wait_for_text("has joined");
+        node
+    }
+
+    pub fn three_nodes(&mut self) -> [Terminal; 3] {
+        let nodes = [self.serve(), self.join(0, 1), self.join(1, 2)];
+        self.wait_healthy(0, 3);
+        nodes
+    }
+
+    pub fn proxy(&mut self, by: usize) -> Terminal {
+        let proxy = self.start(APP, &self.type_in(by, "packmaster invite --proxy"));
+        proxy.wait_for_text("following a node");
+        proxy
+    }
+
+    pub fn wait_until(&self, host: usize, what: &str, holds: impl Fn(&Status) -> bool) -> Status {
+        wait_for(what, || {
+            let json = self.attempt(host, "packmaster status --json")?;
+            serde_json::from_str(&json).ok().filter(&holds).ok_or(json)
+        })
+    }
+
+    pub fn wait_healthy(&self, host: usize, members: usize) -> Status {
+        self.wait_until(host, "a healthy cluster", |status| {
+            status.verdict == Verdict::Healthy
+                && status.nodes.len() == members
+                && status.nodes.iter().all(|node| node.has_its_role())
+        })
+    }
+
+    /// The line of the status that suggests this.
+    pub fn advice(&self, host: usize, says: &str) -> String {
+        let find = |status: &Status| status.next.iter().find(|line| line.contains(says)).cloned();
+        find(&self.wait_until(host, says, |status| find(status).is_some())).unwrap()
+    }
+
+    pub fn writers(&self, host: usize, name: &str) -> Writers {
+        let journal = self.dir.path().join(name);
+        let args = [
+            "--ports=2972",
+            "--clients=2",
+            "--pace=0.02",
+            "--prefix",
+            name,
+            "--journal",
+            journal.to_str().unwrap(),
+        ];
+        let writers = Writers {
+            workload: Workload::start_on(&self.net.command(host), "writer.py", &args),
+            journal,
+        };
+        writers.wait_for_commits();
+        writers
+    }
+
+    /// Stops the writers, and finds each acknowledged commit in `source` on that host. Returns their counts.
+    pub fn check(&self, writers: Writers, host: usize, source: &str) -> Value {
+        let (counts, journal) = (writers.workload.finish(60), writers.journal);
+        let found = Workload::start_on(
+            &self.net.command(host),
+            "verify.py",
+            &[source, "--journal", journal.to_str().unwrap()],
+        )
+        .finish(60);
+        assert!(
+            found["problems"] == Value::Array(Vec::new()) && counts["errors"] == found["problems"],
+            "{counts} {found}"
+        );
+        assert_eq!(found["acknowledged"], counts["acknowledged"]);
+        counts
+    }
+
+    /// The same for writers that must have seen no error.
+    pub fn check_undisturbed(&self, writers: Writers, host: usize) {
+        let counts = self.check(writers, host, "--port=2972");
+        assert!(counts["reconnects"] == 0 && counts["unknown"] == 0, "{counts}");
+    }
+}
+
+impl Writers {
+    pub fn wait_for_commits(&self) {
+        let count = || {
+            if self.journal.exists() {
+                journal::acknowledged_since(&journal::read(&self.journal), 0.0).len()
+            } else {
+                0
+            }
+        };
+        let before = count();
+        wait_for(
+            "commits",
+            || if count() >= before + 10 { Ok(()) } else { Err(count().to_string()) },
+        );
+    }
+}
+
+impl Terminal {
+    pub fn text(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    pub fn wait_for_text(&self, words: &str) {
+        wait_for(words, || if self.text().contains(words) { Ok(()) } else { Err(self.text()) });
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub fn wait_ended(&mut self) -> ExitStatus {
+        wait_for("a process to end", || {
+            self.child.try_wait().unwrap().ok_or_else(|| fs::read_to_string(&self.log).unwrap())
+        })
+    }
+
+    pub fn stop(mut self) {
+        kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
+        self.wait_ended();
+    }
+}
+
+/// As `kill -9`.
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if std::thread::panicking() {
+            let text = self.text();
+            eprintln!(
+                "---- {} ----\n{}",
+                self.log.display(),
+                &text[text.floor_char_boundary(text.len().saturating_sub(3000))..]
+            );
+        }
+    }
+}

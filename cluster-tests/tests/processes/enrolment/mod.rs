@@ -1,0 +1,85 @@
+//! `serve`, `invite`, `join` and `leave`, on hosts with a network between them.
+
+mod authority;
+mod hosts;
+mod serve;
+mod tokens;
+
+use std::fs;
+
+use hosts::{APP, Hosts, wait_for};
+
+use crate::guides::block;
+
+/// With PACKMASTER_WHEEL, the first line installs that wheel. Otherwise the program of the other tests is used.
+#[test]
+fn the_five_lines_of_the_readme_survive_the_first_host() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let text = block("README.md", "# packmaster");
+    let lines = Vec::from_iter(text.lines().map(|line| line.split("  #").next().unwrap().trim()));
+    let [install, serve, invite, join, proxy] = lines[..] else { panic!("{text}") };
+    if let Ok(wheel) = std::env::var("PACKMASTER_WHEEL") {
+        // The hosts do not reach a package index.
+        let script =
+            format!("cp \"$0\" . && python3 -m venv venv && . venv/bin/activate && {install}");
+        let mut shell = std::process::Command::new("bash");
+        cluster_tests::stock::run(
+            shell.args(["-c", &script, &wheel]).current_dir(hosts.path(APP, "")),
+        )
+        .unwrap();
+        hosts.bin = hosts.path(APP, "venv/bin");
+    }
+
+    let stock = hosts.start(0, "python -m durus -s --file site.durus --port 2972");
+    wait_for("the stock server", || hosts.attempt(0, ": </dev/tcp/127.0.0.1/2972"));
+    let before = hosts.writers(0, "stock");
+    hosts.refuses(0, serve, "a Durus server has it open");
+    assert!(!hosts.path(0, "site.packmaster").exists());
+    drop(stock);
+    let original = fs::read(hosts.path(0, "site.durus")).unwrap();
+
+    let first = hosts.start(0, serve);
+    first.wait_for_text("The original no longer changes");
+    before.wait_for_commits();
+    let direct = hosts.writers(0, "direct");
+    let mut others = Vec::new();
+    for host in [1, 2] {
+        let printed = hosts.type_in(0, invite);
+        assert_eq!(join.replace("TOKEN", printed.rsplit(' ').next().unwrap()), printed);
+        others.push(hosts.start(host, &printed));
+        others[host - 1].wait_for_text("as a voter, and is in step");
+        let summary = hosts.wait_healthy(0, host + 1).summary;
+        assert_eq!(summary.contains("Two voters are not safer than one"), host == 1, "{summary}");
+    }
+    let printed = hosts.type_in(0, &format!("{invite} --proxy"));
+    let beside = hosts.start(APP, &proxy.replace("TOKEN", printed.rsplit(' ').next().unwrap()));
+    beside.wait_for_text("connect to 127.0.0.1:2972");
+    beside.wait_for_text("following a node");
+    let proxied = hosts.writers(APP, "proxied");
+    hosts.check_undisturbed(direct, 0);
+
+    for host in 0..APP {
+        let address = hosts.net.address(host);
+        hosts.refuses(
+            APP,
+            &format!("packmaster status --node {address}"),
+            "only connections with TLS",
+        );
+        for port in [2972, 4972] {
+            hosts.refuses(APP, &format!("bash -c ': </dev/tcp/{address}/{port}'"), "refused");
+        }
+    }
+    hosts.refuses(0, "packmaster status --node 127.0.0.1", "refused");
+
+    hosts.net.cut_off(0, &[1, 2, APP]);
+    drop(first);
+    proxied.wait_for_commits();
+    hosts.check(before, 1, "--port=2972");
+    assert!(original == fs::read(hosts.path(0, "site.durus")).unwrap());
+
+    hosts.net.heal();
+    let _first = hosts.start(0, serve);
+    hosts.wait_healthy(0, 3);
+    proxied.wait_for_commits();
+    hosts.check_undisturbed(proxied, 0);
+}

@@ -1,0 +1,130 @@
+//! `serve` in place of `durus -s`, and `leave`.
+
+use std::fs;
+
+use super::hosts::{APP, Hosts, SERVE, wait_for};
+use crate::guides::block;
+
+/// Adds a key through stock FileStorage.
+const WRITE: &str = "python -c \"from durus.connection import Connection
+c = Connection('site.durus'); c.root[len(c.root)] = 1; c.commit()\"";
+
+#[test]
+fn the_guide_leads_from_stock_durus_and_back_and_forth_again() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let lines = |after| {
+        block("deploy/guides/install.md", after)
+            .replace("/srv/", "")
+            .replace("durus -s", "python -m durus -s")
+    };
+    hosts.type_in(0, &format!("{WRITE}; mv site.durus shop.durus"));
+    let mut node = hosts.start(0, &lines("## From stock Durus"));
+    node.wait_for_text("serving as master");
+    assert!(!node.text().contains("was not clean"), "an import is no crash: {}", node.text());
+    let writers = hosts.writers(0, "w");
+
+    let back = lines("## Back to stock Durus");
+    let (leave, stock) = back.split_once('\n').unwrap();
+    hosts.type_in(0, leave);
+    assert!(node.wait_ended().success());
+    hosts.refuses(0, &lines("## From stock Durus"), "`packmaster leave` has written");
+    let stock = hosts.start(0, stock);
+    writers.wait_for_commits();
+    drop(stock);
+    let _node = hosts.start(0, &lines("To come back later"));
+    writers.wait_for_commits();
+    hosts.check(writers, 0, "--port=2972");
+}
+
+#[test]
+fn a_node_of_config_single_becomes_one_of_serve() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, &format!("{WRITE}; packmaster config single --file site.durus >single.toml"));
+    let node = hosts.start(0, "packmaster node --config single.toml");
+    node.wait_for_text("serving as master");
+    let writers = hosts.writers(0, "w");
+    hosts.refuses(0, "packmaster invite", "configured by hand");
+    node.stop();
+    let _nodes = (hosts.serve(), hosts.join(0, 1));
+    writers.wait_for_commits();
+    hosts.check(writers, 1, "--port=2972");
+}
+
+#[test]
+fn the_options_of_a_stock_server_work() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, WRITE);
+    let line = "packmaster serve --file=site.durus --address \"$PWD/s\" --umask 077 --logfile log --logginglevel 20 --gcbytes 5000000 --repair";
+    let mut node = hosts.start(0, line);
+    wait_for("the setting", || {
+        hosts.attempt(0, "packmaster ctl config show --json | grep 5000000")
+    });
+    hosts.type_in(0, "test -S s && grep -q 'node is up' log && packmaster status --node 127.0.0.1");
+    hosts.refuses(0, line, "another packmaster node runs");
+    hosts.type_in(0, "packmaster serve --stop --address \"$PWD/s\"");
+    assert!(node.wait_ended().success());
+
+    // The directory moves with the file, and takes the options of today.
+    hosts.type_in(0, "mkdir moved && mv site.* moved");
+    let node = hosts.start(0, "packmaster serve --file moved/site.durus --port 5000");
+    node.wait_for_text("Serving the data in");
+    hosts.wait_until(0, "the new port", |status| {
+        status.nodes[0].addresses.durus == "127.0.0.1:5000"
+    });
+    node.stop();
+
+    hosts.type_in(0, "echo text >notes.durus; cp moved/site.durus moved/site.old");
+    hosts.refuses(0, "packmaster serve --file notes.durus", "notes.durus");
+    assert!(!hosts.path(0, "notes.packmaster").exists());
+    hosts.refuses(0, "packmaster serve --file moved/site.old", "name another directory");
+    hosts.refuses(0, "packmaster serve --file nowhere/site.durus", "no directory that exists");
+    hosts.refuses(
+        0,
+        "packmaster serve --file x --storage-class durus.sqlite_storage.SqliteStorage",
+        "shelf import",
+    );
+}
+
+#[test]
+fn the_original_is_watched_and_imported_once() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, WRITE);
+    let node = hosts.serve();
+    let wait_for_warning = |hosts: &Hosts, is_given| {
+        hosts.wait_until(0, "the warning", |status| {
+            status.summary.contains("Somebody still uses") == is_given
+        });
+    };
+    let stock = hosts.start(0, "python -m durus -s --file site.durus --port 5000");
+    wait_for_warning(&hosts, true);
+    drop(stock);
+    wait_for_warning(&hosts, false);
+    node.stop();
+
+    hosts.type_in(0, "mv site.packmaster unmounted");
+    hosts.refuses(0, SERVE, "was imported into it before");
+    hosts.type_in(0, &format!("mv unmounted site.packmaster && {WRITE}"));
+    let node = hosts.serve();
+    wait_for_warning(&hosts, true);
+    node.wait_for_text("does NOT reach the cluster");
+    hosts.type_in(0, "mv site.durus old.durus");
+    wait_for_warning(&hosts, false);
+}
+
+#[test]
+fn leaving_ends_the_cluster_and_keeps_every_commit() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let (mut nodes, _proxy) = (hosts.three_nodes(), hosts.proxy(0));
+    let writers = hosts.writers(APP, "w");
+    let printed = hosts.refuses(1, "packmaster leave", "removes n1, n3");
+    hosts.type_in(1, printed.split_once("To do that: ").unwrap().1);
+    for node in &mut nodes {
+        assert!(node.wait_ended().success());
+    }
+    drop(_proxy);
+    hosts.check(writers, 1, &format!("--file={}", hosts.path(1, "site-stock.durus").display()));
+    hosts.refuses(1, "packmaster join --data site-n2.packmaster", "`packmaster leave` has written");
+    // A removed member lacks what came after its removal.
+    hosts.refuses(0, "packmaster leave", "others may have newer commits");
+    assert!(!fs::exists(hosts.path(0, "site-stock.durus")).unwrap());
+}

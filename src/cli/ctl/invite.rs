@@ -1,0 +1,142 @@
+//! `packmaster invite`: makes, lists and withdraws invitations.
+
+use std::time::Duration;
+
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::typed;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::entry::order::Kind;
+use packmaster_proto::entry::{self, Invite, List, Order};
+use packmaster_server::enrolment::issuer::Invited;
+use packmaster_server::enrolment::ledger::Listed;
+use packmaster_server::errln;
+use serde_json::{Value, json};
+
+use super::Answer;
+use crate::client::{Client, Failure, refused};
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+#[command(group = clap::ArgGroup::new("what"), after_help = "\
+Prints the line to type on the other host. A token works for one host, so invite once for each. Whoever has it can enter \
+the cluster: pass it on as you would a password.
+The first invitation moves the peer port of a single node from loopback to an address that other hosts reach, where it takes \
+only TLS. Its clients go on.
+Examples: packmaster invite
+          packmaster invite --proxy
+          packmaster invite --operator --name ann")]
+pub struct Args {
+    /// Invite a proxy, instead of a voter
+    #[arg(long, group = "what")]
+    proxy: bool,
+    /// Invite a node that has all data, but does not vote
+    #[arg(long, group = "what")]
+    learner: bool,
+    /// Invite a node that votes, but has no data
+    #[arg(long, group = "what")]
+    witness: bool,
+    /// Invite somebody who runs ctl or makes backups from another host
+    #[arg(long, group = "what")]
+    operator: bool,
+    /// Any role, by its name
+    #[arg(long, group = "what", value_enum)]
+    role: Option<Role>,
+    /// Its name [default: n2, n3, proxy1 and so on]
+    #[arg(long, conflicts_with_all = ["list", "withdraw"])]
+    name: Option<String>,
+    /// How long the token can be used; at most 7 days
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = typed::duration)]
+    expires_in: Duration,
+    /// The name or address at which others reach a single node [default: that of its default route]
+    #[arg(long, value_name = "HOST", conflicts_with_all = ["list", "withdraw"])]
+    advertise: Option<String>,
+    /// List the invitations of the last week
+    #[arg(long, group = "what")]
+    list: bool,
+    /// Take back the unused invitation with this name
+    #[arg(long, group = "what", value_name = "NAME")]
+    withdraw: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Role {
+    Voter,
+    Learner,
+    Witness,
+    Proxy,
+    Viewer,
+    Operator,
+    Admin,
+}
+
+impl Args {
+    fn role(&self) -> entry::Role {
+        match self.role {
+            _ if self.proxy => entry::Role::Proxy,
+            _ if self.learner => entry::Role::Learner,
+            _ if self.witness => entry::Role::Witness,
+            _ if self.operator => entry::Role::Operator,
+            None | Some(Role::Voter) => entry::Role::Voter,
+            Some(Role::Learner) => entry::Role::Learner,
+            Some(Role::Witness) => entry::Role::Witness,
+            Some(Role::Proxy) => entry::Role::Proxy,
+            Some(Role::Viewer) => entry::Role::Viewer,
+            Some(Role::Operator) => entry::Role::Operator,
+            Some(Role::Admin) => entry::Role::Admin,
+        }
+    }
+}
+
+pub(super) fn order(client: &Client, kind: Kind) -> Result<Value, Failure> {
+    let reply = client.change(Verb::Enrol(Order { kind: Some(kind), ..Order::default() }))?;
+    serde_json::from_slice(&reply.json).map_err(refused)
+}
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    if args.list {
+        return list(client);
+    }
+    if let Some(name) = &args.withdraw {
+        order(client, Kind::Withdraw(name.clone()))?;
+        let text = format!("the invitation of {} is withdrawn", quoted(name));
+        return Ok(Answer { json: json!({"outcome": "done", "message": text}), text, code: 0 });
+    }
+    let invite = Invite {
+        role: args.role().into(),
+        name: args.name.clone().unwrap_or_default(),
+        valid_s: args.expires_in.as_secs(),
+        advertise: args.advertise.clone().unwrap_or_default(),
+    };
+    let mut json = order(client, Kind::Invite(invite))?;
+    let Invited { token, name, role, address, .. } =
+        serde_json::from_value(json.clone()).map_err(refused)?;
+    let within = humantime::format_duration(args.expires_in);
+    errln!(
+        "This invites {name} ({role}). Type it within {within}, on one host that reaches\n{address}:"
+    );
+    let text = format!(
+        "packmaster {} {token}",
+        if args.role() == entry::Role::Proxy { "proxy --join" } else { "join" }
+    );
+    json["command"] = text.clone().into();
+    Ok(Answer { text, json, code: 0 })
+}
+
+fn list(client: &Client) -> Result<Answer, Failure> {
+    let json = order(client, Kind::List(List {}))?;
+    let all: Vec<Listed> = serde_json::from_value(json.clone()).map_err(refused)?;
+    let mut table = comfy_table::Table::new();
+    table.load_preset(comfy_table::presets::NOTHING).set_header([
+        "name",
+        "role",
+        "state",
+        "expires",
+        "invited by",
+    ]);
+    for Listed { name, role, state, expires, asked_by } in all {
+        table.add_row([name, role, state, expires.unwrap_or_default(), asked_by]);
+    }
+    let text =
+        if table.is_empty() { "there are no invitations".to_owned() } else { table.trim_fmt() };
+    Ok(Answer { text, json, code: 0 })
+}

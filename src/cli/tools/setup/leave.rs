@@ -1,0 +1,143 @@
+//! `packmaster leave`: ends the cluster, and writes its data into a file for stock Durus.
+//!
+//! The other members are removed first. Then this node is the only voter, so it has every acknowledged commit, and no other
+//! can go on without it.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use indicatif::HumanBytes;
+use packmaster_core::admin::words::NodeRole;
+use packmaster_core::datadir::rescue::known_state;
+use packmaster_core::storage::task::CURRENT;
+use packmaster_core::storage::view::Beginning;
+use packmaster_proto::admin::RemoveMember;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::enrolment::home::Home;
+use packmaster_server::{errln, outln};
+
+use super::{claim, exit, refuse_if_left, word};
+use crate::client::here::{self, Running};
+use crate::tools::destination::check_new_file;
+use crate::tools::shelf::past::{self, At};
+use crate::tools::shelf::{export, verify};
+use crate::tools::{command_with, open_read_only, place};
+
+const POLL: Duration = Duration::from_millis(100);
+/// For the removal of one member.
+const REMOVAL_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The node stops, and does not start again by mistake. Its directory stays. The file has every acknowledged commit, and is packed.
+Example: packmaster leave site-stock.durus")]
+pub struct Args {
+    /// The new file [default: CLUSTER-stock.durus, beside the directory of the node]
+    file: Option<PathBuf>,
+    /// The directory of the node [default: the one that is here, or runs on this host]
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Remove all other members; they stop
+    #[arg(long)]
+    yes: bool,
+}
+
+pub fn run(args: &Args) -> ExitCode {
+    exit("leave", leave(args))
+}
+
+fn leave(args: &Args) -> Result<()> {
+    args.data.iter().try_for_each(|data| refuse_if_left(&Home::new(data)?))?;
+    let home = here::home(args.data.as_deref(), Home::is_node, "--data ")?;
+    let raw = home.read_node()?;
+    let file = args
+        .file
+        .clone()
+        .unwrap_or_else(|| home.path().with_file_name(format!("{}-stock.durus", raw.cluster)));
+    check_new_file(&file)?;
+    tempfile::tempfile_in(place(&file)?.0)
+        .with_context(|| format!("cannot write {}: name another file", file.display()))?;
+    if let Some(node) = here::running_in(&home) {
+        remove_others(&node, args.yes)?;
+        node.stop()?;
+    }
+    let _lock = claim(&home)?;
+    let state = known_state(&PosixDisk::read_only(home.path()))?;
+    let members = Vec::from_iter(state.iter().flat_map(|state| state.members()));
+    ensure!(
+        matches!(members[..], [only] if only.answers_to(&raw.node)),
+        "{} is not known to be the only member, so others may have newer commits. Start it, and repeat this; or leave from another host",
+        raw.node
+    );
+    let described = write(&home.path().join(CURRENT), &file)?;
+    std::fs::rename(home.configuration(), home.left())?;
+    packmaster_server::disk::private::sync_dir(home.path())?;
+    outln!(
+        "The node has stopped. {} has {described}, and is verified. To serve it:\n  durus -s --file {}",
+        file.display(),
+        word(&file)
+    );
+    Ok(())
+}
+
+fn remove_others(node: &Running, is_confirmed: bool) -> Result<()> {
+    let (me, status) = (&node.status.answered_by, &node.status);
+    let mut others = Vec::from_iter(status.nodes.iter().filter(|other| other.name != *me));
+    if others.is_empty() {
+        return Ok(());
+    }
+    ensure!(
+        status.own().is_some_and(|own| own.is_data_voter() && own.in_step),
+        "{me} is no voter that is in step: leave from another host"
+    );
+    let names = Vec::from_iter(others.iter().map(|other| other.name.as_str())).join(", ");
+    ensure!(
+        is_confirmed,
+        "this ends the whole cluster {}, and removes {names}. To do that: {}",
+        status.cluster,
+        command_with("--yes")
+    );
+    // A majority must remain at each step.
+    others.sort_by_key(|other| (other.answering, !other.is(NodeRole::Witness)));
+    for other in others {
+        let (began, mut why) = (Instant::now(), String::new());
+        while let Some(row) = node.client.status()?.node(&other.name) {
+            if !row.is(NodeRole::Leaving) {
+                let remove = RemoveMember {
+                    node: other.name.clone(),
+                    dry_run: false,
+                    force: true,
+                    reason: "packmaster leave".to_owned(),
+                };
+                why = node
+                    .client
+                    .change(Verb::RemoveMember(remove))
+                    .err()
+                    .map(|why| format!(" ({why})"))
+                    .unwrap_or_default();
+            }
+            if began.elapsed() > REMOVAL_MAX {
+                bail!(
+                    "{} is still a member{why}: see `packmaster status`, and repeat this",
+                    other.name
+                );
+            }
+            std::thread::sleep(POLL);
+        }
+        errln!("{} is removed", other.name);
+    }
+    Ok(())
+}
+
+/// Reading the source verifies its chain. Returns what the new file has, for people.
+fn write(source: &Path, file: &Path) -> Result<String> {
+    let (objects, (directory, name)) = (past::open(source, &At::default())?, place(file)?);
+    let disk = PosixDisk::new(directory).for_copies().writing_behind();
+    let built =
+        export::write(&Beginning::of(open_read_only(source)?, objects.reached().end), &disk, name)?;
+    verify::examine(&PosixDisk::read_only(directory), name)?;
+    Ok(format!("all commits up to {} ({})", past::describe(&objects), HumanBytes(built.base_len)))
+}

@@ -1,0 +1,204 @@
+//! `packmaster serve`: one node in place of `durus -s`.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail, ensure};
+use packmaster_core::datadir::rescue::known_state;
+use packmaster_core::storage::task::CURRENT;
+use packmaster_core::typed;
+use packmaster_server::config::single::{self, Single};
+use packmaster_server::config::{OneOrMore, RawConfig, host_and_port};
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::original::Original;
+use packmaster_server::enrolment::{address, issuer};
+use packmaster_server::node::datadir::prepare::check_import;
+use packmaster_server::outln;
+
+use super::{claim, exit, refuse_if_left, word, write_node};
+use crate::client::here;
+use crate::tools::place;
+use crate::tools::shelf::{past, serve, verify};
+
+#[derive(Debug, clap::Args)]
+#[command(
+    mut_arg("file", |file| file.required(false).required_unless_present("stop")),
+    after_help = "\
+The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` writes a \
+current one. The same command starts the node again, and Ctrl-C stops it.
+Example: packmaster serve --file site.durus --port 2972"
+)]
+pub struct Args {
+    #[command(flatten)]
+    single: Single,
+    /// Pack when this much was committed since the last pack; it becomes the setting pack.bytes
+    #[arg(long, value_name = "BYTES", value_parser = typed::bytes)]
+    gcbytes: Option<u64>,
+    /// Has no effect: an incomplete last transaction is always left out
+    #[arg(long)]
+    repair: bool,
+    /// Serve the file as it is, without a node, and refuse commits
+    #[arg(long, conflicts_with_all = ["address", "stop"])]
+    readonly: bool,
+    /// Stop the node of this file, or the one at this port or address
+    #[arg(long)]
+    stop: bool,
+    /// Only durus.file_storage.FileStorage is served
+    #[arg(long, value_name = "CLASS")]
+    storage_class: Option<String>,
+}
+
+pub fn run(args: &Args) -> ExitCode {
+    exit(
+        "serve",
+        match args.single.file.as_deref() {
+            Some(file) if args.readonly => serve_read_only(&args.single, file),
+            Some(file) if !args.stop => start(args, file),
+            _ => stop(&args.single),
+        },
+    )
+}
+
+fn start(args: &Args, file: &Path) -> Result<()> {
+    if let Some(class) = args
+        .storage_class
+        .as_ref()
+        .filter(|class| !class.ends_with("FileStorage") && !class.ends_with("ShelfStorage"))
+    {
+        bail!(
+            "{class} is not served. Convert the storage first: packmaster shelf import {} NEW.durus",
+            word(file)
+        );
+    }
+    ensure!(!file.is_dir(), "{} is a directory: name a Durus file", file.display());
+    let (mut given, file) = (single::raw(&args.single)?, std::path::absolute(file)?);
+    given.cluster = given.cluster.trim_start_matches(['.', '-']).to_owned();
+    let (home, config) = (Home::new(&given.data)?, given.clone().check()?);
+    ensure!(
+        home.path() != file,
+        "the directory of the node needs another name than the file: give one with --data"
+    );
+    ensure!(
+        file.parent().is_some_and(Path::is_dir),
+        "{} is in no directory that exists",
+        file.display()
+    );
+    refuse_if_left(&home)?;
+    let is_new = home.path().join(CURRENT).symlink_metadata().is_err();
+    let is_first = !home.configuration().exists();
+    if is_new && (is_first || home.read_node()?.join.is_none()) {
+        check_import(&config)?;
+        config.import.iter().try_for_each(|file| check_kind(file))?;
+    }
+    let lock = claim(&home)?;
+    let raw = if is_first { begin(&home, given)? } else { resume(&home, given, &file)? };
+    let imports = is_new && raw.join.is_none();
+    home.change_note(|note| {
+        if imports || note.original.is_none() {
+            note.original = Some(Original::of(&file).unwrap_or_else(|| Original::missing(&file)));
+        }
+        note.pack_bytes = args.gcbytes;
+    })?;
+    let import = if imports { config.import.clone() } else { raw.import.clone() };
+    write_node(&home, RawConfig { import, ..raw })?;
+    let (file, data) = (file.display(), home.path().display());
+    match (imports, &config.import) {
+        (true, Some(_)) => outln!(
+            "Importing {file} into {data}.\nThe original no longer changes; `packmaster leave` is the way back."
+        ),
+        (true, None) => outln!("{file} does not exist, so an empty database begins in {data}."),
+        (false, _) => outln!("Serving the data in {data}; {file} no longer changes."),
+    }
+    drop(lock);
+    Err(home.exec("node", &[]).into())
+}
+
+/// Refuses a file of another kind by its beginning, so that no directory is left for it.
+fn check_kind(file: &Path) -> Result<()> {
+    let (directory, name) = place(file)?;
+    let mut head = Vec::new();
+    std::io::Read::read_to_end(&mut std::io::Read::take(std::fs::File::open(file)?, 8), &mut head)?;
+    if head.is_empty() || head == b"SHELF-1\n" {
+        Ok(())
+    } else {
+        verify::examine(&PosixDisk::read_only(directory), name).map(drop)
+    }
+}
+
+fn begin(home: &Home, raw: RawConfig) -> Result<RawConfig> {
+    let members =
+        known_state(&PosixDisk::read_only(home.path()))?.map_or(0, |state| state.members().count());
+    ensure!(
+        members <= 1,
+        "{} belongs to a cluster that was configured by hand: start it with `packmaster node`",
+        home.path().display()
+    );
+    issuer::found(home, &raw.cluster, &raw.node)?;
+    home.change_note(|note| note.is_private = true)?;
+    Ok(raw)
+}
+
+/// The options replace what they describe. The peer port stays once others know it.
+fn resume(home: &Home, given: RawConfig, file: &Path) -> Result<RawConfig> {
+    let (mut raw, note) = (home.read_node()?, home.note()?);
+    match note.original {
+        Some(original) if original.path.file_name() == file.file_name() => {}
+        Some(original) => bail!(
+            "{} has the data of {}: name another directory with --data",
+            home.path().display(),
+            original.path.display()
+        ),
+        None => bail!(
+            "{0} has joined a cluster. To start it: packmaster join --data {0}",
+            word(home.path())
+        ),
+    }
+    let me = given.member.first().context("a single node is a member")?;
+    match raw.member.first_mut() {
+        Some(member) if note.is_private => member.clone_from(me),
+        Some(member) => member.durus.clone_from(&me.durus),
+        None => {}
+    }
+    raw.listen.durus = given.listen.durus.or_else(|| Some(OneOrMore(vec![me.durus.clone()])));
+    raw.listen.unix = given.listen.unix;
+    raw.limits.allow_quit = given.limits.allow_quit.or(raw.limits.allow_quit);
+    raw.log.level = given.log.level.or(raw.log.level);
+    raw.log.file = given.log.file.or(raw.log.file);
+    Ok(raw)
+}
+
+fn stop(single: &Single) -> Result<()> {
+    let directory = match &single.file {
+        Some(_) => Some(single::raw(single)?.data),
+        None => single.data.clone(),
+    };
+    let listens =
+        |node: &here::Running| {
+            let address = node.status.own().map_or("", |own| &own.addresses.durus);
+            single.address.first().map_or(
+                host_and_port(address).is_some_and(|(_, port)| port == single.port),
+                |given| given == address,
+            )
+        };
+    let node = match directory {
+        Some(directory) => here::running_in(&Home::new(&directory)?),
+        None => here::running().into_iter().find(listens),
+    };
+    let node = node.context(
+        "no such node runs on this host, or it is still starting, or belongs to another user",
+    )?;
+    node.stop()?;
+    outln!("{} of {} has stopped", node.status.answered_by, node.status.cluster);
+    Ok(())
+}
+
+fn serve_read_only(single: &Single, file: &Path) -> Result<()> {
+    // After an import, the file itself is stale.
+    let current = single::raw(single)?.data.join(CURRENT);
+    let file = if current.exists() { &current } else { file };
+    let address = address::joined(&single.host, single.port);
+    let listener = std::net::TcpListener::bind(&address)
+        .with_context(|| format!("cannot listen on {address}"))?;
+    serve::run(&listener, past::open(file, &past::At::default())?, &file.display().to_string())
+}

@@ -1,0 +1,64 @@
+//! The cluster's own authority, which `packmaster serve` has made: who has its key, and how far a change has come.
+
+use packmaster_proto::control::EnrolmentReport;
+use serde::{Deserialize, Serialize};
+
+use super::shell::printable;
+use super::view::ClusterView;
+use crate::types::NodeId;
+
+/// The name of the authority's directory, in a data directory.
+pub const DIRECTORY: &str = "authority";
+
+/// The name of the configuration that `serve` and `join` write there.
+pub const CONFIGURATION: &str = "packmaster.toml";
+
+/// The newest authority that a member reports. The lists have names of members.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct AuthorityStatus {
+    /// SHA-256 of its certificate, 64 hex digits.
+    pub fingerprint: String,
+    /// Those that have its key, as they last reported.
+    pub holders: Vec<String>,
+    /// Those that do not trust it yet, or have not reported.
+    pub not_trusting: Vec<String>,
+    /// Those whose certificate is from another authority, or that have not reported.
+    pub not_certified: Vec<String>,
+    /// A member still trusts an older one.
+    pub changing: bool,
+}
+
+pub(super) fn report(view: &ClusterView, id: NodeId) -> Option<&EnrolmentReport> {
+    view.beat(id)?.report().enrolment.as_ref()
+}
+
+/// None unless `serve` or `join` has begun a member.
+pub(super) fn authority(view: &ClusterView) -> Option<AuthorityStatus> {
+    let members = Vec::from_iter(
+        view.state.members.iter().map(|member| (&member.name, report(view, NodeId(member.id)))),
+    );
+    let reports = || members.iter().filter_map(|(_, told)| *told);
+    let newest = reports().max_by_key(|told| (told.since_s, &told.authority))?;
+    let names = |is_listed: &dyn Fn(Option<&EnrolmentReport>) -> bool| {
+        let listed = members
+            .iter()
+            .filter(|(_, told)| is_listed(told.filter(|told| told.authority == newest.authority)));
+        listed.map(|(name, _)| (*name).clone()).collect()
+    };
+    Some(AuthorityStatus {
+        fingerprint: printable(&newest.authority),
+        holders: names(&|told| told.is_some_and(|told| told.has_key)),
+        not_trusting: names(&|told| told.is_none()),
+        not_certified: names(&|told| !told.is_some_and(|told| told.is_certified)),
+        changing: reports().any(|told| told.trusts_older),
+    })
+}
+
+/// A sentence for each imported file that somebody goes on using.
+pub(super) fn originals_used(view: &ClusterView) -> impl Iterator<Item = String> {
+    view.state.members.iter().filter_map(|member| {
+        let file = &report(view, NodeId(member.id))?.original_used;
+        (!file.is_empty()).then(|| format!(
+            " Somebody still uses {}, which {} has imported: what is written there does NOT reach the cluster.", printable(file), member.name))
+    })
+}

@@ -1,0 +1,92 @@
+//! Chooses the addresses and ports of a node or a proxy that has no configuration yet.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+
+use super::{Result, refuse};
+use crate::config::DURUS_PORT;
+
+pub const LOOPBACK: &str = "127.0.0.1";
+/// Distances of a node's other ports from its port for clients.
+pub const PEER_PLUS: u16 = 1000;
+pub const HTTP_PLUS: u16 = 2000;
+/// The ports for clients that nodes try, and those of a proxy that cannot have the usual one.
+pub const NODE_PORTS: Range<u16> = DURUS_PORT..2990;
+pub const PROXY_PORTS: Range<u16> = 2990..2999;
+
+/// The address at which other hosts most likely reach this one: that of the default route, or else of the first interface.
+pub(crate) fn reachable() -> Option<IpAddr> {
+    // Connecting a UDP socket only looks up the route. The address is reserved for documentation.
+    let routed = || {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+        socket.connect(("192.0.2.1", 9)).ok()?;
+        Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
+    };
+    routed().or_else(|| {
+        let up = getifaddrs().ok()?.filter(|interface| {
+            interface.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING)
+        });
+        let all = up.filter_map(|interface| {
+            let address = interface.address?;
+            let v6 = || {
+                address.as_sockaddr_in6().map(|v6| v6.ip()).filter(|ip| !ip.is_unicast_link_local())
+            };
+            address
+                .as_sockaddr_in()
+                .map(|v4| IpAddr::from(v4.ip()))
+                .or_else(|| v6().map(IpAddr::from))
+        });
+        all.filter(|ip| !ip.is_loopback()).min_by_key(IpAddr::is_ipv6)
+    })
+}
+
+/// HOST:PORT.
+pub fn joined(host: &str, port: u16) -> String {
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host.parse()
+        .map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
+}
+
+/// Checks the value of `--advertise`, and returns it without brackets.
+pub fn advertised_host(text: &str) -> Result<String> {
+    let host = text.trim().trim_start_matches('[').trim_end_matches(']');
+    let is_name = |host: &str| {
+        host.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    match host.parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() => refuse(format!(
+            "no other host can connect to {ip}: give an address or a name of this host"
+        )),
+        Ok(_) => Ok(host.to_owned()),
+        Err(_) if is_name(host) && host.len() <= 253 => Ok(host.to_owned()),
+        Err(_) => {
+            refuse("give a name or an address without a port, such as db1.example.com or 10.0.0.1")
+        }
+    }
+}
+
+/// Where a node listens that others reach at `host`. A name, or an address that is forwarded, may lead to any interface.
+pub fn listening(host: &str, port: u16) -> String {
+    let any = if UdpSocket::bind("[::]:0").is_ok() { "::" } else { "0.0.0.0" };
+    match host.parse::<IpAddr>() {
+        Ok(ip) if UdpSocket::bind((ip, 0)).is_ok() => joined(host, port),
+        Ok(IpAddr::V4(_)) => joined("0.0.0.0", port),
+        Err(_) if host == "localhost" => joined(LOOPBACK, port),
+        _ => joined(any, port),
+    }
+}
+
+/// The first of these ports at which all `addresses` can be opened.
+pub fn free_port(
+    ports: impl IntoIterator<Item = u16>,
+    addresses: impl Fn(u16) -> Vec<String>,
+) -> u16 {
+    let is_free =
+        |port: &u16| addresses(*port).iter().all(|address| TcpListener::bind(address).is_ok());
+    // If none is free, the start says why.
+    ports.into_iter().find(is_free).unwrap_or(DURUS_PORT)
+}

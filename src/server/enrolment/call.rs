@@ -1,0 +1,83 @@
+//! One request to the port of entry of a node. It blocks.
+
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use packmaster_core::admin::shell::printable;
+use packmaster_proto::admin::ADMIN_BYTES_MAX;
+use packmaster_proto::entry::request::Kind;
+use packmaster_proto::entry::{Reply, Request};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
+
+use super::{EnrolmentError, Result};
+use crate::net::frame::{self, Taken};
+use crate::security::entry::{PROTOCOL, any_name};
+use crate::security::explain;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+
+/// Also returns the address of this host on the way there. A refusal is an error.
+pub(crate) fn call(
+    address: &str,
+    tls: &Arc<ClientConfig>,
+    request: Kind,
+) -> Result<(Reply, IpAddr)> {
+    match exchange(address, tls, request) {
+        Ok((reply, own)) if reply.refused.is_empty() => Ok((reply, own)),
+        Ok((reply, _)) if reply.may_pass => Err(EnrolmentError::NotNow(printable(&reply.refused))),
+        Ok((reply, _)) => Err(EnrolmentError::Refused(printable(&reply.refused))),
+        Err(error) => Err(match explain(&error) {
+            Some(why) => EnrolmentError::Refused(format!("{address}: {why}")),
+            None if error.kind() == io::ErrorKind::WouldBlock => {
+                EnrolmentError::NotNow(format!("{address}: no answer in time"))
+            }
+            None => EnrolmentError::NotNow(format!("{address}: {error}")),
+        }),
+    }
+}
+
+fn exchange(address: &str, tls: &Arc<ClientConfig>, request: Kind) -> io::Result<(Reply, IpAddr)> {
+    let mut socket = connect(address)?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
+    socket.set_write_timeout(Some(ANSWER_WITHIN))?;
+    let own = socket.local_addr()?.ip().to_canonical();
+    let mut connection =
+        ClientConnection::new(tls.clone(), any_name()).map_err(io::Error::other)?;
+    // Nothing is sent before the other side has proved who it is.
+    while connection.is_handshaking() {
+        connection.complete_io(&mut socket)?;
+    }
+    if connection.alpn_protocol() != Some(PROTOCOL) {
+        return Err(io::Error::other("it was configured by hand, and knows no invitations"));
+    }
+    let (mut stream, mut bytes) = (StreamOwned::new(connection, socket), BytesMut::new());
+    frame::encode(&Request { kind: Some(request) }, &mut bytes);
+    stream.write_all(&bytes.split())?;
+    stream.flush()?;
+    loop {
+        if let Taken::Frame(reply) =
+            frame::take(&mut bytes, ADMIN_BYTES_MAX).map_err(io::Error::other)?
+        {
+            return Ok((frame::decode("reply", reply).map_err(io::Error::other)?, own));
+        }
+        let mut piece = [0; 4096];
+        match stream.read(&mut piece) {
+            Ok(len @ 1..) => bytes.extend_from_slice(&piece[..len]),
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
+            _ => return Err(io::Error::other("it has closed the connection; it may be starting")),
+        }
+    }
+}
+
+fn connect(address: &str) -> io::Result<TcpStream> {
+    let mut last = Err(io::Error::other("the name has no address"));
+    for found in address.to_socket_addrs()? {
+        last = last.or_else(|_| TcpStream::connect_timeout(&found, CONNECT_WITHIN));
+    }
+    last
+}

@@ -1,0 +1,183 @@
+//! The directory of a node, proxy or administrator that was not configured by hand. For a node it is the data directory.
+//!
+//! ```text
+//! packmaster.toml   the configuration; an administrator has none
+//! tls/              ca.pem, cert.pem, key.pem, crl.pem, and enrolment.json with the `Note`
+//! authority/        on nodes that have its key: as `packmaster cert` makes it, and ledger.json
+//! ```
+
+use std::io::{self, ErrorKind};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use packmaster_core::admin::authority::{CONFIGURATION, DIRECTORY};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::original::Original;
+use super::{EnrolmentError, Result};
+use crate::config::{Config, RawConfig, RawTls, Tls, file};
+use crate::security::issuing::{Issued, replace};
+use crate::security::{Files, Role};
+use crate::system::with_suffix;
+
+const TLS: &str = "tls";
+const NOTE: &str = "enrolment.json";
+const HEAD: &str = "# Written by packmaster. It keeps the keys that you add or change, but no comments.\n\
+                    # `packmaster config example` explains all keys of a node.\n\n";
+
+#[derive(Clone, Debug)]
+pub struct Home(PathBuf);
+
+/// What the configuration and the certificate do not say.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Note {
+    /// SHA-256 of the secret of its invitation, in hexadecimal.
+    pub invitation: String,
+    /// The peer addresses of the members, as it last heard them.
+    pub nodes: Vec<String>,
+    /// The address of this host on the way to the node that has invited it.
+    pub own_address: Option<std::net::IpAddr>,
+    /// A node that was invited, until it has its role.
+    pub is_joining: bool,
+    /// A node that `serve` has begun, until its first invitation.
+    pub is_private: bool,
+    pub original: Option<Original>,
+    /// `serve --gcbytes`, until it is a setting of the cluster.
+    pub pack_bytes: Option<u64>,
+}
+
+impl Home {
+    pub fn new(directory: &Path) -> Result<Home> {
+        let path = std::path::absolute(directory).map_err(|source| failed(directory, source))?;
+        Ok(Home(path.components().collect()))
+    }
+
+    /// None if these files of a certificate are not in a home.
+    pub fn of(files: &Files) -> Option<Home> {
+        let tls =
+            files.cert.parent().filter(|tls| tls.ends_with(TLS) && tls.join(NOTE).exists())?;
+        Home::new(&tls.parent()?.join(".")).ok()
+    }
+
+    pub(crate) fn of_node(config: &Config) -> Option<Home> {
+        match &config.tls {
+            Tls::Required(files) => Home::of(files),
+            _ => None,
+        }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub fn tls(&self) -> PathBuf {
+        self.0.join(TLS)
+    }
+
+    pub fn files(&self) -> Files {
+        Files::of_directory(&self.tls())
+    }
+
+    pub fn authority(&self) -> PathBuf {
+        self.0.join(DIRECTORY)
+    }
+
+    /// It is written last, so a home with it is complete.
+    pub fn configuration(&self) -> PathBuf {
+        self.0.join(CONFIGURATION)
+    }
+
+    /// The name of the configuration after `packmaster leave`.
+    pub fn left(&self) -> PathBuf {
+        with_suffix(&self.configuration(), ".left")
+    }
+
+    /// By its certificate.
+    pub fn role(&self) -> Option<Role> {
+        Some(Issued::read(&self.files().cert).ok()?.identity.role)
+    }
+
+    pub fn is_node(&self) -> bool {
+        self.role() == Some(Role::Node)
+    }
+
+    pub fn has_note(&self) -> bool {
+        self.tls().join(NOTE).exists()
+    }
+
+    pub fn note(&self) -> Result<Note> {
+        read_json(&self.tls().join(NOTE))
+    }
+
+    /// Writes the note if `change` has changed it. Threads take turns.
+    pub fn change_note(&self, change: impl FnOnce(&mut Note)) -> Result<()> {
+        static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        let _turn = crate::system::lock(&TURN);
+        let before = self.note()?;
+        let mut note = before.clone();
+        change(&mut note);
+        if note == before && self.has_note() {
+            Ok(())
+        } else {
+            write_json(&self.tls().join(NOTE), &note)
+        }
+    }
+
+    pub fn raw_tls(&self) -> RawTls {
+        let Files { ca, cert, key } = self.files();
+        RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) }
+    }
+
+    /// The configuration of a node.
+    pub fn read_node(&self) -> Result<RawConfig> {
+        let path = self.configuration();
+        Ok(RawConfig::parse(&file::read(&path)?, &path.display().to_string(), &[])?)
+    }
+
+    /// Writes it if it is valid, and differs from the present one.
+    pub fn write_node(&self, raw: &RawConfig) -> Result<()> {
+        raw.clone().check()?;
+        let text = raw.to_toml();
+        if self.read_node().is_ok_and(|present| present.to_toml() == text) {
+            Ok(())
+        } else {
+            self.write_configuration(&text)
+        }
+    }
+
+    /// Replaces this process by `packmaster COMMAND --config`, so that no token stays among its arguments.
+    pub fn exec(&self, command: &str, more: &[String]) -> EnrolmentError {
+        let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
+        let mut run = Command::new(&program);
+        run.args([command, "--config"])
+            .arg(self.configuration())
+            .args(more)
+            .env_remove(super::token::VARIABLE);
+        failed(&program, run.exec())
+    }
+
+    pub(crate) fn write_configuration(&self, text: &str) -> Result<()> {
+        Ok(replace(&self.configuration(), &format!("{HEAD}{text}"), 0o600)?)
+    }
+}
+
+pub(super) fn failed(path: &Path, source: io::Error) -> EnrolmentError {
+    EnrolmentError::File { path: path.to_owned(), source }
+}
+
+/// The default if the file is missing.
+pub(super) fn read_json<T: DeserializeOwned + Default>(path: &Path) -> Result<T> {
+    match std::fs::read(path) {
+        Ok(json) => serde_json::from_slice(&json).map_err(|error| failed(path, error.into())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+        Err(error) => Err(failed(path, error)),
+    }
+}
+
+pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
+    let json = serde_json::to_string_pretty(value).map_err(|error| failed(path, error.into()))?;
+    Ok(replace(path, &json, 0o600)?)
+}

@@ -1,0 +1,116 @@
+//! Keeps the files of a certificate current: asks a holder of the authority's key, and writes what has changed.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use packmaster_proto::entry::request::Kind;
+use packmaster_proto::entry::{Refresh, Reply};
+use slog::{Logger, info, warn};
+
+use super::call::call;
+use super::home::Home;
+use super::{EnrolmentError, Result, refuse};
+use crate::config::host_and_port;
+use crate::security::issuing::{Bundle, Issued, replace};
+use crate::security::{Files, KeysInUse, entry};
+
+/// So often nodes and proxies ask. A revocation takes this long to reach them.
+pub(crate) const REFRESH_EVERY: Duration = Duration::from_secs(5);
+/// More than a cluster has members.
+const ADDRESSES_MAX: usize = 32;
+
+/// Takes a holder's answer. Returns whether it had a new certificate.
+pub(crate) fn take(home: &Home, reply: &Reply) -> Result<bool> {
+    let (present, files) = (Bundle::read(&home.tls())?, home.files());
+    let bundle = present.clone().updated(Bundle::parse(&reply.authorities, &reply.lists)?);
+    if !reply.certificate.is_empty() {
+        let (own, new) = (Issued::read(&files.cert)?, Issued::parse(&reply.certificate)?);
+        if (own.identity, own.public_key) != (new.identity, new.public_key) {
+            return refuse("the cluster has answered with a certificate for somebody else");
+        }
+    }
+    if bundle != present {
+        bundle.write(&home.tls())?;
+    }
+    if !reply.certificate.is_empty() {
+        replace(&files.cert, &reply.certificate, 0o644)?;
+    }
+    Ok(!reply.certificate.is_empty())
+}
+
+/// Asks the node at this address.
+pub(crate) fn ask(home: &Home, address: &str) -> Result<Reply> {
+    let (tls, lists) =
+        (entry::certified(&home.files().load()?), Bundle::read(&home.tls())?.lists());
+    Ok(call(
+        address,
+        &tls,
+        Kind::Refresh(Refresh { lists: if home.is_node() { lists } else { String::new() } }),
+    )?
+    .0)
+}
+
+/// Asks the known members until one has the key. Returns whether there is a new certificate.
+fn refresh(home: &Home) -> Result<bool> {
+    let (mut waiting, mut asked) = (VecDeque::from(home.note()?.nodes), Vec::new());
+    let mut failure =
+        EnrolmentError::NotNow("no member that answers has the authority's key".to_owned());
+    while let Some(address) = waiting.pop_front().filter(|_| asked.len() < ADDRESSES_MAX) {
+        match ask(home, &address) {
+            Ok(mut reply) => {
+                reply.nodes.retain(|address| host_and_port(address).is_some());
+                if !reply.nodes.is_empty() {
+                    home.change_note(|note| note.nodes.clone_from(&reply.nodes))?;
+                }
+                if !reply.is_elsewhere {
+                    return take(home, &reply);
+                }
+                waiting = reply.nodes.into();
+            }
+            Err(error) => failure = error,
+        }
+        asked.push(address);
+        waiting.retain(|address| !asked.contains(address));
+    }
+    Err(failure)
+}
+
+/// For a command of an administrator: renews the certificate in this directory, if it is from an invitation and due.
+pub fn renew_if_due(files: &Files) -> Result<()> {
+    match Home::of(files) {
+        Some(home) if Issued::read(&files.cert)?.is_due() => refresh(&home).map(drop),
+        _ => Ok(()),
+    }
+}
+
+/// For the thread of a proxy. It never returns.
+pub(crate) fn keep(home: &Home, keys: &KeysInUse, log: &Logger) {
+    let mut failures = Failures::default();
+    loop {
+        let refreshed = refresh(home).and_then(|is_new| use_files(keys, is_new, log));
+        failures.tell(refreshed, log);
+        std::thread::sleep(REFRESH_EVERY);
+    }
+}
+
+/// New connections use the files from now on, without waiting for the watch to notice.
+pub(crate) fn use_files(keys: &KeysInUse, is_new: bool, log: &Logger) -> Result<()> {
+    if is_new {
+        info!(log, "the certificate was renewed"; "valid_days" => keys.reload()?.days_left());
+    }
+    Ok(())
+}
+
+/// Logs a failure when it begins or changes.
+#[derive(Default)]
+pub(crate) struct Failures(Option<String>);
+
+impl Failures {
+    pub fn tell(&mut self, result: Result<()>, log: &Logger) {
+        let why = result.err().map(|error| error.to_string());
+        if let Some(why) = why.as_ref().filter(|_| why != self.0) {
+            warn!(log, "certificates are neither renewed nor revoked at present"; "why" => why);
+        }
+        self.0 = why;
+    }
+}

@@ -1,0 +1,49 @@
+//! Clusters that `packmaster serve`, `invite` and `join` set up, with an authority of their own.
+//!
+//! Each node, proxy and administrator has a directory (`home`). A node with the authority's key (`issuer`) makes
+//! invitations, and keeps them in its `ledger`. A `token` lets its holder `call` that node and `redeem` it. From then on
+//! its `keeper` fetches revocation lists and new certificates. `address` chooses addresses, `findable` lets commands find
+//! the nodes of their host, and `original` watches an imported file.
+//!
+//! No private key travels, no secret is stored, and nothing of this is in Raft.
+
+pub mod address;
+pub(crate) mod call;
+pub mod findable;
+pub mod home;
+pub mod issuer;
+pub mod keeper;
+pub mod ledger;
+pub mod original;
+pub mod redeem;
+#[cfg(test)]
+mod tests;
+pub mod token;
+
+use std::io;
+use std::path::PathBuf;
+
+use crate::config::ConfigError;
+use crate::security::SecurityError;
+
+/// Why an invitation or a certificate cannot be had. The text says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum EnrolmentError {
+    #[error("{0}")]
+    Refused(String),
+    /// It may work later.
+    #[error("{0}")]
+    NotNow(String),
+    #[error("{}: {source}", path.display())]
+    File { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Security(#[from] SecurityError),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+}
+
+pub(crate) type Result<T> = std::result::Result<T, EnrolmentError>;
+
+pub(crate) fn refuse<T>(why: impl Into<String>) -> Result<T> {
+    Err(EnrolmentError::Refused(why.into()))
+}

@@ -1,0 +1,46 @@
+//! The file that `packmaster serve` has imported. Whoever goes on using it sees old data, and writes past the cluster.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// The file as it was at the import.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Original {
+    pub path: PathBuf,
+    len: u64,
+    /// Seconds and nanoseconds.
+    modified: (i64, i64),
+}
+
+impl Original {
+    /// None if it does not exist.
+    pub fn of(path: &Path) -> Option<Original> {
+        let file = path.metadata().ok()?;
+        Some(Original {
+            path: path.to_owned(),
+            len: file.len(),
+            modified: (file.mtime(), file.mtime_nsec()),
+        })
+    }
+
+    /// For a file that was missing, and so was not imported.
+    pub fn missing(path: &Path) -> Original {
+        Original { path: path.to_owned(), len: 0, modified: (0, 0) }
+    }
+
+    /// Whether it was written since, or a program has it open for writing. Renaming or removing it ends this.
+    pub fn is_used(&self) -> bool {
+        Original::of(&self.path).is_some_and(|now| now != *self || is_held(&self.path))
+    }
+}
+
+/// Whether stock Durus has locked the file. Trying the lock could make that program fail.
+fn is_held(path: &Path) -> bool {
+    let Ok(file) = path.metadata() else { return false };
+    let (major, minor) = (rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));
+    let id = format!(" {major:02x}:{minor:02x}:{} ", file.ino());
+    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
+    locks.lines().any(|lock| lock.contains(" WRITE ") && lock.contains(&id))
+}

@@ -1,0 +1,102 @@
+//! Turns a token into a key and a certificate. It can be interrupted and repeated: the key is durable before it is shown.
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::shell::quoted;
+use packmaster_proto::entry::request::Kind;
+use packmaster_proto::entry::{Redeem, Reply, Token};
+
+use super::call::call;
+use super::home::{Home, failed};
+use super::ledger::hash;
+use super::token::certified_role;
+use super::{EnrolmentError, Result, refuse};
+use crate::errln;
+use crate::security::issuing::{Bundle, Issued, own_key, replace};
+use crate::security::{Files, Role, entry};
+
+/// For so long a node is waited for that does not answer, as when all containers start at once.
+const PATIENCE: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Whether this home has got its certificate for this token.
+pub fn has_redeemed(home: &Home, token: &Token) -> bool {
+    home.note().is_ok_and(|note| note.invitation == hash(&token.secret))
+}
+
+/// A home that has a certificate gets a new key as well, since the old one may be revoked. It keeps both until then.
+pub fn redeem(home: &Home, token: &Token) -> Result<()> {
+    check_owner(home, token)?;
+    let invitation = hash(&token.secret);
+    let pending = home.tls().join(format!("pending-{}", &invitation[..16]));
+    let public_key = own_key(&pending)?;
+    let (reply, own) =
+        ask(token, Redeem { secret: token.secret.clone(), public_key: public_key.clone().into() })?;
+    let (bundle, issued) =
+        (Bundle::parse(&reply.authorities, &reply.lists)?, Issued::parse(&reply.certificate)?);
+    if issued.public_key != public_key || issued.identity.name != token.name {
+        return refuse("the cluster has answered with a certificate for somebody else");
+    }
+    let (files, key) = (home.files(), Files::of_directory(&pending).key);
+    bundle.write(&home.tls())?;
+    replace(
+        &files.key,
+        &std::fs::read_to_string(&key).map_err(|source| failed(&key, source))?,
+        0o600,
+    )?;
+    replace(&files.cert, &reply.certificate, 0o644)?;
+    files.load()?;
+    home.change_note(|note| {
+        note.invitation = invitation;
+        note.nodes.clone_from(&reply.nodes);
+        note.own_address = Some(own);
+        note.is_joining = issued.identity.role == Role::Node;
+    })?;
+    std::fs::remove_dir_all(&pending).map_err(|source| failed(&pending, source))
+}
+
+/// A home is not given to another cluster, to another kind of owner, or to another node.
+fn check_owner(home: &Home, token: &Token) -> Result<()> {
+    let path = quoted(&home.path().to_string_lossy());
+    let Ok(Issued { identity, .. }) = Issued::read(&home.files().cert) else { return Ok(()) };
+    let role = certified_role(token.role());
+    let is_same_kind =
+        role == identity.role || (role.is_administrator() && identity.role.is_administrator());
+    if identity.cluster == token.cluster
+        && is_same_kind
+        && (role != Role::Node || identity.name == token.name)
+    {
+        return Ok(());
+    }
+    let start = match identity.role {
+        Role::Node => format!(". To start that node: packmaster join --data {path}"),
+        _ => String::new(),
+    };
+    refuse(format!(
+        "{path} belongs to {identity}, but this token is for {}: name a new directory with --data{start}",
+        token.name
+    ))
+}
+
+fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
+    let tls = entry::invited(&token.authority, &token.cluster, &token.issuer)
+        .or_else(|error| refuse(error.to_string()))?;
+    let (began, mut has_told) = (Instant::now(), false);
+    for address in token.addresses.iter().cycle() {
+        match call(address, &tls, Kind::Redeem(redeem.clone())) {
+            Err(EnrolmentError::NotNow(why)) if began.elapsed() >= PATIENCE => {
+                return Err(EnrolmentError::NotNow(format!(
+                    "cannot reach {} ({why}). Check that it runs and that no firewall blocks this port, and repeat the command",
+                    token.issuer
+                )));
+            }
+            Err(EnrolmentError::NotNow(why)) if !std::mem::replace(&mut has_told, true) => {
+                errln!("waiting for {} ({why})", token.issuer)
+            }
+            Err(EnrolmentError::NotNow(_)) => std::thread::sleep(PAUSE),
+            answer => return answer,
+        }
+    }
+    refuse("this token has no address")
+}

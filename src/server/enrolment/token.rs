@@ -1,0 +1,102 @@
+//! An invitation as text: a prefix, and the message `Token` with a checksum, in base32.
+
+use std::io::Read;
+use std::path::Path;
+
+use data_encoding::BASE32_DNSSEC;
+use packmaster_proto::entry::{Role, Token};
+use prost::Message;
+
+use super::{EnrolmentError, Result, refuse};
+use crate::config::host_and_port;
+use crate::security;
+use crate::security::issuing::check_name;
+
+/// `packmaster join` takes a token from this variable as well.
+pub const VARIABLE: &str = "PACKMASTER_TOKEN";
+const PREFIX: &str = "pm1_";
+pub(super) const SECRET_BYTES: usize = 16;
+/// Far more than a token with the words around it.
+const TEXT_BYTES_MAX: u64 = 16 << 10;
+
+pub fn encode(token: &Token) -> String {
+    let mut bytes = token.encode_to_vec();
+    bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+    format!("{PREFIX}{}", BASE32_DNSSEC.encode(&bytes))
+}
+
+/// Takes a token as people paste it: with the command before it, in quotes, or broken into lines. No error quotes it.
+pub fn decode(text: &str) -> Result<Token> {
+    let Some((_, rest)) = text.split_once(PREFIX) else {
+        return refuse(format!(
+            "this is no token: one begins with {PREFIX}, and `packmaster invite` prints it"
+        ));
+    };
+    let mut letters = String::new();
+    for word in
+        rest.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).take(64)
+    {
+        letters += word;
+        let Ok(bytes) = BASE32_DNSSEC.decode(letters.as_bytes()) else { continue };
+        if let Some((message, sum)) = bytes.split_last_chunk()
+            && crc32c::crc32c(message) == u32::from_be_bytes(*sum)
+            && let Some(token) = Token::decode(message).ok().filter(is_sound)
+        {
+            return Ok(token);
+        }
+    }
+    refuse("this token is incomplete or mistyped: copy all of it again")
+}
+
+/// Its names become those of files, and go into messages.
+fn is_sound(token: &Token) -> bool {
+    let is_name = |name: &&String| check_name("", name).is_ok() && !name.starts_with(['.', '-']);
+    [&token.cluster, &token.issuer, &token.name].iter().all(is_name)
+        && Role::try_from(token.role).is_ok()
+        && token.secret.len() == SECRET_BYTES
+        && !token.addresses.is_empty()
+        && token.addresses.iter().all(|address| host_and_port(address).is_some())
+}
+
+/// `given` is a token, the name of a file with one, or - for standard input.
+pub fn read(given: &str) -> Result<Token> {
+    let path = Path::new(given);
+    if given == "-" {
+        return read_from(std::io::stdin(), Path::new("standard input"));
+    }
+    if given.contains(PREFIX) && !path.exists() {
+        return decode(given);
+    }
+    match std::fs::File::open(path) {
+        Ok(file) => read_from(file, path),
+        // What was given may be most of a token.
+        Err(error) => refuse(format!(
+            "this is neither a token, which begins with {PREFIX}, nor a file that can be read ({error}): `packmaster invite` prints one"
+        )),
+    }
+}
+
+fn read_from(source: impl Read, name: &Path) -> Result<Token> {
+    let mut bytes = Vec::new();
+    let read = source.take(TEXT_BYTES_MAX).read_to_end(&mut bytes);
+    read.map_err(|source| EnrolmentError::File { path: name.to_owned(), source })?;
+    // So it may be in UTF-16 as well.
+    bytes.retain(|byte| *byte != 0);
+    decode(&String::from_utf8_lossy(&bytes))
+}
+
+/// As options and lists have it.
+pub fn role_name(role: Role) -> String {
+    role.as_str_name().to_lowercase()
+}
+
+/// The role in the certificate.
+pub fn certified_role(role: Role) -> security::Role {
+    match role {
+        Role::Voter | Role::Learner | Role::Witness => security::Role::Node,
+        Role::Proxy => security::Role::Proxy,
+        Role::Viewer => security::Role::Viewer,
+        Role::Operator => security::Role::Operator,
+        Role::Admin => security::Role::Admin,
+    }
+}

@@ -1,0 +1,137 @@
+//! The part of a node that `serve` or `join` has begun: it answers the `orders` of administrators and the `callers` of the
+//! port of entry, does the `duties` that keep certificates current, and gets itself in (`joining`).
+
+mod callers;
+mod duties;
+mod joining;
+mod orders;
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+pub(in crate::node) use callers::answer_caller;
+pub(in crate::node) use duties::do_duties;
+pub(in crate::node) use joining::{ask_for_admission, is_joining};
+pub(super) use orders::answer_administrator;
+use packmaster_core::admin::model::Status;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{self, AdminRequest, Outcome};
+use slog::Logger;
+use tokio::sync::{mpsc, oneshot};
+
+use super::admin_gateway::AdminGateway;
+use crate::config::Config;
+use crate::enrolment::home::Home;
+use crate::enrolment::issuer::Issuer;
+use crate::enrolment::{EnrolmentError, Result};
+use crate::security::{Guard, KeysInUse};
+use crate::system::lock;
+use crate::telemetry::parse_status;
+
+/// Asks the peer port to listen at another address.
+pub(in crate::node) type Move = (String, oneshot::Sender<std::io::Result<()>>);
+
+pub(crate) struct Enrolment {
+    home: Home,
+    keys: Arc<KeysInUse>,
+    issuer: Mutex<Issuer>,
+    /// Its peer port is on loopback, and accepts connections without TLS as well.
+    is_private: AtomicBool,
+    /// The peer address that it has got since its start.
+    moved_to: Mutex<Option<String>>,
+    moves: (mpsc::Sender<Move>, tokio::sync::Mutex<mpsc::Receiver<Move>>),
+    /// Held while an order is carried out, and while a wrong token waits for its refusal.
+    ordering: tokio::sync::Mutex<()>,
+    refusing: tokio::sync::Mutex<()>,
+    log: Logger,
+}
+
+impl Enrolment {
+    /// None for a node that was configured by hand.
+    pub(in crate::node) fn of(
+        config: &Config,
+        guard: &Guard,
+        log: &Logger,
+    ) -> Result<Option<Arc<Enrolment>>> {
+        let (Some(home), Guard::Tls { keys, .. }) = (Home::of_node(config), guard) else {
+            return Ok(None);
+        };
+        let is_on_loopback =
+            config.listen.peer.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
+        let (sender, receiver) = mpsc::channel(1);
+        keys.open_entry();
+        Ok(Some(Arc::new(Enrolment {
+            keys: keys.clone(),
+            issuer: Mutex::new(Issuer::new(home.clone())),
+            is_private: AtomicBool::new(home.note()?.is_private && is_on_loopback),
+            home,
+            moved_to: Mutex::default(),
+            moves: (sender, receiver.into()),
+            ordering: Default::default(),
+            refusing: Default::default(),
+            log: log.clone(),
+        })))
+    }
+
+    pub(in crate::node) fn is_private(&self) -> bool {
+        self.is_private.load(Ordering::SeqCst)
+    }
+
+    pub(in crate::node) fn moved_to(&self) -> Option<String> {
+        lock(&self.moved_to).clone()
+    }
+
+    /// For the task that accepts on the peer port. It can be cancelled.
+    pub(in crate::node) async fn next_move(&self) -> Move {
+        self.moves.1.lock().await.recv().await.expect("this has a sender")
+    }
+
+    /// Runs what reads files or waits for other nodes on a thread that may block.
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Enrolment) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let this = self.clone();
+        let done = tokio::task::spawn_blocking(move || work(&this)).await;
+        done.unwrap_or_else(|_| Err(EnrolmentError::NotNow("the node stops".to_owned())))
+    }
+}
+
+async fn ask_core(gateway: &AdminGateway, asked_by: &str, verb: Verb) -> Result<bytes::Bytes> {
+    let reply = gateway
+        .ask_core(AdminRequest { id: 1, asked_by: asked_by.to_owned(), verb: Some(verb) })
+        .await;
+    if reply.outcome() == Outcome::Done {
+        Ok(reply.json)
+    } else {
+        Err(EnrolmentError::NotNow(reply.message))
+    }
+}
+
+async fn status(gateway: &AdminGateway) -> Result<Status> {
+    let json = ask_core(gateway, "", Verb::Status(admin::Status {})).await?;
+    parse_status(&json).map_err(|error| EnrolmentError::NotNow(error.to_string()))
+}
+
+/// The peer addresses of the other members that answer and have the authority's key.
+fn other_holders(status: &Status) -> Vec<String> {
+    let holders = status
+        .authority
+        .iter()
+        .flat_map(|authority| &authority.holders)
+        .filter_map(|name| status.node(name));
+    holders
+        .filter(|node| node.answering && node.name != status.answered_by)
+        .map(|node| node.addresses.peer.clone())
+        .collect()
+}
+
+/// The peer addresses of all members, those with the key first.
+fn addresses(status: &Status) -> Vec<String> {
+    let mut nodes = Vec::from_iter(&status.nodes);
+    nodes.sort_by_key(|node| {
+        !status.authority.as_ref().is_some_and(|authority| authority.holders.contains(&node.name))
+    });
+    nodes.iter().map(|node| node.addresses.peer.clone()).collect()
+}

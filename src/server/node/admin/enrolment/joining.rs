@@ -1,0 +1,98 @@
+//! A node that was invited asks to be made a member, and shows how far it has come.
+
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::words::NodeRole;
+use packmaster_proto::entry::Admit;
+use packmaster_proto::entry::request::Kind;
+use slog::{Logger, warn};
+
+use crate::config::Config;
+use crate::enrolment::call::call;
+use crate::enrolment::home::Home;
+use crate::enrolment::{EnrolmentError, Result};
+use crate::outln;
+use crate::security::entry;
+
+const ASK_EVERY: Duration = Duration::from_millis(200);
+/// The first refusals only say that the cluster has not heard of this node yet.
+const QUIET: Duration = Duration::from_secs(5);
+
+pub(in crate::node) fn is_joining(config: &Config) -> bool {
+    Home::of_node(config).is_some_and(|home| home.note().is_ok_and(|note| note.is_joining))
+}
+
+/// Asks on a thread of its own, until the node is a member.
+pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::io::Result<()> {
+    let (Some(home), log) = (Home::of_node(config).filter(|_| is_joining(config)), log.clone())
+    else {
+        return Ok(());
+    };
+    let keep_asking = move || {
+        let (began, mut logged) = (Instant::now(), String::new());
+        while let Err(error) = ask(&home) {
+            let why = error.to_string();
+            if began.elapsed() >= QUIET && why != logged {
+                warn!(log, "this node is not let in yet"; "why" => &why);
+                logged = why;
+            }
+            std::thread::sleep(if began.elapsed() < QUIET { ASK_EVERY } else { ASK_EVERY * 5 });
+        }
+    };
+    std::thread::Builder::new().name("joining".into()).spawn(keep_asking).map(drop)
+}
+
+fn ask(home: &Home) -> Result<()> {
+    let (note, tls) = (home.note()?, entry::certified(&home.files().load()?));
+    let mut failure = None;
+    for address in note.nodes.iter().filter(|_| note.is_joining) {
+        match call(address, &tls, Kind::Admit(Admit {})) {
+            Ok((reply, _)) if reply.is_elsewhere => {}
+            Ok(_) => return Ok(()),
+            Err(error) => _ = failure.get_or_insert(error),
+        }
+    }
+    let none = || {
+        EnrolmentError::NotNow(
+            "the node that has invited it no longer has the authority's key".to_owned(),
+        )
+    };
+    if note.is_joining { Err(failure.unwrap_or_else(none)) } else { Ok(()) }
+}
+
+/// The bar is visible only on a terminal.
+pub(super) struct Joining(ProgressBar);
+
+impl Joining {
+    pub fn new() -> Joining {
+        let style = ProgressStyle::with_template(
+            "fetching the database {bar:30} {bytes}/{total_bytes} {bytes_per_sec}",
+        );
+        Joining(ProgressBar::new(0).with_style(style.expect("the template is right")))
+    }
+
+    /// Returns true when the node has its role.
+    pub fn show(&self, status: &Status) -> bool {
+        let (Some(own), Some(master)) =
+            (status.own(), status.master.as_ref().and_then(|name| status.node(name)))
+        else {
+            return false;
+        };
+        if own.has_its_role() {
+            self.0.finish_and_clear();
+            let role = if own.is_data_voter() { "voter" } else { &own.role };
+            outln!(
+                "{} has joined {} as a {role}, and is in step.\n{}",
+                own.name,
+                status.cluster,
+                status.summary
+            );
+        } else if !own.is(NodeRole::Witness) {
+            self.0.set_length(master.offset);
+            self.0.set_position(own.rebases.now.as_ref().map_or(own.offset, |now| now.bytes));
+        }
+        own.has_its_role()
+    }
+}

@@ -1,0 +1,87 @@
+//! `packmaster proxy --join`: gets a certificate, writes a configuration, and becomes `packmaster proxy --config`.
+
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+
+use packmaster_core::admin::shell::quoted;
+use packmaster_proto::entry::{Role, Token};
+use toml::{Table, Value};
+
+use crate::config::{DURUS_PORT, DurusAddress, PEER_PORT, RawProxy, file, split_list};
+use crate::enrolment::address::{LOOPBACK, PROXY_PORTS, free_port, joined};
+use crate::enrolment::home::Home;
+use crate::enrolment::redeem::{has_redeemed, redeem};
+use crate::enrolment::token::role_name;
+use crate::enrolment::{EnrolmentError, refuse};
+use crate::outln;
+
+/// `more` are further arguments of the proxy. Returns only after a failure.
+pub fn join(
+    token: &Token,
+    data: Option<&Path>,
+    listen: &[String],
+    more: &[String],
+) -> Result<Infallible, EnrolmentError> {
+    if token.role() != Role::Proxy {
+        return refuse(format!(
+            "this token is for a {}: use it with `packmaster join`, or make one with `packmaster invite --proxy`",
+            role_name(token.role())
+        ));
+    }
+    let listen = Vec::from_iter(listen.iter().flat_map(|list| split_list(list)));
+    listen
+        .iter()
+        .try_for_each(|address| address.parse::<DurusAddress>().map(drop))
+        .or_else(|why| refuse(format!("--listen: {why}")))?;
+    let home = Home::new(&data.map_or_else(
+        || PathBuf::from(format!("{}-{}.proxy", token.cluster, token.name)),
+        Path::to_owned,
+    ))?;
+    if !has_redeemed(&home, token) {
+        redeem(&home, token)?;
+    }
+    write_configuration(&home, listen)?;
+    let config = RawProxy::load(Some(&home.configuration()), &[])?.check()?;
+    let addresses = Vec::from_iter(config.durus.iter().map(ToString::to_string)).join(" and ");
+    outln!(
+        "Clients of {} connect to {addresses}. The same command starts this proxy again.\n\
+        To run it under systemd: packmaster service {}",
+        token.cluster,
+        quoted(&home.path().to_string_lossy())
+    );
+    Err(home.exec("proxy", more))
+}
+
+/// Keys that somebody has added stay.
+fn write_configuration(home: &Home, listen: Vec<String>) -> Result<(), EnrolmentError> {
+    let path = home.configuration();
+    let text = if path.exists() { file::read(&path)? } else { String::new() };
+    let mut table: Table =
+        text.parse().or_else(|why| refuse(format!("{}: {why}", path.display())))?;
+    let note = home.note()?;
+    table.insert("nodes".into(), note.nodes.clone().into());
+    table.insert(
+        "members_file".into(),
+        home.path().join("members").to_string_lossy().as_ref().into(),
+    );
+    table.insert(
+        "tls".into(),
+        Value::try_from(home.raw_tls()).or_else(|why| refuse(why.to_string()))?,
+    );
+    if let Value::Table(ports) = table.entry("listen").or_insert_with(|| Table::new().into()) {
+        let usual = |port| vec![joined(LOOPBACK, port)];
+        if !listen.is_empty() {
+            ports.insert("durus".into(), listen.into());
+        } else if text.is_empty() {
+            // A member on this host has the usual port, also while it is stopped.
+            let member = note.own_address.map(|own| joined(&own.to_string(), PEER_PORT));
+            let first = Some(DURUS_PORT)
+                .filter(|_| member.is_none_or(|member| !note.nodes.contains(&member)));
+            ports.insert(
+                "durus".into(),
+                usual(free_port(first.into_iter().chain(PROXY_PORTS), usual)).into(),
+            );
+        }
+    }
+    home.write_configuration(&table.to_string())
+}

@@ -1,0 +1,123 @@
+//! TLS of the port of entry (`proto/entry.proto`): the caller need not have a certificate, and may know of the authority
+//! only its fingerprint.
+
+use std::sync::Arc;
+
+use ring::digest::{SHA256, digest};
+use rustls::client::Resumption;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
+    version,
+};
+
+pub use super::guard::any_name;
+use super::verify::{self, NodesOf, Trust, provider, wrong_name};
+use super::{Identity, Keys};
+
+/// Its name in the handshake.
+pub const PROTOCOL: &[u8] = b"packmaster-entry/1";
+
+pub fn sha256(bytes: &[u8]) -> Vec<u8> {
+    digest(&SHA256, bytes).as_ref().to_vec()
+}
+
+/// The node shows the `authorities` as well, so that the caller can find the one with its fingerprint.
+pub(super) fn server(
+    trust: &Trust,
+    chain: &[CertificateDer<'static>],
+    authorities: &[CertificateDer<'static>],
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<ServerConfig>, Error> {
+    let config =
+        verify::server(trust.clients_or_anonymous.clone(), [chain, authorities].concat(), key)?;
+    let mut config = Arc::unwrap_or_clone(config);
+    config.alpn_protocols = vec![PROTOCOL.to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// For a caller with a certificate.
+pub fn certified(keys: &Keys) -> Arc<ClientConfig> {
+    let mut config = ClientConfig::clone(&keys.client);
+    config.alpn_protocols = vec![PROTOCOL.to_vec()];
+    Arc::new(config)
+}
+
+/// For a caller with an invitation. It accepts only that `node`, certified by the authority with this fingerprint.
+pub fn invited(authority: &[u8], cluster: &str, node: &str) -> Result<Arc<ClientConfig>, Error> {
+    let pinned = Pinned {
+        authority: authority.to_vec(),
+        cluster: cluster.to_owned(),
+        node: node.to_owned(),
+    };
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&version::TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(pinned))
+        .with_no_client_auth();
+    config.resumption = Resumption::disabled();
+    config.enable_sni = false;
+    config.alpn_protocols = vec![PROTOCOL.to_vec()];
+    Ok(Arc::new(config))
+}
+
+#[derive(Debug)]
+struct Pinned {
+    authority: Vec<u8>,
+    cluster: String,
+    /// The caller has no revocation list, so it would believe a removed member.
+    node: String,
+}
+
+impl ServerCertVerifier for Pinned {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let authority = others.iter().find(|other| sha256(other) == self.authority);
+        let authority = authority.ok_or_else(|| {
+            wrong_name("it does not have the authority that the token names".to_owned())
+        })?;
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.clone())?;
+        let nodes =
+            NodesOf { cluster: self.cluster.clone(), trust: Trust::new(roots, Vec::new())? };
+        let verified = nodes.verify_server_cert(certificate, &[], name, ocsp, now)?;
+        match Identity::of(certificate) {
+            Ok(shown) if shown.name == self.node => Ok(verified),
+            _ => Err(wrong_name(format!("it is not {}, which has made the invitation", self.node))),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(Error::General("TLS 1.2 is not used".into()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        rustls::crypto::verify_tls13_signature(
+            message,
+            certificate,
+            signature,
+            &provider().signature_verification_algorithms,
+        )
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        provider().signature_verification_algorithms.supported_schemes()
+    }
+}

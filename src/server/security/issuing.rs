@@ -1,0 +1,288 @@
+//! Certificates for keys that their owners have made, and the PEM texts that travel with them.
+//!
+//! A renewed certificate has the same key. Its serial number is derived from that, so a revocation covers all renewals.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use data_encoding::{BASE64_MIME, HEXLOWER};
+use rcgen::{DnType, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+
+pub(crate) use super::authority::replace;
+use super::authority::{Authority, DAY, certificate_of, make_directory, new_key, params};
+use super::entry::sha256;
+use super::files::{days_until, no_key, private_key};
+pub(crate) use super::identity::check_name;
+use super::identity::{hosts, parse};
+use super::{Files, Identity, Role, SecurityError, pem};
+
+/// How long a certificate lasts.
+const VALID_DAYS: u32 = 365;
+/// It is renewed when fewer days are left, so its host may be off for this long.
+const RENEW_DAYS: i64 = 180;
+/// Marks the certificates of invitations. One that was made by hand with a short life must not prolong itself.
+const RENEWS_ITSELF: &str = "renews itself";
+
+/// What a certificate says.
+#[derive(Clone, Debug)]
+pub(crate) struct Issued {
+    pub identity: Identity,
+    /// In hexadecimal.
+    pub serial: String,
+    pub renews_itself: bool,
+    pub public_key: Vec<u8>,
+    hosts: Vec<String>,
+    expires: i64,
+    issuer: Vec<u8>,
+}
+
+impl Issued {
+    pub fn of(certificate: &CertificateDer<'_>) -> Result<Issued, SecurityError> {
+        let parsed = parse(certificate)?;
+        let renews_itself = parsed
+            .subject()
+            .iter_organizational_unit()
+            .any(|unit| unit.as_str() == Ok(RENEWS_ITSELF));
+        Ok(Issued {
+            identity: Identity::of(certificate)?,
+            serial: HEXLOWER.encode(parsed.raw_serial()),
+            renews_itself,
+            public_key: parsed.public_key().raw.to_vec(),
+            hosts: hosts(&parsed),
+            expires: parsed.validity().not_after.timestamp(),
+            issuer: parsed.issuer().as_raw().to_vec(),
+        })
+    }
+
+    pub fn read(path: &Path) -> Result<Issued, SecurityError> {
+        Issued::of(&pem::chain(path)?[0])
+    }
+
+    pub fn parse(text: &str) -> Result<Issued, SecurityError> {
+        Issued::of(&CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?)
+    }
+
+    pub fn is_due(&self) -> bool {
+        days_until(self.expires) < RENEW_DAYS
+    }
+
+    pub fn is_from(&self, root: &Root) -> bool {
+        self.issuer == root.subject
+    }
+}
+
+/// The certificate of an authority.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Root {
+    /// In seconds since 1970.
+    pub since: i64,
+    pub fingerprint: Vec<u8>,
+    subject: Vec<u8>,
+    der: Vec<u8>,
+}
+
+/// The contents of `ca.pem` and `crl.pem`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Bundle {
+    /// At least one; the newest first.
+    roots: Vec<Root>,
+    /// One for each of them that has revoked something.
+    lists: Vec<List>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct List {
+    issuer: Vec<u8>,
+    serials: BTreeSet<Vec<u8>>,
+    der: Vec<u8>,
+}
+
+impl Bundle {
+    pub fn read(directory: &Path) -> Result<Bundle, SecurityError> {
+        let files = Files::of_directory(directory);
+        Bundle::of(pem::certificates(&files.ca)?, super::lists::all(&files.lists())?)
+    }
+
+    pub fn parse(authorities: &str, lists: &str) -> Result<Bundle, SecurityError> {
+        Bundle::of(blocks(authorities)?, blocks(lists)?)
+    }
+
+    fn of(
+        authorities: Vec<CertificateDer<'_>>,
+        lists: Vec<CertificateRevocationListDer<'_>>,
+    ) -> Result<Bundle, SecurityError> {
+        let mut bundle = Bundle { roots: Vec::new(), lists: Vec::new() };
+        for der in authorities {
+            let parsed = parse(&der)?;
+            let (since, subject) =
+                (parsed.validity().not_before.timestamp(), parsed.subject().as_raw().to_vec());
+            bundle.roots.push(Root {
+                since,
+                fingerprint: sha256(&der),
+                subject,
+                der: der.to_vec(),
+            });
+        }
+        for der in lists {
+            let (_, list) = x509_parser::parse_x509_crl(&der).map_err(|_| not_pem())?;
+            let serials = list
+                .iter_revoked_certificates()
+                .map(|revoked| revoked.raw_serial().to_vec())
+                .collect();
+            bundle.lists.push(List {
+                issuer: list.issuer().as_raw().to_vec(),
+                serials,
+                der: der.to_vec(),
+            });
+        }
+        if bundle.roots.is_empty() { Err(not_pem()) } else { Ok(bundle.tidied()) }
+    }
+
+    /// Lists only grow, so the longest one of an authority is its newest.
+    fn tidied(mut self) -> Bundle {
+        self.roots.sort_by(|one, other| {
+            (other.since, &other.fingerprint).cmp(&(one.since, &one.fingerprint))
+        });
+        self.roots.dedup();
+        let longest = |root: &Root| {
+            let own = self.lists.iter().filter(|list| list.issuer == root.subject);
+            own.max_by_key(|list| (list.serials.len(), &list.der)).cloned()
+        };
+        self.lists = self.roots.iter().filter_map(longest).collect();
+        self
+    }
+
+    pub fn newest(&self) -> &Root {
+        &self.roots[0]
+    }
+
+    pub fn has_older(&self) -> bool {
+        self.roots.len() > 1
+    }
+
+    pub fn without_older(mut self) -> Bundle {
+        self.roots.truncate(1);
+        self.tidied()
+    }
+
+    pub fn joined(mut self, other: Bundle) -> Bundle {
+        self.roots.extend(other.roots);
+        self.lists.extend(other.lists);
+        self.tidied()
+    }
+
+    /// What its owner has after it was `told` this by a holder of the key, which may itself be behind: a newer authority is
+    /// taken up, but none that was dropped, and no revocation is forgotten.
+    pub fn updated(mut self, told: Bundle) -> Bundle {
+        if told.newest().since > self.newest().since {
+            self.roots = told.roots;
+        } else if told.newest() == self.newest() {
+            self.roots.retain(|root| told.roots.contains(root));
+        }
+        self.lists.extend(told.lists);
+        self.tidied()
+    }
+
+    pub fn has_revoked(&self, issued: &Issued) -> bool {
+        let has = |list: &List| {
+            list.serials.iter().any(|serial| HEXLOWER.encode(serial) == issued.serial)
+        };
+        self.lists.iter().any(|list| list.issuer == issued.issuer && has(list))
+    }
+
+    /// The serial numbers, in hexadecimal, that the newest authority has revoked according to these lists.
+    pub fn revoked_in(&self, lists: &str) -> Result<Vec<String>, SecurityError> {
+        let theirs = Bundle::of(vec![self.newest().der.clone().into()], blocks(lists)?)?;
+        Ok(theirs
+            .lists
+            .iter()
+            .flat_map(|list| &list.serials)
+            .map(|serial| HEXLOWER.encode(serial))
+            .collect())
+    }
+
+    pub fn authorities(&self) -> String {
+        self.roots.iter().map(|root| to_pem("CERTIFICATE", &root.der)).collect()
+    }
+
+    pub fn lists(&self) -> String {
+        self.lists.iter().map(|list| to_pem("X509 CRL", &list.der)).collect()
+    }
+
+    pub fn write(&self, directory: &Path) -> Result<(), SecurityError> {
+        let files = Files::of_directory(directory);
+        replace(&files.ca, &self.authorities(), 0o644)?;
+        if !self.lists.is_empty() {
+            return replace(&files.lists(), &self.lists(), 0o644);
+        }
+        match std::fs::remove_file(files.lists()) {
+            Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
+                Err(SecurityError::Write { path: files.lists(), source })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Authority {
+    /// Certifies a key, given as SubjectPublicKeyInfo. Returns PEM.
+    pub(crate) fn issue(
+        &self,
+        role: Role,
+        name: &str,
+        public_key: &[u8],
+        hosts: &[String],
+    ) -> Result<String, SecurityError> {
+        let key = SubjectPublicKeyInfo::from_der(public_key)?;
+        let identity = Identity { cluster: self.cluster().to_owned(), role, name: name.to_owned() };
+        let mut params = params(name, DAY * VALID_DAYS);
+        params.distinguished_name.push(DnType::OrganizationalUnitName, RENEWS_ITSELF);
+        let certificate = self.sign(&identity, &key, hosts, params)?;
+        // `packmaster cert revoke` finds names by this file.
+        replace(&certificate_of(&self.directory, role, name).cert, &certificate, 0o644)?;
+        Ok(certificate)
+    }
+
+    pub(crate) fn renew(&self, old: &Issued) -> Result<String, SecurityError> {
+        self.issue(old.identity.role, &old.identity.name, &old.public_key, &old.hosts)
+    }
+
+    /// Revokes certificates by their serial numbers in hexadecimal. Writes nothing if all are revoked already.
+    pub(crate) fn revoke_all(&self, serials: &[String]) -> Result<(), SecurityError> {
+        let known =
+            Bundle::read(&self.directory)?.lists.pop().map(|list| list.serials).unwrap_or_default();
+        let serials = BTreeSet::from_iter(
+            serials.iter().filter_map(|serial| HEXLOWER.decode(serial.as_bytes()).ok()),
+        );
+        if serials.is_subset(&known) { Ok(()) } else { self.revoke_serials(&serials).map(drop) }
+    }
+}
+
+/// The public key of `key.pem` in this directory, as SubjectPublicKeyInfo. Makes both if they are missing.
+pub(crate) fn own_key(directory: &Path) -> Result<Vec<u8>, SecurityError> {
+    let path = Files::of_directory(directory).key;
+    if !path.exists() {
+        make_directory(directory)?;
+        replace(&path, &new_key()?.serialize_pem(), 0o600)?;
+    }
+    Ok(KeyPair::try_from(&private_key(&path)?)
+        .map_err(|_| no_key(&path))?
+        .subject_public_key_info())
+}
+
+fn blocks<T: PemObject>(text: &str) -> Result<Vec<T>, SecurityError> {
+    T::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|_| not_pem())
+}
+
+fn not_pem() -> SecurityError {
+    SecurityError::Name("a certificate or a revocation list cannot be read".to_owned())
+}
+
+fn to_pem(label: &str, der: &[u8]) -> String {
+    format!(
+        "-----BEGIN {label}-----\n{}-----END {label}-----\n",
+        BASE64_MIME.encode(der).replace('\r', "")
+    )
+}
