@@ -1,4 +1,4 @@
-"""Builds the wheel of deploy/python, installs it in a temporary directory, and runs tests.py against it."""
+"""Builds the wheel of deploy/python, installs it in a temporary directory, and runs tests.py and test_plugin.py against it."""
 
 import argparse
 import json
@@ -47,6 +47,9 @@ def main(scratch):
             pip(python, "install", "--target", scratch / name, wheel, *([] if options.all_pythons else ["--no-deps"]))
             cluster = {"PACKMASTER_BIN": options.binary, "FIRST_PORT": options.first_port}
             run(python, "-B", HERE / "tests.py", PYTHONPATH=scratch / name, **cluster)
+            pip(python, "install", "--target", scratch / f"pytest-{name}", "pytest")
+            paths = f"{scratch / name}:{scratch}/pytest-{name}"
+            run(python, "-B", "-m", "pytest", "-q", "-p", "no:cacheprovider", HERE / "test_plugin.py", PYTHONPATH=paths, **cluster)
     print(json.dumps({name: "passed" if python else "skipped: no Python that can run Durus" for name, python in pythons.items()}))
 
 

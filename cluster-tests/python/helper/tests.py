@@ -1,5 +1,6 @@
 """Tests of `packmaster.ClientStorage` with real nodes. run.py starts them."""
 
+import contextlib
 import gc
 import logging
 import os
@@ -18,7 +19,7 @@ from durus.error import ConflictError, ReadConflictError, WriteConflictError
 from durus.persistent import ComputedAttribute, Persistent
 from durus.persistent_dict import PersistentDict
 from fixtures import Cluster, Relay, wait_for
-from packmaster import ClientStorage, CommitOutcomeUnknown, ConnectionLost, Unavailable
+from packmaster import ClientStorage, CommitOutcomeUnknown, ConnectionLost, Unavailable, transact
 
 # Bytes of the first commit with a new object: M and its count, 32 oids; C, an empty list of changes; the data, the status.
 M, OIDS, C, CHANGES = 2, 256, 1, 4
@@ -326,8 +327,58 @@ class Tests(unittest.TestCase):
             client = self.connect([address])
             client.storage.close()
             self.assertRaisesRegex(ValueError, "closed", client.abort)
-        for addresses in [[], "db1:2972", ["db1"]]:
+        for addresses in [[], ["db1"], ["db1:0"], ("db1", 70000)]:
             self.assertRaises(ValueError, ClientStorage, addresses)
+
+    def test_the_arguments_of_the_stock_class(self):
+        host, port = cluster.plain[1]
+        for address, words, keywords in [
+            ((host, port), [], {"address": (host, port)}),
+            ((host, port), [], {"host": host, "port": port}),
+            ((host, port), [], {"port": str(port)}),
+            ((host, port), [host, port], {}),
+            ((host, port), [(host, port)], {}),
+            ((host, port), [f"{host}:{port}"], {}),
+            ((host, port), [], {"address": self.other.storage.address.new((host, port))}),
+            (f"{cluster.dir}/n0.sock", [], {"address": cluster.dir / "n0.sock"}),
+            (os.path.relpath(cluster.dir / "n0.sock"), [], {"address": os.path.relpath(cluster.dir / "n0.sock")}),
+            (f"@{cluster.dir.name}-0", [], {"address": self.other.storage.address.new(f"@{cluster.dir.name}-0")}),
+        ]:
+            storage = ClientStorage(*words, **keywords)
+            self.assertEqual((storage.address, Connection(storage).root["a"].value), (address, 0))
+            storage.close()
+        self.assertRaises(ValueError, ClientStorage, cluster.plain, host=host)
+
+    def test_transact_repeats_conflicts_and_nothing_else(self):
+        client, seen = self.connect(), []
+
+        def add(root):
+            seen.append(root["a"].value)
+            root["a"].value += 1
+            if len(seen) < 3:
+                self.change(a=10 * len(seen))
+            return "done"
+
+        self.assertRaises(ConflictError, transact, client, add, attempts=1)
+        self.assertEqual((transact(client, add), seen, self.stored("a")), ("done", [0, 10, 20], 21))
+        self.assertRaises(ZeroDivisionError, transact, client, lambda root: add(root) * (1 // 0))
+        self.assertEqual((client.root["a"].value, len(seen)), (21, 4))
+        client.root["b"].value = 1
+        self.assertRaisesRegex(ValueError, "commit or abort", transact, client, add)
+
+    def test_transact_repeats_an_unknown_outcome_only_if_that_is_safe(self):
+        for idempotent in [False, True]:
+            (relay, client), calls = self.relayed(), []
+
+            def set_once(root):
+                root["a"].value = 1 + root["b"].value + idempotent
+                if not calls:
+                    relay.cut_after(received=CHANGES)
+                calls.append(1)
+
+            with contextlib.nullcontext() if idempotent else self.assertRaises(CommitOutcomeUnknown):
+                transact(client, set_once, idempotent=idempotent)
+            self.assertEqual((len(calls), self.stored("a")), (1 + idempotent, 1 + idempotent))
 
     def test_bank_while_each_node_is_killed(self):
         self.other.root.update({n: Cell(0) for n in range(3)})

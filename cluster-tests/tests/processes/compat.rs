@@ -138,9 +138,10 @@ fn long_run_all_that_scripts_of_the_previous_release_use_is_there() {
     assert_eq!(Vec::from_iter(old.difference(&new)), [""; 0]);
 
     const NAMES: &str = "import inspect, sys
-module = {}; exec(sys.stdin.read(), module)
+sys.dont_write_bytecode = True; sys.path.insert(0, 'deploy/python')
+module = {'__name__': 'packmaster'}; exec(sys.stdin.read(), module)
 for name, it in module.items():
-    if name[0] != '_' and callable(it) and it.__module__ == module.get('__name__', 'builtins'):
+    if name[0] != '_' and callable(it) and it.__module__.startswith('packmaster'):
         for member, value in [('', it), *inspect.getmembers(it, inspect.isfunction)]:
             if member[:1] != '_' and (inspect.isfunction(value) or inspect.isfunction(value.__init__)):
                 for parameter in ['', *inspect.signature(value).parameters]: print(name, member, parameter)";
@@ -156,7 +157,7 @@ for name, it in module.items():
         )
     };
     let old = names(&format!("git show {}:deploy/python/packmaster.py", PREVIOUS.1));
-    assert!(old.len() > 10 && old.is_subset(&names("cat deploy/python/packmaster.py")), "{old:?}");
+    assert!(old.len() > 10 && old.is_subset(&names("echo 'from packmaster import *'")), "{old:?}");
 }
 
 #[test]

@@ -10,12 +10,16 @@ cluster was put back from snapshots. Where that shows, the object is retired: it
 Nothing here repeats a commit or starts a thread.
 """
 
+from __future__ import annotations
+
 import contextlib
 import inspect
 import logging
 import socket
+import ssl
 import time
 import weakref
+from collections.abc import Callable, Iterable, Iterator
 
 from durus.connection import Connection
 from durus.error import ConflictError, DurusError, DurusKeyError, ProtocolError, ReadConflictError, WriteConflictError
@@ -24,7 +28,7 @@ from durus.serialize import split_oids, unpack_record
 from durus.storage import Storage
 from durus.utils import int4_to_str, int8_to_str, loads, str_to_int4
 
-__all__ = ["ClientStorage", "CommitOutcomeUnknown", "ConnectionLost", "Unavailable"]
+from .addresses import Address, Addresses, Endpoint, endpoints
 
 _VERSION = int4_to_str(1)
 _OIDS_PER_REQUEST = 32
@@ -32,18 +36,18 @@ _OID_MAX = 2**64 - 1
 _CHUNK_BYTES_MAX = 1 << 16
 _RETRY_PAUSE_S = 0.1
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("packmaster")
 
 
 # Not a ReadConflictError: `Connection` catches that one and tries to continue the transaction.
 class ConnectionLost(ConflictError):
     """The transaction has lost its node and was not stored. Call `abort()` and repeat it."""
 
-    def __init__(self, message):
+    def __init__(self, message: str) -> None:
         super().__init__()
         self.message = message
 
-    def __str__(self):
+    def __str__(self) -> str:
         return self.message
 
 
@@ -59,16 +63,27 @@ class Unavailable(DurusError, ConnectionError):
 class ClientStorage(Storage):
     """A storage for one `Connection`, in one process and one thread at a time.
 
-    addresses: a list of "HOST:PORT", (host, port), "/path" or "@name", which are tried in this order.
+    addresses: a list of "HOST:PORT", (host, port), "/path" or "@name", which are tried in this order; or one of them.
+    address, host, port: instead of that, as for the class of Durus.
     tls: an `ssl.SSLContext` for the TCP addresses.
     timeout: seconds of silence after which a node counts as lost.
     retry_for: seconds after which no further round of attempts to connect begins.
     """
 
-    def __init__(self, addresses, tls=None, timeout=10.0, retry_for=30.0):
-        if isinstance(addresses, str) or not addresses:
-            raise ValueError("addresses must be a list of at least one address")
-        self._addresses = [_parse(address) for address in addresses]
+    def __init__(
+        self,
+        addresses: Addresses | None = None,
+        tls: ssl.SSLContext | int | None = None,
+        timeout: float = 10.0,
+        retry_for: float = 30.0,
+        *,
+        address: Address | None = None,
+        host: str | None = None,
+        port: int | None = None,
+    ) -> None:
+        if isinstance(tls, int):  # The class of Durus takes the port in this place.
+            tls, port = None, tls
+        self._addresses = endpoints(addresses, address, host, port)
         self._tls, self._timeout, self._retry_for = tls, timeout, retry_for
         self._closed = False
         self._loss = None  # Why the last link ended.
@@ -78,15 +93,15 @@ class ClientStorage(Storage):
         self._held = weakref.WeakValueDictionary()  # By oid: objects of earlier links that were not loaded since.
         self._link = self._connect()
 
-    def __str__(self):
+    def __str__(self) -> str:
         return f"packmaster.ClientStorage({self.address})"
 
     @property
-    def address(self):
+    def address(self) -> Endpoint | None:
         """The address of the present node, or None."""
         return self._addresses[0] if self._link else None
 
-    def load(self, oid):
+    def load(self, oid: bytes) -> bytes:
         with self._exchange() as link:
             link.send(b"L" + oid)
             answer = link.read_record()
@@ -95,7 +110,7 @@ class ClientStorage(Storage):
             raise DurusKeyError(oid)
         return _record(oid, *answer)
 
-    def bulk_load(self, oids):
+    def bulk_load(self, oids: Iterable[bytes]) -> Iterator[bytes]:
         oids, answers = list(oids), []
         with self._exchange() as link:
             link.send(b"B" + int4_to_str(len(oids)) + b"".join(oids))
@@ -112,7 +127,7 @@ class ClientStorage(Storage):
             self._check_held(oid, *answer)
             yield _record(oid, *answer)
 
-    def sync(self):
+    def sync(self) -> list[bytes]:
         try:
             with self._exchange() as link:
                 link.send(b"S")
@@ -130,7 +145,7 @@ class ClientStorage(Storage):
         self._link = link
         return []
 
-    def new_oid(self):
+    def new_oid(self) -> bytes:
         try:
             with self._exchange() as link:
                 if not link.unused_oids:
@@ -147,13 +162,13 @@ class ClientStorage(Storage):
         self._new_oids.append(oid)
         return oid
 
-    def begin(self):
+    def begin(self) -> None:
         self._records, self._new_oids = {}, []
 
-    def store(self, oid, record):
+    def store(self, oid: bytes, record: bytes) -> None:
         self._records[oid] = record
 
-    def end(self, handle_invalidations=None):
+    def end(self, handle_invalidations: Callable[[list[bytes]], None] | None = None) -> None:
         records, new_oids = self._records, self._new_oids
         self._records, self._new_oids = None, []
         data = b"".join(part for oid, record in records.items() for part in (int4_to_str(8 + len(record)), oid, record))
@@ -165,12 +180,12 @@ class ClientStorage(Storage):
             _take_back(new_oids)
             raise
 
-    def pack(self):
+    def pack(self) -> None:
         with self._exchange() as link:
             link.send(b"P")
             link.read_status(b"O")
 
-    def close(self):
+    def close(self) -> None:
         link, self._link, self._closed = self._link, None, True
         if link:
             with contextlib.closing(link.socket), contextlib.suppress(OSError):
@@ -303,19 +318,6 @@ class _Link:
     def read_record(self):
         status = self.read_status(b"OIK")
         return status, self.read(str_to_int4(self.read(4))) if status == b"O" else None
-
-
-def _parse(address):
-    """Returns (host, port), or the name of a Unix socket."""
-    if not isinstance(address, str):
-        host, port = address
-        return host, int(port)
-    if "/" in address or address.startswith("@"):
-        return address
-    host, _, port = address.rpartition(":")
-    if not host or not port.isdigit():
-        raise ValueError(f"{address!r} is not HOST:PORT, /path or @name")
-    return host.strip("[]"), int(port)
 
 
 def _record(oid, status, record):
