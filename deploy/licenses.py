@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Prints the licences of the Rust libraries that are linked into packmaster, for those who pass the program on. Needs cargo."""
+"""Prints the licences of the Rust libraries that are linked into packmaster, for those who pass the program on. Needs cargo.
+
+LIBRARY-LICENSES.txt has its output, so that a wheel can be built without it. .ci/wheel compares the two.
+"""
 import json
 import re
 import subprocess
@@ -25,6 +28,9 @@ def libraries():
 def texts(library):
     files = sorted(Path(library['manifest_path']).parent.iterdir())
     files = [it for it in files if it.is_file() and re.match(r'(?i)licen[cs]e|copying|copyright|notice', it.name)]
+    # Where a library leaves the choice, the shorter licence is taken.
+    if re.fullmatch(r'(MIT( OR |/)Apache-2.0|Apache-2.0( OR |/)MIT)', library['license']):
+        files = [it for it in files if 'MIT' in it.name.upper()] or files
     authors = ', '.join(library['authors']) or library['repository']
     return [it.read_text(errors='replace').strip() for it in files] or [f'By {authors}. The library comes without a licence file.']
 
@@ -32,9 +38,8 @@ def texts(library):
 users = defaultdict(list)
 for library in libraries():
     for text in texts(library):
-        users[text].append(f'{library["name"]} {library["version"]} ({library["license"]})')
+        users[text].append(f'{library["name"]} ({library["license"]})')
 print('packmaster is linked with the libraries below. Each text follows the list of those that it belongs to.')
-print(f'It also contains the standard library of {cargo("-V").strip().replace("cargo", "Rust")}, by The Rust Project Developers '
-      '(MIT OR Apache-2.0).')
+print('It also contains the standard library of Rust, by The Rust Project Developers (MIT OR Apache-2.0).')
 for text, names in users.items():
     print('', '=' * 80, *names, '-' * 80, text, sep='\n')
