@@ -159,6 +159,31 @@ def stop_before_the_start(scene, tag):
     assert (code := image.inspect(node)['State']['ExitCode']) == 143, f'exit status {code}; 137 means that Docker had to kill it'
 
 
+def with_tokens(scene, tag):
+    step('three containers invite each other, and are replaced without their tokens')
+    env = dict(os.environ, PACKMASTER_IMAGE=tag, COMPOSE_PROJECT_NAME=f'{tag}-tokens', COMPOSE_FILE='compose.tokens.yaml',
+               **{f'{name.upper()}_PORT': str(port) for name, port in PORTS.items()})
+
+    def compose(line):
+        return run('docker-compose', *line.split(), cwd=DEPLOY / 'container', env=env)
+
+    def wait_healthy():
+        wait_for('three voters', lambda: json.loads(compose('exec -T n1 packmaster status --json'))['survives_failures'] == 1)
+
+    guide = (DEPLOY / 'guides/install.md').read_text()
+    try:
+        shell(guide[guide.index('    cd deploy/container'):].split('\n\n')[0], cwd=DEPLOY.parent, env=env)
+        wait_healthy()
+        writers = scene.writers(ADDRESSES, name='invited')
+        compose('up -d --force-recreate n1 n3')
+        wait_healthy()
+        writers.wait_for_progress()
+        writers.check(*ADDRESSES)
+    finally:
+        (scene.home / 'tokens.log').write_text(compose('logs --no-color'))
+        compose('down --volumes --timeout 0')
+
+
 def main():
     need('docker-compose')
     with Scene('container') as scene:
@@ -168,6 +193,7 @@ def main():
         assert refused.returncode == 1 and 'needs shared libraries' in refused.stderr, refused
         stop_before_the_start(scene, tag)
         groups_by_name(scene, tag)
+        with_tokens(scene, tag)
 
         project = Project(scene, tag)
         first_start(project)

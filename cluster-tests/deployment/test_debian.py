@@ -295,7 +295,7 @@ def join_without_package(site):
     sh(app, 'cp /usr/bin/packmaster . && apt-get purge -y packmaster')
     run('cp', '--recursive', DEPLOY, app.path('/root'))
     sh(app, advised('install.md', '## Without the package'))
-    config = advised('install.md', '## Without a list').replace('"10.0.0.2"', f'"{app.address}"')
+    config = advised('install.md', '### Without a list').replace('"10.0.0.2"', f'"{app.address}"')
     app.path(CONFIG).write_text(config + '[tls]\n' + ''.join(f'{it} = "/etc/packmaster/tls/{it}.pem"\n' for it in ('ca', 'cert', 'key')))
     drop_in(app, 'packmaster', f'[Service]\nWatchdogSec={WATCHDOG_S}\n')
     sh(app, """packmaster cert node n4 && cp -r certs/node-n4 /etc/packmaster/tls && chown -R packmaster: /etc/packmaster/tls
@@ -304,6 +304,40 @@ def join_without_package(site):
     time.sleep(1.5 * WATCHDOG_S)
     site.admin('packmaster ctl member add n4 --role learner --wait')
     watchdog_restarts(app, 'packmaster')
+
+
+def with_tokens(site):
+    """A wheel's program in a user's directory, the package, and a proxy become services, and come back after a power cut."""
+    db1, db2, db3 = site.nodes
+    for host in site.nodes:
+        sh(host, 'systemctl disable --now packmaster packmaster-backup.timer; rm -r /var/lib/packmaster/* /var/backups/packmaster')
+        sh(host, 'systemd-tmpfiles --create packmaster.conf')
+
+    def as_service(host, line, says, service):
+        sh(host, f'{line} >/tmp/terminal 2>&1 </dev/null &')
+        wait_for(says, lambda: says in sh(host, 'cat /tmp/terminal'))
+        unit = re.search(r'status (\S+)', sh(host, service))[1]
+        sh(host, f'kill $(pgrep -x packmaster | grep -vx $(systemctl show --value -p MainPID {unit}) | head -n 1)')
+        wait_for(unit, lambda: show(host, 'SubState', unit) == 'running')
+        return unit
+
+    sh(db1, "useradd -m ann && chown ann /srv && install -D /usr/bin/packmaster '/home/ann/my 100% venv/packmaster'")
+    program = "PATH='/home/ann/my 100% venv':$PATH"
+    serve = advised('install.md', '## From stock Durus').strip()
+    unit = as_service(db1, f'runuser -u ann -- env {program} {serve}', 'serving as master', f"{program}; {advised('install.md', '## As a service')}")
+    assert '/home/ann/my 100% venv/packmaster' in show(db1, 'ExecStart', unit) and sh(db1, 'ps -o user= -C packmaster').split() == ['ann']
+    for host in db2, db3:
+        join, service = advised('install.md', 'has a user and a directory for this').splitlines()
+        as_service(host, join.replace('TOKEN', sh(db1, 'packmaster invite').split()[-1]), 'has joined', service)
+    sh(site.app, 'systemctl disable --now packmaster')
+    as_service(site.app, sh(db1, 'packmaster invite --proxy').strip() + ' --listen 0.0.0.0:2972', 'following a node', 'packmaster service')
+    writers = site.writers([f'{site.app.address}:2972'], 'invited')
+    sh(db2, 'systemctl start packmaster-backup && ls /var/backups/packmaster/shop-*.durus')
+    db1.power_off()
+    writers.wait_for_progress()
+    db1.boot()
+    wait_for('three voters', lambda: json.loads(sh(db1, 'packmaster status --json'))['survives_failures'] == 1)
+    assert writers.check(f'{site.app.address}:2972')['reconnects'] == 0
 
 
 def main():
@@ -325,6 +359,8 @@ def main():
             part(site)
         site.writers(site.addresses, 'later').check(site.addresses[0])
         step(f'all commits are on all nodes: {writers.check(*site.addresses)}')
+        step('with_tokens')
+        with_tokens(site)
 
 
 main()

@@ -1,4 +1,8 @@
-# Three nodes on one machine; see guides/install.md. They need the image, and certificates in ./certs.
+# Three nodes on one machine; see guides/install.md. They need the image, and certificates:
+#
+#   packmaster cert init shop
+#   for node in n1 n2 n3; do packmaster cert node $node; done
+#   sudo chown -R 2972:2972 certs/node-*
 
 x-node: &node
   image: ${PACKMASTER_IMAGE:-packmaster}
