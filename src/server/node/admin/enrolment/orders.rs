@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use packmaster_core::admin::model::Status;
 use packmaster_proto::admin::admin_request::Verb;
@@ -13,6 +14,7 @@ use packmaster_proto::entry::{Order, request};
 use serde_json::Value;
 use slog::info;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
 
 use super::{Enrolment, ask_core, other_holders, status};
 use crate::config::host_and_port;
@@ -128,6 +130,18 @@ fn no_holder(status: &Status) -> Result<Value> {
     }
 }
 
+/// `invite` often follows `serve` or `service` at once. Gives up well before the administrator does.
+async fn status_with_master(gateway: &AdminGateway) -> Result<Status> {
+    let until = Instant::now() + Duration::from_secs(5);
+    loop {
+        let status = status(gateway).await?;
+        if status.master.is_some() || Instant::now() >= until {
+            return Ok(status);
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
 /// Moves the peer port of a single node from loopback to `advertise`, or to an address that it finds.
 async fn become_reachable(
     this: &Arc<Enrolment>,
@@ -138,7 +152,7 @@ async fn become_reachable(
     if advertise.is_empty() && !this.blocking(|this| Ok(this.home.note()?.is_private)).await? {
         return Ok(());
     }
-    let status = status(gateway).await?;
+    let status = status_with_master(gateway).await?;
     let own = status.own().filter(|_| status.master.is_some());
     let Some((name, (present, port))) =
         own.and_then(|own| Some((own.name.clone(), host_and_port(&own.addresses.peer)?)))
