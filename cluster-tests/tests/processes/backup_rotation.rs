@@ -55,6 +55,24 @@ fn files_of_people_of_other_clusters_and_of_earlier_moments_are_neither_counted_
 }
 
 #[test]
+fn the_last_backups_of_earlier_months_stay() {
+    let cluster = Builder::default().nodes(1).start();
+    let dir = directory(&cluster, "backups");
+    let [oldest, _, first_of_its_month, _] =
+        ["20200105", "20200205", "20200305", "20200331"].map(|day| {
+            commit(&cluster, 1, 10);
+            let name = name_of(&backup(&cluster, &dir, ""));
+            let older = format!("backup-{day}{}", &name["backup-YYYYMMDD".len()..]);
+            fs::rename(dir.join(name), dir.join(&older)).unwrap();
+            older
+        });
+    let answer = backup(&cluster, &dir, "--keep-monthly 3");
+    assert_eq!(names(&dir).len(), 3, "{answer}");
+    assert!(!dir.join(oldest).exists() && !dir.join(first_of_its_month).exists(), "{answer}");
+    cluster.finish();
+}
+
+#[test]
 fn the_newest_states_stay_when_the_clock_has_gone_back() {
     let cluster = Builder::default().nodes(1).start();
     let dir = directory(&cluster, "backups");

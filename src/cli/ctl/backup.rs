@@ -8,7 +8,7 @@
 //! * `damage`: waits if no node has an undamaged file
 //! * `part`: the file until it is complete; `unnamed`: the file of `ctl at`
 //! * `name`: the names of backups in a directory
-//! * `rotation`: removes older backups; `lineage` decides which of those that 0.2.0 has named are of this database
+//! * `rotation`: removes the backups that `retention` does not keep; `lineage` decides which of those that 0.2.0 has named are of this database
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -34,6 +34,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 use part::Part;
+use retention::Retention;
 use serde_json::json;
 use transfer::{Copied, Plan, Transfer};
 use unnamed::Unnamed;
@@ -49,6 +50,7 @@ mod damage;
 mod lineage;
 mod name;
 mod part;
+mod retention;
 mod rotation;
 mod transfer;
 mod unnamed;
@@ -61,6 +63,7 @@ const OUT: &str = "-";
 A backup has every commit that was acknowledged before the command began, and is verified by its hash chain.
 A new cluster can start with a backup: import = \"FILE\" in its configuration, or packmaster playground --import FILE.
 Examples: packmaster ctl backup /backup --keep 7
+          packmaster ctl backup /backup --keep-daily 7 --keep-monthly 12
           packmaster ctl backup yesterday.durus --at-time 24h
           packmaster ctl backup - | ssh archive 'cat >site.durus'")]
 pub struct Args {
@@ -68,10 +71,8 @@ pub struct Args {
     dest: PathBuf,
     #[command(flatten)]
     state: State,
-    /// In a directory: keep this many backups of this cluster and remove older ones. Files with other names, stale
-    /// backups and those of an earlier moment are neither counted nor removed
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    keep: Option<u32>,
+    #[command(flatten)]
+    retention: Retention,
 }
 
 #[derive(Debug, clap::Args)]
@@ -100,7 +101,7 @@ struct State {
 pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
     let (dest, transfer) = (&args.dest, Transfer::new(client, args.state));
     if dest == Path::new(OUT) {
-        if args.keep.is_some() {
+        if args.retention.is_given() {
             return Err(refused("--keep needs a directory, and - is standard output"));
         }
         let answer = to_standard_output(&transfer)?;
@@ -112,11 +113,11 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
     }
     check_local(dest).map_err(refused)?;
     if dest.is_dir() {
-        return to_directory(&transfer, dest, args.keep);
+        return to_directory(&transfer, dest, args.retention);
     }
-    if args.keep.is_some() || names_directory(dest) {
+    if args.retention.is_given() || names_directory(dest) {
         let dir = dest.to_string_lossy();
-        let needs = if args.keep.is_some() { "--keep needs a directory, and " } else { "" };
+        let needs = if args.retention.is_given() { "--keep needs a directory, and " } else { "" };
         return Err(refused(format!(
             "{needs}{dir} is not a directory: mount it, or create it first with mkdir -m 700 {}",
             quoted(&dir)
@@ -144,7 +145,7 @@ fn to_standard_output(transfer: &Transfer<'_>) -> Result<Answer, Failure> {
     Ok(answer("standard output", &copied))
 }
 
-fn to_directory(transfer: &Transfer<'_>, dir: &Path, keep: Option<u32>) -> Result<Answer, Failure> {
+fn to_directory(transfer: &Transfer<'_>, dir: &Path, keep: Retention) -> Result<Answer, Failure> {
     // Only files that were complete before this backup began are its predecessors. So two backups that run at the same
     // time never remove each other.
     let before = rotation::files_in(dir)?;
@@ -158,13 +159,15 @@ fn to_directory(transfer: &Transfer<'_>, dir: &Path, keep: Option<u32>) -> Resul
     let file = part.finish()?;
     let mut answer = answer(&file.to_string_lossy(), &copied);
     answer.add("cleared", "removed unfinished files", &cleared);
-    let Some(keep) = keep else { return Ok(answer) };
+    if !keep.is_given() {
+        return Ok(answer);
+    }
     if Kind::of(&copied.plan) != Kind::Current {
         answer.text += "\nnothing was removed: --keep applies only to backups of the present state";
         return Ok(answer);
     }
     let lineage = Lineage::new(transfer.source(), &copied.plan);
-    let rotated = rotation::rotate(dir, &before, &file, keep as usize, &lineage);
+    let rotated = rotation::rotate(dir, &before, &file, keep, &lineage);
     let rotated =
         rotated.map_err(|why| refused(format!("{} is complete, but {why}", file.display())))?;
     answer.add("removed", "removed", &rotated.removed);

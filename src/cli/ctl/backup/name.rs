@@ -10,7 +10,7 @@
 use packmaster_core::replica::Origin;
 use time::format_description::StaticFormatDescription;
 use time::macros::format_description;
-use time::{OffsetDateTime, PrimitiveDateTime};
+use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
 use super::transfer::Plan;
 
@@ -71,6 +71,13 @@ pub(super) fn recognise(name: &str, origin: Option<Origin>) -> Option<Named> {
     let suffix = rest.strip_prefix('-')?.strip_prefix(&tag(Some(origin?)))?;
     let kinds = [Kind::Current, Kind::Earlier, Kind::Stale];
     kinds.into_iter().find(|kind| kind.suffix() == suffix).map(Named::Own)
+}
+
+/// The day in a name that packmaster has given.
+pub(super) fn day_of(name: &str) -> Date {
+    let stamp =
+        name.split(['-', '.']).nth(1).and_then(|stamp| PrimitiveDateTime::parse(stamp, STAMP).ok());
+    stamp.map_or(Date::MIN, PrimitiveDateTime::date)
 }
 
 fn tag(origin: Option<Origin>) -> String {

@@ -9,8 +9,9 @@ use std::path::Path;
 use packmaster_core::replica::{Origin, note_name};
 
 use super::lineage::{Backup, Lineage};
-use super::name::{Kind, Named, recognise};
+use super::name::{Kind, Named, day_of, recognise};
 use super::part;
+use super::retention::Retention;
 use crate::client::{Failure, refused};
 
 /// Names of files in the directory.
@@ -59,12 +60,12 @@ pub(super) fn clear_unfinished(
     cleared
 }
 
-/// Keeps `new`, which must be durable, and the newest `keep - 1` backups among the files that were there `before`.
+/// Keeps `new`, which must be durable, and what else `keep` asks for among the files that were there `before`.
 pub(super) fn rotate(
     dir: &Path,
     before: &[String],
     new: &Path,
-    keep: usize,
+    keep: Retention,
     lineage: &Lineage<'_>,
 ) -> Result<Rotated, String> {
     let new = Backup::open(new).ok_or("it cannot be read again, so no older backup was removed")?;
@@ -94,7 +95,11 @@ pub(super) fn rotate(
     }
     rotated.unproved.sort();
     own.sort();
-    own.truncate(own.len().saturating_sub(keep - 1));
+    let days = Vec::from_iter(
+        [&new].into_iter().chain(own.iter().rev()).map(|backup| day_of(&backup.name)),
+    );
+    let mut keeps = keep.keeps(&days);
+    own.retain(|_| keeps.pop() == Some(false));
     for Backup { name, .. } in own {
         match fs::remove_file(dir.join(&name)) {
             Ok(()) => rotated.removed.push(name),
