@@ -98,7 +98,7 @@ fn main() -> ExitCode {
     match parse(ctl::member_as_argument(std::env::args_os().collect()))
         .unwrap_or_else(|error| error.exit())
     {
-        Command::Serve(args) => setup::serve::run(&args),
+        Command::Serve(args) => setup::serve::run(args),
         Command::Invite(args) => ctl::run(args.into()),
         Command::Join(args) => setup::join::run(&args),
         Command::Service(args) => setup::service::run(&args),

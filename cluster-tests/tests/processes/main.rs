@@ -9,6 +9,7 @@
 
 mod advice;
 mod archive;
+mod archive_encrypted;
 mod backup;
 mod backup_rotation;
 mod bench_tool;

@@ -23,10 +23,10 @@ use packmaster_server::security::{SecurityError, TlsOption};
 use remote::Remote;
 use serde_json::json;
 
-use crate::tools::archive::{self, Reader, UpTo, Wish};
+use crate::tools::archive::{self, IdentityOption, Keys, Reader, UpTo, Wish};
 use crate::tools::destination::check_file;
 use crate::tools::shelf::past::At;
-use crate::tools::{command_with, place, print, progress};
+use crate::tools::{command_with, error_text, place, print, progress};
 
 mod archiving;
 mod changes;
@@ -96,6 +96,14 @@ pub struct Args {
     /// How often a follower updates the archive, such as 1m
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = interval, requires_all = ["archive", "follow"])]
     archive_every: Duration,
+    /// Encrypt the archive to this public key of age; can be repeated. The secret key is needed only to restore
+    #[arg(long, value_name = "KEY", requires = "archive")]
+    archive_recipient: Vec<String>,
+    /// Remove from the archive what no restore within this time needs, such as 30days
+    #[arg(long, value_name = "DURATION", value_parser = packmaster_core::typed::duration, requires = "archive")]
+    archive_keep: Option<Duration>,
+    #[command(flatten)]
+    identity: IdentityOption,
     /// With an archive as source: take the file in this folder, and end it with this object
     #[arg(long, value_name = "FOLDER[/OBJECT]", conflicts_with_all = ["follow", "host"])]
     up_to: Option<UpTo>,
@@ -213,6 +221,11 @@ fn check(args: &Args) -> anyhow::Result<()> {
     if args.up_to.is_some() && archived(args).is_none() {
         bail!("--up-to needs an archive as the source: -s archive:DIR-OR-URL");
     }
+    if args.identity.identity.is_some() && archived(args).is_none() {
+        bail!(
+            "--identity needs an archive as the source. To encrypt one, give its public key: --archive-recipient"
+        );
+    }
     if args.allow_stale && node(args).is_none() {
         bail!("--allow-stale needs a cluster as the source: -s node:HOST:PORT");
     }
@@ -241,7 +254,19 @@ fn prepare(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
         .hashed_by(HashBehind::start)
         .stamped_by(Box::new(move || stamp(&dest)));
     let Some(place) = &args.archive else { return Ok((replica, None)) };
-    let archiver = Archiver::new(place, &args.dest, rebase, verify_all)?;
+    let recipients =
+        args.archive_recipient.iter().flat_map(|list| list.split(',')).map(archive::recipient);
+    let recipients = recipients
+        .collect::<Result<_, _>>()
+        .map_err(|why| anyhow!("--archive-recipient: {why}"))?;
+    let mut archiver = Archiver::new(
+        place,
+        Keys { recipients, ..Keys::default() },
+        &args.dest,
+        rebase,
+        verify_all,
+    )?;
+    archiver.keep = args.archive_keep;
     let waiting = archiver.handover().waiting;
     Ok((replica.retiring_to(Box::new(move |held| waiting.retire(held))), Some(archiver)))
 }
@@ -275,7 +300,8 @@ fn archived(args: &Args) -> Option<&str> {
 fn read_archive(args: &Args, place: &str) -> Result<Arc<Mutex<Reader>>, SourceError> {
     let with_older = args.follow || args.dest.exists();
     let wish = Wish { moment: args.at.moment(), up_to: args.up_to.clone(), with_older };
-    Ok(Reader::new(archive::open(place, false)?, place, wish))
+    let keys = args.identity.keys().map_err(|error| SourceError::Refused(error_text(&error)))?;
+    Ok(Reader::new(archive::open(place, false, keys)?, place, wish))
 }
 
 fn reach(args: &Args) -> Result<Shared, SourceError> {

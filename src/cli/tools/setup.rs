@@ -3,6 +3,7 @@
 
 pub mod join;
 pub mod leave;
+mod restore;
 pub mod serve;
 pub mod service;
 

@@ -3,6 +3,7 @@
 use std::fs;
 
 use super::hosts::{APP, Hosts, SERVE, wait_for};
+use crate::archive_encrypted::{PUBLIC, SECRET};
 use crate::guides::block;
 
 /// Adds a key through stock FileStorage.
@@ -34,6 +35,40 @@ fn the_guide_leads_from_stock_durus_and_back_and_forth_again() {
     let _node = hosts.start(0, &lines("To come back later"));
     writers.wait_for_commits();
     hosts.check(writers, 0, "--port=2972");
+}
+
+#[test]
+fn an_archive_begins_a_new_cluster_and_stays_as_it_is() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let add_a_key = WRITE
+        .replace(
+            "'site.durus'",
+            "__import__('durus.client_storage').client_storage.ClientStorage()",
+        )
+        .replace("c.commit()", "c.commit(); print(len(c.root))");
+    let _lost = hosts.serve();
+    hosts.type_in(0, &format!("{add_a_key}; packmaster ctl pack --wait; {add_a_key}"));
+    let archive = hosts.path(1, "shop");
+    let line = format!(
+        "packmaster replicate -s site.packmaster/current.durus -d r --archive-recipient {PUBLIC} --archive"
+    );
+    hosts.type_in(0, &format!("{line} '{}'", archive.display()));
+    fs::write(hosts.path(1, "key.txt"), SECRET).unwrap();
+    let sums = |hosts: &Hosts| hosts.type_in(1, "sha1sum shop/*/*");
+    let before = sums(&hosts);
+
+    hosts.refuses(1, "packmaster serve --restore shop", "--identity FILE");
+    let line =
+        block("deploy/guides/backup.md", "## When all hosts are lost").replace("s3://bucket/", "");
+    let node = hosts.start(1, &line);
+    node.wait_for_text("serving as master");
+    assert_eq!(hosts.type_in(1, &add_a_key), "3");
+    node.stop();
+    let printed = hosts.refuses(1, &line, "nothing is restored");
+    let node = hosts.start(1, printed.split("To start that one: ").last().unwrap());
+    node.wait_for_text("serving as master");
+    assert_eq!(hosts.type_in(1, &add_a_key), "4");
+    assert_eq!(sums(&hosts), before);
 }
 
 #[test]

@@ -56,6 +56,14 @@ pub struct Whole {
     pub bytes: u64,
 }
 
+impl Whole {
+    /// The options that restore it.
+    pub fn options(&self) -> String {
+        let seq = self.last.map(|last| format!(" --at-seq {}", last.seq));
+        format!("--up-to {}{}", self.up_to, seq.unwrap_or_default())
+    }
+}
+
 /// The index of a folder.
 pub type Choice = Result<usize, Lack>;
 

@@ -12,6 +12,7 @@ use packmaster_server::errln;
 use serde_json::json;
 
 use super::choice::{Whole, whole_part};
+use super::encoding::IdentityOption;
 use super::folder::Folder;
 use super::names::NEXT;
 use super::object::{ObjectError, Point, get_piece};
@@ -19,7 +20,7 @@ use super::store::{self, Store};
 use super::survey::Survey;
 use super::words;
 use crate::tools::replicate::Output;
-use crate::tools::{print, progress};
+use crate::tools::{error_text, print, progress};
 
 /// Bytes that are verified between two steps of the progress bar.
 const STEP_BYTES: u64 = 4 << 20;
@@ -44,6 +45,8 @@ pub struct Args {
     /// A directory or s3://BUCKET/PREFIX, as for replicate --archive
     #[arg(value_name = "DIR-OR-URL")]
     archive: String,
+    #[command(flatten)]
+    identity: IdentityOption,
     /// Format of standard output
     #[arg(long, value_enum, default_value_t = Output::Text)]
     output: Output,
@@ -60,6 +63,8 @@ pub struct Range {
     pub whole: Option<Whole>,
     current_us: Option<u64>,
     pub fault: Option<String>,
+    /// It is encrypted, and there is no identity.
+    is_locked: bool,
 }
 
 /// What can be restored from an archive.
@@ -83,8 +88,11 @@ pub fn run(verb: Verb) -> ExitCode {
         Verb::Verify(args) => ("verify", args, true),
     };
     let place = args.archive.strip_prefix("archive:").unwrap_or(&args.archive);
-    let found = store::open(place, false)
-        .map_err(|error| error.to_string())
+    let found = args
+        .identity
+        .keys()
+        .map_err(|error| error_text(&error))
+        .and_then(|keys| store::open(place, false, keys).map_err(|error| error.to_string()))
         .and_then(|store| inspect(&store, reads_all).map_err(|error| format!("{place}: {error}")));
     match (&found, args.output) {
         (Ok(found), Output::Text) => print(&as_text(found, place, reads_all)),
@@ -138,6 +146,7 @@ pub fn inspect(store: &Arc<dyn Store>, reads_all: bool) -> Result<Findings, Repl
             whole: whole_part(folder),
             current_us: folder.summary().current_us.filter(|current_us| *current_us > 0),
             fault: folder.fault(),
+            is_locked: !folder.can_read(known),
         });
     }
     Ok(Findings { ranges, faults, remarks })
@@ -146,7 +155,7 @@ pub fn inspect(store: &Arc<dyn Store>, reads_all: bool) -> Result<Findings, Repl
 /// Reads the folder's file as a restore does, and verifies its chain.
 fn verify(folder: &mut Folder) -> Result<(), ReplicaError> {
     let mut progress = progress();
-    while whole_part(folder).is_some() {
+    while whole_part(folder).is_some() && folder.can_read(folder.furthest().1) {
         let fetcher = folder.open();
         let mut scan = Scan::up_to(fetcher.as_file(), fetcher.len()).hashed_by(HashBehind::start());
         let scanned = loop {
@@ -232,6 +241,10 @@ fn as_text(found: &Findings, place: &str, reads_all: bool) -> String {
         }
         match &range.fault {
             Some(fault) => lines.push(format!("    NOT WHOLE: {fault}")),
+            None if reads_all && range.is_locked => lines.push(
+                "    encrypted; its checksums are right. --identity also tries the key".to_owned(),
+            ),
+            None if range.is_locked => lines.push("    encrypted".to_owned()),
             None if reads_all => lines.push("    verified: can be restored".to_owned()),
             None => {}
         }
@@ -261,7 +274,7 @@ fn as_json(found: &Findings, reads_all: bool) -> serde_json::Value {
             "last_seq": last.map(|last| last.seq), "last_time": time(last),
             "current_at": range.current_us.map(words::time),
             "bytes": range.whole.as_ref().map_or(0, |whole| whole.bytes),
-            "whole": range.fault.is_none(), "fault": range.fault,
+            "whole": range.fault.is_none(), "fault": range.fault, "needs_identity": range.is_locked,
         })
     };
     let gaps = found.ranges.windows(2).filter_map(|pair| gap(&pair[0], &pair[1]));

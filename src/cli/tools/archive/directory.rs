@@ -9,6 +9,7 @@ use bytes::Bytes;
 use packmaster_core::replica::SourceError;
 use packmaster_server::disk::private::{create_dir, create_file, parent, sync_dir};
 
+use super::encoding::Keys;
 use super::names::FolderName;
 use super::store::Store;
 
@@ -20,12 +21,13 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 pub struct Directory {
     root: PathBuf,
     tidies: bool,
+    keys: Keys,
 }
 
 impl Directory {
     /// `tidies`: removes abandoned unfinished objects while it lists them.
-    pub fn new(root: PathBuf, tidies: bool) -> Directory {
-        Directory { root, tidies }
+    pub fn new(root: PathBuf, tidies: bool, keys: Keys) -> Directory {
+        Directory { root, tidies, keys }
     }
 
     fn tidy(&self, path: &Path) {
@@ -108,6 +110,24 @@ impl Store for Directory {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             read => Ok(Some(read.map_err(failed("read", &path))?.into())),
         }
+    }
+
+    fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError> {
+        let folder = self.root.join(folder);
+        match fs::remove_file(folder.join(name)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(failed("remove from", &folder)(error))
+            }
+            _ => {
+                // Fails until it is empty.
+                let _ = fs::remove_dir(folder);
+                Ok(())
+            }
+        }
+    }
+
+    fn keys(&self) -> &Keys {
+        &self.keys
     }
 
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError> {

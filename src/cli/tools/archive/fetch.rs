@@ -13,6 +13,7 @@ use packmaster_core::storage::view::{ReadOnly, View};
 use packmaster_core::storage::{DiskError, DiskFile};
 use packmaster_server::system::{disk_error, lock};
 
+use super::encoding::NEEDS_IDENTITY;
 use super::names::{FolderName, Piece};
 use super::object::{ObjectError, get_piece};
 use super::store::Store;
@@ -37,11 +38,11 @@ struct Shared {
 #[derive(Default)]
 struct State {
     /// Consecutive pieces that were read, and the index of the one after them.
-    kept: VecDeque<Bytes>,
+    kept: VecDeque<Option<Bytes>>,
     kept_bytes: u64,
     next: usize,
     /// The pieces from `next` on.
-    ahead: VecDeque<JoinHandle<Result<Bytes, ObjectError>>>,
+    ahead: VecDeque<JoinHandle<Result<Option<Bytes>, ObjectError>>>,
     /// Number of pieces that were read in a row.
     run: usize,
     /// Number of pieces from the first on that were found sound.
@@ -86,7 +87,9 @@ impl Fetcher {
                 let folder = &self.0.folder;
                 return Err(SourceError::Refused(format!("{folder} ends before offset {offset}")));
             };
-            let bytes = self.piece(nth)?.slice((offset - piece.from) as usize..);
+            let bytes =
+                self.piece(nth)?.ok_or_else(|| SourceError::Refused(NEEDS_IDENTITY.to_owned()))?;
+            let bytes = bytes.slice((offset - piece.from) as usize..);
             let (now, later) = buf.split_at_mut(bytes.len().min(buf.len()));
             now.copy_from_slice(&bytes[..now.len()]);
             offset += now.len() as u64;
@@ -95,8 +98,8 @@ impl Fetcher {
         Ok(())
     }
 
-    /// The bytes of the piece with this index.
-    pub fn piece(&self, nth: usize) -> Result<Bytes, SourceError> {
+    /// The bytes of the piece with this index; None if it is sound, but encrypted.
+    pub fn piece(&self, nth: usize) -> Result<Option<Bytes>, SourceError> {
         let mut state = lock(&self.0.state);
         let first_kept = state.next - state.kept.len();
         if (first_kept..state.next).contains(&nth) {
@@ -121,9 +124,11 @@ impl Fetcher {
             }
         };
         while state.kept_bytes > KEPT_BYTES_MAX {
-            state.kept_bytes -= state.kept.pop_front().map_or(0, |old| old.len() as u64);
+            let oldest = state.next - state.kept.len();
+            state.kept.pop_front();
+            state.kept_bytes -= self.0.row[oldest].len();
         }
-        state.kept_bytes += bytes.len() as u64;
+        state.kept_bytes += self.0.row[nth].len();
         state.kept.push_back(bytes.clone());
         state.sound += usize::from(nth == state.sound);
         (state.next, state.run) = (nth + 1, state.run + 1);

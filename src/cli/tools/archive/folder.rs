@@ -96,11 +96,11 @@ impl Folder {
         if self.name.is_version_1() {
             return Ok(Err(ObjectError::Missing));
         }
-        of_object(object::get(&*self.store, &self.name, HEAD).map(|(head, _)| head))
+        of_object(object::get(&*self.store, &self.name, HEAD))
     }
 
     pub fn read_next(&self) -> Result<Result<Next, ObjectError>, SourceError> {
-        of_object(object::get(&*self.store, &self.name, NEXT).map(|(next, _)| next))
+        of_object(object::get(&*self.store, &self.name, NEXT))
     }
 
     pub fn head(&self) -> Option<&Head> {
@@ -295,6 +295,8 @@ impl Folder {
             self.known_end = self.known_end.max(named).max(self.end());
             let fetcher = self.open();
             let read = self.read_summary(&fetcher).and_then(|summary| {
+                // A restore has the key, and compares them.
+                let beside = beside.filter(|_| self.can_read(&summary));
                 Ok((summary, beside.map(|piece| is_in(&fetcher, &piece)).transpose()?))
             });
             match (read, fetcher.take_bad()) {
@@ -311,6 +313,11 @@ impl Folder {
                 }
             }
         }
+    }
+
+    /// Whether the bytes up to a piece with this summary can be had.
+    pub fn can_read(&self, summary: &Summary) -> bool {
+        !summary.encrypted || !self.store.keys().identities.is_empty()
     }
 
     fn read_summary(&self, fetcher: &Fetcher) -> Result<Summary, ObjectError> {

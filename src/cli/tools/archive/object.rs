@@ -1,7 +1,6 @@
 //! The contents of an archive's objects (FORMAT.md), and their checks when they are read and written.
 
 use bytes::Bytes;
-use packmaster_core::admin::shell::printable;
 use packmaster_core::replica::SourceError;
 use packmaster_core::shelf::{Reached, SealInfo};
 use packmaster_core::types::{Chain, Epoch, Generation, Seq, Tip};
@@ -9,12 +8,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
+use super::encoding::{self, AS_IT_IS};
 use super::names::{FolderName, Piece};
 use super::store::Store;
 
 const FIRST_LINE: &[u8] = b"packmaster archive 2\n";
-/// The only encoding of a payload so far.
-const AS_IT_IS: &str = "identity";
 
 /// Why an object cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -48,6 +46,9 @@ pub struct Summary {
     pub state: Option<State>,
     /// At this time the database had no later commit; 0 if that is unknown. None unless the piece ends an upload.
     pub current_us: Option<u64>,
+    /// Its writer had recipients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
 }
 
 /// A transaction as people name it.
@@ -136,8 +137,33 @@ impl State {
     }
 }
 
-pub fn encode(folder: &FolderName, name: &str, fields: &impl Serialize, payload: &[u8]) -> Bytes {
-    let header = Header { name: format!("{folder}/{name}"), encoding: AS_IT_IS.into(), fields };
+/// An object without a payload.
+pub fn encode(folder: &FolderName, name: &str, fields: &impl Serialize) -> Bytes {
+    assemble(folder, name, fields, AS_IT_IS, &[])
+}
+
+pub fn encode_piece(
+    store: &dyn Store,
+    folder: &FolderName,
+    name: &str,
+    summary: &Summary,
+    bytes: &[u8],
+) -> Result<Bytes, SourceError> {
+    let (encoding, payload) = store
+        .keys()
+        .encode(bytes)
+        .map_err(|error| SourceError::Refused(format!("cannot encode {name}: {error}")))?;
+    Ok(assemble(folder, name, summary, encoding, &payload))
+}
+
+fn assemble(
+    folder: &FolderName,
+    name: &str,
+    fields: &impl Serialize,
+    encoding: &str,
+    payload: &[u8],
+) -> Bytes {
+    let header = Header { name: format!("{folder}/{name}"), encoding: encoding.into(), fields };
     let header = serde_json::to_vec(&header).expect("a header is always representable");
     let mut bytes =
         Vec::with_capacity(FIRST_LINE.len() + header.len() + 1 + payload.len() + Chain::LEN);
@@ -148,12 +174,21 @@ pub fn encode(folder: &FolderName, name: &str, fields: &impl Serialize, payload:
     bytes.into()
 }
 
-/// Reads a whole object of version 2, and checks it. Returns its fields and its payload.
+/// Reads a whole object of version 2, and checks it. Returns its fields.
 pub fn get<T: DeserializeOwned>(
     store: &dyn Store,
     folder: &FolderName,
     name: &str,
-) -> Result<(T, Bytes), ObjectError> {
+) -> Result<T, ObjectError> {
+    Ok(get_stored(store, folder, name)?.0.fields)
+}
+
+/// Its header, and its payload as it is stored.
+fn get_stored<T: DeserializeOwned>(
+    store: &dyn Store,
+    folder: &FolderName,
+    name: &str,
+) -> Result<(Header<T>, Bytes), ObjectError> {
     let damaged = |why: &str| ObjectError::Damaged(why.to_owned());
     let bytes = store.get(folder.as_str(), name)?.ok_or(ObjectError::Missing)?;
     let (body, sum) = bytes.split_at(bytes.len().saturating_sub(Chain::LEN));
@@ -168,28 +203,30 @@ pub fn get<T: DeserializeOwned>(
     if header.name != format!("{folder}/{name}") {
         return Err(damaged("it is a copy of another object"));
     }
-    if header.encoding != AS_IT_IS {
-        return Err(ObjectError::Store(SourceError::Refused(format!(
-            "{folder}/{name} has the encoding {}, which needs a later version of packmaster",
-            printable(&header.encoding)
-        ))));
+    if !encoding::is_known(&header.encoding) {
+        return Err(encoding::unknown(&header.name, &header.encoding));
     }
-    Ok((header.fields, bytes.slice_ref(payload)))
+    Ok((header, bytes.slice_ref(payload)))
 }
 
-/// Reads a whole piece of either version, and checks it. Version 1 has an empty summary.
+/// Reads a whole piece of either version, and checks it. Version 1 has an empty summary. Of an encrypted piece without an
+/// identity, only the checksum is checked, and there are no bytes.
 pub fn get_piece(
     store: &dyn Store,
     folder: &FolderName,
     piece: &Piece,
-) -> Result<(Summary, Bytes), ObjectError> {
+) -> Result<(Summary, Option<Bytes>), ObjectError> {
     let name = piece.to_string();
     let (summary, bytes) = if folder.is_version_1() {
-        (Summary::default(), store.get(folder.as_str(), &name)?.ok_or(ObjectError::Missing)?)
+        (Summary::default(), Some(store.get(folder.as_str(), &name)?.ok_or(ObjectError::Missing)?))
     } else {
-        get(store, folder, &name)?
+        let (header, payload) = get_stored(store, folder, &name)?;
+        (
+            header.fields,
+            store.keys().decode(&header.name, &header.encoding, payload, piece.len() as usize)?,
+        )
     };
-    if !piece.has(&bytes) {
+    if bytes.as_ref().is_some_and(|bytes| !piece.has(bytes)) {
         return Err(ObjectError::Damaged("its content does not match the hash in its name".into()));
     }
     Ok((summary, bytes))

@@ -15,6 +15,7 @@ use packmaster_server::system::lock;
 use sha1::{Digest, Sha1};
 
 use super::choice::{self, Lack, UpTo, Whole};
+use super::encoding::NEEDS_IDENTITY;
 use super::fetch::Fetcher;
 use super::store::Store;
 use super::survey::Survey;
@@ -112,6 +113,10 @@ impl Reader {
             // A follower waits: the writer may be in the middle of an upload, or mend the archive.
             Err(lack) => return Err(SourceError::Lost(self.lack.insert(lack).why.clone())),
         };
+        let folder = &survey.folders[chosen];
+        if !folder.can_read(folder.summary()) {
+            return Err(SourceError::Refused(NEEDS_IDENTITY.to_owned()));
+        }
         let timeline = survey.folders[chosen].name.timeline;
         let oldest = if self.wish.with_older { 0 } else { chosen };
         for nth in (oldest..=chosen).rev() {

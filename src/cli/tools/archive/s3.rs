@@ -14,6 +14,7 @@ use packmaster_core::replica::SourceError;
 use reqwest::Url;
 use tokio::runtime::{Builder, Runtime};
 
+use super::encoding::Keys;
 use super::store::Store;
 
 /// A request fails when nothing has arrived for this long.
@@ -34,6 +35,7 @@ pub struct S3 {
     runtime: Runtime,
     /// Without keys, the client asks for those of the machine's role.
     asks_machine: bool,
+    keys: Keys,
 }
 
 /// The variables `AWS_*` that have a value.
@@ -125,7 +127,7 @@ impl Settings {
 }
 
 impl S3 {
-    pub fn open(url: &Url) -> Result<S3, String> {
+    pub fn open(url: &Url, keys: Keys) -> Result<S3, String> {
         let is_bare = url.port().is_none() && url.query().is_none() && url.fragment().is_none();
         let parsed = object_store::ObjectStoreScheme::parse(url).ok().filter(|_| is_bare);
         let Some((object_store::ObjectStoreScheme::AmazonS3, root)) = parsed else {
@@ -152,7 +154,7 @@ impl S3 {
         let client = builder.build().map_err(|error| explain(&error, false))?;
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
-        Ok(S3 { client, root, runtime, asks_machine })
+        Ok(S3 { client, root, runtime, asks_machine, keys })
     }
 
     /// Waits for one step of a request, in which `bytes` may travel unseen.
@@ -204,7 +206,10 @@ fn explain(error: &object_store::Error, asks_machine: bool) -> String {
             "the server refuses the signature: check AWS_SECRET_ACCESS_KEY and AWS_REGION",
         ),
         ("NoSuchBucket", "the bucket does not exist: create it first"),
-        ("AccessDenied", "access is denied: the keys must be allowed to list, get and put objects"),
+        (
+            "AccessDenied",
+            "access is denied: the keys must be allowed to list, get and put objects, and for --archive-keep to delete them",
+        ),
         ("edirect", "the bucket is in another region: set AWS_REGION"),
         ("Connection refused", "cannot connect to the server: check AWS_ENDPOINT"),
     ];
@@ -256,6 +261,17 @@ impl Store for S3 {
             bytes.extend_from_slice(&chunk);
         }
         Ok(Some(bytes.freeze()))
+    }
+
+    fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError> {
+        match self.wait(0, self.client.delete(&self.path(folder, name)))? {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed(&error)),
+        }
+    }
+
+    fn keys(&self) -> &Keys {
+        &self.keys
     }
 
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError> {

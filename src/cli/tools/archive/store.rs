@@ -8,6 +8,7 @@ use packmaster_core::replica::SourceError;
 use reqwest::Url;
 
 use super::directory::Directory;
+use super::encoding::Keys;
 use super::s3::S3;
 use crate::tools::destination::check_local;
 
@@ -23,10 +24,16 @@ pub trait Store: Send + Sync {
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError>;
     /// Creates or replaces an object, durably and in one step.
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError>;
+
+    /// It is no error if the object is missing.
+    fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError>;
+
+    /// For the payloads of its objects.
+    fn keys(&self) -> &Keys;
 }
 
 /// Opens the place that a user has named. This checks the name and the settings, and sends no request.
-pub fn open(place: &str, writes: bool) -> Result<Arc<dyn Store>, SourceError> {
+pub fn open(place: &str, writes: bool, keys: Keys) -> Result<Arc<dyn Store>, SourceError> {
     let refused = |why: &dyn std::fmt::Display| SourceError::Refused(format!("{place}: {why}"));
     let url = Url::parse(place).ok().filter(|_| place.contains("://"));
     let path = match &url {
@@ -34,7 +41,7 @@ pub fn open(place: &str, writes: bool) -> Result<Arc<dyn Store>, SourceError> {
             url.to_file_path().map_err(|()| refused(&"write a local directory as file:///PATH"))?
         }
         Some(url) if matches!(url.scheme(), "s3" | "s3a" | "https") => {
-            return Ok(Arc::new(S3::open(url).map_err(|why| refused(&why))?));
+            return Ok(Arc::new(S3::open(url, keys).map_err(|why| refused(&why))?));
         }
         None if place.to_ascii_lowercase().starts_with("s3:") => {
             return Err(refused(&"write a place in S3 as s3://BUCKET/PREFIX, with two slashes"));
@@ -46,7 +53,7 @@ pub fn open(place: &str, writes: bool) -> Result<Arc<dyn Store>, SourceError> {
         _ => return Err(refused(&"an archive is a directory or s3://BUCKET/PREFIX")),
     };
     check_directory(&path, writes).map_err(|why| SourceError::Refused(why.to_string()))?;
-    Ok(Arc::new(Directory::new(path, writes)))
+    Ok(Arc::new(Directory::new(path, writes, keys)))
 }
 
 fn check_directory(path: &Path, writes: bool) -> anyhow::Result<()> {

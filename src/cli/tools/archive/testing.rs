@@ -17,6 +17,7 @@ use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
 use packmaster_server::system::lock;
 use sha1::{Digest, Sha1};
 
+use super::encoding::Keys;
 use super::reader::{Reader, RestoreError, Wish, restore};
 use super::store::Store;
 use super::writer::{Current, Update, WriteError, Writer, Written};
@@ -35,6 +36,7 @@ pub struct MemStore {
     /// What happens after this many more writes.
     event: Mutex<Option<(usize, Event)>>,
     pub listings: Mutex<usize>,
+    keys: Keys,
 }
 
 pub enum Event {
@@ -52,6 +54,15 @@ impl MemStore {
 
     pub fn copy(&self) -> Arc<MemStore> {
         Arc::new(MemStore { objects: Mutex::new(self.objects().clone()), ..MemStore::default() })
+    }
+
+    /// A copy for somebody with these keys.
+    pub fn with_keys(&self, keys: Keys) -> Arc<MemStore> {
+        Arc::new(MemStore {
+            objects: Mutex::new(self.objects().clone()),
+            keys,
+            ..MemStore::default()
+        })
     }
 
     pub fn plan(&self, event: Option<(usize, Event)>) {
@@ -94,6 +105,15 @@ impl Store for MemStore {
 
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>> {
         Ok(self.objects().get(&(folder.to_owned(), name.to_owned())).cloned())
+    }
+
+    fn remove(&self, folder: &str, name: &str) -> Result<()> {
+        self.objects().remove(&(folder.to_owned(), name.to_owned()));
+        Ok(())
+    }
+
+    fn keys(&self) -> &Keys {
+        &self.keys
     }
 
     fn put(&self, folder: &str, name: &str, mut bytes: Bytes) -> Result<()> {

@@ -9,8 +9,10 @@ use packmaster_core::types::{Chain, Seq};
 use sha1::{Digest, Sha1};
 
 use super::command::inspect;
+use super::encoding::Keys;
 use super::names::{FolderName, HEAD, Piece};
 use super::object::encode;
+use super::prune::prune;
 use super::reader::{RestoreError, Wish};
 use super::store::Store;
 use super::testing::{Database, Event, Flavor, MemStore, Standby, value_in};
@@ -294,11 +296,10 @@ fn later_formats_are_refused() {
     let site = Site::new(Flavor::Cluster, 2);
     let (folder, _) = site.keys().remove(0);
     let head = site.store.objects()[&(folder.clone(), HEAD.to_owned())].clone();
-    let text =
-        String::from_utf8_lossy(&head[..head.len() - Chain::LEN]).replace("identity", "zstd");
+    let text = String::from_utf8_lossy(&head[..head.len() - Chain::LEN]).replace("identity", "xz");
     let packed = [text.as_bytes(), &Sha1::digest(&text)].concat();
     site.store.objects().insert((folder, HEAD.to_owned()), packed.into());
-    assert!(site.value(None).unwrap_err().contains("encoding zstd"));
+    assert!(site.value(None).unwrap_err().contains("encoding xz"));
     site.store.objects().insert(("v3-t0001-other".to_owned(), "object".to_owned()), Bytes::new());
     assert!(site.value(None).unwrap_err().contains("format 3"));
     assert!(site.other_writer(&site.database, true).is_err());
@@ -315,8 +316,128 @@ fn the_example_of_the_format_document_is_what_is_written() {
     let header =
         document.split("    packmaster archive 2\n").nth(1).unwrap().split("\n\n").next().unwrap();
     let header: serde_json::Value = serde_json::from_str(header).unwrap();
-    let (fields, _) = super::object::get::<serde_json::Value>(&*site.store, &folder, HEAD).unwrap();
-    let written = encode(&folder, HEAD, &fields, &[]);
+    let fields = super::object::get::<serde_json::Value>(&*site.store, &folder, HEAD).unwrap();
+    let written = encode(&folder, HEAD, &fields);
     let written = written.split(|byte| *byte == b'\n').nth(1).unwrap();
     assert_eq!(serde_json::from_slice::<serde_json::Value>(written).unwrap(), header);
+}
+
+impl Site {
+    fn prune(&self, since_us: u64) -> Result<usize, String> {
+        let store: Arc<dyn Store> = self.store.clone();
+        prune(&store, since_us)
+            .map(|removed| removed.map_or(0, |(folders, _)| folders))
+            .map_err(|error| error.to_string())
+    }
+
+    /// Each file has three commits after its cut.
+    fn pack_and_commit(&mut self, packs: usize) {
+        for _ in 0..packs {
+            self.database.pack(0);
+            (0..3).for_each(|_| self.commit_and_archive());
+        }
+    }
+}
+
+#[test]
+fn pruning_keeps_every_later_moment_through_packs_and_a_rollback() {
+    let mut site = Site::new(Flavor::Cluster, 3);
+    site.pack_and_commit(1);
+    let earlier = site.database.clone();
+    site.pack_and_commit(2);
+    site.now_us += 10;
+    site.database.roll_back(&earlier, true, site.now_us);
+    site.standby.restart(true);
+    site.commit_and_archive();
+    site.pack_and_commit(2);
+    let (whole, end_us) = (site.store.copy(), site.now_us);
+    let states = Vec::from_iter(
+        (0..=end_us).step_by(5).map(|at| (at, site.value(Some(Moment::Time(at))).ok())),
+    );
+    let mut removed = Vec::new();
+    for since_us in (0..end_us + 20).step_by(5) {
+        site.store = whole.copy();
+        removed.push(site.prune(since_us).unwrap());
+        for (at, state) in states.iter().filter(|(at, _)| *at >= since_us) {
+            assert_eq!(
+                site.value(Some(Moment::Time(*at))).ok(),
+                *state,
+                "{at} after pruning up to {since_us}"
+            );
+        }
+        assert_eq!(site.value(None), Ok(end_us));
+        assert!(inspect(&(site.store.clone() as Arc<dyn Store>), true).unwrap().is_sound());
+    }
+    assert!(removed.is_sorted() && removed[0] == 0 && removed.last() == Some(&6), "{removed:?}");
+}
+
+#[test]
+fn nothing_is_pruned_while_what_would_stay_is_damaged() {
+    let mut site = Site::new(Flavor::Cluster, 3);
+    site.pack_and_commit(1);
+    let (keys, whole) = (site.keys(), site.store.copy());
+    for key in keys.iter().filter(|(folder, _)| *folder == keys.last().unwrap().0) {
+        site.store = whole.copy();
+        site.store.flip(key, 300);
+        assert_ne!(site.prune(u64::MAX), Ok(1), "{key:?}");
+        assert_eq!(site.keys(), keys);
+    }
+}
+
+#[test]
+fn an_encrypted_archive_is_written_and_checked_without_its_secret() {
+    let [secret, other] = [(); 2].map(|()| age::pq::Identity::generate());
+    let read = |key: &age::pq::Identity| {
+        super::encoding::identity(age::secrecy::ExposeSecret::expose_secret(&key.to_string()))
+            .unwrap()
+    };
+    let public = || Keys {
+        recipients: vec![super::recipient(&secret.to_public().to_string()).unwrap()],
+        ..Keys::default()
+    };
+    let mut site = Site::new(Flavor::Cluster, 0);
+    site.store = site.store.with_keys(public());
+    site.standby = Standby::new(&site.store, 256);
+    (0..3).for_each(|_| site.commit_and_archive());
+    site.pack_and_commit(1);
+    site.other_writer(&site.database, false).unwrap();
+    assert_eq!(site.prune(u64::MAX), Ok(1));
+    let written = site.store.clone();
+    let is_sound =
+        |store: Arc<MemStore>| inspect(&(store as Arc<dyn Store>), true).unwrap().is_sound();
+    assert!(is_sound(written.copy()));
+    for key in site.keys() {
+        let damaged = written.copy();
+        let object = written.objects()[&key].clone();
+        assert!(
+            Piece::parse(&key.1).is_none()
+                || object.windows(22).any(|bytes| bytes == b"age-encryption.org/v1\n")
+        );
+        damaged.flip(&key, (object.len() - 25) * 8);
+        assert!(!is_sound(damaged), "{key:?}");
+    }
+
+    site.store = written.copy();
+    assert!(site.value(None).unwrap_err().contains("--identity FILE"));
+    site.commit();
+    assert!(
+        site.other_writer(&site.database, true)
+            .unwrap_err()
+            .to_string()
+            .contains("--archive-recipient")
+    );
+    site.store = written.with_keys(Keys { identities: vec![read(&other)], ..Keys::default() });
+    assert!(site.value(None).unwrap_err().contains("another key"));
+    site.store = written
+        .with_keys(Keys { identities: vec![read(&other), read(&secret)], ..Keys::default() });
+    assert_eq!(site.value(None), Ok(site.now_us - 10));
+}
+
+#[test]
+fn pieces_are_compressed() {
+    let mut site = Site::new(Flavor::File, 0);
+    site.database.commit(10, 100_000);
+    site.standby.run(&site.database.source(1), 10).unwrap();
+    assert!(site.store.objects().values().map(Bytes::len).sum::<usize>() < 2000);
+    assert_eq!(site.value(None), Ok(10));
 }

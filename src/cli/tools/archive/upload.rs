@@ -133,7 +133,7 @@ impl Upload<'_> {
             return Err(ReplicaError::Refused(why));
         }
         let name = piece.to_string();
-        let object = object::encode(self.folder, &name, summary, &bytes);
+        let object = object::encode_piece(self.store, self.folder, &name, summary, &bytes)?;
         drop(bytes);
         object::put(self.store, self.folder, &name, object)?;
         Ok(piece.len())

@@ -1,7 +1,7 @@
 //! Brings an archive up to date with a replica's file.
 //!
 //! Writers need no lock. Pieces are named by their content, so two writers of one history at worst store some bytes
-//! twice. Nothing is ever removed, and only a folder's head is replaced.
+//! twice. A writer removes nothing, and only a folder's head is replaced.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -129,6 +129,19 @@ impl Writer {
         self.archived.as_ref().map(|(copy, folder, piece)| (*copy, format!("{folder}/{piece}")))
     }
 
+    /// Removes what no restore of a moment from `since_us` on needs.
+    pub fn prune(&mut self, since_us: u64) -> Result<(), ReplicaError> {
+        let removed = super::prune::prune(&self.store, since_us)?;
+        if let Some((folders, first)) = removed {
+            self.survey = None;
+            self.remarks.push(format!(
+                "removed old folders: {folders}; it now begins with {}",
+                words::point(first)
+            ));
+        }
+        Ok(())
+    }
+
     /// Sentences for people about what updates have found.
     pub fn take_remarks(&mut self) -> Vec<String> {
         std::mem::take(&mut self.remarks)
@@ -194,6 +207,10 @@ impl Writer {
             file.compared = if is_there { piece.to } else { 0 };
         }
         let summary = newest.furthest().1;
+        if summary.encrypted && !self.store.keys().encrypts() {
+            let why = "it is encrypted, and nothing is added in the clear: give its public key with --archive-recipient";
+            return Err(SourceError::Refused(why.to_owned()).into());
+        }
         let origins = held.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
         let is_other_cluster = origins.as_ref().is_some_and(|(ours, theirs)| ours != theirs);
         let is_rolled_back = origins.is_some_and(|(ours, theirs)| ours == theirs)
@@ -290,7 +307,7 @@ impl Writer {
     ) -> Result<Written, WriteError> {
         let folder = survey.folders.last_mut().expect("the file continues this folder");
         let fault = folder.fault();
-        let summary = summary_after(folder.summary(), folder.furthest().1, update);
+        let summary = self.summary_after(folder.summary(), folder.furthest().1, update);
         let last = folder.row().last().copied();
         let plan = upload::plan(&update.held, last, summary.clone(), self.piece_bytes, u64::MAX)?;
         let said_us = folder.summary().current_us.unwrap_or(0);
@@ -331,7 +348,7 @@ impl Writer {
         let is_rollback = before.is_some_and(|before| before.name.timeline != name.timeline);
         let earlier = before.map(|before| before.furthest().1.clone()).unwrap_or_default();
         let inherited = if is_rollback { Summary::default() } else { earlier.clone() };
-        let summary = summary_after(&Summary::default(), &inherited, update);
+        let summary = self.summary_after(&Summary::default(), &inherited, update);
         let last_us = earlier.last().map_or(0, |last| last.time_us);
         let plan = upload::plan(&update.held, None, summary, self.piece_bytes, last_us)?;
         let begun = survey.unfinished.iter().position(|folder| folder.name == name);
@@ -381,12 +398,23 @@ impl Writer {
             .run(&update.held, pieces)
     }
 
+    /// The summary from which an upload starts: the position of `position`, and the database of the update or of `known`.
+    fn summary_after(&self, position: &Summary, known: &Summary, update: &Update) -> Summary {
+        Summary {
+            origin: update.held.origin.map(|origin| origin.to_string()).or(known.origin.clone()),
+            cluster: update.cluster.clone().or(known.cluster.clone()),
+            current_us: Some(update.current.map_or(0, |current| current.wall_us)),
+            encrypted: self.store.keys().encrypts(),
+            ..position.clone()
+        }
+    }
+
     /// Does not replace the head of a writer that has come further.
     fn put_head(&self, folder: &Folder, last: &Piece, summary: &Summary) -> Result<Head> {
         let head = Head { piece: last.to_string(), summary: summary.clone() };
         let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.piece));
         if there.is_none_or(|there| there.to <= last.to) {
-            let object = object::encode(&folder.name, HEAD, &head, &[]);
+            let object = object::encode(&folder.name, HEAD, &head);
             object::put(&*self.store, &folder.name, HEAD, object)?;
         }
         Ok(head)
@@ -398,7 +426,7 @@ impl Writer {
             && !before.lists_next
         {
             let next = Next { folder: newest.name.to_string(), since_us };
-            let object = object::encode(&before.name, NEXT, &next, &[]);
+            let object = object::encode(&before.name, NEXT, &next);
             object::put(&*self.store, &before.name, NEXT, object)?;
             before.lists_next = true;
         }
@@ -429,16 +457,6 @@ fn look_at_head(survey: &mut Survey) -> Result<bool> {
             Ok(true)
         }
         _ => Ok(false),
-    }
-}
-
-/// The summary from which an upload starts: the position of `position`, and the database of the update or of `known`.
-fn summary_after(position: &Summary, known: &Summary, update: &Update) -> Summary {
-    Summary {
-        origin: update.held.origin.map(|origin| origin.to_string()).or(known.origin.clone()),
-        cluster: update.cluster.clone().or(known.cluster.clone()),
-        current_us: Some(update.current.map_or(0, |current| current.wall_us)),
-        ..position.clone()
     }
 }
 

@@ -8,16 +8,17 @@ use std::time::{Duration, Instant};
 use indicatif::HumanBytes;
 use packmaster_core::replica::{Provenance, Replica, ReplicaError};
 use packmaster_server::errln;
-use packmaster_server::system::lock;
+use packmaster_server::system::{lock, wall_us};
 
 use super::Failure;
 use super::lag::Lag;
 use super::waiting::{Call, Next, Waiting};
-use crate::tools::archive::{self, Current, Update, WriteError, Writer, Written};
+use crate::tools::archive::{self, Current, Keys, Update, WriteError, Writer, Written};
 use crate::tools::command_with;
 
 /// While nobody commits, the archive is told this often that it is still current.
 const IDLE_EVERY: Duration = Duration::from_secs(60);
+const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 /// A failed update is repeated after this time at most.
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
 /// Within this time, a follower has asked its source again.
@@ -36,6 +37,9 @@ pub struct Archiver {
     handover: Handover,
     /// Bytes added since `take_added`.
     added: u64,
+    /// How far back restores must reach; None: nothing is removed.
+    pub keep: Option<Duration>,
+    pruned: Option<Instant>,
 }
 
 /// The replica's side.
@@ -74,15 +78,25 @@ impl Archiver {
     /// Checks the name of the archive and its settings, and sends no request.
     pub fn new(
         place: &str,
+        keys: Keys,
         replica: &Path,
         rebase: bool,
         verify_all: bool,
     ) -> anyhow::Result<Archiver> {
         let place = place.strip_prefix("archive:").unwrap_or(place);
-        let mut writer = Writer::new(archive::open(place, true)?);
+        let mut writer = Writer::new(archive::open(place, true, keys)?);
         writer.verifies_all = verify_all;
         let handover = Handover { waiting: Waiting::beside(replica)?, archived: Arc::default() };
-        Ok(Archiver { place: place.to_owned(), writer, rebase, accepted: None, handover, added: 0 })
+        Ok(Archiver {
+            place: place.to_owned(),
+            writer,
+            rebase,
+            accepted: None,
+            handover,
+            added: 0,
+            keep: None,
+            pruned: None,
+        })
     }
 
     pub fn handover(&self) -> Handover {
@@ -111,6 +125,9 @@ impl Archiver {
                     let rebase = self.rebase && self.accepted != copy;
                     let has_it = self.write(&Update { rebase, ..update }, idle)?;
                     self.accepted = if has_it { copy } else { self.accepted };
+                    if has_it {
+                        self.prune_if_due();
+                    }
                     return Ok(Some(has_it));
                 }
             }
@@ -126,6 +143,20 @@ impl Archiver {
         let Written::Added(bytes) = written? else { return Ok(false) };
         self.added += bytes;
         Ok(true)
+    }
+
+    /// A failure costs only space, and is reported.
+    fn prune_if_due(&mut self) {
+        let is_due =
+            |keep: &Duration| self.pruned.is_none_or(|at| at.elapsed() >= PRUNE_EVERY.min(*keep));
+        let Some(keep) = self.keep.filter(is_due) else { return };
+        self.pruned = Some(Instant::now());
+        if let Err(error) = self.writer.prune(wall_us().saturating_sub(keep.as_micros() as u64)) {
+            errln!("{}: old folders are not removed: {error}", self.place);
+        }
+        for remark in self.writer.take_remarks() {
+            errln!("{}: {remark}", self.place);
+        }
     }
 
     /// Reports the bytes that were added since the last time.

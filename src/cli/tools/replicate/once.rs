@@ -108,8 +108,7 @@ fn advice(args: &Args, place: &str, whole: Option<&Whole>) -> String {
             "Nothing was restored. To see what can be:\nnext: packmaster archive list {place}"
         );
     };
-    let seq = whole.last.map(|last| format!(" --at-seq {}", last.seq));
-    let mut flags = format!("--up-to {}{}", whole.up_to, seq.unwrap_or_default());
+    let mut flags = whole.options();
     let mut replaced = vec!["--at-seq", "--at-time", "--up-to", "--archive"];
     if args.dest.exists() {
         flags += &format!(" -d {}", quoted(&format!("{}.whole", args.dest.display())));

@@ -16,6 +16,7 @@ use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::node::datadir::prepare::check_import;
 use packmaster_server::outln;
 
+use super::restore::Restore;
 use super::{claim, exit, refuse_if_left, word, write_node};
 use crate::client::here;
 use crate::tools::place;
@@ -23,11 +24,12 @@ use crate::tools::shelf::{past, serve, verify};
 
 #[derive(Debug, clap::Args)]
 #[command(
-    mut_arg("file", |file| file.required(false).required_unless_present("stop")),
+    mut_arg("file", |file| file.required(false).required_unless_present_any(["stop", "restore"])),
     after_help = "\
 The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` writes a \
 current one. The same command starts the node again, and Ctrl-C stops it.
-Example: packmaster serve --file site.durus --port 2972"
+Examples: packmaster serve --file site.durus --port 2972
+          packmaster serve --restore s3://bucket/site --at-time 2h"
 )]
 pub struct Args {
     #[command(flatten)]
@@ -47,14 +49,17 @@ pub struct Args {
     /// Only durus.file_storage.FileStorage is served
     #[arg(long, value_name = "CLASS")]
     storage_class: Option<String>,
+    #[command(flatten)]
+    restore: Restore,
 }
 
-pub fn run(args: &Args) -> ExitCode {
+pub fn run(mut args: Args) -> ExitCode {
+    args.single.file = args.single.file.or_else(|| args.restore.default_file());
     exit(
         "serve",
         match args.single.file.as_deref() {
             Some(file) if args.readonly => serve_read_only(&args.single, file),
-            Some(file) if !args.stop => start(args, file),
+            Some(file) if !args.stop => start(&args, file),
             _ => stop(&args.single),
         },
     )
@@ -72,9 +77,14 @@ fn start(args: &Args, file: &Path) -> Result<()> {
         );
     }
     ensure!(!file.is_dir(), "{} is a directory: name a Durus file", file.display());
+    let home = Home::new(&single::raw(&args.single)?.data)?;
+    if home.configuration().exists() || home.path().join(CURRENT).symlink_metadata().is_ok() {
+        args.restore.refuse_again(home.path(), file)?;
+    }
+    args.restore.write(file)?;
     let (mut given, file) = (single::raw(&args.single)?, std::path::absolute(file)?);
     given.cluster = given.cluster.trim_start_matches(['.', '-']).to_owned();
-    let (home, config) = (Home::new(&given.data)?, given.clone().check()?);
+    let config = given.clone().check()?;
     ensure!(
         home.path() != file,
         "the directory of the node needs another name than the file: give one with --data"

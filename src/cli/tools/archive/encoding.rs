@@ -1,0 +1,163 @@
+//! Compresses the payloads of objects with zstd, and encrypts them with age.
+
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use age::{pq, x25519};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use packmaster_core::admin::shell::printable;
+use packmaster_core::replica::SourceError;
+
+use super::object::ObjectError;
+
+pub const AS_IT_IS: &str = "identity";
+pub const NEEDS_IDENTITY: &str =
+    "it is encrypted: name the file with its secret key, with --identity FILE";
+const COMPRESSED: &str = "zstd";
+const ENCRYPTED: &str = "zstd+age";
+/// The fastest of the ordinary levels, since a writer may share its processors with a node.
+const LEVEL: i32 = 1;
+const IDENTITY_BEGINS: &str = "AGE-SECRET-KEY-";
+const IDENTITY_FILE_BYTES_MAX: u64 = 1 << 20;
+
+type Recipient = Box<dyn age::Recipient + Send + Sync>;
+type Identity = Box<dyn age::Identity + Send + Sync>;
+
+/// To whom objects are encrypted, and with what they are decrypted. Either may be missing.
+#[derive(Default)]
+pub struct Keys {
+    pub recipients: Vec<Recipient>,
+    pub identities: Vec<Identity>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct IdentityOption {
+    /// The file with the secret key of an encrypted archive, as age-keygen writes it
+    #[arg(long, value_name = "FILE")]
+    pub identity: Option<PathBuf>,
+}
+
+/// Reads a public key. No error quotes it, since it may be a secret one.
+pub fn recipient(text: &str) -> Result<Recipient> {
+    let text = text.trim().trim_start_matches("# public key:").trim();
+    if text.to_ascii_uppercase().contains(IDENTITY_BEGINS) {
+        bail!(
+            "this is a secret key, which no writer needs: give the public one, which `age-keygen -y FILE` prints"
+        );
+    }
+    #[expect(deprecated, reason = "age-keygen makes these unless it is told otherwise")]
+    let classic = text.parse::<x25519::Recipient>().map(|key| Box::new(key) as Recipient);
+    classic
+        .or_else(|_| text.parse::<pq::Recipient>().map(|key| Box::new(key) as Recipient))
+        .map_err(|_| anyhow!("this is no public key as age-keygen prints it: it begins with age1, and must be complete"))
+}
+
+pub(super) fn identity(text: &str) -> Result<Identity> {
+    let classic = text.parse::<x25519::Identity>().map(|key| Box::new(key) as Identity);
+    classic
+        .or_else(|_| text.parse::<pq::Identity>().map(|key| Box::new(key) as Identity))
+        .map_err(|_| anyhow!("its key is incomplete or mistyped"))
+}
+
+impl IdentityOption {
+    pub fn keys(&self) -> Result<Keys> {
+        let Some(file) = &self.identity else { return Ok(Keys::default()) };
+        ensure!(
+            !file.to_string_lossy().contains(IDENTITY_BEGINS),
+            "--identity takes the name of a file, not the key itself"
+        );
+        Ok(Keys {
+            identities: identities(file)
+                .with_context(|| format!("cannot use {}", file.display()))?,
+            ..Keys::default()
+        })
+    }
+}
+
+fn identities(file: &Path) -> Result<Vec<Identity>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(file)?.take(IDENTITY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    // So it may be in UTF-16 as well.
+    bytes.retain(|byte| *byte != 0);
+    let text = String::from_utf8_lossy(&bytes);
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
+    let keys = words.filter(|word| word.starts_with(IDENTITY_BEGINS)).map(identity);
+    let keys = keys.collect::<Result<Vec<_>>>()?;
+    ensure!(
+        !keys.is_empty(),
+        "it has no line that begins with {IDENTITY_BEGINS}. If it has a passphrase: --identity <(age -d FILE)"
+    );
+    Ok(keys)
+}
+
+impl Keys {
+    pub fn encrypts(&self) -> bool {
+        !self.recipients.is_empty()
+    }
+
+    /// Returns the name of the encoding as well.
+    pub(super) fn encode(&self, bytes: &[u8]) -> io::Result<(&'static str, Vec<u8>)> {
+        let compressed = zstd::bulk::compress(bytes, LEVEL)?;
+        if !self.encrypts() {
+            return Ok((COMPRESSED, compressed));
+        }
+        let recipients =
+            self.recipients.iter().map(|recipient| &**recipient as &dyn age::Recipient);
+        let mut out = age::Encryptor::with_recipients(recipients)
+            .map_err(io::Error::other)?
+            .wrap_output(Vec::new())?;
+        out.write_all(&compressed)?;
+        Ok((ENCRYPTED, out.finish()?))
+    }
+
+    /// None if it is encrypted, and there is no identity. `len` is what the result must have. `name` is for errors.
+    pub(super) fn decode(
+        &self,
+        name: &str,
+        encoding: &str,
+        payload: Bytes,
+        len: usize,
+    ) -> Result<Option<Bytes>, ObjectError> {
+        let compressed = match encoding {
+            AS_IT_IS => return Ok(Some(payload)),
+            COMPRESSED => payload,
+            ENCRYPTED if self.identities.is_empty() => return Ok(None),
+            ENCRYPTED => self.decrypt(name, &payload)?.into(),
+            _ => return Err(unknown(name, encoding)),
+        };
+        let bytes = zstd::bulk::decompress(&compressed, len);
+        Ok(Some(
+            bytes
+                .map_err(|error| {
+                    ObjectError::Damaged(format!("it cannot be decompressed ({error})"))
+                })?
+                .into(),
+        ))
+    }
+
+    fn decrypt(&self, name: &str, payload: &[u8]) -> Result<Vec<u8>, ObjectError> {
+        let damaged = || ObjectError::Damaged("it cannot be decrypted".to_owned());
+        let identities = self.identities.iter().map(|identity| &**identity as &dyn age::Identity);
+        let mut reader = age::Decryptor::new_buffered(payload).and_then(|object| object.decrypt(identities)).map_err(|error| match error {
+            age::DecryptError::NoMatchingKeys => SourceError::Refused(format!(
+                "{name} is encrypted to another key than that of --identity. If the key was changed, put both into the file")).into(),
+            _ => damaged(),
+        })?;
+        let mut bytes = Vec::new();
+        reader.read_to_end(&mut bytes).map_err(|_| damaged())?;
+        Ok(bytes)
+    }
+}
+
+pub(super) fn is_known(encoding: &str) -> bool {
+    [AS_IT_IS, COMPRESSED, ENCRYPTED].contains(&encoding)
+}
+
+pub(super) fn unknown(name: &str, encoding: &str) -> ObjectError {
+    SourceError::Refused(format!(
+        "{name} has the encoding {}, which needs a later version of packmaster",
+        printable(encoding)
+    ))
+    .into()
+}

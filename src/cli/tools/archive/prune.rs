@@ -1,0 +1,86 @@
+//! Removes the oldest folders of an archive, as far as no restore of a recent moment needs them.
+//!
+//! The newest folder always stays. Nothing is removed unless the folder that then comes first has been read and found whole,
+//! and no later one lacks an object.
+
+use std::sync::Arc;
+
+use packmaster_core::replica::{ReplicaError, SourceError};
+
+use super::choice::whole_part;
+use super::folder::Folder;
+use super::names::{HEAD, NEXT};
+use super::object::Point;
+use super::store::Store;
+use super::survey::Survey;
+
+/// Keeps all moments from `since_us` on. Returns how many folders were removed, if any, and the first state that is left.
+pub fn prune(
+    store: &Arc<dyn Store>,
+    since_us: u64,
+) -> Result<Option<(usize, Point)>, ReplicaError> {
+    let mut survey = Survey::of(store)?;
+    if survey.doubt.is_some() || survey.tie().is_some() {
+        return Ok(None);
+    }
+    let Some((kept, first)) = first_needed(&mut survey.folders, since_us)? else { return Ok(None) };
+    let (older, needed) = survey.folders.split_at_mut(kept);
+    let abandoned = survey.unfinished.iter().filter(|folder| folder.name < needed[0].name);
+    let needless = Vec::from_iter(abandoned.chain(older.iter()));
+    if needless.is_empty() {
+        return Ok(None);
+    }
+    needed[0].check_row()?;
+    if let Some(fault) = needed.iter().find_map(Folder::fault) {
+        return Err(SourceError::Refused(fault).into());
+    }
+    needless.iter().try_for_each(|folder| remove(&**store, folder))?;
+    Ok(Some((needless.len(), first)))
+}
+
+/// The index of the newest folder that has the state at that moment, and its first transaction.
+fn first_needed(
+    folders: &mut [Folder],
+    since_us: u64,
+) -> Result<Option<(usize, Point)>, SourceError> {
+    for nth in (0..folders.len()).rev() {
+        folders[nth].examine()?;
+        let first = whole_part(&folders[nth]).and(folders[nth].summary().first);
+        let Some(first) = first.filter(|first| (1..=since_us).contains(&first.time_us)) else {
+            continue;
+        };
+        // After a rollback, a file has transactions from before it. But until then, the earlier timeline was in effect.
+        let timeline = folders[nth].name.timeline;
+        let Some(before) =
+            folders[..nth].iter_mut().rfind(|folder| folder.name.timeline != timeline)
+        else {
+            return Ok(Some((nth, first)));
+        };
+        before.examine()?;
+        let summary = before.furthest().1;
+        let last_us = summary.last().map(|last| last.time_us).max(summary.current_us);
+        if before
+            .read_next()?
+            .ok()
+            .and_then(|next| next.since_us)
+            .max(last_us)
+            .is_none_or(|ended_us| ended_us <= since_us)
+        {
+            return Ok(Some((nth, first)));
+        }
+    }
+    Ok(None)
+}
+
+/// Without its first three objects, the rest of a folder is an unfinished upload.
+fn remove(store: &dyn Store, folder: &Folder) -> Result<(), SourceError> {
+    let pieces = folder.pieces.iter().map(ToString::to_string);
+    let mut names = Vec::from_iter([NEXT, HEAD].map(str::to_owned).into_iter().chain(pieces));
+    // The folder has forgotten those that it has found damaged.
+    store.list(Some(folder.name.as_str()), &mut |_, name| {
+        if super::names::Piece::parse(name).is_some_and(|piece| !folder.pieces.contains(&piece)) {
+            names.push(name.to_owned());
+        }
+    })?;
+    names.iter().try_for_each(|name| store.remove(folder.name.as_str(), name))
+}
