@@ -75,5 +75,6 @@ mod telemetry;
 mod ten_packs;
 mod terminal;
 mod truth;
+mod undo;
 mod upgrade;
 mod vanished_files;

@@ -21,6 +21,7 @@ use greeting::Greetings;
 pub(crate) use greeting::{NoGreeting, greet, hello};
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::{STARTING, Status};
+use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
@@ -244,6 +245,40 @@ impl Client {
             "no node could be reached ({told})\nCheck that a node is running, and give the peer addresses with --node \
                  HOST:PORT,... or in PACKMASTER_NODES."
         )))
+    }
+
+    /// A connection to the first node that serves clients, on which the protocol of Durus follows.
+    pub(crate) fn open_session(&self) -> Result<Stream, Failure> {
+        let serves = |node: &&String| {
+            self.status_of(node).is_ok_and(|status| {
+                status.own().is_some_and(|own| own.in_step && !own.is(NodeRole::Witness))
+            })
+        };
+        let Some(node) = self.nodes.iter().find(serves) else {
+            self.status()?;
+            return Err(refused(
+                "none of these nodes has data and is in step: see `packmaster ctl status`",
+            ));
+        };
+        let lost = |why: &dyn std::fmt::Display| Failure::Unreachable(format!("{node}: {why}"));
+        let (mut stream, _) = greet(node, Instant::now() + self.timeout, &self.credentials)
+            .map_err(
+                |(NoGreeting::Unreachable(why)
+                 | NoGreeting::Failed(why)
+                 | NoGreeting::TurnedAway(why))| lost(&why),
+            )?;
+        let request = AdminRequest {
+            id: 1,
+            asked_by: self.asked_by.clone(),
+            verb: Some(Verb::OpenSession(admin::OpenSession {})),
+        };
+        stream.set_read_timeout(self.timeout).map_err(|error| lost(&error))?;
+        accepted(
+            send(&mut stream, &request)
+                .and_then(|()| receive(&mut stream))
+                .map_err(|error| lost(&error))?,
+        )?;
+        Ok(stream)
     }
 
     /// In the given order.

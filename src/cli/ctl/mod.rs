@@ -27,6 +27,7 @@ mod schedule;
 mod status;
 mod support;
 mod top;
+mod undo;
 mod upgrade;
 mod verify;
 mod watch;
@@ -124,6 +125,8 @@ enum Verb {
     Backup(backup::Args),
     /// Serve the database of an earlier moment, read-only
     At(backup::AtArgs),
+    /// Take back one transaction by a new one
+    Undo(undo::Args),
     /// List, show or export data that nodes have cut off or replaced, and kept
     #[command(subcommand, after_help = "Example: packmaster ctl orphans list")]
     Orphans(orphans::Verb),
@@ -191,6 +194,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Support(args) => support::run(&client, &args),
         Verb::Backup(args) => backup::run(&client, &args, output),
         Verb::At(args) => backup::at(&client, &args),
+        Verb::Undo(args) => undo::run(&client, &args),
         Verb::Orphans(verb) => orphans::run(&client, &verb),
         Verb::Member(verb) => member::run(&client, &verb, options.tls.directory()),
         Verb::Invite(args) => invite::run(&client, &args),

@@ -301,6 +301,7 @@ impl Outlets {
             stop,
             &log,
         );
+        gateway.set_durus(durus_port.clone());
         let proxies = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
         for (bound, rules) in durus {
             tasks.spawn(durus_listener::accept(

@@ -36,6 +36,7 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
             (Role::Operator, "copying the database")
         }
         Verb::Enrol(_) => (Role::Admin, "invite and authority"),
+        Verb::OpenSession(_) => (Role::Admin, "undo"),
         Verb::ReplaceDisk(_) => (Role::Admin, "member replace"),
         Verb::NoteHook(_) => (Role::Admin, "writing to the history"),
         Verb::AddMember(_) => (Role::Admin, "member add"),

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::enrolment::{Enrolment, answer_administrator};
 use crate::node::clients::client_names::ClientNames;
+use crate::node::clients::connections::DurusPort;
 use crate::node::datadir::salvage::Desk;
 use crate::runtime::reactor::InputSender;
 use crate::system::lock;
@@ -29,6 +30,7 @@ struct Inner {
     monitor: OnceLock<Arc<Monitor>>,
     salvage: OnceLock<Arc<Desk>>,
     enrolment: OnceLock<Arc<Enrolment>>,
+    durus: OnceLock<Arc<DurusPort>>,
     next: AtomicU64,
     names: ClientNames,
     waiting: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
@@ -48,12 +50,13 @@ impl Drop for Waiting {
 
 impl AdminGateway {
     pub fn new(to_core: InputSender) -> AdminGateway {
-        let (monitor, salvage, enrolment, names, waiting) = Default::default();
+        let (monitor, salvage, enrolment, durus, names, waiting) = Default::default();
         AdminGateway(Arc::new(Inner {
             to_core,
             monitor,
             salvage,
             enrolment,
+            durus,
             names,
             next: AtomicU64::new(1),
             waiting,
@@ -73,6 +76,15 @@ impl AdminGateway {
     /// From now on, `enrolment` answers orders about invitations.
     pub(in crate::node) fn set_enrolment(&self, enrolment: Arc<Enrolment>) {
         self.0.enrolment.get_or_init(|| enrolment);
+    }
+
+    /// From now on, administrators can open sessions there.
+    pub(in crate::node) fn set_durus(&self, port: Arc<DurusPort>) {
+        self.0.durus.get_or_init(|| port);
+    }
+
+    pub(in crate::node) fn durus(&self) -> Option<Arc<DurusPort>> {
+        self.0.durus.get().cloned()
     }
 
     /// None for a node that was configured by hand.

@@ -15,7 +15,7 @@ use packmaster_core::durus::Access;
 use packmaster_core::node::Input;
 use packmaster_core::types::ConnId;
 use slog::{Logger, info, warn};
-use tokio::io::{AsyncWriteExt, copy, split};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
@@ -31,7 +31,7 @@ use crate::net::bind::{Accepted, Bound, Stream};
 use crate::net::sockets::StopSeen;
 use crate::net::strangers::{Place, Places};
 use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
-use crate::security::{Callers, PortTls, Socket};
+use crate::security::{Callers, PortTls};
 
 /// Unfinished handshakes of one listener. All clients of a failed node may arrive at once.
 pub const HANDSHAKES_MAX: usize = 1024;
@@ -249,8 +249,32 @@ impl Gate {
     }
 }
 
+/// Serves an administrator's connection as that of a client. It counts for no quota, since such connections are few.
+pub(in crate::node) async fn serve_administrator(
+    port: Arc<DurusPort>,
+    socket: impl AsyncRead + AsyncWrite,
+    from: String,
+) -> io::Result<()> {
+    let (inner, outer) = UnixStream::pair()?;
+    let inner = Stream::of(Accepted::Unix(inner))?;
+    // It tells the core of its end, also if this future is dropped.
+    tokio::spawn(async move {
+        clients::serve(
+            &port,
+            port.next_conn(),
+            inner,
+            Rules::default().access,
+            &from,
+            &"ctl".into(),
+        )
+        .await
+    });
+    relay(socket, outer).await;
+    Ok(())
+}
+
 /// Ends when the session has ended and its answers are sent. The session sees every error as the end of its connection.
-async fn relay(socket: Socket, mut session: UnixStream) {
+async fn relay(socket: impl AsyncRead + AsyncWrite, mut session: UnixStream) {
     let (mut from_client, mut to_client) = split(socket);
     let (mut from_session, mut to_session) = session.split();
     let commands = async {

@@ -41,6 +41,7 @@ use crate::net::strangers::{PLACES, Place, Places};
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::enrolment::Move;
+use crate::node::clients::durus_listener::serve_administrator;
 use crate::node::clients::limits::Quota;
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor;
@@ -577,6 +578,20 @@ pub(in crate::node) async fn answer_admin(
         request.asked_by = shown.asked_by(&request.asked_by);
         make_printable(&mut request);
         let reply = match shown.refuse(&request) {
+            None if let (Some(Verb::OpenSession(_)), Some(durus)) =
+                (&request.verb, port.gateway.durus()) =>
+            {
+                info!(port.log, "an administrator opens a session"; "asked_by" => &request.asked_by);
+                frame::send(
+                    frames.stream(),
+                    &AdminReply { id: request.id, ..AdminReply::default() },
+                )
+                .await
+                .map_err(FrameError::Io)?;
+                return Ok(serve_administrator(durus, frames.into_parts().0, request.asked_by)
+                    .await
+                    .map_err(FrameError::Io)?);
+            }
             None => port.gateway.ask(request).await,
             Some(message) => {
                 info!(port.log, "refused a request for lack of permission"; "asked_by" => request.asked_by, "why" => &message);

@@ -1,0 +1,105 @@
+//! `ctl undo`: takes back one transaction by a new one, which stores the earlier versions of its objects.
+//!
+//! `search` finds those versions in a node's files. The new transaction is that of an ordinary client (`session`), which
+//! has loaded the objects first. So a commit or a pack in between is a conflict, as for any client.
+
+mod search;
+mod session;
+
+use packmaster_core::admin::rfc3339;
+use packmaster_core::types::{Oid, Seq};
+use search::{Object, Undo};
+use serde_json::json;
+use session::{Loaded, Session};
+
+use super::Answer;
+use crate::client::{Client, Failure, refused};
+use crate::tools::error_text;
+
+/// Longer lists are counted.
+const SHOWN: usize = 20;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Its objects get the states that they had before it. Objects that it has created become garbage, unless later ones refer to them. \
+It is refused if one of its objects has been changed since, or if a pack has removed something that they would refer to. This reads \
+the whole data file, and needs the role admin.
+To find the number: packmaster shelf log DATA/current.durus --since 2h
+Examples: packmaster ctl undo 1234 --dry-run
+          packmaster ctl undo 1234")]
+pub struct Args {
+    /// The number of the transaction
+    seq: u64,
+    /// Show what would be taken back, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answer, Failure> {
+    // First, so that a lack of permission shows before the file is read.
+    drop(client.open_session()?);
+    let mut undo = search::search(client, Seq(seq)).map_err(|error| refused(error_text(&error)))?;
+    let unanswered =
+        |error| refused(format!("nothing was changed, since the node did not answer: {error}"));
+    let mut session = Session::begin(client.open_session()?).map_err(unanswered)?;
+    if undo.obstacles.is_empty() {
+        compare(&mut undo, &mut session).map_err(unanswered)?;
+    }
+    if !undo.obstacles.is_empty() {
+        return Err(refused(format!(
+            "seq {seq} cannot be taken back:{}",
+            listed(undo.obstacles.into_values())
+        )));
+    }
+    // What the session has loaded keeps its oid. Before that, a pack may have given one to another object.
+    if client.status()?.generation.is_none_or(|now| now.number != undo.generation) {
+        return Err(refused("nothing was changed, since a pack has ended meanwhile: repeat this"));
+    }
+    let records = Vec::from_iter(
+        undo.objects.iter().filter_map(|(oid, object)| Some((*oid, object.before.as_deref()?))),
+    );
+    if !dry_run {
+        session.commit(&records, |oid| undo.objects.contains_key(&oid))?;
+    }
+    let (time, done) = (rfc3339(undo.time_us), if dry_run { "would be" } else { "is" });
+    let line = |(oid, object): (&Oid, &Object)| {
+        format!(
+            "oid {oid}, {}: {}",
+            object.class(),
+            if object.before.is_some() { "as before" } else { "was new" }
+        )
+    };
+    let text = format!(
+        "seq {seq} of {} {done} taken back:{}",
+        time.as_deref().unwrap_or("an unknown time"),
+        listed(undo.objects.iter().map(line))
+    );
+    let objects = undo.objects.iter().map(|(oid, object)| json!({"oid": oid.0, "class": object.class(), "was_new": object.before.is_none()}));
+    let json = json!({"outcome": "done", "dry_run": dry_run, "seq": seq, "time": time, "objects": Vec::from_iter(objects)});
+    Ok(Answer { text, json, code: 0 })
+}
+
+/// Adds the obstacles that are newer than the files.
+fn compare(undo: &mut Undo, session: &mut Session) -> std::io::Result<()> {
+    for (oid, object) in &undo.objects {
+        let why = match session.load(*oid)? {
+            Loaded::Record(record) if record == object.after => continue,
+            Loaded::Missing => "was removed by a pack",
+            Loaded::Record(_) | Loaded::Changed => "has just been changed",
+        };
+        undo.obstacles.insert(*oid, format!("oid {oid}, {}, {why}", object.class()));
+    }
+    for (oid, from) in &undo.referred {
+        if session.load(*oid)? == Loaded::Missing {
+            undo.obstacles.insert(*oid, search::packed_away(*oid, *from));
+        }
+    }
+    Ok(())
+}
+
+fn listed(lines: impl ExactSizeIterator<Item = String>) -> String {
+    let more = lines.len().saturating_sub(SHOWN);
+    let mut text = String::from_iter(lines.take(SHOWN).map(|line| format!("\n  {line}")));
+    text.extend((more > 0).then(|| format!("\n  and {more} more")));
+    text
+}

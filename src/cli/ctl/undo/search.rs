@@ -1,0 +1,177 @@
+//! Reads a node's files for a transaction, the versions before it, and what has happened to its objects since.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use packmaster_core::replica::{Offered, Source, seal_of};
+use packmaster_core::shelf::{Found, Moment, Scan, refs};
+use packmaster_core::storage::view::{ReadOnly, View};
+use packmaster_core::storage::{DiskError, DiskFile};
+use packmaster_core::types::{Oid, Seq};
+use packmaster_server::system::{disk_error, lock};
+
+use crate::client::Client;
+use crate::tools::replicate::nodes::Nodes;
+use crate::tools::shelf::past::{class_of, objects};
+
+/// An object that the transaction has stored. Records begin with the oid.
+pub(super) struct Object {
+    /// None if it was new.
+    pub before: Option<Vec<u8>>,
+    pub after: Vec<u8>,
+}
+
+#[derive(Default)]
+pub(super) struct Undo {
+    pub time_us: u64,
+    /// Without new ones that a pack has removed since.
+    pub objects: BTreeMap<Oid, Object>,
+    /// What the earlier versions refer to, each with one of those.
+    pub referred: BTreeMap<Oid, Oid>,
+    /// Why it cannot be taken back.
+    pub obstacles: BTreeMap<Oid, String>,
+    /// Of the newest file.
+    pub generation: u64,
+}
+
+impl Object {
+    pub fn class(&self) -> String {
+        class_of(&self.after).unwrap_or_default()
+    }
+}
+
+pub(super) fn packed_away(oid: Oid, from: Oid) -> String {
+    format!("oid {oid}, to which oid {from} would refer, was removed by a pack")
+}
+
+/// A file of a node, up to the end that a majority has confirmed.
+struct Remote(Arc<Mutex<Nodes>>, Offered);
+
+impl View for Remote {
+    fn name(&self) -> &str {
+        &self.1.name
+    }
+
+    fn size(&self) -> Result<u64, DiskError> {
+        Ok(self.1.len)
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        let read = lock(&self.0).read(self.1.id, offset, buf, offset + buf.len() as u64);
+        read.map_err(|error| disk_error("read", self.name(), io::Error::other(error)))
+    }
+}
+
+pub(super) fn search(client: &Client, seq: Seq) -> Result<Undo> {
+    let (mut files, generation) = files_from(client, seq)?;
+    let first = files.pop().expect("a file has the transaction");
+    let mut undo = Undo { generation, ..Undo::default() };
+    let mut last = Seq(0);
+    Scan::up_to(first.clone(), first.len()?).skipping_base().finish(&mut |found| {
+        undo.note_changes(&found, seq);
+        if let Found::Chained { bytes, records, meta, .. } = found {
+            last = meta.seq;
+            if meta.seq == seq {
+                undo.time_us = meta.time_us;
+                undo.objects.extend(records.iter().map(|at| {
+                    (at.oid, Object { before: None, after: record_at(bytes, at.offset as usize) })
+                }));
+            }
+        }
+    })?;
+    ensure!(seq <= last, "there is no seq {seq} yet");
+    ensure!(
+        !undo.objects.is_empty(),
+        "seq {seq} has stored no object: it is the start of an epoch"
+    );
+    let mut earlier = objects(first, Some(Moment::Seq(Seq(seq.0 - 1))))?;
+    for (oid, object) in &mut undo.objects {
+        object.before = earlier.record(*oid)?.map(<[u8]>::to_vec);
+        if let Some(record) = &object.before {
+            undo.referred.extend(refs(record)?.map(|to| (to, *oid)));
+        }
+    }
+    ensure!(
+        undo.objects.values().any(|object| object.before.is_some()),
+        "seq {seq} has only created objects, so there is no earlier state of any"
+    );
+    files.into_iter().rev().try_for_each(|file| undo.follow_pack(file, seq))?;
+    Ok(undo)
+}
+
+/// The newest files, back to the one that has this transaction after its cut; and the newest generation.
+fn files_from(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)> {
+    let nodes = Arc::new(Mutex::new(Nodes::new(
+        client.nodes().to_vec(),
+        client.credentials().clone(),
+        false,
+    )));
+    let offers = lock(&nodes)
+        .list()
+        .map_err(|why| anyhow!("no node has a file that a majority confirms as current ({why})"))?;
+    let (mut files, mut newest, mut oldest) = (Vec::new(), None, Seq(0));
+    for offer in offers {
+        let file: Arc<dyn DiskFile> = Arc::new(ReadOnly(Remote(nodes.clone(), offer)));
+        let (seal, ..) = seal_of(&file)?.context("a file of the node has no hash chain")?;
+        let newest = *newest.get_or_insert(seal.generation.0);
+        if seal.generation.0 + files.len() as u64 != newest {
+            break;
+        }
+        files.push(file);
+        if seal.cut < seq {
+            return Ok((files, newest));
+        }
+        oldest = seal.cut;
+    }
+    bail!(
+        "seq {seq} is from before a pack, and the node's files have only the transactions after seq {oldest}"
+    )
+}
+
+/// The record whose length stands at this offset of a transaction, before its oid.
+fn record_at(transaction: &[u8], offset: usize) -> Vec<u8> {
+    let (len, rest) =
+        transaction[offset..].split_first_chunk().expect("the scan has checked the transaction");
+    rest[8..u64::from_be_bytes(*len) as usize].to_vec()
+}
+
+impl Undo {
+    fn note_changes(&mut self, found: &Found<'_>, seq: Seq) {
+        let Found::Chained { records, meta, .. } = found else { return };
+        for at in records.iter().filter(|_| meta.seq > seq) {
+            if let Some(object) = self.objects.get(&at.oid) {
+                let why = || {
+                    format!("oid {}, {}, was changed by seq {}", at.oid, object.class(), meta.seq)
+                };
+                self.obstacles.entry(at.oid).or_insert_with(why);
+            }
+        }
+    }
+
+    /// An oid that the base of a later file lacks names nothing from there on, or another object.
+    fn follow_pack(&mut self, file: Arc<dyn DiskFile>, seq: Seq) -> Result<()> {
+        let mut gone =
+            BTreeSet::from_iter(self.objects.keys().chain(self.referred.keys()).copied());
+        Scan::up_to(file.clone(), file.len()?).finish(&mut |found| match found {
+            Found::Base { oid, .. } => _ = gone.remove(&oid),
+            Found::Seal { .. } => {
+                for oid in std::mem::take(&mut gone) {
+                    if let Some(object) =
+                        self.objects.remove(&oid).filter(|object| object.before.is_some())
+                    {
+                        self.obstacles.insert(
+                            oid,
+                            format!("oid {oid}, {}, was removed by a pack", object.class()),
+                        );
+                    } else if let Some(from) = self.referred.get(&oid) {
+                        self.obstacles.insert(oid, packed_away(oid, *from));
+                    }
+                }
+            }
+            _ => self.note_changes(&found, seq),
+        })?;
+        Ok(())
+    }
+}
