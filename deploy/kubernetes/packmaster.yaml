@@ -170,7 +170,7 @@ spec:
             - {name: http, containerPort: 4972}
           # /metrics answers 200 whenever the node's core answers. /health would also fail for a node that is
           # quarantined or short of disk space, and a restart cures neither.
-          # A node verifies its file before it opens its ports: this allows an hour.
+          # A node answers 503 while it verifies its file: this allows an hour.
           startupProbe:
             httpGet: {path: /metrics, port: http}
             periodSeconds: 2

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{STARTING, Status};
 use packmaster_core::admin::readiness::{Judgement, is_master, is_ready, is_slave, is_sound};
 use packmaster_core::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};
 use packmaster_server::telemetry::http::{ASK_AGAIN, NoStatus};
@@ -45,11 +45,16 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         let status = client.status()?;
         Ok(answer(&status, question(&status)))
     };
-    match args.question {
+    let answer = match args.question {
         Question::Health => judge(is_sound),
         Question::Ready => for_balancers(client, is_ready),
         Question::Master => for_balancers(client, is_master),
         Question::Slave => judge(|status| is_slave(status, None)),
+    };
+    match answer {
+        // Its pages answer 503.
+        Err(Failure::Unreachable(why)) if why.contains(STARTING) => Ok(yes_or_no(None, false, why)),
+        answer => answer,
     }
 }
 
