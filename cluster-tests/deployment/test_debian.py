@@ -332,7 +332,7 @@ def with_tokens(site):
     sh(site.app, 'systemctl disable --now packmaster')
     as_service(site.app, sh(db1, 'packmaster invite --proxy').strip() + ' --listen 0.0.0.0:2972', 'following a node', 'packmaster service')
     writers = site.writers([f'{site.app.address}:2972'], 'invited')
-    sh(db2, 'systemctl start packmaster-backup && ls /var/backups/packmaster/shop-*.durus')
+    sh(db2, 'systemctl start packmaster-backup && ls /var/backups/packmaster/backup-*.durus')
     db1.power_off()
     writers.wait_for_progress()
     db1.boot()

@@ -137,7 +137,7 @@ print(0)''')
     writers.wait_for_progress()
     wait_for('the page of n4 to show the outage', lambda: not follows(sites, 'n4'))
     summary = sites.status('n1')['summary']
-    assert 'The learners n4, n5, n6 are not in step' in summary, summary
+    assert 'in step, but the learners n4, n5, n6 are not' in summary, summary
     behind = sites.file('n1').stat().st_size - sites.file('n4').stat().st_size
     assert behind > MIB << 20, behind
     sites.line(up=True)
