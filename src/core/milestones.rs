@@ -97,9 +97,11 @@ pub enum Pass {
     WriteAgain,
 }
 
+type Watcher = fn(Pass, u64, u64);
+
 thread_local! {
     static REACHED: RefCell<Option<Vec<Milestone>>> = const { RefCell::new(None) };
-    static WATCHER: Cell<Option<fn(Pass, u64, u64)>> = const { Cell::new(None) };
+    static WATCHER: Cell<Option<Watcher>> = const { Cell::new(None) };
 }
 
 /// Keeps the milestones of this thread from now on. The caller must [`take`] them after each step.
