@@ -299,7 +299,7 @@ fn judge(cluster: &Cluster, sessions: Vec<Session>) -> Judged {
         Step::Transaction { objects, .. } => {
             objects.iter().all(|(_, object)| history::mark(&object.data).map(|m| m.tag) != last)
         }
-        Step::Pack { .. } => true,
+        Step::Pack { .. } | Step::Restore { .. } => true,
     });
     history::judge(&history).expect_err("a history that lacks an acknowledged transaction passed");
     judged

@@ -210,6 +210,10 @@ pub const OLD_FILES_EVERY_MS: u64 = 5000;
 
 /// After every way to the current generation has failed, all of them are tried again.
 pub const REBASE_AGAIN_MS: u64 = 1000;
+/// So long another node must be the better archiver before it takes over from one that answers.
+pub const ARCHIVER_PATIENCE_MS: u64 = 1000;
+/// So long a node that could not write to the archive is passed over. A dead store does not fill the history with archivers.
+pub const ARCHIVE_FAILED_MS: u64 = 600_000;
 /// A peer that does not answer a question for transactions is replaced by the next one.
 pub const TAIL_FETCH_PATIENCE_MS: u64 = 700;
 /// The node that reported the greatest position, and has not written it yet, is asked again.

@@ -270,6 +270,13 @@ mutants! {
     PromiseFromCache: "a promise is written again before it is used", "PostgreSQL 2018";
     DamagedWaitForSound: "damaged files are restored from each other, without an undamaged one", "CTRL paper";
     NoteOutlivesCut: "nothing above a cut is recorded as synced", "PostgreSQL 2018";
+    RestoreRechainsCommits: "commits that a restore gives up lose their objects in the new file", "design";
+    RestoreNotTold: "after a restore, clients are told that everything in their caches is invalid", "design";
+    RestoreNotToldToProxy: "after a restore, a proxy's feed has a gap", "design";
+    CommitOverRestore: "a commit that is based on a state before a restore is in conflict", "design";
+    ReusedOidsStayConnected: "clients are disconnected if a restore gives an oid back to its former object", "design";
+    ArchiverNotReplaced: "an archiver that has failed is replaced", "design";
+    UnarchivedRemoved: "older generations are kept until the archive has them", "design";
     CorruptionCutAsTorn: "damage to data that was once complete is corruption, not an incomplete write", "CTRL paper";
 }
 

@@ -4,6 +4,7 @@
 
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
+pub mod archive;
 pub mod config;
 pub mod disk;
 pub mod enrolment;

@@ -501,7 +501,16 @@ mod tests {
         let all = packmaster_core::admin::config::show("", &Default::default(), 1).settings;
         let mut never: Vec<_> = all.iter().map(|setting| setting.name.as_str()).collect();
         never.retain(|name| drawn.iter().all(|(other, _)| other != name));
-        let listed = ["scrub.every", "scrub.rate", "repair.replaced_disk", "repair.replace_after"];
+        let listed = [
+            "scrub.every",
+            "scrub.rate",
+            "repair.replaced_disk",
+            "repair.replace_after",
+            "archive.url",
+            "archive.every",
+            "archive.recipient",
+            "archive.keep",
+        ];
         assert_eq!(never, listed, "give a new setting values in `settings`");
     }
 }

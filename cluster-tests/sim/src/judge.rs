@@ -80,9 +80,20 @@ fn judge_by(
         seals.iter().map(|seal| (ledger.txs[seal].seq, *seal)).collect();
     let followers = ledger.followers();
     let mut order = Vec::new();
+    let mut restore: Option<&Tx> = None;
     for (at, tx) in transactions.iter().enumerate() {
+        if let Some(seal) = restore.take_if(|seal| tx.epoch > seal.epoch) {
+            order.push(Step::Restore {
+                base: &ledger.bases[&seal.chain],
+                of: seal.restores().unwrap_or_default(),
+            });
+        }
         order.push(Step::Transaction { seq: tx.seq, objects: &tx.objects });
-        if let Some(seal) = cuts.get(&tx.seq) {
+        if let Some(seal) =
+            cuts.get(&tx.seq).map(|seal| &ledger.txs[seal]).filter(|seal| seal.restores().is_some())
+        {
+            restore = Some(seal);
+        } else if let Some(seal) = cuts.get(&tx.seq) {
             let Kind::Seal { generation, previous, .. } = ledger.txs[seal].kind else {
                 unreachable!()
             };

@@ -36,7 +36,10 @@
 //! | Frontiers | every heartbeat | `messages::on_beat` |
 //! | ReadIsCommittedPrefix, SessionMonotone, GenerationEquivalent, ReferencesClosed | the end | `history` |
 //! | RotNeverLeaves | every load | `client` |
-//! | OidUnique | the end | `oids` |
+//! | OidUnique, NoObjectMistaken | the end | `oids` |
+//! | GivenUpStaysGone | every transaction in the file of a restore | `look` |
+//! | RestoredAsAsked | the end | `history` |
+//! | ArchiveHasNoGap, ArchiverReplaced | every turn of the archivers; the end | `world::restores` |
 //! | CopyIsCommitted, CopyIsCurrent, CopiesAreGiven, StaleHasAll | every copy; the end | `world::copies` |
 //! | RequestsAnswered | the end | `world::requests` |
 //!
@@ -299,7 +302,25 @@ impl Ledger {
                     node + 1
                 );
             }
-            for (tx, base) in found {
+            for (mut tx, base) in found {
+                if file.gives_up == Some(tx.epoch) && !matches!(tx.kind, Kind::Seal { .. }) {
+                    assert!(
+                        tx.objects.is_empty(),
+                        "violated GivenUpStaysGone: node {} has re-chained seq {} onto a restore",
+                        node + 1,
+                        tx.seq
+                    );
+                    // It stands for the whole transaction in the file before, unless a crash has left only this.
+                    let Some(whole) = self.txs.values().find(|whole| {
+                        (whole.epoch, whole.seq, whole.commit_id)
+                            == (tx.epoch, tx.seq, tx.commit_id)
+                            && whole.kind == tx.kind
+                    }) else {
+                        self.txs.entry(tx.chain).or_insert(tx);
+                        continue;
+                    };
+                    (tx.objects, tx.data_hash) = (whole.objects.clone(), whole.data_hash);
+                }
                 if let (Kind::Seal { .. }, Some(base)) = (tx.kind, base) {
                     self.bases.entry(tx.chain).or_insert(base);
                 }
@@ -575,6 +596,30 @@ impl Ledger {
         }
         history.reverse();
         (history, seals)
+    }
+
+    /// The committed transactions from the first object on, each with the seal of a file that has its state.
+    pub fn past_states(&self) -> Vec<(&Tx, &Tx)> {
+        let Some((_, tip)) = self.committed_top.filter(|(_, tip)| self.txs.contains_key(tip))
+        else {
+            return Vec::new();
+        };
+        let (transactions, seals) = self.history(tip);
+        let states =
+            transactions.into_iter().skip_while(|tx| tx.objects.is_empty()).filter_map(|tx| {
+                let seal =
+                    seals.iter().map(|seal| &self.txs[seal]).find(|seal| seal.seq < tx.seq)?;
+                (seal.restores().is_none() || tx.epoch > seal.epoch).then_some((tx, seal))
+            });
+        states.collect()
+    }
+
+    /// The base hashes of the files on a disk that has lost nothing.
+    pub fn seals_on(&self, node: usize) -> Option<BTreeMap<Hash, u64>> {
+        let view = &self.disks[node];
+        (view.fate == Fate::Sound).then(|| {
+            view.files.values().filter_map(|file| Some((file.seal?, file.generation))).collect()
+        })
     }
 
     /// All transactions that were ever written, by the chain that they follow.

@@ -51,6 +51,13 @@ impl Hunt {
             M::SessionsOutliveLoss => Options::with_accepted_loss(),
             M::ProxyOutlivesLoss => Options { proxies: 2, ..Options::with_accepted_loss() },
             M::PositionNotProved => Options::with_rollbacks(),
+            M::RestoreRechainsCommits
+            | M::RestoreNotTold
+            | M::RestoreNotToldToProxy
+            | M::CommitOverRestore
+            | M::ReusedOidsStayConnected
+            | M::ArchiverNotReplaced
+            | M::UnarchivedRemoved => Options::with_restores(),
             M::ProxyFedUncommitted => Options {
                 durability: Some("local"),
                 favour: vec![(weight::SETTING, 30), (weight::CUT, 40)],

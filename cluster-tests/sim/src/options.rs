@@ -30,7 +30,7 @@ pub struct Options {
     pub pulses: bool,
     /// A load balancer asks the nodes during a pack, and while some are cut off.
     pub cuts: bool,
-    /// The second node runs a version that does not know the newest level of commands.
+    /// The second node runs a version that knows only the first level of commands.
     pub older_version: bool,
     pub clients: usize,
     /// Number of proxies. Most connections of clients go to them.
@@ -47,6 +47,8 @@ pub struct Options {
     pub echo: bool,
     /// An administrator drains and pauses nodes, and schedules promotes.
     pub maintenance: bool,
+    /// An administrator restores earlier states, and the cluster has an archive.
+    pub restores: bool,
     /// Whether faults are injected at all.
     pub faults: bool,
     /// Weights for kinds of faults (see `weight`) that replace those of the seed.
@@ -107,6 +109,7 @@ impl Default for Options {
             faults_ms: 8000,
             echo: false,
             maintenance: false,
+            restores: false,
             faults: true,
             favour: Vec::new(),
             every_us: None,
@@ -149,6 +152,11 @@ impl Options {
     pub fn with_proxies() -> Options {
         let favour = vec![(weight::CRASH, 20), (weight::PACK, 20)];
         Options { proxies: 2, clients: 6, siege_permille: 0, favour, ..Options::default() }
+    }
+
+    /// The same with restores and an archive.
+    pub fn with_restores() -> Options {
+        Options { restores: true, favour: vec![(weight::PACK, 20)], ..Options::with_proxies() }
     }
 
     /// Two proxies, under which all disks are put back twice. Packs are rare, since they remove what proves a position, and
@@ -269,9 +277,13 @@ impl Options {
         Options { proxies: rng.index(2), ..options }
     }
 
-    /// For the soak: a scenario for every fourth seed.
+    /// For the soak: a scenario for every fourth seed, and restores for every eighth.
     pub fn of_long_run(seed: u64) -> Options {
-        if seed % 4 == 3 { Options::of_scenario(seed) } else { Options::of_seed(seed) }
+        match seed % 8 {
+            3 | 7 => Options::of_scenario(seed),
+            5 => Options::with_restores(),
+            _ => Options::of_seed(seed),
+        }
     }
 
     /// The options that a seed determines, so that the number of a failing seed is all one needs to repeat it.

@@ -201,3 +201,12 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     }
     !crc
 }
+
+impl Tx {
+    /// For the seal of a restore: the transaction whose state the base has.
+    pub fn restores(&self) -> Option<u64> {
+        let is_restore =
+            matches!(self.kind, Kind::Seal { .. }) && self.commit_id.starts_with(b"restored");
+        be64(&self.commit_id, 8).filter(|_| is_restore)
+    }
+}

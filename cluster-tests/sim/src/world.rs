@@ -29,6 +29,7 @@ mod recovery;
 mod report;
 mod requests;
 mod rescue;
+mod restores;
 mod rollback;
 mod rounds;
 pub mod script;
@@ -92,6 +93,7 @@ pub struct World {
     open_requests: BTreeMap<u64, requests::Open>,
     copies: copies::Copies,
     maintainer: maintenance::Maintainer,
+    restorer: restores::Restorer,
     promises: recovery::Promises,
     ledger: Ledger,
     book: Book,
@@ -242,6 +244,7 @@ impl World {
             open_requests: BTreeMap::new(),
             copies: copies::Copies::default(),
             maintainer: Default::default(),
+            restorer: Default::default(),
             promises: Default::default(),
             ledger: Ledger::new(nodes, options.data_nodes(), options.spares > 0 || options.rescue),
             status_asked: None,
@@ -332,6 +335,9 @@ impl World {
         if self.options.maintenance {
             self.at(1_000_000, Event::Maintain);
         }
+        if self.options.restores {
+            self.at(1_000_000, Event::Restorer);
+        }
         if self.options.faults {
             let first = match self.options.differing_files {
                 true => self.rng.between(50_000, 500_000),
@@ -387,6 +393,7 @@ impl World {
         self.check_told();
         self.last_stalls();
         self.last_restart();
+        self.last_archiver();
         self.last_copies();
         (0..self.hosts.len()).for_each(|node| self.check_replay(node));
         // An election or a pack may be in progress, so the files need not be equal any more.
@@ -397,6 +404,14 @@ impl World {
         oids::judge(&self.ledger, &self.book, tip);
         let packs = judged.generations as u64 - 1;
         World::add(&mut self.sometimes, "generation switch", packs);
+        let restores = self
+            .ledger
+            .history(tip)
+            .1
+            .iter()
+            .filter(|seal| self.ledger.txs[*seal].restores().is_some())
+            .count();
+        World::add(&mut self.sometimes, "restore", restores as u64);
         World::add(&mut self.sometimes, "in-doubt commit found", judged.unknown_found);
         World::add(&mut self.sometimes, "in-doubt commit absent", judged.unknown_absent);
         World::add(&mut self.sometimes, "acknowledged locally and lost", judged.lost);
@@ -502,6 +517,7 @@ impl World {
             Event::Ask { .. } if self.mending => {}
             Event::Ask { by, verb } | Event::Repair { by, verb } => _ = self.ask(by, verb),
             Event::Maintain => self.maintain(),
+            Event::Restorer => self.restorer_turn(),
             Event::Members => self.change_members(),
             Event::Wide if self.besieged => {}
             Event::Wide => self.widen(),

@@ -28,6 +28,8 @@ use packmaster_core::replica::{
 };
 use packmaster_core::storage::view::ReadOnly;
 use packmaster_core::storage::{Disk, DiskError};
+use packmaster_proto::admin::NoteBackup;
+use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::config::Output;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
@@ -99,6 +101,15 @@ struct State {
 }
 
 pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+    let answer = write(client, args, output)?;
+    if args.state.at.moment().is_none() && !args.state.allow_stale {
+        // Only for the status. Nodes of 0.2.0 refuse it.
+        let _ = client.look(Verb::NoteBackup(NoteBackup {}));
+    }
+    Ok(answer)
+}
+
+fn write(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
     let (dest, transfer) = (&args.dest, Transfer::new(client, args.state));
     if dest == Path::new(OUT) {
         if args.retention.is_given() {

@@ -3,11 +3,13 @@
 use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table};
 use packmaster_core::admin::config::{Shown, readable};
+use packmaster_core::control::{ARCHIVE_RECIPIENT, check_setting};
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb as Ask;
 
 use super::{Answer, done};
-use crate::client::{Client, Failure};
+use crate::client::{Client, Failure, refused};
+use crate::tools::archive::recipient;
 
 /// Width of the table in characters when the output is not a terminal.
 const WIDTH: u16 = 120;
@@ -24,6 +26,7 @@ Examples: packmaster ctl config set pack.garbage_share 50
           packmaster ctl config set pack.hours 22-5
           packmaster ctl config set pack.rate 20MiB
           packmaster ctl config set durability all
+  packmaster ctl config set archive.url s3://bucket/site
           packmaster ctl config set pack.rate default")]
     Set {
         /// Name of the setting, as in `config show`
@@ -37,6 +40,13 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
     match verb {
         Verb::Show => show(client),
         Verb::Set { name, value } => {
+            if name == ARCHIVE_RECIPIENT {
+                // The nodes check only how a key looks.
+                let keys = check_setting(name, value).map_err(refused)?.unwrap_or_default();
+                keys.split_terminator(',')
+                    .try_for_each(|key| recipient(key).map(drop))
+                    .map_err(refused)?;
+            }
             let set = admin::ConfigSet { name: name.clone(), value: value.clone() };
             client.change(Ask::ConfigSet(set)).map(done)
         }

@@ -4,12 +4,16 @@ use std::io::{self, IsTerminal};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use packmaster_core::admin::history::{Decision, History};
-use packmaster_core::admin::render;
 use packmaster_core::admin::shell::printable;
+use packmaster_core::admin::{render, rfc3339};
+use packmaster_proto::admin::plan_restore::State;
 use packmaster_server::config::Output;
 use packmaster_server::errln;
+use packmaster_server::node::admin::restore::plan::Commit;
+use serde_json::json;
 
 use super::Answer;
+use super::restore::plan::ask_any;
 use crate::client::{Client, Failure};
 use crate::tools::moments::time_us;
 use crate::tools::try_print;
@@ -20,6 +24,7 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(500);
 #[command(after_help = "\
 Examples: packmaster ctl history --since 2h
           packmaster ctl history --explain 12
+  packmaster ctl history --commits --since 2h
           packmaster ctl history --since 0s --follow --output json")]
 pub struct Args {
     /// Show one decision in full, with the others of its epoch
@@ -31,9 +36,15 @@ pub struct Args {
     /// Print a line for each decision, also new ones, until interrupted; as JSON, one object in each line
     #[arg(long)]
     follow: bool,
+    /// List the newest commits instead, with the numbers that undo and restore take
+    #[arg(long, conflicts_with_all = ["explain", "follow"])]
+    commits: bool,
 }
 
 pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+    if args.commits {
+        return commits(client, args.since.unwrap_or(0));
+    }
     let mut history = client.history(args.explain.unwrap_or(0))?;
     let newest = history.decisions.last().map_or(0, |it| it.number);
     if let Some(since) = args.since.map(|us| UNIX_EPOCH + Duration::from_micros(us)) {
@@ -58,6 +69,27 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
     };
     let json = serde_json::to_value(&history).expect("a history is always representable");
     Ok(Answer { text: text.trim_end().to_owned(), json, code: 0 })
+}
+
+fn commits(client: &Client, since_us: u64) -> Result<Answer, Failure> {
+    let commits =
+        ask_any(client, State::CommitsSinceWallUs(since_us))?.given_up.unwrap_or_default();
+    let left_out = commits.count - commits.listed.len() as u64;
+    let mut text = format!("{:>10}  {:24}  {:>7}  CLASSES", "SEQ", "TIME", "OBJECTS");
+    let mut rows = Vec::new();
+    for Commit { at, objects, classes } in commits.listed {
+        let time = rfc3339(at.time_us).unwrap_or_default();
+        rows.push(json!({"seq": at.seq, "time": time, "objects": objects, "classes": classes}));
+        text += &format!(
+            "\n{:>10}  {time:24}  {objects:>7}  {}",
+            at.seq,
+            printable(&Vec::from_iter(classes).join(" "))
+        );
+    }
+    if left_out > 0 {
+        errln!("{left_out} older commits are left out; `packmaster shelf log` lists all of a file");
+    }
+    Ok(Answer { text, json: json!({"commits": rows, "left_out": left_out}), code: 0 })
 }
 
 /// Prints `new`, and then all decisions after the number `known`.

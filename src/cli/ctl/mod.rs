@@ -22,6 +22,7 @@ mod probe;
 mod promote;
 mod record;
 pub mod rescue;
+mod restore;
 mod salvage;
 mod schedule;
 mod status;
@@ -127,6 +128,8 @@ enum Verb {
     At(backup::AtArgs),
     /// Take back one transaction by a new one
     Undo(undo::Args),
+    /// Make an earlier state the present one, while the cluster runs
+    Restore(restore::Args),
     /// List, show or export data that nodes have cut off or replaced, and kept
     #[command(subcommand, after_help = "Example: packmaster ctl orphans list")]
     Orphans(orphans::Verb),
@@ -195,6 +198,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Backup(args) => backup::run(&client, &args, output),
         Verb::At(args) => backup::at(&client, &args),
         Verb::Undo(args) => undo::run(&client, &args),
+        Verb::Restore(args) => restore::run(&client, &args),
         Verb::Orphans(verb) => orphans::run(&client, &verb),
         Verb::Member(verb) => member::run(&client, &verb, options.tls.directory()),
         Verb::Invite(args) => invite::run(&client, &args),

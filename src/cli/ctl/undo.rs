@@ -24,7 +24,7 @@ const SHOWN: usize = 20;
 Its objects get the states that they had before it. Objects that it has created become garbage, unless later ones refer to them. \
 It is refused if one of its objects has been changed since, or if a pack has removed something that they would refer to. This reads \
 the whole data file, and needs the role admin.
-To find the number: packmaster shelf log DATA/current.durus --since 2h
+To find the number: packmaster ctl history --commits --since 2h
 Examples: packmaster ctl undo 1234 --dry-run
           packmaster ctl undo 1234")]
 pub struct Args {

@@ -2,9 +2,10 @@
 
 pub mod archive;
 pub mod bench;
-pub(crate) mod destination;
+
 pub mod drill;
-pub(crate) mod last;
+
+pub(crate) mod from_archive;
 pub mod manual;
 pub(crate) mod moments;
 pub mod playground;
@@ -23,6 +24,7 @@ use packmaster_core::admin::shell::quoted;
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::disk::private;
+pub(crate) use packmaster_server::disk::{destination, last};
 use packmaster_server::terminal::Escaping;
 use time::OffsetDateTime;
 use time::macros::format_description;

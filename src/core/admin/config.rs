@@ -27,7 +27,7 @@ pub struct Setting {
     pub default: String,
     /// The setting was never changed, or was reset.
     pub is_default: bool,
-    /// `number`, `bytes`, `duration`, `hours` or `choice`.
+    /// `number`, `bytes`, `duration`, `hours`, `choice` or `text`.
     pub kind: String,
     /// What the value counts, such as "percent"; may be empty.
     pub unit: String,
@@ -64,6 +64,7 @@ fn kind(kind: Kind) -> &'static str {
         Kind::Duration => "duration",
         Kind::Hours => "hours",
         Kind::Choice(_) => "choice",
+        Kind::Place | Kind::Recipients => "text",
     }
 }
 

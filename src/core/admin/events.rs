@@ -147,12 +147,14 @@ impl Events {
                 self.opened.clone_from(node);
                 (EventKind::Promote, "master")
             }
-            "pack start" => (EventKind::Pack, "started"),
+            "pack start" | "restore start" => (EventKind::Pack, "started"),
             // The first generation comes before the first master.
             "generation" if self.opened.is_some() || self.started_wall_us.is_none() => {
                 (EventKind::Pack, "done")
             }
-            "pack cancel" | "pack cancelled by election" => (EventKind::Pack, "cancelled"),
+            "pack cancel" | "pack cancelled by election" | "restore cancelled" => {
+                (EventKind::Pack, "cancelled")
+            }
             "member added" => (EventKind::Member, "added"),
             "member leaves" => (EventKind::Member, "leaving"),
             "member" | "member set" => (EventKind::Member, "changed"),

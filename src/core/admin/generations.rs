@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::view::ClusterView;
 use super::{hex, rfc3339};
-use crate::control::Settings;
+use crate::control::{ARCHIVE_URL, Settings};
 use crate::policy::keep::{Old, Other, Rules, Why, why_kept};
 use crate::types::NodeId;
 
@@ -124,7 +124,12 @@ fn others(view: &ClusterView, member: &Member) -> Vec<Other> {
         generation: generation_of(view, other),
         answers: view.fresh_beat(NodeId(other.id)).is_some(),
     };
-    view.data_members().filter(|other| other.id != member.id).map(other).collect()
+    let archive = view
+        .state
+        .settings
+        .get(ARCHIVE_URL)
+        .map(|_| Other::archive(super::backups::newest_report(view)));
+    view.data_members().filter(|other| other.id != member.id).map(other).chain(archive).collect()
 }
 
 fn old(beat: &Beat) -> Vec<Old> {

@@ -49,7 +49,7 @@ impl Decision {
 
     /// A pack was cancelled.
     pub fn is_pack_cancel(&self) -> bool {
-        self.what == "pack cancel"
+        ["pack cancel", "restore cancelled"].contains(&&*self.what)
     }
 }
 

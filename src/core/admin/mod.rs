@@ -12,6 +12,7 @@
 
 pub mod advice;
 pub mod authority;
+pub mod backups;
 pub mod certificate;
 pub mod config;
 pub mod durability;

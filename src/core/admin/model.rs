@@ -78,6 +78,12 @@ pub struct Status {
     /// The cluster's own authority; `null` unless `packmaster serve` has begun the cluster.
     #[serde(default)]
     pub authority: Option<super::authority::AuthorityStatus>,
+    /// What would be left if all hosts were lost.
+    #[serde(default)]
+    pub backups: super::backups::Backups,
+    /// The state that the pack in progress restores; `null` if it is no restore.
+    #[serde(default)]
+    pub restoring: Option<String>,
 }
 
 /// What the program of a node speaks and writes.

@@ -69,6 +69,7 @@ pub fn details(status: &Status, width: usize) -> String {
 fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> String {
     let is_full = short_facts.is_none();
     let mut out = status.maintenance.lines(status.paused, status.master.as_deref());
+    out.extend(status.restoring.iter().map(|what| format!("restore of {what}, by this pack:\n")));
     if let Some(pack) = &status.pack {
         out.push_str(&format!(
             "{}{}\n",
@@ -85,6 +86,9 @@ fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> St
     }
     out.push_str(&status.durability_now.lines(&status.durability));
     out.push_str(&short_facts.unwrap_or_else(|| facts(status)));
+    out.extend(
+        status.backups.rows().iter().map(|(label, text)| format!("{label:8}{}\n", printable(text))),
+    );
     out.push_str(&versions(status));
     out.push_str(&status.proxies.lines(is_full));
     out.push_str(&held_back(status));

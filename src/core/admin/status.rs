@@ -62,6 +62,11 @@ pub fn status(view: &ClusterView) -> Status {
         decisions: state.decisions,
         command_level: state.command_level,
         authority: super::authority::authority(view),
+        backups: super::backups::backups(view),
+        restoring: state
+            .restores
+            .as_ref()
+            .and_then(|restores| Some(restores.running.as_ref()?.source.as_ref()?.what.clone())),
     };
     status.summary = summary::summary(view, &status);
     status.next = advice::advice(view, &status).iter().map(Advice::to_string).collect();

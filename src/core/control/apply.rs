@@ -19,6 +19,8 @@ use crate::types::{Epoch, NodeId, Oid, PackId, Seq};
 
 /// Texts in commands are cut to this number of bytes.
 const TEXT_MAX: usize = 512;
+/// A post-quantum public key alone has about 2,000 bytes.
+const KEYS_MAX: usize = 8192;
 /// Format of commands. Since format 2 they name the object that they act on (see `legacy`).
 pub const COMMAND_FORMAT: u32 = 2;
 /// Greater epochs are refused: they can only come from a fault, and the numbers would soon run out.
@@ -109,6 +111,9 @@ impl State {
             Kind::PackStart(start) => self.on_pack_start(at, start),
             Kind::PackSeal(seal) => self.on_pack_seal(at, seal),
             Kind::PackBase(base) => self.on_pack_base(at, base),
+            Kind::RestoreStart(start) => self.on_restore_start(at, start),
+            Kind::RestoreSeal(seal) => self.on_restore_seal(at, seal),
+            Kind::ArchiverNamed(named) => self.on_archiver_named(at, named),
             Kind::PackReady(ready) => self.on_pack_ready(at, ready),
             Kind::PackCancel(cancel) => self.on_pack_cancel(at, cancel),
             Kind::OidBlock(block) => self.on_oid_block(block),
@@ -247,7 +252,8 @@ impl State {
             let agreed = self.pack.as_ref().and_then(|pack| pack.block_root);
             mastership.generation.since_wall_us = at;
             mastership.generation.block_root = agreed;
-            self.begin_generation(at, &mastership.generation);
+            let floor = Seq(mastership.floor.tip.as_ref().map_or(0, |tip| tip.seq));
+            self.begin_generation(at, &mastership.generation, floor);
             self.pack_again = None;
         } else {
             mastership.generation = self.generation().expect("checked").clone();
@@ -350,7 +356,7 @@ impl State {
         Ok(true)
     }
 
-    fn begin_generation(&mut self, at: u64, record: &GenerationRecord) {
+    fn begin_generation(&mut self, at: u64, record: &GenerationRecord, floor: Seq) {
         let pack = self.pack.take();
         let mut why =
             format!("generation {} with base {} is current", record.number, record.base_hash);
@@ -362,6 +368,7 @@ impl State {
         let asked_by = pack.map_or(AUTOMATIC.into(), |pack| pack.asked_by);
         let about = About { what: "generation", why: &why, ..Default::default() };
         self.record(at, About { asked_by: &asked_by, ..about });
+        self.finish_restore(at, floor, &asked_by);
         self.packed_oids = self.oid_limit;
         self.generations.push_back(record.clone());
         while self.generations.len() > GENERATIONS_MAX {
@@ -387,6 +394,7 @@ impl State {
         let clients_waited_us = opened.clients_waited_us;
         self.record(at, About { node, clients_waited_us, ..about });
         self.opened = Some(seq);
+        self.note_restore_opened(seq);
         Ok(())
     }
 
@@ -435,7 +443,8 @@ impl State {
 
     fn on_setting(&mut self, at: u64, setting: &pb::Setting) -> Decided {
         let pb::Setting { name, value, asked_by, after } = setting;
-        let fits = value.len() <= TEXT_MAX;
+        let fits =
+            value.len() <= if name == settings::ARCHIVE_RECIPIENT { KEYS_MAX } else { TEXT_MAX };
         refuse_if(!fits, || format!("a value of {} bytes is too long", value.len()))?;
         let value = settings::check(name, value)?;
         let is_dropped =

@@ -107,6 +107,9 @@ impl State {
             members_changed: self.members_changed,
             command_level: self.command_level,
             replacements: Some(self.replacements.clone()),
+            restores: Some(self.restores.clone())
+                .filter(|restores| *restores != Default::default()),
+            archiver: Some(self.archiver).filter(|archiver| archiver.index != 0),
             rescues: self.rescues.iter().map(|id| Bytes::copy_from_slice(id)).collect(),
         }
     }
@@ -182,6 +185,8 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
         members_changed: state.members_changed,
         command_level: state.command_level,
         replacements: state.replacements.unwrap_or_default(),
+        restores: state.restores.unwrap_or_default(),
+        archiver: state.archiver.unwrap_or_default(),
         rescues: rescues.collect::<Result<_, _>>()?,
     };
     // In states of older versions, all members counted.
@@ -216,6 +221,13 @@ fn check(state: &State) -> Result<(), FieldError> {
     must(few, "there are more generations or decisions than may be kept")?;
     let few = state.losses.len() <= LOSSES_MAX && state.alone.len() <= ALONE_MAX;
     must(few, "there are more losses, or epochs with possible losses, than may be kept")?;
+    let restoring = state.restoring().map(|restore| restore.generation);
+    let is_pack =
+        restoring.is_none() || restoring == state.pack.as_ref().map(|pack| pack.generation.0);
+    must(
+        is_pack && state.restores.done.len() <= GENERATIONS_MAX,
+        "the restores do not fit the packs",
+    )?;
     let current = state.generations.back();
     if let Some(pack) = &state.pack {
         let follows = current.is_some_and(|record| record.number.next() == pack.generation);

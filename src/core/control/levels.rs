@@ -12,6 +12,7 @@
 //! | --- | --- | --- |
 //! | 0 | | |
 //! | 1 | `Fence` with the reason `RECOVER` | 0.1.0 |
+//! | 2 | `RestoreStart`, `RestoreSeal`, `ArchiverNamed`, the settings `archive.*` | 0.3.0 |
 
 use packmaster_proto::control::command::Kind;
 
@@ -21,7 +22,7 @@ use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
 /// The highest level that this program knows.
-pub const COMMAND_LEVEL: u32 = 1;
+pub const COMMAND_LEVEL: u32 = 2;
 /// The level of a fence with the reason `Recover`.
 pub(crate) const RECOVER_LEVEL: u32 = 1;
 
@@ -34,6 +35,8 @@ pub(super) fn level_of(kind: &Kind) -> u32 {
     // Without a wildcard, so that a new command does not compile before it has a level.
     match kind {
         Kind::Fence(fence) if fence.reason() == Reason::Recover => RECOVER_LEVEL,
+        Kind::Setting(setting) if setting.name.starts_with(super::ARCHIVE) => 2,
+        Kind::RestoreStart(_) | Kind::RestoreSeal(_) | Kind::ArchiverNamed(_) => 2,
         Kind::MemberUp(_)
         | Kind::Fence(_)
         | Kind::Elect(_)

@@ -30,6 +30,8 @@
 //! | `PackStart` | the last command that began or ended a pack | refused if another pack has begun or ended since |
 //! | `PackSeal`, `PackBase`, `PackReady`, `PackCancel` | the pack | refused if another pack, or none, is in progress |
 //! | `PackReady` | also the base that the node has | refused if this base is no longer the agreed one |
+//! | `RestoreStart`, `RestoreSeal` | as `PackStart` and `PackSeal` | as these |
+//! | `ArchiverNamed` | the last such command | refused after another one |
 //! | `OidBlock` | the limit that it raises | refused if the limit has been raised |
 //! | `ProxyEnrolled` | a proxy | after `ProxyForgotten` it makes another enrollment, with which no session continues |
 //! | `ProxyForgotten` | the enrollment | refused if that has ended |
@@ -44,6 +46,7 @@
 
 mod accept_loss;
 mod apply;
+mod archiver;
 mod codec;
 pub(crate) mod legacy;
 mod levels;
@@ -56,6 +59,7 @@ mod proxies;
 mod refusal;
 mod replacements;
 mod rescue;
+mod restores;
 pub(crate) mod settings;
 mod state;
 
@@ -69,7 +73,7 @@ pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub(crate) use proxies::PROXIES_MAX;
 pub use refusal::Refusal;
 pub use rescue::{disk_of, is_successor};
-pub(crate) use settings::Settings;
+pub use settings::{ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, Settings, check as check_setting};
 pub(crate) use state::{BuiltBase, Fencing, Pack, Rested, Seal};
 pub use state::{
     Configured, GenerationRecord, Mastership, Member, Phase, Reason, Role, State, VOTES_MIN,

@@ -26,6 +26,13 @@ impl State {
             return;
         }
         let Some(pack) = self.pack.take() else { return };
+        if self.restores.running.take().is_some() {
+            let why = "an election cancelled the restore, and nothing was restored";
+            let about = About { what: "restore cancelled", why, ..Default::default() };
+            self.record(at, About { asked_by: &pack.asked_by, ..about });
+            self.packs_changed = self.applied;
+            return;
+        }
         let why = format!("an election cancelled the pack to generation {}", pack.generation);
         let about = About { what: "pack cancelled by election", why: &why, ..Default::default() };
         self.record(at, About { asked_by: &pack.asked_by, ..about });
@@ -99,6 +106,11 @@ impl State {
     }
 
     pub(super) fn on_pack_seal(&mut self, at: u64, command: &pb::PackSeal) -> Decided {
+        refuse_if(self.restoring().is_some(), || "the pack in progress is a restore".into())?;
+        self.seal_pack(at, command)
+    }
+
+    pub(super) fn seal_pack(&mut self, at: u64, command: &pb::PackSeal) -> Decided {
         let seal = get_seal(command)?;
         let counts =
             [seal.cut_seq.0, seal.dead_count, seal.file_bytes, seal.kept_bytes, seal.tail_bytes];
@@ -232,7 +244,8 @@ impl State {
         let asked_by = cancel.asked_by.as_str();
         let asked_by = if asked_by.is_empty() { AUTOMATIC } else { asked_by };
         let why = format!("{} (pack {present})", cancel.why);
-        let about = About { what: "pack cancel", why: &why, ..Default::default() };
+        let what = self.restores.running.take().map_or("pack cancel", |_| "restore cancelled");
+        let about = About { what, why: &why, ..Default::default() };
         self.record(at, About { asked_by, ..about });
         Ok(())
     }

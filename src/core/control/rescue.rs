@@ -91,6 +91,7 @@ impl State {
         self.opened = Some(file.tip.seq);
         (self.epoch, self.fencing) = (epoch, None);
         (self.pack, self.pack_again, self.paused) = (None, None, false);
+        self.restores.running = None;
         self.oid_limit = self.oid_limit.max(Oid(rescue.oid_limit));
         self.last_node = self.last_node.max(NodeId(rescue.last_node));
         self.settled_voters = vec![node];

@@ -25,6 +25,12 @@ const HAND_OVER: &str = "hand_over";
 const REPLACED_DISK: &str = "repair.replaced_disk";
 /// Name of the setting that says which voters must have a commit before its client gets the answer.
 pub const DURABILITY: &str = "durability";
+/// How the names of the archive's settings begin.
+pub const ARCHIVE: &str = "archive.";
+/// Name of the setting that says where the archive is.
+pub const ARCHIVE_URL: &str = "archive.url";
+/// Name of the setting with the public keys of the archive.
+pub const ARCHIVE_RECIPIENT: &str = "archive.recipient";
 
 /// The type of a setting, which says what values `check` accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,6 +44,10 @@ pub enum Kind {
     Hours,
     /// One of these words.
     Choice(&'static [&'static str]),
+    /// A place in S3, or an absolute path.
+    Place,
+    /// Public keys of age.
+    Recipients,
 }
 
 impl Kind {
@@ -49,6 +59,8 @@ impl Kind {
             Kind::Duration => "a time in whole seconds, such as 90s, 12h or 7days".into(),
             Kind::Hours => "hours such as 22-5".into(),
             Kind::Choice(words) => words.join(" or "),
+Kind::Place => "s3://BUCKET/PREFIX without keys or options, or the absolute path of a directory that all nodes reach".into(),
+Kind::Recipients => "public keys as `age-keygen -y FILE` prints them, which begin with age1".into(),
         }
     }
 }
@@ -138,9 +150,22 @@ settings! {
          voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
          local: the master alone; commits of its own clients that no majority has yet are LOST if mastership moves"
         => durability: Durability = |given| Durability::from_name(given.word()).unwrap_or(Durability::Majority);
+    ARCHIVE_URL, Kind::Place, "", "",
+        "s3://BUCKET/PREFIX, or a directory that all nodes reach, to which one of them writes every commit; empty: none"
+        => archive_url: String = |given| given.text();
+    "archive.every", Kind::Duration, "time", "10s",
+        "time between two updates of the archive; at least 1s"
+        => archive_every_ms: u64 = |given| given.number().max(1) * 1000;
+    ARCHIVE_RECIPIENT, Kind::Recipients, "", "",
+        "public keys of age to which the archive is encrypted, with commas between them; empty: it is not encrypted"
+        => archive_recipients: String = |given| given.text();
+    "archive.keep", Kind::Duration, "time", "0s",
+        "remove from the archive what no restore within this time needs; 0s: remove nothing"
+        => archive_keep_us: u64 = |given| given.number() * 1_000_000;
 }
 
 impl Settings {
+    /// As the cluster has agreed on them.
     pub fn of(state: &State) -> Settings {
         Settings::from_texts(&state.settings)
     }
@@ -175,6 +200,10 @@ impl Given<'_> {
         if let Some(Value::Choice(word)) = self.value() { word } else { "" }
     }
 
+    fn text(self) -> String {
+        if let Some(Value::Text(text)) = self.value() { text } else { String::new() }
+    }
+
     fn hours(self) -> Hours {
         if let Some(Value::Hours(hours)) = self.value() { hours } else { Hours::default() }
     }
@@ -191,6 +220,9 @@ pub enum SettingError {
     Unknown(String),
     #[error("{name} cannot be {value:?}: the value must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
     Value { name: &'static str, value: String, kind: Kind },
+    /// The value is not repeated, since it may have a secret.
+    #[error("{name} must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
+    Secret { name: &'static str, kind: Kind },
     #[error("{name}: {why}")]
     Ambiguous { name: &'static str, why: TypedError },
 }
@@ -218,6 +250,10 @@ pub fn check(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     }
     let Definition { name, kind, .. } = *known;
     let parsed = Value::parse(kind, value);
+    if matches!(kind, Kind::Place | Kind::Recipients) {
+        let text = parsed.ok_or(SettingError::Secret { name, kind })?.text();
+        return Ok(Some(text).filter(|text| !text.is_empty()));
+    }
     let parsed = parsed.ok_or_else(|| SettingError::Value { name, value: value.to_owned(), kind });
     Ok(Some(parsed?.text()))
 }
@@ -229,6 +265,7 @@ enum Value {
     Duration(u64),
     Hours(Hours),
     Choice(&'static str),
+    Text(String),
 }
 
 impl Value {
@@ -242,6 +279,8 @@ impl Value {
             Kind::Bytes => typed::bytes(text).ok().map(Value::Number),
             Kind::Duration => parse_seconds(text).map(Value::Duration),
             Kind::Hours => Hours::parse(text).map(Value::Hours),
+            Kind::Place => parse_place(text).map(Value::Text),
+            Kind::Recipients => parse_recipients(text).map(Value::Text),
             Kind::Choice(words) => {
                 words.iter().find(|word| **word == text).map(|word| Value::Choice(word))
             }
@@ -255,9 +294,35 @@ impl Value {
                 humantime::format_duration(Duration::from_secs(*seconds)).to_string()
             }
             Value::Hours(hours) => hours.text(),
+            Value::Text(text) => text.clone(),
             Value::Choice(word) => word.to_string(),
         }
     }
+}
+
+/// Anything after the path of a URL, or before its host, could be a key, and the replicated state is no place for one.
+fn parse_place(text: &str) -> Option<String> {
+    let is_bucket = |rest: &str| {
+        let bucket = rest.split('/').next().unwrap_or_default();
+        !bucket.is_empty() && !bucket.contains(':') && !rest.contains(['@', '?', '#'])
+    };
+    let text = text.strip_prefix("archive:").unwrap_or(text);
+    let text = text.strip_prefix("file://").unwrap_or(text);
+    let place = text.trim_end_matches('/');
+    let is_place = text.is_empty()
+        || place.starts_with('/')
+        || place.strip_prefix("s3://").is_some_and(is_bucket);
+    (is_place && !place.contains(char::is_control)).then(|| place.to_owned())
+}
+
+/// The checksums of the keys are left to `ctl` and to the archiver.
+fn parse_recipients(text: &str) -> Option<String> {
+    let words = text.trim_start_matches("# public key:").split([',', ' ', '\n', '\r']);
+    let keys: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let is_key = |key: &&str| {
+        key.starts_with("age1") && key.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    };
+    keys.iter().all(is_key).then(|| keys.join(","))
 }
 
 /// A leader of 0.2.0 proposes the text as it was typed, and there M means months.

@@ -394,6 +394,8 @@ pub struct State {
     pub(super) rescues: Vec<[u8; 16]>,
     /// The former disks of the members (see `replacements`).
     pub(super) replacements: packmaster_proto::control::Replacements,
+    pub(super) restores: packmaster_proto::control::Restores,
+    pub(super) archiver: packmaster_proto::control::Archiver,
     /// The highest level of a command in the log (see `levels`).
     pub(super) command_level: u32,
     /// Raft index of the last command.

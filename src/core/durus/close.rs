@@ -86,8 +86,15 @@ pub enum CloseReason {
         /// The last transaction before the lost ones.
         after: Seq,
     },
+    /// The client may hold an object whose oid has another one now.
+    #[error(
+        "a restore has given oids back to their former objects, and this client may hold the later ones"
+    )]
+    Restored,
     /// The session holds an oid that belongs to another session now.
-    #[error("an oid of this session was given to another session while its node was disconnected")]
+    #[error(
+        "an oid of this session was given to another session while its node was disconnected, or a restore has brought back its object"
+    )]
     Revoked,
     /// The data file could not be read.
     #[error("read of the data file failed: {0}")]

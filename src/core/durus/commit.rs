@@ -63,6 +63,10 @@ pub struct Ground<'a> {
     pub dead: Option<&'a RoaringTreemap>,
     /// Reads the committed record of an object.
     pub stored: Stored<'a>,
+    /// A client knows of the newest restore only if it was told of this transaction; 0 without a restore.
+    pub restored: Seq,
+    /// Unused oids that the restore in progress will give back to their objects.
+    pub revived: Option<&'a RoaringTreemap>,
 }
 
 /// What to do with a commit.
@@ -291,6 +295,15 @@ impl CommitChecker {
             Ok(oids) => oids,
             Err(why) => return Ok(CommitCheck::Refused(why.to_string())),
         };
+        if base < ground.restored && !mutants::broken(Mutant::CommitOverRestore) {
+            milestones::conflict(request.commit_id, Conflict::Read);
+            return Ok(conflict("an earlier state was restored since its base", ground.restored));
+        }
+        if ground.revived.is_some_and(|revived| !revived.is_disjoint(&oids)) {
+            return Ok(CommitCheck::Refused(
+                "it uses an oid that a restore gives back to its former object".into(),
+            ));
+        }
         let gone = gone(request, &oids, ground)?;
         if !gone.is_empty() {
             milestones::conflict(request.commit_id, Conflict::Packed);

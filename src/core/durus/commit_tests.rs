@@ -82,7 +82,15 @@ fn judge(checker: &mut CommitChecker, ask: &Asked) -> CommitCheck {
     let mut pool = OidPool::default();
     pool.register(S1.holder, BOOT, &[(1, vec![Oid(20)]), (2, vec![Oid(21)])], &exists);
     let acknowledged = Seq(102);
-    let ground = Ground { acknowledged, exists: &exists, pool: &pool, dead: None, stored: &stored };
+    let ground = Ground {
+        restored: Seq(0),
+        revived: None,
+        acknowledged,
+        exists: &exists,
+        pool: &pool,
+        dead: None,
+        stored: &stored,
+    };
     judge_on(checker, ask, &ground)
 }
 
@@ -197,7 +205,15 @@ fn removed_objects_cannot_be_used_again() {
     pool.register(S1.holder, BOOT, &[(1, vec![Oid(12)]), (2, vec![Oid(13)])], &exists);
     let dead = set(&[4, 7]);
     let acknowledged = Seq(103);
-    let ground = Ground { acknowledged, exists: &exists, pool: &pool, dead: None, stored: &stored };
+    let ground = Ground {
+        restored: Seq(0),
+        revived: None,
+        acknowledged,
+        exists: &exists,
+        pool: &pool,
+        dead: None,
+        stored: &stored,
+    };
     let during = Ground { dead: Some(&dead), ..ground };
     let refers = |base, oids: &[u64]| Asked { records: vec![record(5, 0, oids)], ..ask(base, &[]) };
     let gone = |verdict| match verdict {
@@ -238,6 +254,8 @@ fn an_old_reference_to_a_missing_object_is_accepted() {
     let pool = OidPool::new(base, Oid(12));
     let before = |oid: Oid| Ok((oid.0 == 5).then(|| record(5, 0, &[1, 10]).1));
     let ground = Ground {
+        restored: Seq(0),
+        revived: None,
         acknowledged: Seq(103),
         exists: &exists,
         pool: &pool,
@@ -407,6 +425,8 @@ impl Bank {
                 };
                 let exists = |oid: Oid| oid.0 < ACCOUNTS + 4;
                 let ground = Ground {
+                    restored: Seq(0),
+                    revived: None,
                     acknowledged: self.committed,
                     exists: &exists,
                     pool: &self.pool,

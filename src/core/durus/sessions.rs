@@ -497,10 +497,15 @@ impl Sessions {
         idle.into_iter().for_each(|conn| self.close(conn, reason.clone(), out));
     }
 
-    /// The history that the sessions were shown is lost: closes all of them, and drops all their requests.
-    pub fn end_all(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
+    /// Closes all sessions. Those with a commit in progress remain until its outcome is known.
+    pub fn close_all(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
         let open: Vec<ConnId> = self.sessions.keys().copied().collect();
         open.iter().for_each(|conn| self.close(*conn, reason.clone(), out));
+    }
+
+    /// The history that the sessions were shown is lost: closes all of them, and drops all their requests.
+    pub fn end_all(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
+        self.close_all(reason, out);
         // Commits with unknown outcome are dropped, too: they were based on the lost history.
         let unsettled: Vec<ConnId> = self.sessions.keys().copied().collect();
         unsettled.iter().for_each(|conn| self.forget(*conn, out));

@@ -93,6 +93,8 @@ pub struct Controller {
     pub(super) recovered: HoldDown,
     /// Limits how often a dropped voter counts again.
     pub(super) admitted: HoldDown,
+    /// Since when another node would be a better archiver.
+    pub(super) archiver_unfit: Option<Now>,
 }
 
 impl Controller {
@@ -135,6 +137,14 @@ impl Controller {
                 self.watching(view, &mut out);
                 if out.is_empty() {
                     self.packing(view, &mut out);
+                }
+                if out.is_empty()
+                    && self
+                        .proposed
+                        .as_ref()
+                        .is_none_or(|(_, sent)| sent.is_due(PROPOSE_AGAIN_MS, view.now))
+                {
+                    self.name_archiver(view, &mut out);
                 }
             }
         }

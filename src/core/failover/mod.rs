@@ -9,6 +9,7 @@
 //! Safety does not depend on this module. The compare-and-set of the commands, the voters' promises and the quorum
 //! provide it.
 
+mod archiver;
 pub mod controller;
 pub mod election;
 #[cfg(test)]

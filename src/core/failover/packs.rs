@@ -126,6 +126,7 @@ impl Controller {
     fn given_up(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) -> bool {
         let why = too_many_failed(view, pack)
             .or_else(|| all_differ(view, pack))
+            .or_else(|| nobody_has_the_state(view, pack))
             .or_else(|| self.no_heir(view, pack))
             .or_else(|| self.nobody_left(view, pack));
         let Some(why) = why else { return false };
@@ -254,6 +255,13 @@ impl Controller {
         let builders = Settings::of(view.state).builders;
         let (master, _) = view.state.master().expect("a master is open");
         let voters = view.state.voters();
+        if view.state.restoring().is_some() {
+            // What is committed meanwhile is given up, so all hurry. And some may wait for the base of another.
+            for voter in voters.into_iter().filter(|id| waits(view, pack, *id)) {
+                self.give_turn(view, pack, voter, out);
+            }
+            return;
+        }
         let mut building = 0;
         for slave in voters.into_iter().filter(|id| *id != master && waits(view, pack, *id)) {
             if building >= builders {
@@ -445,6 +453,22 @@ fn all_differ(view: &View<'_>, pack: &Pack) -> Option<String> {
     ))
 }
 
+/// The reason to cancel a restore that no node can build.
+fn nobody_has_the_state(view: &View<'_>, pack: &Pack) -> Option<String> {
+    let lacks = |id: NodeId| {
+        let why = reported_progress(view, pack, id)?
+            .phase
+            .strip_prefix("lacks: ")
+            .or(failure(view, pack, id))?;
+        Some(format!("{}: {why}", name(view, id)))
+    };
+    let alive = view.state.voters().into_iter().filter(|id| view.is_alive(*id));
+    let causes: Vec<String> = alive.map(lacks).collect::<Option<_>>()?;
+    let is_at_hand = pack.ready.iter().any(|id| view.is_alive(*id));
+    (!is_at_hand && view.state.restoring().is_some())
+        .then(|| format!("no node can read that state ({})", causes.join("; ")))
+}
+
 /// What the node reported about this pack.
 fn reported_progress<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a PackProgress> {
     view.beat(id)?.pack.as_ref().filter(|said| said.pack == pack.id.0)
@@ -475,6 +499,9 @@ pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
     let state = view.state;
     if !matches!(state.phase(), Phase::Elected { opened: true, .. }) {
         return Err("there is no open master; see `packmaster ctl status`".into());
+    }
+    if state.restoring().is_some() {
+        return Err("a restore is in progress; `packmaster ctl pack --cancel` cancels it".into());
     }
     if let Some(pack) = state.pack() {
         return Err(format!(

@@ -33,7 +33,7 @@ use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::ground::{
     Action, BadMessage, Context, Event, FromUs, Ignored, Input, JobPurpose, Poll, Purpose, Rebased,
-    consensus, jobs, local_file, members, peers, stop, voter,
+    archive, consensus, jobs, local_file, members, peers, stop, voter,
 };
 use crate::node::machines::role::serve;
 use crate::pack::{JobError, JobOutcome};
@@ -311,6 +311,9 @@ impl Core {
         if let Some(Verb::Verify(_)) = message.verb {
             let done = self.scrub.ask_scrub(self.generations.is_rebasing(), &mut self.cx);
             return self.cx.answer_request(request, admin::reply(message.id, done));
+        }
+        if let Some(reply) = archive::answer(&message, &mut self.cx) {
+            return self.cx.answer_request(request, reply);
         }
         if let Some(Verb::Top(top)) = message.verb {
             return self.clients.ask_top(request, message.id, top.for_ms, &mut self.cx);
@@ -621,6 +624,15 @@ impl Core {
 
     /// Makes `shelf` the current file. It `continues` the old one unless that had another history.
     fn flip_to(&mut self, shelf: Shelf, durable: Tip, removed: RoaringTreemap, continues: bool) {
+        let is_restored = shelf.is_restored();
+        // The build of a restore does not know what was created after the earlier state.
+        let removed = if is_restored && continues {
+            self.cx.file.shelf().oids() - shelf.oids()
+        } else {
+            removed
+        };
+        let continues =
+            continues && (!is_restored || mutants::broken(Mutant::RestoreNotToldToProxy));
         let generation = shelf.generation();
         slog::info!(self.cx.log, "changed to a new generation"; "generation" => generation.0,
             "base_hash" => %shelf.base_hash(), "removed" => removed.len());
@@ -633,6 +645,7 @@ impl Core {
         );
         self.scrub.scrubbed(&mut self.cx);
         self.generations.on_flipped();
+        self.clients.on_flipped(from, &mut self.cx);
         self.clients.on_removed(generation, removed, &mut self.cx);
         self.cx.beat_soon();
     }

@@ -317,6 +317,7 @@ pub fn start_with(
             damage: Default::default(),
             members: Default::default(),
             tasks: Default::default(),
+            archive: Default::default(),
             stopping: Default::default(),
             out: Vec::new(),
             jobs: Default::default(),

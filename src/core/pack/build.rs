@@ -39,7 +39,19 @@ pub struct Build {
     read: u64,
     /// False for a plain file of stock Durus.
     has_seal: bool,
+    past: Option<Past>,
     stage: BuildStage,
+}
+
+/// What makes a build that of a restore.
+#[derive(Clone, Copy)]
+pub struct Past {
+    /// The transaction after which the objects are taken, and its chain. None: the end of a file of any history.
+    pub state: Option<(Seq, Chain)>,
+    /// The transaction of the present file after which the new one continues.
+    pub cut: Tip,
+    /// Its time.
+    pub time_us: u64,
 }
 
 enum BuildStage {
@@ -88,7 +100,12 @@ impl Build {
     /// Builds the base from `file`, which must contain all transactions up to `f`.
     pub fn new(file: String, generation: Generation, p: Seq, f: Seq, to: String) -> Build {
         let stage = BuildStage::Mark(Mark::between(file, p, f));
-        Build { generation, to, block_bytes: None, read: 0, has_seal: true, stage }
+        Build { generation, to, block_bytes: None, read: 0, has_seal: true, past: None, stage }
+    }
+
+    /// Builds the base of a restore: what the root reaches in an earlier state, which `file` has.
+    pub fn restore(file: String, generation: Generation, past: Past, to: String) -> Build {
+        Build { generation, past: Some(past), ..Build::whole(file, to) }
     }
 
     /// Goes around damaged blocks. The detour must be valid at P.
@@ -115,6 +132,7 @@ impl Build {
             block_bytes: None,
             read: 0,
             has_seal: true,
+            past: None,
             stage: BuildStage::Start(file),
         }
     }
@@ -144,7 +162,10 @@ impl Build {
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
         let permille = match std::mem::replace(&mut self.stage, BuildStage::Over) {
             BuildStage::Start(file) => {
-                self.stage = BuildStage::Read(Box::new(History::new(disk, &file, None)?));
+                let until = self.past.and_then(|past| past.state).map(|(seq, _)| seq);
+                let mut history = History::new(disk, &file, until)?;
+                history.takes_foreign = self.past.is_some() && until.is_none();
+                self.stage = BuildStage::Read(Box::new(history));
                 0
             }
             BuildStage::Read(history) => self.read(history, disk)?,
@@ -172,11 +193,18 @@ impl Build {
         if !history.index.contains(Oid::ROOT) {
             return Err(JobError::NoRoot { p: history.tip().0.seq });
         }
-        self.generation = history.generation().next();
+        if let Some((wanted, chain)) = self.past.and_then(|past| past.state)
+            && history.tip().0.chain != chain
+        {
+            return Err(JobError::NoSuchSeq { name: history.file.name().to_owned(), wanted });
+        }
         self.read = history.position().0;
         let mut base = Base::begin(history, None, RoaringTreemap::new(), disk, &self.to)?;
-        // No commits wait for this disk, so the operating system can decide when to write.
-        base.out.sync_every = u64::MAX;
+        if self.past.is_none() {
+            self.generation = base.history.generation().next();
+            // No commits wait for this disk, so the operating system can decide when to write.
+            base.out.sync_every = u64::MAX;
+        }
         self.begin_walk(base);
         Ok(500)
     }
@@ -308,7 +336,7 @@ impl Build {
         }
         let before = Chain(hash.whole.finalize().into());
         let generation = Some(self.generation).filter(|_| self.has_seal);
-        Ok(Ok(base.finish(before, hash.blocks, generation, disk)?))
+        Ok(Ok(base.finish(before, hash.blocks, generation, self.past, disk)?))
     }
 }
 
@@ -362,9 +390,11 @@ impl Base {
         before: Chain,
         mut blocks: Option<Lister>,
         generation: Option<Generation>,
+        past: Option<Past>,
         disk: &dyn Disk,
     ) -> Result<Built, JobError> {
-        let (cut, time_us) = self.history.tip();
+        let (cut, time_us) = past.map_or(self.history.tip(), |past| (past.cut, past.time_us));
+        let mark = |past: Past| TxMeta::restore_mark(past.state.map_or(Seq(0), |(seq, _)| seq));
         let mut chain = before;
         if let Some(generation) = generation {
             let info = SealInfo { generation, cut: cut.seq, previous_chain: cut.chain };
@@ -373,7 +403,7 @@ impl Base {
                 epoch: cut.epoch,
                 seq: cut.seq,
                 time_us,
-                commit_id: CommitId::NONE,
+                commit_id: past.map_or(CommitId::NONE, mark),
             };
             let seal = shelf::build(&before, &meta, &[]);
             self.out.push(&seal.bytes)?;

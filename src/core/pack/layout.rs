@@ -72,6 +72,11 @@ impl Objects {
         self.index.iter().map(|(oid, _)| oid)
     }
 
+    /// Where the record of an object begins in the file.
+    pub fn place(&self, oid: Oid) -> Option<u64> {
+        self.index.get(oid)
+    }
+
     /// The record of an object, which begins with its oid.
     pub fn record(&mut self, oid: Oid) -> Result<Option<&[u8]>, JobError> {
         match self.index.get(oid) {

@@ -28,7 +28,7 @@ mod walk;
 use std::sync::Arc;
 
 pub use blocks::{BLOCK_BYTES, Blocks};
-pub use build::Build;
+pub use build::{Build, Past};
 use bytes::Bytes;
 pub use judge::{Judge, Judged, Proof};
 pub use mark::{Mark, Marked};

@@ -29,6 +29,8 @@ pub(super) struct History {
     pub touched: Option<RoaringTreemap>,
     /// The last seq to read. None: all of the file, to which nothing is written. It may be a plain one of stock Durus.
     wanted: Option<Seq>,
+    /// Transactions of stock Durus after the last seal count too.
+    pub takes_foreign: bool,
     /// Reads a damaged file up to where `scan` begins.
     passage: Option<Passage>,
     lost: Lost,
@@ -59,7 +61,7 @@ impl History {
 
     fn of(scan: Scan, wanted: Option<Seq>, passage: Option<Passage>) -> History {
         let (file, index, lost) = (scan.file(), OidMap::new(), Lost::default());
-        History { file, scan, index, touched: None, wanted, passage, lost }
+        History { file, scan, index, touched: None, wanted, takes_foreign: false, passage, lost }
     }
 
     /// Continues to `until`, in the file as long as it is now, and records all oids that are stored or referred to.
@@ -114,7 +116,7 @@ impl History {
             Progress::More => return Ok(false),
             Progress::Stopped => {}
             Progress::End(end) => {
-                if let Some(offset) = end.foreign {
+                if let Some(offset) = end.foreign.filter(|_| !self.takes_foreign) {
                     return Err(ShelfError::ForeignTail { name: name(), offset }.into());
                 }
                 if let (None, Some(Torn { offset, len })) = (self.wanted, end.torn) {

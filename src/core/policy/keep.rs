@@ -12,6 +12,8 @@
 
 use std::collections::BTreeMap;
 
+use packmaster_proto::control::ArchiveReport;
+
 use crate::control::Settings;
 
 /// A file of an older generation.
@@ -27,6 +29,14 @@ pub struct Other {
     /// As it has last reported; None if it was not seen since this node started.
     pub generation: Option<u64>,
     pub answers: bool,
+}
+
+impl Other {
+    /// The archive needs files like a member that is away.
+    pub fn archive(report: Option<&ArchiveReport>) -> Other {
+        let generation = report.map(|report| report.generation);
+        Other { name: "the archive".into(), generation, answers: false }
+    }
 }
 
 /// What decides which files a node keeps. Times are in microseconds since 1970.

@@ -158,6 +158,7 @@ impl Proxy {
                 chain: chain.map(wire::put_chain).unwrap_or_default(),
                 commit_id: commit_id.map(|id| id.0.to_vec().into()).unwrap_or_default(),
                 proved_from: proved_from.0,
+                knows_restores: true,
             }),
         );
         self.ping(link);

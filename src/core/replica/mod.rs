@@ -42,7 +42,7 @@ use std::time::Duration;
 pub use have::Held;
 pub use note::note_name;
 pub use provenance::{KnownBase, Origin, Provenance};
-pub use rebase::{base_of, file_at, seal_of};
+pub use rebase::{base_of, file_at, first_state, seal_of};
 pub use round::{Options, Replica, Report, Way, part_name};
 
 use crate::pack::JobError;

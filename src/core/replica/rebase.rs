@@ -22,8 +22,8 @@ use super::{Offered, Replica, ReplicaError, Shared, SourceError, locked};
 use crate::admin::rfc3339;
 use crate::pack::layout::Objects;
 use crate::shelf::{
-    Found, Kind, MAP_HEAD, MapShape, Moment, OffsetMap, PREFIX, Reached, Scan, SealInfo,
-    ShelfError, TxMeta, announced_len, hash_before, parse,
+    CHAIN_RECORD_LEN, Found, Kind, MAP_HEAD, MapShape, Moment, OffsetMap, PREFIX, Reached,
+    SEAL_RECORD_LEN, Scan, SealInfo, ShelfError, TxMeta, announced_len, hash_before, parse,
 };
 use crate::storage::DiskFile;
 use crate::storage::view::Beginning;
@@ -71,6 +71,30 @@ impl Head {
             let end = at + bytes.len() as u64;
             Ok(locked(source).read(offer.id, at, bytes, end)?)
         })
+    }
+
+    /// The first transaction whose state the file has: its seal, or after a restore the first one of a later epoch.
+    fn first_state(&self, len: u64, read: &mut ReadAt<'_>) -> Result<Option<TxMeta>, ReplicaError> {
+        const EMPTY: usize = 8 + CHAIN_RECORD_LEN;
+        let Some((_, seal, _)) = self.seal else { return Ok(None) };
+        let (mut at, mut last) = (self.map.end() + 8 + SEAL_RECORD_LEN as u64, seal);
+        while seal.is_restore() && at + EMPTY as u64 <= len {
+            let mut bytes = vec![0; (len - at).min(FETCH) as usize / EMPTY * EMPTY];
+            read(at, &mut bytes)?;
+            for tx in bytes.chunks(EMPTY).map_while(|bytes| parse(bytes).ok()) {
+                last = tx.meta;
+                if last.epoch > seal.epoch {
+                    return Ok(Some(last));
+                }
+            }
+            at += bytes.len() as u64;
+        }
+        // The restore takes effect with the next transaction.
+        Ok(Some(if seal.is_restore() {
+            TxMeta { seq: last.seq.next(), time_us: u64::MAX, ..last }
+        } else {
+            seal
+        }))
     }
 
     /// For a file of `len` bytes.
@@ -154,6 +178,12 @@ pub(super) fn cut_of(source: &Shared, offer: &Offered) -> Result<Option<Moment>,
     Ok(seal.map(|seal| Moment::Seq(seal.cut)))
 }
 
+/// The first transaction whose state the first `len` bytes of a file have. None if no seal follows its base.
+pub fn first_state(file: &Arc<dyn DiskFile>, len: u64) -> Result<Option<TxMeta>, ReplicaError> {
+    let mut read = |at, bytes: &mut [u8]| Ok(file.read_at(at, bytes)?);
+    Head::of(file.name(), len, &mut read)?.first_state(len, &mut read)
+}
+
 /// The newest file that contains this state.
 pub fn file_at<'a>(
     source: &Shared,
@@ -162,8 +192,11 @@ pub fn file_at<'a>(
 ) -> Result<&'a Offered, ReplicaError> {
     let mut oldest = None;
     for offer in offers {
-        match Head::read(source, offer)?.seal {
-            Some((_, meta, _)) if moment.is_before(&meta) => oldest = Some(meta),
+        let mut read = |at, bytes: &mut [u8]| {
+            Ok(locked(source).read(offer.id, at, bytes, at + bytes.len() as u64)?)
+        };
+        match Head::read(source, offer)?.first_state(offer.len, &mut read)? {
+            Some(meta) if moment.is_before(&meta) => oldest = Some(meta),
             // Without a seal directly after its base, the file is of the first generation: a plain one, or adopted
             // after stock Durus had appended to it.
             _ => return Ok(offer),
@@ -302,8 +335,10 @@ fn lost_after(
     let Some((_, tip)) = have.reached.sealed.filter(|(_, tip)| tip.seq > cut) else {
         return Ok(None);
     };
-    let ours = contents(&have.file, have.reached.end, cut, tip.seq)?;
-    let theirs = contents(new, reached.end, cut, tip.seq)?;
+    // A restore gives up the objects of these transactions, and keeps their chain records.
+    let with_objects = !seal_of(new)?.is_some_and(|(_, seal, _)| seal.is_restore());
+    let ours = contents(&have.file, have.reached.end, cut, tip.seq, with_objects)?;
+    let theirs = contents(new, reached.end, cut, tip.seq, with_objects)?;
     Ok(ours.into_iter().find(|(seq, hash)| theirs.get(seq) != Some(hash)).map(|(seq, _)| seq))
 }
 
@@ -313,6 +348,7 @@ fn contents(
     end: u64,
     after: Seq,
     upto: Seq,
+    with_objects: bool,
 ) -> Result<BTreeMap<Seq, [u8; 20]>, ReplicaError> {
     let mut contents = BTreeMap::new();
     let mut scan = Scan::up_to(Beginning::of(file.clone(), end), end).skipping_base();
@@ -321,7 +357,8 @@ fn contents(
             && meta.seq > after
             && meta.seq <= upto
         {
-            contents.insert(meta.seq, Sha1::digest(&bytes[..bytes.len() - Chain::LEN]).into());
+            let from = if with_objects { 0 } else { bytes.len() - CHAIN_RECORD_LEN };
+            contents.insert(meta.seq, Sha1::digest(&bytes[from..bytes.len() - Chain::LEN]).into());
         }
     })?;
     Ok(contents)

@@ -217,6 +217,11 @@ impl Shelf {
         self.seal
     }
 
+    /// Whether a restore has made this file.
+    pub fn is_restored(&self) -> bool {
+        self.seal_meta.is_restore()
+    }
+
     /// Offset of the end of the seal, where the first transaction after it begins.
     pub fn base_end(&self) -> u64 {
         tape::read(|| self.ends[0])

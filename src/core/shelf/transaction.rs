@@ -72,6 +72,24 @@ pub struct TxMeta {
     pub commit_id: CommitId,
 }
 
+/// How the commit id of a restore's seal begins.
+const RESTORED: &[u8; 8] = b"restored";
+
+impl TxMeta {
+    /// The commit id for the seal of a base that has the state after `seq`; 0 if that is of another history.
+    pub fn restore_mark(seq: Seq) -> CommitId {
+        let mut id = [0; 16];
+        id[..8].copy_from_slice(RESTORED);
+        id[8..].copy_from_slice(&seq.0.to_be_bytes());
+        CommitId(id)
+    }
+
+    /// Whether this is the seal of a restore. Its base is the state only from the first transaction of a later epoch on.
+    pub fn is_restore(&self) -> bool {
+        matches!(self.kind, Kind::Seal(_)) && self.commit_id.0.starts_with(RESTORED)
+    }
+}
+
 /// A complete transaction, to be appended in one write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BuiltTx {

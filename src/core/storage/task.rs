@@ -32,6 +32,11 @@ pub fn generation_of(name: &str) -> Option<Generation> {
     digits.parse().ok().map(Generation)
 }
 
+/// The name of a file that `ctl restore` has sent.
+pub fn upload_name(id: u64) -> String {
+    format!("upload-{id:016x}")
+}
+
 /// The name of the file that says what this node has lost of what it may have acknowledged (see `loss`). While it
 /// exists, the node neither votes nor acknowledges. It is written before the damaged bytes are cut off.
 pub const RECOVERING: &str = "recovering";

@@ -1,6 +1,8 @@
 //! The trait `storage::Disk` on a real directory.
 
+pub mod destination;
 mod hash_behind;
+pub mod last;
 pub mod posix;
 pub mod private;
 pub(crate) mod release;

@@ -47,6 +47,9 @@ pub struct Note {
     pub original: Option<Original>,
     /// `serve --gcbytes`, until it is a setting of the cluster.
     pub pack_bytes: Option<u64>,
+    /// Those of the cluster that `serve --restore` has taken from the archive, until they are settings of this one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<(String, String)>,
 }
 
 impl Home {

@@ -27,7 +27,9 @@ use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use super::admin::archiver;
 use super::admin::enrolment::{Enrolment, ask_for_admission, do_duties};
+use super::admin::restore::RestoreDesk;
 use super::clients::limits;
 use super::clients::limits::Limits;
 use super::datadir::identity;
@@ -376,6 +378,7 @@ fn run_core(
     let enrolment = Enrolment::of(&config, &guard, log)?;
     let ((_duties, duties_end), to_core) =
         (tokio::sync::oneshot::channel::<()>(), inlet.to_core.clone());
+    let (directory, archive_log) = (config.data.clone(), log.clone());
     let parts = Parts {
         config: Arc::new(config),
         limits: limits.clone(),
@@ -385,9 +388,11 @@ fn run_core(
         guard,
         disk: recorded(prepared.disk.clone()),
         raft_log: Box::new(raft_log),
-        pages: Box::new(|gateway| {
+        pages: Box::new(move |gateway| {
             gateway.set_monitor(monitor.clone());
             gateway.set_salvage(desk);
+            gateway.set_restore(RestoreDesk::new(&directory));
+            archiver::start(gateway.clone(), &directory, archive_log);
             if let Some(enrolment) = enrolment {
                 gateway.set_enrolment(enrolment.clone());
                 let duties = Box::pin(do_duties(enrolment, gateway.clone(), to_core));

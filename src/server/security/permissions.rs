@@ -3,8 +3,10 @@
 use std::net::IpAddr;
 
 use packmaster_core::admin::shell::printable;
-use packmaster_proto::admin::AdminRequest;
+use packmaster_core::control::ARCHIVE;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::plan_restore::State;
+use packmaster_proto::admin::{AdminRequest, PlanRestore};
 
 use super::{Identity, Role};
 
@@ -24,6 +26,15 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
         Verb::Drain(_) => (Role::Operator, "drain"),
         Verb::Pack(_) => (Role::Operator, "pack"),
         Verb::SetPause(_) => (Role::Operator, "pause and resume"),
+        Verb::ConfigSet(set) if set.name.starts_with(ARCHIVE) => {
+            (Role::Admin, "changing the archive")
+        }
+        Verb::PlanRestore(PlanRestore { state: Some(State::CommitsSinceWallUs(_)), .. }) => {
+            (Role::Operator, "history --commits")
+        }
+        Verb::Restore(_) | Verb::PlanRestore(_) | Verb::Upload(_) => (Role::Admin, "restore"),
+        Verb::ArchiveTurn(_) => (Role::Admin, "reporting on the archive"),
+        Verb::NoteBackup(_) => (Role::Operator, "backup"),
         Verb::ConfigSet(_) => (Role::Operator, "config set"),
         Verb::Metrics(_) => (Role::Viewer, "metrics"),
         Verb::ReadLog(_) | Verb::SetLogLevel(_) => (Role::Operator, "log"),

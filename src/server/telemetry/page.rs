@@ -45,7 +45,7 @@ impl Page {
                 (nodes::section(status))
                 div.columns {
                     (charts::section(self, &events))
-                    div { (proxies(status)) (packs::section(self)) (events::section(&events, self.wall_us)) }
+                    div { (proxies(status)) (backups(status)) (packs::section(self)) (events::section(&events, self.wall_us)) }
                 }
             }
             footer {
@@ -133,6 +133,15 @@ fn proxies(status: &Status) -> Markup {
     }
 }
 
+fn backups(status: &Status) -> Markup {
+    html! {
+        section.card aria-labelledby="backups" {
+            div.title { h2 #backups { "If all hosts are lost" } }
+            @for (label, text) in status.backups.rows() { p.note { b { (label) } " " (text) } }
+        }
+    }
+}
+
 fn advice(status: &Status) -> Markup {
     html! {
         @if !status.next.is_empty() {
@@ -164,7 +173,7 @@ fn clock(wall_us: u64) -> String {
     format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
-fn parse_time(rfc3339: Option<&str>) -> Option<u64> {
+pub(super) fn parse_time(rfc3339: Option<&str>) -> Option<u64> {
     let time = humantime::parse_rfc3339(rfc3339?).ok()?;
     Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_micros() as u64)
 }

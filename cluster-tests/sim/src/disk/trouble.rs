@@ -44,6 +44,8 @@ pub(super) struct Troubles {
     /// Each error affects an operation after this number of others of its kind.
     armed: Vec<(Error, u32)>,
     room: Room,
+    /// Whether space has ever been short.
+    was_short: bool,
     /// Number of bases that will be built wrong, and whether one already was.
     spoils: u32,
     has_spoilt: bool,
@@ -61,6 +63,7 @@ impl Troubles {
         Troubles {
             armed: Vec::new(),
             room: Room::Enough,
+            was_short: false,
             spoils: 0,
             has_spoilt: false,
             wrong_place: false,
@@ -120,6 +123,11 @@ impl Platter {
 
     pub fn set_room(&mut self, room: Room) {
         self.troubles.room = room;
+        self.troubles.was_short |= room != Room::Enough;
+    }
+
+    pub fn was_short(&self) -> bool {
+        self.troubles.was_short
     }
 
     pub(super) fn is_full(&mut self) -> bool {

@@ -67,6 +67,11 @@ pub enum Step<'a> {
         /// The first seq that the previous generation does not have, if known. A session that sees it sees the pack.
         switch: Option<u64>,
     },
+    /// From the next transaction on, exactly these objects exist: what the root reached after the transaction `of`.
+    Restore {
+        base: &'a BTreeMap<Oid, Object>,
+        of: u64,
+    },
 }
 
 /// What one connection saw, in order.
@@ -158,6 +163,8 @@ pub enum Rule {
     LostUpdate,
     /// A pack keeps everything that the root reaches, unchanged, and adds nothing.
     GenerationEquivalent,
+    /// A restore has exactly what the root reached in the state that was asked for.
+    RestoredAsAsked,
     /// Everything that the root reaches exists.
     ReferencesClosed,
     /// A loaded object belongs to a committed transaction that has stored it.

@@ -67,6 +67,13 @@ impl Past {
         versions.iter().find(|(_, state)| *state == wanted).map(|(seq, _)| *seq)
     }
 
+    /// The next seq at which a restore has brought back the version that was stored at `seq`.
+    pub fn stored_again(&self, oid: Oid, seq: u64) -> Option<u64> {
+        let mut versions = self.objects.get(&oid)?.iter();
+        let (_, state) = versions.find(|(at, state)| *at == seq && *state != State::Dropped)?;
+        versions.find(|(at, again)| *at > seq && again == state).map(|(at, _)| *at)
+    }
+
     /// The next seq after `seq` at which the object was stored, or `u64::MAX`.
     pub fn changed_after(&self, oid: Oid, seq: u64) -> u64 {
         let Some(versions) = self.objects.get(&oid) else { return u64::MAX };
@@ -121,11 +128,25 @@ pub(super) fn walk(
         let tag = (history.mark)(&object.data).map(|mark| mark.tag);
         walk.past.note(*oid, 0, State::Stored(tag));
     }
+    let wanted = history
+        .order
+        .iter()
+        .filter_map(|step| if let Step::Restore { of, .. } = step { Some(*of) } else { None });
+    let mut states: BTreeMap<u64, BTreeMap<Oid, &Object>> =
+        wanted.map(|of| (of, BTreeMap::new())).collect();
     for step in &history.order {
         match *step {
+            Step::Restore { base, of } => walk.restore(base, of, &states[&of])?,
             Step::Transaction { seq, objects } => {
                 walk.transaction(seq, objects)?;
                 judged.transactions += 1;
+                if let Some(state) = states.get_mut(&seq) {
+                    *state = walk
+                        .reachable()
+                        .into_iter()
+                        .filter_map(|oid| Some((oid, *walk.now.get(&oid)?)))
+                        .collect();
+                }
             }
             Step::Pack { generation, base, switch } => {
                 walk.pack(generation, base, switch)?;
@@ -281,6 +302,38 @@ impl<'a> Walk<'a> {
             }
         }
         self.now = base.iter().map(|(oid, object)| (*oid, object)).collect();
+        Ok(())
+    }
+
+    /// Checks the base against the earlier state. The changes count as those of the next transaction, which has no objects.
+    fn restore(
+        &mut self,
+        base: &'a BTreeMap<Oid, Object>,
+        of: u64,
+        then: &BTreeMap<Oid, &Object>,
+    ) -> Result<(), Violation> {
+        let (before, seq) = (self.last_seq, self.last_seq + 1);
+        if !base.iter().eq(then.iter().map(|(oid, object)| (oid, *object))) {
+            return broken(
+                Rule::RestoredAsAsked,
+                format!("the state after seq {before} is not that after seq {of}"),
+            );
+        }
+        let now = std::mem::replace(
+            &mut self.now,
+            base.iter().map(|(oid, object)| (*oid, object)).collect(),
+        );
+        for oid in now.keys().filter(|oid| !base.contains_key(oid)) {
+            self.past.note(*oid, seq, State::Dropped);
+            self.past.taken.entry(*oid).or_default().push((before, seq));
+        }
+        for (oid, object) in base.iter().filter(|(oid, object)| now.get(oid) != Some(object)) {
+            self.past.note(
+                *oid,
+                seq,
+                State::Stored((self.history.mark)(&object.data).map(|mark| mark.tag)),
+            );
+        }
         Ok(())
     }
 

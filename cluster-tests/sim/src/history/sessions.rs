@@ -133,13 +133,26 @@ impl View<'_> {
         }
     }
 
+    /// Finds the earliest state that fits the cache, if there is one. After a restore, a version can be that of several seqs.
+    fn find_state(&mut self) {
+        loop {
+            (self.newest, self.below) = (0, (u64::MAX, 0));
+            for (oid, seq) in &self.held {
+                self.newest = self.newest.max(*seq);
+                self.below = self.below.min((self.past.changed_after(*oid, *seq), *oid));
+            }
+            let (below, oid) = self.below;
+            if below > self.newest.max(self.floor) {
+                return;
+            }
+            let Some(again) = self.past.stored_again(oid, self.held[&oid]) else { return };
+            self.held.insert(oid, again);
+        }
+    }
+
     /// Checks the cache as if the client loaded all of it again.
     fn looks_again(&mut self, when: &str) -> Result<(), Violation> {
-        (self.newest, self.below) = (0, (u64::MAX, 0));
-        for (oid, seq) in &self.held {
-            self.newest = self.newest.max(*seq);
-            self.below = self.below.min((self.past.changed_after(*oid, *seq), *oid));
-        }
+        self.find_state();
         let (below, oid) = self.below;
         if below <= self.floor || below <= self.newest {
             let (name, newest) = (&self.session.name, self.newest.max(self.floor));
@@ -157,6 +170,7 @@ impl View<'_> {
         for (oid, seq) in &self.held {
             if let Some(switch) = self.past.taken_after(*oid, *seq)
                 && switch <= sees
+                && self.past.stored_again(*oid, *seq).is_none()
             {
                 let name = &self.session.name;
                 let what = format!(
@@ -177,7 +191,7 @@ impl View<'_> {
     ) -> Result<(), Violation> {
         let name = &self.session.name;
         let text = tag.map_or("no client".into(), |tag| tag_text(&tag));
-        let Some(seq) = self.past.stored(oid, tag) else {
+        let Some(mut seq) = self.past.stored(oid, tag) else {
             let what =
                 format!("{name} saw oid {oid} as stored by {text}, which is not in the history");
             return broken(Rule::ReadIsCommittedPrefix, what);
@@ -187,6 +201,15 @@ impl View<'_> {
         {
             let what = format!("{name} saw oid {oid} as stored by {text} before that was sent");
             return broken(Rule::ReadFromFuture, what);
+        }
+        let is_over = |seq| {
+            let taken = self.past.taken_after(oid, seq).unwrap_or(u64::MAX);
+            self.past.changed_after(oid, seq).min(taken) <= self.floor
+        };
+        while is_over(seq)
+            && let Some(again) = self.past.stored_again(oid, seq)
+        {
+            seq = again;
         }
         let changed = self.past.changed_after(oid, seq);
         if changed <= self.floor {
@@ -199,6 +222,9 @@ impl View<'_> {
         self.held.insert(oid, seq);
         self.newest = self.newest.max(seq);
         self.below = self.below.min((changed, oid));
+        if self.newest >= self.below.0 {
+            self.find_state();
+        }
         let (below, other) = self.below;
         if self.newest >= below {
             let what = format!(

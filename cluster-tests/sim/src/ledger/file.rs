@@ -16,6 +16,8 @@ pub(super) struct File {
     pub(super) seal: Option<Hash>,
     pub(super) generation: u64,
     pub(super) cut: u64,
+    /// After a restore: the epoch of the transactions that it has given up.
+    pub(super) gives_up: Option<u64>,
     /// The transactions after the seal: seq, end, chain.
     pub(super) txs: Vec<(u64, usize, Hash)>,
     /// Epoch and time of the last transaction.
@@ -85,6 +87,7 @@ pub(super) fn read_on(
         let Kind::Seal { generation, cut, .. } = tx.kind else { return found };
         (file.seal, file.generation, file.cut, file.parsed_to) =
             (Some(tx.chain), generation, cut, end);
+        file.gives_up = tx.restores().map(|_| tx.epoch);
         file.last = (tx.epoch, tx.time_us);
         found.push((tx, objects));
     }

@@ -188,6 +188,7 @@ impl World {
         let offered = read.iter().find(|(_, end)| *end == file.len);
         let (offered, _) = offered.expect("violated CopyIsCommitted: it ends inside a transaction");
         let (last, len) = read.last().expect("one was just found");
+        let last = &self.ledger.txs.get(&last.chain).unwrap_or(last).clone();
         self.trace.line(format_args!("n{} has given a copy up to seq {}", node + 1, last.seq));
         // A seal stands for the transaction at its cut, and the history at the end shows whether that was committed.
         let is_seal = matches!(last.kind, parse::Kind::Seal { .. });

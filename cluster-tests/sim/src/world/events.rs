@@ -143,6 +143,8 @@ pub(super) enum Event {
     Members,
     /// An administrator reads the status, and arranges planned work.
     Maintain,
+    /// An administrator may restore an earlier state, and the nodes take their turns for the archive.
+    Restorer,
     Wide,
     FastDisk {
         node: usize,

@@ -463,6 +463,8 @@ impl World {
 
     /// Sends an administrator's request to a node, and returns the number of the request.
     pub(super) fn ask(&mut self, by: usize, verb: Verb) -> u64 {
+        self.restorer.is_limited |=
+            matches!(&verb, Verb::ConfigSet(set) if set.name == "keep.bytes");
         let (request, asked_by) = self.askers.ask(&verb);
         let message = AdminRequest { id: request, asked_by, verb: Some(verb) };
         self.note_request(request, by);

@@ -66,7 +66,7 @@ impl World {
             born: false,
             cluster: CLUSTER.into(),
             version: "simulated".into(),
-            command_level: COMMAND_LEVEL - u32::from(self.options.older_version && node == 1),
+            command_level: if self.options.older_version && node == 1 { 0 } else { COMMAND_LEVEL },
             process: Default::default(),
             me: self.member(node),
             members,

@@ -172,6 +172,9 @@ impl World {
                 let after = self.rng.delay(50, 20_000);
                 self.at(after, Event::Prefetch { node, life, conn, read });
             }
+            Action::AdminReply { request: super::restores::TURN, reply } => {
+                self.on_archive_orders(node, &reply)
+            }
             Action::AdminReply { reply, .. } if copies::is_copy(reply.id) => {
                 self.on_copy_reply(node, &reply)
             }

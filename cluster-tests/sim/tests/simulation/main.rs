@@ -39,6 +39,7 @@ mod common_rot;
 mod damaged_everywhere;
 mod limits;
 mod readiness;
+mod restores;
 mod rollbacks;
 mod scripts;
 mod seeds;

@@ -1,25 +1,21 @@
 //! `packmaster serve --restore`: takes a state from an archive as the file that a new cluster begins with. The archive is
-//! only read.
+//! only read, unless the new cluster is told to take it over.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use anyhow::{Result, anyhow, bail, ensure};
-use packmaster_core::admin::shell::quoted;
-use packmaster_core::replica::{Options, Replica, note_name};
-use packmaster_server::disk::HashBehind;
-use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::system::lock;
-use packmaster_server::{errln, outln};
+use anyhow::{Result, ensure};
+use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, check_setting};
+use packmaster_server::outln;
 
-use crate::tools::archive::{self, IdentityOption, Reader, RestoreError, UpTo, Wish};
+use crate::tools::archive::{IdentityOption, UpTo, Wish};
 use crate::tools::destination::check_file;
+use crate::tools::from_archive::take_state;
 use crate::tools::last::Last;
 use crate::tools::shelf::past::At;
-use crate::tools::{command_replacing, open_read_only, place, progress};
+use crate::tools::{command_replacing, open_read_only};
 
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("of_archive").args(["at_seq", "at_time", "identity", "up_to"]).multiple(true).requires("restore"))]
+#[command(group = clap::ArgGroup::new("of_archive").args(["at_seq", "at_time", "identity", "up_to", "take_over_archive"]).multiple(true).requires("restore"))]
 pub(super) struct Restore {
     /// Begin a new cluster with the newest state of this archive, or with that of --at-time. It is written to --file, which is
     /// named after the archive by default
@@ -32,6 +28,9 @@ pub(super) struct Restore {
     up_to: Option<UpTo>,
     #[command(flatten)]
     identity: IdentityOption,
+    /// Let the new cluster write to that archive, as a new timeline. The old cluster must be gone for good
+    #[arg(long)]
+    take_over_archive: bool,
 }
 
 impl Restore {
@@ -55,7 +54,8 @@ impl Restore {
         let again = command_replacing(
             &["--restore", "--at-seq", "--at-time", "--up-to", "--identity", "--file"],
             &format!("--file {}", super::word(file)),
-        );
+        )
+        .replace(" --take-over-archive", "");
         ensure!(
             self.restore.is_none(),
             "nothing is restored, since {} has a node already. For another one, name another --file. To start that one: {again}",
@@ -64,46 +64,25 @@ impl Restore {
         Ok(())
     }
 
-    /// Does nothing without `--restore`.
-    pub fn write(&self, file: &Path) -> Result<()> {
-        let Some(archive) = self.place() else { return Ok(()) };
+    /// Returns the settings of the new cluster. Does nothing without `--restore`.
+    pub fn write(&self, file: &Path) -> Result<Vec<(String, String)>> {
+        let Some(archive) = self.place() else { return Ok(Vec::new()) };
         check_file(file)?;
         ensure!(
             file.symlink_metadata().is_err(),
             "{} exists: name a new file with --file, or leave out --restore to serve this one",
             file.display()
         );
-        let (directory, name) = place(file)?;
+        let url = self.take_over_archive.then(|| own_url(archive)).transpose()?;
         let wish = Wish { moment: self.at.moment(), up_to: self.up_to.clone(), with_older: false };
-        let reader =
-            Reader::new(archive::open(archive, false, self.identity.keys()?)?, archive, wish);
-        let disk = Arc::new(PosixDisk::new(directory).for_copies().writing_behind());
-        let mut replica = Replica::new(
-            disk,
-            name,
-            Options { until: self.at.moment(), ..Options::default() },
-            progress(),
-        )
-        .hashed_by(HashBehind::start);
-        match archive::restore(&reader, &mut replica, &mut |why| errln!("packmaster serve: {why}"))
-        {
-            Ok(_) => drop(replica),
-            Err(RestoreError::Other(error)) => return Err(anyhow!("{error}")),
-            Err(RestoreError::Lacks { whole: None, .. }) => bail!(
-                "nothing was restored. To see what can be:\nnext: packmaster archive list {}",
-                quoted(archive)
-            ),
-            Err(RestoreError::Lacks { whole: Some(whole), .. }) => {
-                let command =
-                    command_replacing(&["--at-seq", "--at-time", "--up-to"], &whole.options());
-                bail!(
-                    "nothing was restored. The newest whole state before that is {whole}. To take it:\nnext: {command}"
-                )
-            }
-        }
-        // Nobody keeps this file up to date.
-        let _ = std::fs::remove_file(directory.join(note_name(name)));
-        lock(&reader).remark().iter().for_each(|remark| errln!("packmaster serve: {remark}"));
+        let mut settings =
+            Vec::from_iter(take_state("serve", archive, wish, &self.identity, file)?);
+        // A later version may have written settings that this one does not know.
+        settings.retain(|(name, value)| {
+            check_setting(name, value).is_ok() && (url.is_some() || !name.starts_with(ARCHIVE))
+        });
+        // Last, so that nothing is written before it is known how to encrypt it.
+        settings.extend(url.map(|url| (ARCHIVE_URL.to_owned(), url)));
         let restored = open_read_only(file)?;
         let last = Last::read(restored.len()?, |offset, buf| restored.read_at(offset, buf))?;
         let state = last.map(|last| {
@@ -114,10 +93,19 @@ impl Restore {
             )
         });
         outln!(
-            "Restored {}{}. The new cluster has the default settings, and no archive.",
+            "Restored {}{}, with {} changed settings. The new cluster {}.",
             file.display(),
-            state.unwrap_or_default()
+            state.unwrap_or_default(),
+            settings.len(),
+            if self.take_over_archive { "takes over the archive" } else { "has no archive" }
         );
-        Ok(())
+        Ok(settings)
     }
+}
+
+/// The archive as the value of the setting.
+fn own_url(archive: &str) -> Result<String> {
+    let absolute =
+        if archive.contains("://") { archive.into() } else { std::path::absolute(archive)? };
+    Ok(check_setting(ARCHIVE_URL, &absolute.to_string_lossy())?.unwrap_or_default())
 }

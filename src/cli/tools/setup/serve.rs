@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail, ensure};
+use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::typed;
@@ -13,6 +14,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::Home;
 use packmaster_server::enrolment::original::Original;
 use packmaster_server::enrolment::{address, issuer};
+use packmaster_server::node::admin::archiver::TAKES_OVER;
 use packmaster_server::node::datadir::prepare::check_import;
 use packmaster_server::outln;
 
@@ -81,7 +83,7 @@ fn start(args: &Args, file: &Path) -> Result<()> {
     if home.configuration().exists() || home.path().join(CURRENT).symlink_metadata().is_ok() {
         args.restore.refuse_again(home.path(), file)?;
     }
-    args.restore.write(file)?;
+    let settings = args.restore.write(file)?;
     let (mut given, file) = (single::raw(&args.single)?, std::path::absolute(file)?);
     given.cluster = given.cluster.trim_start_matches(['.', '-']).to_owned();
     let config = given.clone().check()?;
@@ -109,7 +111,11 @@ fn start(args: &Args, file: &Path) -> Result<()> {
             note.original = Some(Original::of(&file).unwrap_or_else(|| Original::missing(&file)));
         }
         note.pack_bytes = args.gcbytes;
+        note.settings.extend(settings.iter().cloned());
     })?;
+    if let Some((_, url)) = settings.iter().find(|(name, _)| name == ARCHIVE_URL) {
+        std::fs::write(home.path().join(TAKES_OVER), url)?;
+    }
     let import = if imports { config.import.clone() } else { raw.import.clone() };
     write_node(&home, RawConfig { import, ..raw })?;
     let (file, data) = (file.display(), home.path().display());

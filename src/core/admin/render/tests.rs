@@ -30,6 +30,8 @@ fn three() -> Status {
         readiness: Default::default(),
         broken_links: Vec::new(),
         command_level: 0,
+        backups: Default::default(),
+        restoring: None,
         authority: None,
         version: 1,
         cluster: "shop".into(),

@@ -66,6 +66,7 @@ pub struct Context {
     pub damage: Damage,
     pub tasks: Tasks,
     pub jobs: Jobs,
+    pub archive: super::archive::Archive,
     pub stopping: Stopping,
     pub own: Own,
 }

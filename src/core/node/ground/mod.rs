@@ -17,6 +17,7 @@ macro_rules! getters {
     };
 }
 
+pub mod archive;
 pub mod consensus;
 mod context;
 mod events;

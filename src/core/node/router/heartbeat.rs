@@ -3,6 +3,7 @@
 use packmaster_proto::control::Beat;
 
 use super::Core;
+use crate::node::ground::archive;
 use crate::node::machines::status::beats;
 
 /// The heartbeat that elections and packs need. Each machine fills in its own fields.
@@ -12,6 +13,7 @@ pub(super) fn own_beat(core: &Core) -> Beat {
     core.role.put_beat(&mut beat, cx);
     core.generations.put_beat(&mut beat, cx);
     core.leading.put_beat(&mut beat);
+    beat.archive_failed = archive::has_failed(cx);
     beat
 }
 
@@ -22,6 +24,7 @@ pub fn full_beat(core: &Core) -> Beat {
     core.role.put_report(&mut report, cx);
     core.generations.put_report(&mut report, cx);
     core.leading.put_report(&mut report);
+    archive::put_report(&mut report, cx);
     report.proxies = core.proxies.report(cx);
     let of_proxies = report.proxies.iter().map(|proxy| proxy.clients);
     report.clients = of_proxies.fold(core.clients.count() as u64, u64::saturating_add);

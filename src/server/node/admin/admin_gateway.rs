@@ -1,10 +1,11 @@
 //! Passes requests of administrators, from `ctl` or the HTTP pages, to the core, and its answers back.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use packmaster_core::admin::refusal;
 use packmaster_core::node::io::Input;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
@@ -12,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::enrolment::{Enrolment, answer_administrator};
+use super::restore::RestoreDesk;
 use crate::node::clients::client_names::ClientNames;
 use crate::node::clients::connections::DurusPort;
 use crate::node::datadir::salvage::Desk;
@@ -29,6 +31,8 @@ struct Inner {
     to_core: InputSender,
     monitor: OnceLock<Arc<Monitor>>,
     salvage: OnceLock<Arc<Desk>>,
+    restore: OnceLock<Arc<RestoreDesk>>,
+    is_closed: AtomicBool,
     enrolment: OnceLock<Arc<Enrolment>>,
     durus: OnceLock<Arc<DurusPort>>,
     next: AtomicU64,
@@ -50,11 +54,14 @@ impl Drop for Waiting {
 
 impl AdminGateway {
     pub fn new(to_core: InputSender) -> AdminGateway {
-        let (monitor, salvage, enrolment, durus, names, waiting) = Default::default();
+        let (monitor, salvage, restore, is_closed, enrolment, durus, names, waiting) =
+            Default::default();
         AdminGateway(Arc::new(Inner {
             to_core,
             monitor,
             salvage,
+            restore,
+            is_closed,
             enrolment,
             durus,
             names,
@@ -71,6 +78,11 @@ impl AdminGateway {
     /// From now on, `desk` answers the requests of `ctl salvage`.
     pub(in crate::node) fn set_salvage(&self, desk: Arc<Desk>) {
         self.0.salvage.get_or_init(|| desk);
+    }
+
+    /// From now on, `desk` answers the requests with which `ctl restore` prepares.
+    pub(in crate::node) fn set_restore(&self, desk: Arc<RestoreDesk>) {
+        self.0.restore.get_or_init(|| desk);
     }
 
     /// From now on, `enrolment` answers orders about invitations.
@@ -96,6 +108,17 @@ impl AdminGateway {
     pub async fn ask(&self, message: AdminRequest) -> AdminReply {
         if let (Some(Verb::Salvage(salvage)), Some(desk)) = (&message.verb, self.0.salvage.get()) {
             return desk.answer(&message, salvage).await;
+        }
+        let prepared = match (&message.verb, self.0.restore.get()) {
+            (Some(Verb::PlanRestore(plan)), Some(desk)) => Some(desk.plan(*plan, self)),
+            (Some(Verb::Upload(upload)), Some(desk)) => Some(desk.upload(upload.clone()).await),
+            (Some(Verb::ArchiveTurn(_)), _) => {
+                Some(refusal(0, "only the node itself reports on the archive"))
+            }
+            _ => None,
+        };
+        if let Some(reply) = prepared {
+            return AdminReply { id: message.id, ..reply };
         }
         if let Some(Verb::Enrol(order)) = &message.verb {
             return answer_administrator(self, &message, order).await;
@@ -153,7 +176,12 @@ impl AdminGateway {
 
     /// Ends all waits at shutdown.
     pub fn close(&self) {
+        self.0.is_closed.store(true, Ordering::Relaxed);
         lock(&self.0.waiting).clear();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.is_closed.load(Ordering::Relaxed)
     }
 }
 

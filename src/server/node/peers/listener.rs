@@ -18,6 +18,7 @@ use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::node::io::Input;
 use packmaster_core::types::NodeId;
 use packmaster_core::versions;
+use packmaster_proto::admin::Restore;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
 use packmaster_proto::control::{Hello, Lane, OddityKind, PeerMessage};
@@ -608,6 +609,7 @@ pub(in crate::node) async fn answer_admin(
 fn make_printable(request: &mut AdminRequest) {
     let reason = match &mut request.verb {
         Some(Verb::Promote(it)) => &mut it.reason,
+        Some(Verb::Restore(Restore { source: Some(source), .. })) => &mut source.what,
         Some(Verb::AddMember(it)) => &mut it.reason,
         Some(Verb::RemoveMember(it)) => &mut it.reason,
         Some(Verb::SetMember(it)) => &mut it.reason,

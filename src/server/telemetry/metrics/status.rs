@@ -5,8 +5,11 @@ use packmaster_core::admin::model::{
 };
 use packmaster_core::admin::words::NodeRole;
 
+use packmaster_core::admin::backups::Backups;
+
 use super::Exposition;
 use crate::metrics;
+use crate::telemetry::page::parse_time;
 
 /// The names of 0.1.0, and the metrics that they repeat.
 const DEPRECATED: [(&str, &str); 11] = [
@@ -25,6 +28,7 @@ const DEPRECATED: [(&str, &str); 11] = [
 
 pub fn put(status: &Status, out: &mut Exposition) {
     cluster(status, out);
+    backups(&status.backups, out);
     if let Some(own) = status.own() {
         node(status, own, out);
     }
@@ -60,6 +64,24 @@ pub fn put(status: &Status, out: &mut Exposition) {
     }
     for (old, present) in DEPRECATED {
         out.deprecated(old, present);
+    }
+}
+
+fn backups(backups: &Backups, out: &mut Exposition) {
+    let archive = backups.archive.as_ref();
+    metrics! { out;
+        "backup_age_seconds", "Age of the last `ctl backup` of the present state." => backups.last_backup_seconds_ago;
+        "archive_interval_seconds", "The setting archive.every, if the cluster has an archive."
+            => archive.map(|archive| archive.every_seconds);
+        "archive_behind_seconds", "The archive has every commit that is older than this."
+            => archive.and_then(|archive| archive.behind_seconds);
+        "archive_oldest_seconds", "The oldest state in the archive, in seconds since 1970."
+            => archive.and_then(|archive| Some(parse_time(archive.reaches_back_to.as_deref())? / 1_000_000));
+        "archive_verified_age_seconds", "Time since all of the archive was last read back and found whole."
+            => archive.and_then(|archive| archive.verified_seconds_ago);
+        "archive_failing", "1: the last update of the archive has failed." => archive.map(|archive| archive.error.is_some());
+        "archive_damaged", "1: objects of the archive are missing or damaged." => archive.map(|archive| archive.fault.is_some());
+        "archive_gap", "1: the archive lacks states between two others." => archive.map(|archive| archive.gap.is_some());
     }
 }
 

@@ -291,7 +291,7 @@ fn propose_here(command: &Command, cx: &mut Context) -> Result<(), Refusal> {
 }
 
 /// Refuses a command that the version of a member may not know (`control::levels`).
-fn check_level(command: &Command, cx: &Context) -> Result<(), Refusal> {
+pub fn check_level(command: &Command, cx: &Context) -> Result<(), Refusal> {
     let known = |id| match id == cx.setup.id {
         true => Some(cx.setup.command_level),
         false => cx.peers.health().beat(id).map(|beat| beat.command_level),

@@ -5,8 +5,8 @@
 //! the leader's own commands are accepted from no other node. Whatever can be checked with the state alone is checked
 //! there (`control::apply`).
 
-use packmaster_proto::control::Command;
 use packmaster_proto::control::command::Kind;
+use packmaster_proto::control::{Command, RestoreSeal};
 
 use crate::node::ground::{Context, Handled, consensus};
 use crate::plausible::{Disbelieved, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
@@ -22,6 +22,9 @@ pub fn believes_proposal(from: NodeId, command: &Command, cx: &mut Context) -> H
         Some(Kind::Fence(_) | Kind::Elect(_) | Kind::Opened(_) | Kind::Rejoin(_)) => {
             return Err("only the Raft leader proposes fences, elections and openings".into());
         }
+        Some(Kind::ArchiverNamed(_)) => {
+            return Err("only the Raft leader names the archiver".into());
+        }
         Some(Kind::MemberStep(_)) => {
             return Err("only the Raft leader changes the members step by step".into());
         }
@@ -36,7 +39,8 @@ pub fn believes_proposal(from: NodeId, command: &Command, cx: &mut Context) -> H
             | Kind::LossAccepted(_)
             | Kind::MemberAdded(_)
             | Kind::MemberLeaves(_)
-            | Kind::MemberSet(_),
+            | Kind::MemberSet(_)
+            | Kind::RestoreStart(_),
         ) => {
             return Err("only the Raft leader proposes what administrators request".into());
         }
@@ -50,7 +54,10 @@ pub fn believes_proposal(from: NodeId, command: &Command, cx: &mut Context) -> H
         Some(Kind::PackBase(base)) => speaks_for("node that built a base", base.node, from),
         Some(Kind::PackReady(ready)) => speaks_for("node that is ready", ready.node, from),
         Some(Kind::TailLost(lost)) => speaks_for("node that lost a tail", lost.node, from),
-        Some(Kind::PackSeal(seal)) => {
+        Some(Kind::RestoreSeal(RestoreSeal { seal: None, .. })) => {
+            return Err("a restore's seal without a seal".into());
+        }
+        Some(Kind::PackSeal(seal) | Kind::RestoreSeal(RestoreSeal { seal: Some(seal), .. })) => {
             if !is_of_master(from, command, cx) {
                 return Ok(false);
             }

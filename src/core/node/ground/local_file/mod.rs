@@ -26,7 +26,7 @@ use crate::replication::transfer::Incoming;
 use crate::replication::wire::Position;
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
-use crate::types::{Chain, Epoch, Generation, Now, Seq, Tip};
+use crate::types::{Chain, Epoch, Generation, Now, Oid, Seq, Tip};
 
 /// The current data file with its positions, and the open files of other generations.
 #[derive(Serialize, Deserialize)]
@@ -50,6 +50,8 @@ pub struct LocalFile {
     next: Option<Next>,
     /// Dead objects of the pack in progress, once this master has marked them: no commit may refer to them any more.
     dropped: Option<RoaringTreemap>,
+    /// Unused oids that the restore in progress gives back to their objects, once this master has found them.
+    revived: Option<RoaringTreemap>,
     /// Open files of older generations, for nodes that still need them.
     old: BTreeMap<Generation, Shelf>,
     /// The block hashes of the bases that are here, by generation.
@@ -86,6 +88,7 @@ impl LocalFile {
             cutting: false,
             next: None,
             dropped: None,
+            revived: None,
             old: BTreeMap::new(),
             lists: BTreeMap::new(),
             checker,
@@ -169,6 +172,15 @@ impl LocalFile {
         self.dropped = dead;
     }
 
+    pub fn note_revived(&mut self, oids: Option<RoaringTreemap>) {
+        self.revived = oids;
+    }
+
+    /// Whether a restore is about to give this oid back to its former object.
+    pub fn is_revived(&self, oid: Oid) -> bool {
+        self.revived.as_ref().is_some_and(|oids| oids.contains(oid.0))
+    }
+
     /// Returns what counts as durable now, if the file has its name again.
     pub fn note_nameless(&mut self, why: Option<String>) -> Option<(Generation, Tip)> {
         self.nameless = why;
@@ -187,10 +199,12 @@ impl LocalFile {
         &mut self,
         request: &CommitRequest<'_>,
         acknowledged: Seq,
+        restored: Seq,
         pool: &OidPool,
     ) -> Handled<CommitCheck> {
         let (exists, stored) = (&|oid| self.shelf.contains(oid), &|oid| self.shelf.load(oid));
-        let ground = Ground { acknowledged, exists, pool, dead: self.dropped.as_ref(), stored };
+        let (dead, revived) = (self.dropped.as_ref(), self.revived.as_ref());
+        let ground = Ground { acknowledged, exists, pool, dead, stored, restored, revived };
         Ok(self.checker.check(request, &ground)?)
     }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::mutants::{self, Mutant};
 use crate::shelf::{self, ChainSoFar, ParsedTx, Shelf};
 use crate::types::{Chain, Tip};
 
@@ -70,6 +71,9 @@ pub fn rechain_onto(
     bytes_max: u64,
     long_min: u64,
 ) -> Option<(Tip, u64, Bytes)> {
+    if next.is_restored() && !mutants::broken(Mutant::RestoreRechainsCommits) {
+        return give_up_onto(shelf, next, bytes_max);
+    }
     let begin = next.tip().offset;
     let mut blob = Vec::new();
     // What was already appended to `next` must be written to the disk. So a failed read only ends the loop.
@@ -96,6 +100,20 @@ pub fn rechain_onto(
             blob.extend_from_slice(&built.bytes);
             next.append(&parsed, built.bytes);
         }
+    }
+    (!blob.is_empty()).then(|| (next.tip(), begin, blob.into()))
+}
+
+/// The same for the file of a restore, which gives up these transactions: it gets them without their objects.
+fn give_up_onto(shelf: &Shelf, next: &mut Shelf, bytes_max: u64) -> Option<(Tip, u64, Bytes)> {
+    let (begin, mut blob) = (next.tip().offset, Vec::new());
+    while (blob.len() as u64) < bytes_max
+        && let Ok(Some(meta)) = shelf.meta_at(next.tip().seq.next())
+    {
+        let built = shelf::build(&next.tip().chain, &meta, &[]);
+        let parsed = shelf::parse(&built.bytes).expect("our own transaction");
+        blob.extend_from_slice(&built.bytes);
+        next.append(&parsed, built.bytes);
     }
     (!blob.is_empty()).then(|| (next.tip(), begin, blob.into()))
 }

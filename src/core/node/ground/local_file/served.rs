@@ -123,7 +123,9 @@ pub fn file_of<'a>(generation: u64, base_hash: &[u8], cx: &'a Context) -> Option
     let is_it = |shelf: &&Shelf| {
         shelf.generation().0 == generation && shelf.base_hash().0[..] == *base_hash
     };
-    Some(&cx.file.shelf).filter(is_it).or_else(|| cx.file.old.values().find(is_it))
+    // Nodes that lack the state of a restore fetch its base before the election.
+    let next = cx.file.next.as_ref().map(|next| &next.shelf).filter(|next| next.is_restored());
+    [&cx.file.shelf].into_iter().chain(cx.file.old.values()).chain(next).find(is_it)
 }
 
 /// The agreed list of a base has arrived, and this node's own list was another one. The blocks that differ are

@@ -8,7 +8,7 @@ mod top;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use crate::durus::Sessions;
+use crate::durus::{CloseReason, Sessions};
 use crate::mutants::{self, Mutant};
 use crate::node::ground::{Context, Setup};
 use crate::node::machines::clients::startup_queue::StartupQueue;
@@ -94,6 +94,18 @@ impl Clients {
             let removed = if untold { RoaringTreemap::new() } else { removed };
             let mut actions = Vec::new();
             self.sessions.removed(generation, &removed, &mut actions);
+            self.on_session_actions(actions, cx);
+        }
+    }
+
+    /// The current file has replaced one of generation `from`. After a restore, any object may have changed.
+    pub fn on_flipped(&mut self, from: Generation, cx: &mut Context) {
+        if cx.file.shelf().is_restored() && !mutants::broken(Mutant::RestoreNotTold) {
+            self.sessions.jumped(self.sessions.newest_shown());
+        }
+        if cx.control.has_reused_oids_since(from) {
+            let mut actions = Vec::new();
+            self.sessions.close_all(&CloseReason::Restored, &mut actions);
             self.on_session_actions(actions, cx);
         }
     }

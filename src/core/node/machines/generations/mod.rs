@@ -20,7 +20,8 @@ use packmaster_proto::control::{Beat, NodeReport, OldFile};
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{OLD_FILES_EVERY_MS, Retry};
-use crate::node::ground::{Context, GenerationJob, JobDone, Next, local_file, peers};
+use crate::mutants::{self, Mutant};
+use crate::node::ground::{Context, GenerationJob, JobDone, Next, archive, local_file, peers};
 use crate::node::machines::generations::base_fetch::BaseFetch;
 use crate::node::machines::generations::fetch_server::FetchServer;
 use crate::node::machines::generations::packing::PackRun;
@@ -28,6 +29,7 @@ use crate::node::machines::generations::rebase::Rebase;
 use crate::node::machines::generations::rebase_stats::RebaseStats;
 use crate::node::machines::generations::tail_fetch::TailFetch;
 use crate::pack::JobOutcome;
+use crate::policy::disk_space;
 use crate::policy::keep::{Old, Other, Rules, why_kept};
 use crate::replication::wire;
 use crate::storage::task::{FIRST, generation_of};
@@ -104,6 +106,8 @@ pub struct Generations {
     last_rebase: Option<String>,
     /// No peer had the transactions that this node lacks to reach the cut of that generation.
     tail_failed_for: Option<Generation>,
+    /// This node has tried to build the base of this restore. If that fails, it fetches it.
+    restore_tried: Option<Generation>,
     /// The job that opens an older file for other nodes, and the file's generation and name.
     opening_old: Option<(u64, Generation, String)>,
     /// The older file that could not be opened at the last attempt.
@@ -259,7 +263,9 @@ impl Generations {
             remove_leftovers(&mut names, cx);
         }
         self.list_old(&names, cx);
-        self.remove_old(cx);
+        if cx.control.restoring().is_none() {
+            self.remove_old(cx);
+        }
     }
 
     fn list_old(&mut self, names: &[String], cx: &mut Context) {
@@ -279,7 +285,7 @@ impl Generations {
 
     fn remove_old(&mut self, cx: &mut Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
-        let members: Vec<Other> = others
+        let mut members: Vec<Other> = others
             .map(|member| {
                 let beat = cx.peers.health().beat(member.id);
                 let position = beat.and_then(|beat| beat.position.as_ref());
@@ -291,6 +297,15 @@ impl Generations {
                 }
             })
             .collect();
+        let is_short = cx.file.free_bytes().is_some_and(|free| {
+            disk_space::enough(free, disk_space::for_pack(cx.file.tip().offset, 0)).is_err()
+        });
+        if !cx.settings.archive_url.is_empty()
+            && !is_short
+            && !mutants::broken(Mutant::UnarchivedRemoved)
+        {
+            members.push(Other::archive(archive::newest_report(cx)));
+        }
         let since = cx.control.generations().map(|it| (it.number.0, it.since_wall_us)).collect();
         let rules = Rules {
             settings: &cx.settings,

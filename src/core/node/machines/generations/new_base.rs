@@ -9,17 +9,18 @@
 
 use std::sync::Arc;
 
+use packmaster_proto::control::RestoreSource;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::node::ground::{Context, GenerationJob, JobDone, Purpose, jobs, local_file};
 use crate::node::machines::generations::base_fetch::partial_name;
-use crate::node::machines::generations::{building_name, file_name};
-use crate::pack::{Blocks, Build, Built, Job, JobError, JobOutcome};
+use crate::node::machines::generations::{building_name, file_name, file_of_base};
+use crate::pack::{Blocks, Build, Built, Job, JobError, JobOutcome, Past};
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;
-use crate::storage::task::DiskTask;
+use crate::storage::task::{DiskTask, FIRST, upload_name};
 use crate::types::{Chain, Generation, NodeId, Seq};
 
 /// How far the base has come. `Built` waits until this is known to be the agreed base. The other steps wait for a job or
@@ -85,6 +86,33 @@ impl NewBase {
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         jobs::start_job_as(job, GenerationJob::NewBase, work, cx);
         NewBase::Building { job }
+    }
+
+    /// Starts to build `generation`, which a restore has sealed at `cut`. None if this node has no file with that state.
+    pub fn restore(
+        source: &RestoreSource,
+        generation: Generation,
+        cut: Seq,
+        cx: &mut Context,
+    ) -> Option<NewBase> {
+        let (file, shelf) = (source_file(source, cx)?, cx.file.shelf());
+        let state = Chain::from_slice(&source.chain)
+            .filter(|_| source.generation != 0)
+            .map(|chain| (Seq(source.seq), chain));
+        let past = Past {
+            state,
+            cut: shelf.tip_at(cut).ok()??,
+            time_us: shelf.meta_at(cut).ok()??.time_us,
+        };
+        let job = cx.jobs.next_job();
+        let build = Build::restore(file, generation, past, building_name(job));
+        jobs::start_job_as(
+            job,
+            GenerationJob::NewBase,
+            Job::Build(build.with_blocks(cx.setup.block_bytes)),
+            cx,
+        );
+        Some(NewBase::Building { job })
     }
 
     /// All blocks of the base were fetched, and are durable.
@@ -184,6 +212,22 @@ impl NewBase {
             | NewBase::Opening { name, .. } => local_file::remove(vec![name], cx),
         }
     }
+}
+
+/// The name of this node's file that may have the state. Only a job finds out whether it does.
+pub fn source_file(source: &RestoreSource, cx: &Context) -> Option<String> {
+    let generation = Generation(source.generation);
+    if generation == cx.file.generation() {
+        return Some(cx.file.shelf().name().to_owned());
+    }
+    let names = cx.setup.disk.list().ok()?;
+    if source.generation == 0 {
+        return names.into_iter().find(|name| *name == upload_name(source.upload));
+    }
+    // An imported file has the name of the first generation, whichever it is.
+    let is_first = cx.control.generations().next().is_some_and(|first| first.number == generation);
+    file_of_base(&names, generation, &source.base_hash)
+        .or_else(|| names.into_iter().find(|name| is_first && name == FIRST))
 }
 
 /// Why a base that was built or fetched is of no use.

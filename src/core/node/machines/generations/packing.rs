@@ -8,6 +8,7 @@
 
 mod mark;
 mod progress;
+mod restore;
 
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{PackBase, PackReady, PackTurn};
@@ -25,7 +26,7 @@ use crate::node::machines::generations::new_base::{Advanced, NewBase};
 use crate::pack::Built;
 use crate::policy::disk_space::{self, TooLittle};
 use crate::replication::wire;
-use crate::types::{Generation, NodeId, Now, PackId, Seq};
+use crate::types::{Chain, Generation, NodeId, Now, PackId, Seq};
 
 /// The mark, on the master.
 #[derive(Default, Serialize, Deserialize)]
@@ -94,6 +95,12 @@ pub struct PackRun {
     progress: Progress,
     /// When the present activity began.
     began: Now,
+    /// On the master of a restore: what its seal says.
+    reuses_oids: bool,
+    /// Why this node cannot build the base of the restore itself.
+    lacks_source: Option<String>,
+    /// The base of the restore that it has begun to fetch instead.
+    fetching: Option<(Generation, Chain)>,
 }
 
 impl PackRun {
@@ -181,6 +188,15 @@ impl Generations {
                 self.pack.begin(cx.now);
                 Building::Following { proposed: Retry::default() }
             }
+            Advanced::Damaged(error) if cx.control.restoring().is_some() => {
+                self.pack.lacks_source = Some(error.to_string());
+                Building::Waiting
+            }
+            Advanced::Failed { why, .. } if cx.control.restoring().is_some() && was_building => {
+                slog::warn!(cx.log, "restore: this node can't build the base"; "why" => why.explained());
+                self.pack.lacks_source = Some(why.explained());
+                Building::Waiting
+            }
             Advanced::Damaged(_) => Building::Waiting,
             Advanced::Failed { why, .. } => {
                 slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why.explained());
@@ -207,6 +223,11 @@ impl Generations {
             self.pack.building =
                 Building::Failed(format!("no chain {} at seq {}", seal.cut_chain, seal.cut_seq));
             return;
+        }
+        if let Some(source) = restore::source(cx)
+            && self.check_disk_space(pack, seal, cx).is_ok()
+        {
+            return self.start_restore(pack, seal, &source, cx);
         }
         if local_file::bad_from(cx).is_some() && local_file::detour_at(seal.pack_seq, cx).is_none()
         {
@@ -295,8 +316,10 @@ impl Generations {
         if !local_file::next_is_elected(cx) {
             self.drop_next(cx);
         }
+        self.end_early_fetch(cx);
         self.old_files.search_soon();
         self.pack = PackRun::default();
+        cx.file.note_revived(None);
         cx.file.note_dropped(None);
         cx.tell(Event::EndHold);
     }
@@ -359,6 +382,7 @@ impl Generations {
                 let ready = pack.ready.contains(&cx.setup.id);
                 let complete = cx.file.next_complete().is_some();
                 if !ready && complete {
+                    self.report_fetched(pack, cx);
                     let node = cx.setup.id.0;
                     let base_hash = pack.base_hash.unwrap_or_default();
                     let ready = PackReady {

@@ -247,7 +247,10 @@ impl Generations {
             cx.file.commit_to(record.cut_seq);
             cx.tell(Event::Committed);
             slog::info!(cx.log, "rebasing: building the generation from our own file"; "generation" => record.number.0);
-            let base = NewBase::begin(record.number, record.pack_seq, record.cut_seq, cx);
+            let Some(base) = self.build_elected(&record, cx) else {
+                let current = cx.control.generation().expect("checked by the caller").clone();
+                return self.fetch_base(current, cx);
+            };
             self.rebase_stats.begin(RebaseMethod::Local, record.number, cx.now);
             self.rebase_stats.at("build", 0, cx.file.tip().offset, cx.now);
             self.rebase = Some(Rebase::Making { base, record });
@@ -265,6 +268,17 @@ impl Generations {
             self.rebase = Some(Rebase::FetchingTail);
         }
         cx.beat_soon();
+    }
+
+    /// None if a restore has made the generation, and this node cannot read the earlier state.
+    fn build_elected(&mut self, record: &GenerationRecord, cx: &mut Context) -> Option<NewBase> {
+        let Some(source) =
+            cx.control.restore_of(record.number).and_then(|restore| restore.source.clone())
+        else {
+            return Some(NewBase::begin(record.number, record.pack_seq, record.cut_seq, cx));
+        };
+        let is_first_try = self.restore_tried.replace(record.number) != Some(record.number);
+        is_first_try.then(|| NewBase::restore(&source, record.number, record.cut_seq, cx))?
     }
 
     /// Lets the base of the rebase make a step, if there is one, and acts on the result.
@@ -287,6 +301,14 @@ impl Generations {
                 self.rebase = Some(Rebase::Making { base, record });
             }
             Advanced::Pending(base) => self.rebase = Some(Rebase::Making { base, record }),
+            Advanced::Open { shelf, .. }
+                if cx
+                    .control
+                    .generation()
+                    .is_some_and(|current| current.number < record.number) =>
+            {
+                self.on_fetched_early(*shelf, cx)
+            }
             Advanced::Open { shelf, removed } => self.rebase_onto(*shelf, record, removed, cx),
             Advanced::Damaged(error) => self.cannot_read(error.to_string(), cx),
             Advanced::Failed { why, lister } => {

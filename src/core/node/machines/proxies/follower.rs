@@ -36,6 +36,7 @@ pub struct Follower {
     is_admitted: bool,
     /// Commits with an earlier base may have read what is lost.
     proved_from: Seq,
+    knows_restores: bool,
 }
 
 impl Follower {
@@ -56,6 +57,7 @@ impl Follower {
             registered: None,
             is_admitted: claim.is_none(),
             proved_from: Seq(follow.proved_from),
+            knows_restores: follow.knows_restores,
         }
     }
 
@@ -92,6 +94,7 @@ impl Follower {
             name: self.name.clone(),
             clients: self.clients,
             unproved: !self.is_proved(),
+            knows_restores: self.knows_restores || self.claim.is_none() && self.enrolled == 0,
             certificate_name: self.certificate.0.clone(),
             certificate_expires_s: self.certificate.1,
         }

@@ -192,7 +192,7 @@ impl Role {
         let pools: Vec<_> = register.pools.into_iter().map(wire::pool).collect();
         let shelf = cx.file.shelf();
         let mut revoked = master.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
-        if let Holder::Proxy(_) = holder {
+        if matches!(holder, Holder::Proxy(_)) || cx.control.last_restore().is_some() {
             revoked = with_stored(revoked, &pools, |oid| shelf.contains(oid));
         }
         // No client can have been told of a generation that the master does not have. Such a number counts as 0.
@@ -260,7 +260,8 @@ impl Role {
     }
 }
 
-/// Adds the oids that have objects. Only the proxy knows whether its session has stored them, or a lost history gave them out.
+/// Adds the oids that have objects. Only their holder knows whether its session has stored them, or whether a lost history
+/// gave them out or a restore has brought their objects back.
 fn with_stored(
     revoked: Vec<(u64, Vec<Oid>)>,
     pools: &[(u64, Vec<Oid>)],

@@ -230,7 +230,7 @@ impl Role {
         let WantedOids { asker, session, count } = wanted;
         let key = asker.session(session);
         let shelf = cx.file.shelf();
-        let exists = |oid| shelf.contains(oid);
+        let exists = |oid| shelf.contains(oid) || cx.file.is_revived(oid);
         let Role::Master(master) = self else { return };
         let answer = match master.oids.allocate(key, asker.id, count, &exists) {
             Allocation::Granted(oids) => Answer::Oids(oids),
@@ -397,7 +397,13 @@ impl Role {
     ) -> Handled<CommitCheck> {
         let acknowledged = told_to(asker, cx);
         let Role::Master(master) = &*self else { return Err("not master".into()) };
-        cx.file.check_commit(request, acknowledged, &master.oids)
+        // This master serves before Raft has its `Opened`.
+        let restored =
+            cx.control.last_restore().map_or(Seq(0), |restore| match restore.opened_seq {
+                0 => master.start.unwrap_or_default(),
+                seq => Seq(seq),
+            });
+        cx.file.check_commit(request, acknowledged, restored, &master.oids)
     }
 }
 

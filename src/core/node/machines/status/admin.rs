@@ -35,6 +35,7 @@ mod declined;
 mod heard;
 mod maintenance;
 mod members;
+mod restore;
 
 use declined::Declined;
 use heard::Heard;
@@ -372,6 +373,7 @@ fn ask_other(
     match verb {
         Some(Verb::Promote(it)) if it.accept_loss => ask_accept_loss(&it, asked_by, seen, own, cx),
         Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
+        Some(Verb::Restore(restore)) => restore::ask(restore, asked_by, seen, own, cx),
         Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
         Some(Verb::NoteHook(it)) => {
             let ran = HookRan { node: asked.node, failed: it.failed, text: it.text, asked_by };
@@ -587,7 +589,8 @@ fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
         CommandKind::PackCancel(cancel) => {
             format!("the pack into generation {} is cancelled", cancel.generation)
         }
-        CommandKind::Pause(pause) => maintenance::paused(pause),
+        CommandKind::RestoreStart(restore) => format!("restoring into generation {}", restore.start.as_ref().map_or(0, |start| start.generation)),
+CommandKind::Pause(pause) => maintenance::paused(pause),
         CommandKind::NodePause(pause) => maintenance::node_paused(pause, cx),
         CommandKind::NodeDrain(drain) => maintenance::drained(drain, cx),
         CommandKind::PromoteSchedule(schedule) => maintenance::scheduled(schedule, cx),

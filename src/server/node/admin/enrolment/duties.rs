@@ -35,6 +35,7 @@ pub(in crate::node) async fn do_duties(
 ) {
     let note = this.blocking(|this| this.home.note()).await.unwrap_or_default();
     let (mut joining, mut pack_bytes) = (note.is_joining.then(Joining::new), note.pack_bytes);
+    let mut settings = note.settings;
     let (mut reported, mut failures, mut refreshed) =
         (EnrolmentReport::default(), Failures::default(), None::<(Instant, u64)>);
     loop {
@@ -58,6 +59,9 @@ pub(in crate::node) async fn do_duties(
                 this.blocking(|this| this.home.change_note(|note| note.is_joining = false)).await,
                 &this.log,
             );
+        }
+        if !settings.is_empty() && set_restored(&this, &gateway, &settings).await.is_ok() {
+            settings.clear();
         }
         if let Some(bytes) = pack_bytes
             && set_pack_bytes(&this, &gateway, bytes).await.is_ok()
@@ -93,6 +97,17 @@ fn report(this: &Enrolment) -> Result<EnrolmentReport> {
             .map(|used| used.path.to_string_lossy().into_owned())
             .unwrap_or_default(),
     })
+}
+
+async fn set_restored(
+    this: &Arc<Enrolment>,
+    gateway: &AdminGateway,
+    settings: &[(String, String)],
+) -> Result<()> {
+    for (name, value) in settings.iter().cloned() {
+        ask_core(gateway, "serve --restore", Verb::ConfigSet(ConfigSet { name, value })).await?;
+    }
+    this.blocking(|this| this.home.change_note(|note| note.settings.clear())).await
 }
 
 async fn set_pack_bytes(this: &Arc<Enrolment>, gateway: &AdminGateway, bytes: u64) -> Result<()> {

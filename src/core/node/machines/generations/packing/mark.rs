@@ -1,10 +1,10 @@
 //! The master's part of a pack: it marks what the root reaches, and proposes the seal.
 
 use packmaster_proto::control::command::Kind as CommandKind;
-use packmaster_proto::control::{PackCancel, PackSeal};
+use packmaster_proto::control::{PackCancel, PackSeal, RestoreSeal};
 use roaring::RoaringTreemap;
 
-use super::{Marking, is_due, settled};
+use super::{Marking, is_due, restore, settled};
 use crate::control::{Pack, Seal};
 use crate::delays::{PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::Mutant;
@@ -35,6 +35,9 @@ impl Generations {
         match &self.pack.marking {
             // Other nodes may have synced these transactions before this one.
             Marking::No if settled(cx) < self.pack.from => {}
+            Marking::No if cx.control.restoring().is_some() => {
+                self.begin_restore_mark(&restore::source(cx).unwrap_or_default(), cx);
+            }
             Marking::No if local_file::is_damage_open(cx) => {}
             Marking::No
                 if local_file::bad_from(cx).is_some()
@@ -62,6 +65,12 @@ impl Generations {
             return;
         };
         cx.beat_soon();
+        if let Some(source) = restore::source(cx) {
+            let marked =
+                if let Ok(JobOutcome::Marked(marked)) = done.result { Some(marked) } else { None };
+            self.on_restore_marked(&source, marked.as_ref().map(|marked| &marked.kept), cx);
+            return cx.free(marked);
+        }
         match done.result {
             Ok(JobOutcome::Marked(marked)) => self.on_marked(marked, extensions, cx),
             Err(error) if !done.damaged => {
@@ -132,7 +141,7 @@ impl Generations {
         self.cancel_pack(&why, cx);
     }
 
-    fn propose_seal(&mut self, cx: &mut Context) {
+    pub(super) fn propose_seal(&mut self, cx: &mut Context) {
         let now = cx.now;
         let Some((id, generation)) = self.pack.of else { return };
         let Marking::Done { p, f, kept_bytes, proposed } = &mut self.pack.marking else { return };
@@ -156,6 +165,12 @@ impl Generations {
                 _ => cut.offset.saturating_sub(cx.file.shelf().base_end()),
             },
         };
+        if cx.control.restoring().is_some() {
+            // The sizes of a restore say nothing about garbage.
+            let seal = Some(PackSeal { file_bytes: 0, tail_bytes: 0, ..seal });
+            let sealed = RestoreSeal { seal, reuses_oids: self.pack.reuses_oids };
+            return consensus::propose(CommandKind::RestoreSeal(sealed), cx);
+        }
         consensus::propose(CommandKind::PackSeal(seal), cx);
     }
 

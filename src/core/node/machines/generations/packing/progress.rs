@@ -35,6 +35,10 @@ impl Generations {
             (_, Building::Making { base: NewBase::Building { .. }, .. }) => "build".into(),
             (_, Building::Making { .. }) => "verify".into(),
             (Marking::Running { .. }, _) => "mark".into(),
+            _ if self.base_fetch.is_some() && self.pack.fetching.is_some() => "fetch".into(),
+            _ if self.pack.lacks_source.is_some() => {
+                format!("lacks: {}", self.pack.lacks_source.as_deref().unwrap_or_default())
+            }
             _ => "wait".into(),
         };
         let (done, total) = self.pack_bytes(cx);
@@ -70,6 +74,11 @@ impl Generations {
 
     /// How many bytes the present activity has done, and how many it has to do in all. Both are 0 while the node waits.
     fn pack_bytes(&self, cx: &Context) -> (u64, u64) {
+        if let Some(fetch) =
+            self.rebase_stats.report(cx.now).now.filter(|_| self.pack.fetching.is_some())
+        {
+            return (fetch.done_bytes, fetch.total_bytes);
+        }
         if self.pack.jobs().next().is_some() {
             let Progress { permille, moved } = self.pack.progress;
             let by_share = u128::from(moved) * 1000 / u128::from(permille.clamp(1, 1000));

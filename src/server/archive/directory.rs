@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::disk::private::{create_dir, create_file, parent, sync_dir};
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
-use packmaster_server::disk::private::{create_dir, create_file, parent, sync_dir};
 
 use super::encoding::Keys;
 use super::names::FolderName;

@@ -208,7 +208,7 @@ fn explain(error: &object_store::Error, asks_machine: bool) -> String {
         ("NoSuchBucket", "the bucket does not exist: create it first"),
         (
             "AccessDenied",
-            "access is denied: the keys must be allowed to list, get and put objects, and for --archive-keep to delete them",
+            "access is denied: the keys must be allowed to list, get and put objects, and to delete them if old ones are to be removed",
         ),
         ("edirect", "the bucket is in another region: set AWS_REGION"),
         ("Connection refused", "cannot connect to the server: check AWS_ENDPOINT"),

@@ -6,7 +6,7 @@ use packmaster_core::types::{Chain, Epoch, Seq};
 
 /// The last transaction of a file. Of two states of one database, the later one is greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Last {
+pub struct Last {
     pub epoch: Epoch,
     pub seq: Seq,
     /// Microseconds since 1970-01-01 UTC; 0 for the seal of a first generation.

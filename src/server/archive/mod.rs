@@ -5,18 +5,19 @@
 //! * `store`, `directory`, `s3`: where the objects are
 //! * `names`, `object`, `encoding`, `version_1`: what they are called and what they contain
 //! * `fetch`, `folder`, `survey`: which files they form, and what is missing
-//! * `choice`, `reader`: restores; `command`: `archive list` and `archive verify`
+//! * `choice`, `reader`: restores; `inspect`: what can be restored
 //! * `relation`, `upload`, `writer`: whether a replica continues the archive, and its upload
 //! * `prune`: removes old folders
 //!
 //! Nothing else removes an object, and no clock decides which history is the newest.
 
 mod choice;
-mod command;
+
 mod directory;
 mod encoding;
 mod fetch;
 mod folder;
+mod inspect;
 mod names;
 mod object;
 mod prune;
@@ -27,7 +28,7 @@ mod store;
 mod survey;
 mod upload;
 mod version_1;
-mod words;
+pub mod words;
 mod writer;
 
 #[cfg(test)]
@@ -37,9 +38,11 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use choice::{UpTo, Whole};
-pub use command::{Verb, run};
-pub(crate) use encoding::{IdentityOption, Keys, recipient};
-pub(crate) use reader::{Reader, RestoreError, Wish, restore};
-pub(crate) use store::open;
-pub(crate) use writer::{Current, Update, WriteError, Writer, Written};
+pub use choice::{UpTo, Whole};
+pub use encoding::{IdentityOption, Keys, recipient};
+pub use inspect::{Findings, Range, gap, inspect, inspect_with};
+pub use object::Point;
+pub use prune::prune;
+pub use reader::{Reader, RestoreError, Wish, restore};
+pub use store::{Store, open};
+pub use writer::{Current, Update, WriteError, Writer, Written};

@@ -10,7 +10,7 @@ use fastrand::Rng;
 use packmaster_core::shelf::Moment;
 use packmaster_core::types::Seq;
 
-use super::command::inspect;
+use super::inspect::inspect;
 use super::names::{HEAD, NEXT};
 use super::reader::{RestoreError, Wish};
 use super::store::Store;

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use packmaster_core::replica::{Held, ReplicaError};
-use packmaster_core::shelf::{Found, Progress, Scan};
+use packmaster_core::replica::{Held, ReplicaError, seal_of};
+use packmaster_core::shelf::{Found, Progress, Scan, TxMeta};
 
 use super::names::{FolderName, Piece};
 use super::object::{self, ObjectError, Point, State, Summary, get_piece};
@@ -41,13 +41,17 @@ pub fn plan(
     // The states before and after the scan's last step.
     let (mut before, mut now) = (scan.reached(), scan.reached());
     let (mut first, mut previous) = (summary.first, after);
+    // Until a restore has taken effect, the file before it has the states.
+    let restore = seal_of(&held.file)?.map(|(_, meta, _)| meta).filter(TxMeta::is_restore);
     while from < held.end {
         let to = held.end.min((from / piece_bytes + 1) * piece_bytes);
         while scan.position().0 < to {
             // After the base, a step is one transaction.
             let budget = if now.is_some() { 1 } else { to - scan.position().0 };
             let progress = scan.step(budget, &mut |found| {
-                if let Found::Seal { meta, .. } | Found::Chained { meta, .. } = found {
+                if let Found::Seal { meta, .. } | Found::Chained { meta, .. } = found
+                    && restore.is_none_or(|seal| meta.epoch > seal.epoch)
+                {
                     let first = first.get_or_insert(Point { seq: meta.seq.0, time_us: 0 });
                     if first.time_us == 0 {
                         first.time_us = meta.time_us;

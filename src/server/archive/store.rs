@@ -10,7 +10,7 @@ use reqwest::Url;
 use super::directory::Directory;
 use super::encoding::Keys;
 use super::s3::S3;
-use crate::tools::destination::check_local;
+use crate::disk::destination::check_local;
 
 /// Objects by folder and name. Calls block, and several threads may make them at once.
 pub trait Store: Send + Sync {

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use crate::system::lock;
 use bytes::Bytes;
 use packmaster_core::pack::{Build, Job};
 use packmaster_core::replica::{
@@ -14,7 +15,6 @@ use packmaster_core::shelf::testing::{get, plain_file, plain_transaction, put, r
 use packmaster_core::shelf::{Kind, Shelf, TxMeta, build, rechain};
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
-use packmaster_server::system::lock;
 use sha1::{Digest, Sha1};
 
 use super::encoding::Keys;

@@ -8,8 +8,8 @@ use packmaster_core::storage::Disk;
 use packmaster_core::types::{Chain, Seq};
 use sha1::{Digest, Sha1};
 
-use super::command::inspect;
 use super::encoding::Keys;
+use super::inspect::inspect;
 use super::names::{FolderName, HEAD, Piece};
 use super::object::encode;
 use super::prune::prune;

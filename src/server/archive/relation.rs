@@ -81,6 +81,10 @@ impl Candidate<'_> {
         let is_next = seal.generation.0 == last.generation + 1;
         Ok(if seal.generation.0 < last.generation {
             Relation::Older
+        } else if is_next && meta.is_restore() && seal.cut.0 < last.seq {
+            // The transactions after the cut have lost their objects, so no chain leads from one file to the other.
+            let is_proved = last.epoch == meta.epoch.0 && (has_had || is_same_cluster);
+            if is_proved { Relation::Follows } else { Relation::Unproved }
         } else if is_next && seal.cut.0 <= last.seq {
             self.overlap(&seal, last)?
         } else if seal.generation.0 > last.generation

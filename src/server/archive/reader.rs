@@ -1,17 +1,18 @@
 //! An archive as the source of a replica.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::Duration;
 
+use crate::system::lock;
 use indicatif::HumanBytes;
 use packmaster_core::replica::{
     Offered, Origin, Provenance, Replica, ReplicaError, Report, Shared, Source, SourceError,
 };
 use packmaster_core::shelf::Moment;
 use packmaster_core::types::Chain;
-use packmaster_server::system::lock;
 use sha1::{Digest, Sha1};
 
 use super::choice::{self, Lack, UpTo, Whole};
@@ -89,7 +90,7 @@ impl Reader {
                     "the first object of {} is missing, or its upload has not ended",
                     folder.name
                 ),
-                None => "this is not an archive: replicate --archive creates one".to_owned(),
+                None => "this is not an archive: the setting archive.url or replicate --archive creates one".to_owned(),
             });
         }
         let Some(up_to) = &self.wish.up_to else { return Ok(survey) };
@@ -146,6 +147,14 @@ impl Reader {
     fn fetcher(&self, file: u32) -> Result<&Fetcher, SourceError> {
         let offered = self.offered.get(file as usize).map(|(_, fetcher)| fetcher);
         offered.ok_or_else(|| self.refused("that file was not listed"))
+    }
+
+    /// The settings that the cluster had at the end of the folder that was offered.
+    pub fn settings(&self) -> BTreeMap<String, String> {
+        let chosen = self.survey.as_ref().zip(self.offered.first());
+        chosen
+            .map(|(survey, (nth, _))| survey.folders[*nth].summary().settings.clone())
+            .unwrap_or_default()
     }
 
     /// What people should know about the state that was offered.

@@ -7,7 +7,7 @@ use packmaster_core::replica::{ReplicaError, SourceError, seal_of};
 use super::fetch::Fetcher;
 use super::names::{FolderName, Piece};
 use super::object::{Chained, Point, State, Summary};
-use crate::tools::last::Last;
+use crate::disk::last::Last;
 
 /// A piece of this length may end anywhere. All others end with a transaction.
 const FULL_BYTES: u64 = 64 << 20;

@@ -1,5 +1,7 @@
 //! The contents of an archive's objects (FORMAT.md), and their checks when they are read and written.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
 use packmaster_core::shelf::{Reached, SealInfo};
@@ -49,6 +51,9 @@ pub struct Summary {
     /// Its writer had recipients.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
+    /// The settings of the cluster that were changed, if a node has written it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
 
 /// A transaction as people name it.

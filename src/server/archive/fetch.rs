@@ -7,11 +7,11 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, spawn};
 
+use crate::system::{disk_error, lock};
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
 use packmaster_core::storage::view::{ReadOnly, View};
 use packmaster_core::storage::{DiskError, DiskFile};
-use packmaster_server::system::{disk_error, lock};
 
 use super::encoding::NEEDS_IDENTITY;
 use super::names::{FolderName, Piece};

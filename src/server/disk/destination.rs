@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use crate::disk::private::parent;
 use anyhow::{Result, bail};
 use packmaster_core::admin::shell::quoted;
-use packmaster_server::disk::private::parent;
 
 /// Refuses a path that cannot be the name of a new file.
-pub(crate) fn check_new_file(path: &Path) -> Result<()> {
+pub fn check_new_file(path: &Path) -> Result<()> {
     check_file(path)?;
     if path.symlink_metadata().is_ok() {
         bail!("{} already exists: choose another name, or move it away", path.display());
@@ -16,7 +16,7 @@ pub(crate) fn check_new_file(path: &Path) -> Result<()> {
 }
 
 /// Refuses a path that cannot be the name of a file, which may exist.
-pub(crate) fn check_file(path: &Path) -> Result<()> {
+pub fn check_file(path: &Path) -> Result<()> {
     check_local(path)?;
     let text = path.to_string_lossy();
     if text == "-" {
@@ -30,14 +30,14 @@ pub(crate) fn check_file(path: &Path) -> Result<()> {
 }
 
 /// Whether the path is written as that of a directory. `Path` itself ignores such an ending.
-pub(crate) fn names_directory(path: &Path) -> bool {
+pub fn names_directory(path: &Path) -> bool {
     let text = path.to_string_lossy();
     text.ends_with('/') || text.ends_with("/.")
 }
 
 /// Refuses a path that looks like a place on another host, or whose directory does not exist. A missing directory is
 /// often a share that is not mounted.
-pub(crate) fn check_local(path: &Path) -> Result<()> {
+pub fn check_local(path: &Path) -> Result<()> {
     let text = path.to_string_lossy();
     let first = text.split('/').next().unwrap_or_default();
     if looks_remote(&text) {

@@ -3,13 +3,14 @@
 //! Writers need no lock. Pieces are named by their content, so two writers of one history at worst store some bytes
 //! twice. A writer removes nothing, and only a folder's head is replaced.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use packmaster_core::replica::{Held, ReplicaError, SourceError};
+use crate::system::wall_us;
+use packmaster_core::replica::{Held, Origin, ReplicaError, SourceError};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Epoch;
-use packmaster_server::system::wall_us;
 
 use super::folder::Folder;
 use super::names::{Base, FolderName, HEAD, NEXT, Piece};
@@ -89,6 +90,10 @@ pub struct Writer {
     pub lanes: usize,
     /// Until an update has succeeded, all pieces of the newest folder are read, so that damaged ones are written again.
     pub verifies_all: bool,
+    /// Those of the cluster. None: the archive keeps what it has.
+    pub settings: Option<BTreeMap<String, String>>,
+    /// The database was restored from this archive, and may begin a timeline under any name.
+    pub takes_over: bool,
     /// None: the next update lists the archive.
     survey: Option<Survey>,
     /// When the archive had all that the survey says.
@@ -112,6 +117,8 @@ impl Writer {
             piece_bytes: PIECE_BYTES,
             lanes: LANES,
             verifies_all: false,
+            settings: None,
+            takes_over: false,
             survey: None,
             seen: Instant::now(),
             updates_since_listing: 0,
@@ -140,6 +147,16 @@ impl Writer {
             ));
         }
         Ok(())
+    }
+
+    /// Generation and seq with which the archive ends, if it is that of this cluster.
+    pub fn end_of(&self, origin: Option<Origin>) -> Result<Option<(u64, u64)>> {
+        let mut survey = Survey::of(&self.store)?;
+        let Some(newest) = survey.folders.last_mut() else { return Ok(None) };
+        newest.examine()?;
+        let summary = newest.summary();
+        let is_ours = summary.origin == origin.map(|origin| origin.to_string());
+        Ok(summary.chained().filter(|_| is_ours).map(|last| (last.generation, last.seq)))
     }
 
     /// Sentences for people about what updates have found.
@@ -208,7 +225,7 @@ impl Writer {
         }
         let summary = newest.furthest().1;
         if summary.encrypted && !self.store.keys().encrypts() {
-            let why = "it is encrypted, and nothing is added in the clear: give its public key with --archive-recipient";
+            let why = "it is encrypted, and nothing is added in the clear: give its public key with --archive-recipient, or in the setting archive.recipient";
             return Err(SourceError::Refused(why.to_owned()).into());
         }
         let origins = held.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
@@ -236,7 +253,7 @@ impl Writer {
             self.survey = Some(survey);
             return Ok(Written::Undecided);
         }
-        if !is_rolled_back {
+        if !is_rolled_back && !self.takes_over {
             let why = split.unwrap_or_else(|| why_not(newest, relation, is_other_cluster));
             if !self.is_related(&survey, &file, update)? {
                 let cluster =
@@ -311,7 +328,8 @@ impl Writer {
         let last = folder.row().last().copied();
         let plan = upload::plan(&update.held, last, summary.clone(), self.piece_bytes, u64::MAX)?;
         let said_us = folder.summary().current_us.unwrap_or(0);
-        let is_worth_saying = summary.current_us.unwrap_or(0) > said_us.saturating_add(idle_us);
+        let is_worth_saying = summary.current_us.unwrap_or(0) > said_us.saturating_add(idle_us)
+            || summary.settings != folder.summary().settings;
         let mut added = 0;
         let is_head_behind = folder.head_piece().is_some_and(|head| head.to < folder.end());
         if !plan.pieces.is_empty() || fault.is_some() || is_head_behind || is_worth_saying {
@@ -405,6 +423,7 @@ impl Writer {
             cluster: update.cluster.clone().or(known.cluster.clone()),
             current_us: Some(update.current.map_or(0, |current| current.wall_us)),
             encrypted: self.store.keys().encrypts(),
+            settings: self.settings.clone().unwrap_or_else(|| known.settings.clone()),
             ..position.clone()
         }
     }

@@ -1,0 +1,15 @@
+//! Earlier states are restored, and a node uploads to the archive, under all faults.
+
+use packmaster_sim::Options;
+
+use crate::seeds::{Length, short_and_long};
+
+short_and_long!(states_are_restored_under_faults, a_single_node_is_restored_under_faults);
+
+fn states_are_restored_under_faults(length: Length) {
+    length.all_happen(&Options::with_restores(), 24, &["restore", "archiver replaced"]);
+}
+
+fn a_single_node_is_restored_under_faults(length: Length) {
+    length.all_happen(&Options { nodes: 1, ..Options::with_restores() }, 8, &["restore"]);
+}

@@ -1,0 +1,157 @@
+//! `ctl restore`: makes an earlier state the present one of a running cluster.
+//!
+//! A node finds the state in its files and says what would change (`plan`). A file that no node has is sent to one of them first. Then
+//! the Raft leader is asked, and the rest is a pack.
+
+pub(super) mod plan;
+
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::render;
+use packmaster_core::shelf::Moment;
+use packmaster_proto::admin::Restore;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::plan_restore::State;
+use packmaster_server::errln;
+
+use self::plan::Planned;
+use super::{Answer, POLL};
+use crate::client::{Client, Failure, refused};
+use crate::tools::archive::{IdentityOption, UpTo, Wish};
+use crate::tools::from_archive::take_state;
+use crate::tools::shelf::past::At;
+use crate::tools::{command_with, error_text};
+
+const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Debug, clap::Args)]
+#[command(
+    group = clap::ArgGroup::new("state").args(["at_seq", "at_time", "from"]).multiple(true).required(true),
+    after_help = "\
+It shows what would change, and asks. All later commits are given up, also those that are made while it runs. Clients stay \
+connected, and their next transaction sees the restored state. Members and settings stay. The state before is kept like any older \
+generation, so the restore can be taken back. This needs the role admin.
+
+Examples:
+  packmaster ctl restore --at-time 1h --dry-run
+  packmaster ctl restore --at-seq 1234
+  packmaster ctl restore --from friday.durus --yes
+  packmaster ctl restore --from s3://bucket/site --at-time \"2026-12-18 18:00\""
+)]
+pub struct Args {
+    #[command(flatten)]
+    at: At,
+    /// Take the state from this Durus file, or from this archive: a directory or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "FILE-OR-ARCHIVE")]
+    from: Option<String>,
+    /// Take the file in this folder of the archive, and end it with this object
+    #[arg(long, value_name = "FOLDER[/OBJECT]", requires = "from")]
+    up_to: Option<UpTo>,
+    #[command(flatten)]
+    identity: IdentityOption,
+    /// Show what would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    // First, so that a refusal does not wait for the files to be read.
+    client.look(Verb::Restore(Restore { source: Some(Default::default()), dry_run: true }))?;
+    let planned = match (&args.from, args.at.moment()) {
+        (Some(from), _) => plan_from(client, from, args)?,
+        (None, Some(Moment::Seq(seq))) => Planned::in_cluster(client, State::AtSeq(seq.0))?,
+        (None, Some(Moment::Time(time_us))) => {
+            Planned::in_cluster(client, State::AtWallUs(time_us))?
+        }
+        (None, None) => unreachable!("the parser requires a state"),
+    };
+    let mut json = planned.json();
+    json["dry_run"] = args.dry_run.into();
+    if args.dry_run {
+        return Ok(Answer { text: planned.text(), json, code: 0 });
+    }
+    errln!("{}", planned.text());
+    if !args.yes {
+        confirm()?;
+    }
+    let known = client.status()?.decisions;
+    client.change(Verb::Restore(Restore { source: Some(planned.source()), dry_run: false }))?;
+    let (text, generation) = follow(client, known)?;
+    (json["generation"], json["message"]) = (generation.into(), text.clone().into());
+    Ok(Answer { text, json, code: 0 })
+}
+
+fn plan_from(client: &Client, from: &str, args: &Args) -> Result<Planned, Failure> {
+    let place = from.strip_prefix("archive:").unwrap_or(from);
+    if place == from && !place.contains("://") && !Path::new(place).is_dir() {
+        return Planned::of_file(client, Path::new(from), args.at.moment(), from);
+    }
+    let scratch =
+        tempfile::tempdir().map_err(|error| refused(format!("cannot use TMPDIR: {error}")))?;
+    let file: PathBuf = scratch.path().join("state.durus");
+    let wish = Wish { moment: args.at.moment(), up_to: args.up_to.clone(), with_older: false };
+    take_state("ctl", place, wish, &args.identity, &file)
+        .map_err(|error| refused(error_text(&error)))?;
+    Planned::of_file(client, &file, None, place)
+}
+
+fn confirm() -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(refused(format!(
+            "nothing was restored, since nobody could be asked. To do it:\nnext: {}",
+            command_with("--yes")
+        )));
+    }
+    errln!("Restore this state? Type yes:");
+    let mut answer = String::new();
+    let is_yes =
+        io::stdin().read_line(&mut answer).is_ok() && answer.trim().eq_ignore_ascii_case("yes");
+    if is_yes { Ok(()) } else { Err(refused("nothing was restored")) }
+}
+
+/// Waits for the end of the first restore after decision `known`. Returns what the history says, and the generation.
+fn follow(client: &Client, known: u64) -> Result<(String, u64), Failure> {
+    let (mut told, mut heard) = (Instant::now(), Instant::now());
+    loop {
+        match client.status().and_then(|status| Ok((client.history(0)?, status))) {
+            Ok((history, status)) => {
+                let mut new = history.decisions.iter().filter(|decision| decision.number > known);
+                match new
+                    .find(|decision| ["restore", "restore cancelled"].contains(&&*decision.what))
+                {
+                    Some(end) if end.what != "restore" => {
+                        return Err(refused(format!("the state is unchanged: {}", end.why)));
+                    }
+                    Some(end)
+                        if new.any(|decision| decision.is_opened()) && status.pack.is_none() =>
+                    {
+                        let generation =
+                            status.generation.map_or(0, |generation| generation.number);
+                        return Ok((format!("restored: {}", end.why), generation));
+                    }
+                    _ => {}
+                }
+                if let Some(pack) =
+                    status.pack.as_ref().filter(|_| told.elapsed() >= PROGRESS_EVERY)
+                {
+                    errln!("{}", render::pack_nodes_line(pack));
+                    told = Instant::now();
+                }
+                if status.master.is_some() {
+                    heard = Instant::now();
+                }
+            }
+            Err(_) if heard.elapsed() < client.timeout() => {}
+            Err(failure) => errln!("packmaster ctl: {failure}"),
+        }
+        if heard.elapsed() >= client.timeout() {
+            return Err(Failure::Unknown("the cluster has no master; `packmaster ctl history` will show whether the state was restored".into()));
+        }
+        std::thread::sleep(POLL / 5);
+    }
+}

@@ -1,0 +1,217 @@
+//! Asks the nodes what a restore would change, and says it.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use packmaster_core::admin::rfc3339;
+use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::words::NodeRole;
+use packmaster_core::shelf::{Moment, Scan};
+use packmaster_core::types::Chain;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::plan_restore::State;
+use packmaster_proto::admin::{ADMIN_BYTES_MAX, PlanRestore, Upload};
+use packmaster_proto::control::RestoreSource;
+use packmaster_server::archive::{Point, words};
+use packmaster_server::node::admin::restore::plan::Plan;
+use serde_json::{Value, json};
+
+use crate::client::{Client, Failure, refused};
+use crate::ctl::POLL;
+use crate::tools::shelf::past::check_reached;
+use crate::tools::{error_text, open_read_only, progress};
+
+/// A file that a node keeps until this is dropped.
+struct Sent {
+    node: Client,
+    id: u64,
+}
+
+impl Drop for Sent {
+    fn drop(&mut self) {
+        // Otherwise its next start or the next upload removes it.
+        let _ = self.node.look(Verb::Upload(Upload { id: self.id, ..Upload::default() }));
+    }
+}
+
+pub(super) struct Planned {
+    plan: Plan,
+    /// The state in words.
+    what: String,
+    sent: Option<Sent>,
+}
+
+/// The voters that are in step, with their names. The master comes first if `master_first`, and otherwise last, to spare it.
+fn voters(client: &Client, master_first: bool) -> Result<Vec<(String, Client)>, Failure> {
+    let status = client.status()?;
+    if status.nodes.len() == 1 {
+        return Ok(vec![(status.answered_by, client.clone())]);
+    }
+    let mut nodes =
+        Vec::from_iter(status.nodes.iter().filter(|node| node.in_step && node.is_data_voter()));
+    nodes.sort_by_key(|node| node.is(NodeRole::Master) != master_first);
+    Ok(nodes
+        .into_iter()
+        .map(|node| (node.name.clone(), client.only(&node.addresses.peer)))
+        .collect())
+}
+
+pub(in crate::ctl) fn ask(node: &Client, state: State) -> Result<Plan, Failure> {
+    let asked = PlanRestore { plan: fastrand::u64(1..), state: Some(state) };
+    loop {
+        let reply = node.look(Verb::PlanRestore(asked))?;
+        if !reply.json.is_empty() {
+            return serde_json::from_slice(&reply.json)
+                .map_err(|error| refused(format!("the node's answer cannot be read: {error}")));
+        }
+        std::thread::sleep(POLL / 5);
+    }
+}
+
+/// The plan of the first node that has the state.
+pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<Plan, Failure> {
+    let mut causes: Vec<(Vec<String>, String)> = Vec::new();
+    for (name, node) in voters(client, false)? {
+        let why = match ask(&node, state) {
+            Ok(plan) => return Ok(plan),
+            Err(failure) => failure.to_string(),
+        };
+        match causes.iter_mut().find(|(_, other)| *other == why) {
+            Some((names, _)) => names.push(name),
+            None => causes.push((vec![name], why)),
+        }
+    }
+    let causes = causes.iter().map(|(names, why)| format!("\n  {}: {why}", names.join(", ")));
+    Err(refused(format!("no node has that state:{}", String::from_iter(causes))))
+}
+
+impl Planned {
+    pub fn in_cluster(client: &Client, state: State) -> Result<Planned, Failure> {
+        let plan = ask_any(client, state).map_err(|failure| {
+            let archive = client.status().ok().and_then(|status| status.backups.archive);
+            let way = archive.map_or("FILE-OR-ARCHIVE".to_owned(), |archive| quoted(&archive.url));
+            refused(format!(
+                "{failure}\nOlder states are in backups and archives: add --from {way}"
+            ))
+        })?;
+        let what = plan.state.as_ref().map(|state| words::point(state.last)).unwrap_or_default();
+        Ok(Planned { plan, what, sent: None })
+    }
+
+    /// `name` is what the user calls the file.
+    pub fn of_file(
+        client: &Client,
+        path: &Path,
+        moment: Option<Moment>,
+        name: &str,
+    ) -> Result<Planned, Failure> {
+        let read = || -> anyhow::Result<_> {
+            let mut scan = Scan::still(open_read_only(path)?)?.at_moment(moment);
+            let end = scan.finish(&mut |_| {})?;
+            anyhow::ensure!(
+                end.torn.is_none(),
+                "it ends inside a transaction, so it is incomplete"
+            );
+            let reached = scan.reached().unwrap_or_default();
+            moment.map(|moment| check_reached(moment, &reached)).transpose()?;
+            Ok(reached)
+        };
+        let reached = read()
+            .map_err(|error| refused(format!("cannot restore {name}: {}", error_text(&error))))?;
+        let tip = reached.sealed.filter(|_| reached.foreign.is_none()).map(|(_, tip)| tip);
+        let last = tip.map(|tip| Point { seq: tip.seq.0, time_us: reached.time_us });
+        let what =
+            last.map_or(name.to_owned(), |last| format!("{} from {name}", words::point(last)));
+        let own = tip.and_then(|tip| {
+            Some((ask_any(client, State::AtSeq(tip.seq.0)).ok()?, tip.chain.to_string()))
+        });
+        if let Some((plan, _)) = own
+            .filter(|(plan, chain)| plan.state.as_ref().is_some_and(|state| state.chain == *chain))
+        {
+            return Ok(Planned { plan, what, sent: None });
+        }
+        let (_, node) = voters(client, true)?
+            .into_iter()
+            .next()
+            .ok_or_else(|| refused("no node is in step"))?;
+        let sent = Sent { node, id: fastrand::u64(1..) };
+        send(&sent, path, reached.end)?;
+        Ok(Planned { plan: ask(&sent.node, State::Upload(sent.id))?, what, sent: Some(sent) })
+    }
+
+    pub fn source(&self) -> RestoreSource {
+        let bytes = |hex: &str| {
+            Chain::from_hex(hex).map(|chain| chain.0.to_vec().into()).unwrap_or_default()
+        };
+        let sent = RestoreSource {
+            upload: self.sent.as_ref().map_or(0, |sent| sent.id),
+            what: self.what.clone(),
+            ..Default::default()
+        };
+        let Some(state) = &self.plan.state else { return sent };
+        let (base_hash, chain) = (bytes(&state.base_hash), bytes(&state.chain));
+        RestoreSource {
+            generation: state.generation,
+            base_hash,
+            seq: state.last.seq,
+            chain,
+            ..sent
+        }
+    }
+
+    pub fn text(&self) -> String {
+        let mut text = format!(
+            "The present state, seq {}, would be replaced by {}.\n",
+            self.plan.present_seq, self.what
+        );
+        text += &match self.plan.given_up.as_ref().map(|commits| (commits.count, commits.first.zip(commits.last))) {
+            Some((count, Some((first, last)))) => format!("Commits given up: {count}, from {} to {}.", words::point(first), words::point(last)),
+            Some(_) => "Nothing was committed since.".to_owned(),
+            None => "No node has that state, so it is unknown which commits are given up: it may be of another database.".to_owned(),
+        };
+        if self.plan.classes.is_empty() {
+            return text + "\nNo object differs.";
+        }
+        text += &format!("\n{:>8} {:>8} {:>12}  CLASS", "CHANGED", "REMOVED", "BROUGHT BACK");
+        for (class, changes) in &self.plan.classes {
+            text += &format!(
+                "\n{:>8} {:>8} {:>12}  {}",
+                changes.changed,
+                changes.removed,
+                changes.brought_back,
+                printable(class)
+            );
+        }
+        text
+    }
+
+    pub fn json(&self) -> Value {
+        let (state, commits) = (self.plan.state.as_ref(), self.plan.given_up.as_ref());
+        let time = |point: Option<Point>| point.and_then(|point| rfc3339(point.time_us));
+        json!({
+            "outcome": "done",
+            "seq": state.map(|state| state.last.seq),
+            "time": time(state.map(|state| state.last)),
+            "present_seq": self.plan.present_seq,
+            "commits_given_up": commits.map(|commits| commits.count),
+            "given_up_from": time(commits.and_then(|commits| commits.first)),
+            "given_up_to": time(commits.and_then(|commits| commits.last)),
+            "classes": self.plan.classes,
+        })
+    }
+}
+
+fn send(to: &Sent, path: &Path, len: u64) -> Result<(), Failure> {
+    let failed = |error| refused(format!("cannot read {}: {error}", path.display()));
+    let (mut file, mut offset, mut progress) = (File::open(path).map_err(failed)?, 0, progress());
+    while offset < len {
+        let mut data = vec![0; (len - offset).min(u64::from(ADMIN_BYTES_MAX) - 4096) as usize];
+        file.read_exact(&mut data).map_err(failed)?;
+        let end = offset + data.len() as u64;
+        to.node.change(Verb::Upload(Upload { id: to.id, offset, data: data.into() }))?;
+        offset = end;
+        progress(offset, len);
+    }
+    Ok(())
+}

@@ -1,0 +1,51 @@
+//! Writes one state of an archive into a new file, for `serve --restore` and `ctl restore --from`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Result, anyhow, bail};
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::replica::{Options, Replica, note_name};
+use packmaster_server::disk::HashBehind;
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::errln;
+use packmaster_server::system::lock;
+
+use super::archive::{self, IdentityOption, Reader, RestoreError, Wish};
+use super::{command_replacing, place, progress};
+
+/// Returns the settings that the cluster had. `command` begins messages.
+pub(crate) fn take_state(
+    command: &str,
+    archive: &str,
+    wish: Wish,
+    identity: &IdentityOption,
+    file: &Path,
+) -> Result<BTreeMap<String, String>> {
+    let until = wish.moment;
+    let (directory, name) = place(file)?;
+    let reader = Reader::new(archive::open(archive, false, identity.keys()?)?, archive, wish);
+    let disk = Arc::new(PosixDisk::new(directory).for_copies().writing_behind());
+    let mut replica = Replica::new(disk, name, Options { until, ..Options::default() }, progress())
+        .hashed_by(HashBehind::start);
+    match archive::restore(&reader, &mut replica, &mut |why| errln!("packmaster {command}: {why}"))
+    {
+        Ok(_) => drop(replica),
+        Err(RestoreError::Other(error)) => return Err(anyhow!("{error}")),
+        Err(RestoreError::Lacks { whole: None, .. }) => bail!(
+            "nothing was restored. To see what can be:\nnext: packmaster archive list {}",
+            quoted(archive)
+        ),
+        Err(RestoreError::Lacks { whole: Some(whole), .. }) => {
+            let again = command_replacing(&["--at-seq", "--at-time", "--up-to"], &whole.options());
+            bail!(
+                "nothing was restored. The newest whole state before that is {whole}. To take it:\nnext: {again}"
+            )
+        }
+    }
+    // Nobody keeps this file up to date.
+    let _ = std::fs::remove_file(directory.join(note_name(name)));
+    lock(&reader).remark().iter().for_each(|remark| errln!("packmaster {command}: {remark}"));
+    Ok(lock(&reader).settings())
+}

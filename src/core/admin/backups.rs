@@ -1,0 +1,129 @@
+//! What would be left if all hosts were lost: the cluster's archive, and the last backup.
+
+use packmaster_proto::control::ArchiveReport;
+use serde::{Deserialize, Serialize};
+
+use super::render::seconds;
+use super::rfc3339;
+use super::view::ClusterView;
+use crate::control::{ARCHIVE_URL, Settings};
+use crate::types::NodeId;
+
+/// The copies outside of the cluster. They do not change the verdict.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Backups {
+    /// `null` unless `archive.url` is set.
+    pub archive: Option<ArchiveStatus>,
+    /// When `ctl backup` has last copied the present state, in RFC 3339; `null` if no node knows of that.
+    pub last_backup: Option<String>,
+    /// Its age.
+    pub last_backup_seconds_ago: Option<f64>,
+}
+
+/// The cluster's own archive. Times are in RFC 3339, and `null` until they are known.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ArchiveStatus {
+    /// The setting `archive.url`.
+    pub url: String,
+    /// The node that writes to it.
+    pub node: Option<String>,
+    /// The setting `archive.every`.
+    pub every_seconds: f64,
+    /// Its last transaction.
+    pub seq: u64,
+    /// It has every commit that is older than this.
+    pub behind_seconds: Option<f64>,
+    /// The oldest state that can be restored.
+    pub reaches_back_to: Option<String>,
+    /// When all of it was last read back and found whole.
+    pub verified: Option<String>,
+    /// How long ago that was.
+    pub verified_seconds_ago: Option<f64>,
+    /// Why the last update has failed.
+    pub error: Option<String>,
+    /// What the last reading has found missing or damaged.
+    pub fault: Option<String>,
+    /// The newest states that it lacks between two others.
+    pub gap: Option<String>,
+}
+
+/// Of the node that has brought the present archive furthest.
+pub(super) fn newest_report(view: &ClusterView) -> Option<&ArchiveReport> {
+    let reports = view.heard.values().filter_map(|heard| heard.beat.report().archive.as_ref());
+    let present = reports
+        .filter(|report| Some(&report.url_changed) == view.state.settings_changed.get(ARCHIVE_URL));
+    present.max_by_key(|report| (report.generation, report.seq, report.wall_us))
+}
+
+pub(super) fn backups(view: &ClusterView) -> Backups {
+    let ago = |wall_us: u64| {
+        (wall_us > 0).then(|| (view.now_wall_us.saturating_sub(wall_us) / 1000) as f64 / 1000.0)
+    };
+    let some = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+    let backup_us =
+        view.heard.values().map(|heard| heard.beat.report().backup_wall_us).max().unwrap_or(0);
+    let archive = view.state.settings.get(ARCHIVE_URL).map(|url| {
+        let report = newest_report(view).cloned().unwrap_or_default();
+        let archiver = view.state.archiver.and_then(|archiver| view.member(NodeId(archiver.node)));
+        ArchiveStatus {
+            url: url.clone(),
+            node: archiver.map(|member| member.name.clone()),
+            every_seconds: Settings::from_texts(&view.state.settings).archive_every_ms as f64
+                / 1000.0,
+            seq: report.seq,
+            behind_seconds: ago(report.current_wall_us),
+            reaches_back_to: rfc3339(report.first_wall_us),
+            verified: rfc3339(report.verified_wall_us),
+            verified_seconds_ago: ago(report.verified_wall_us),
+            error: some(&report.error),
+            fault: some(&report.fault),
+            gap: some(&report.gap),
+        }
+    });
+    Backups { archive, last_backup: rfc3339(backup_us), last_backup_seconds_ago: ago(backup_us) }
+}
+
+fn age(seconds_ago: f64) -> String {
+    seconds((seconds_ago * 1000.0) as u64)
+}
+
+impl Backups {
+    /// Labels and sentences, for the terminal and the page.
+    pub fn rows(&self) -> Vec<(&'static str, String)> {
+        let mut rows = self.archive.as_ref().map(ArchiveStatus::rows).unwrap_or_default();
+        match self.last_backup_seconds_ago {
+            Some(ago) => rows.push(("backup", format!("the last one was made {} ago", age(ago)))),
+            None if self.archive.is_none() => rows.push((
+                "backup",
+                "none, and no archive: see `ctl backup` and the setting archive.url".into(),
+            )),
+            None => {}
+        }
+        rows
+    }
+}
+
+impl ArchiveStatus {
+    fn rows(&self) -> Vec<(&'static str, String)> {
+        let mut facts = vec![
+            self.node.as_ref().map_or(self.url.clone(), |node| format!("{} by {node}", self.url)),
+        ];
+        facts.push(self.behind_seconds.map_or("nothing is written yet".into(), |behind| {
+            format!("at most {} behind", age(behind))
+        }));
+        facts.extend(self.reaches_back_to.as_ref().map(|time| format!("back to {time}")));
+        facts.push(
+            self.verified_seconds_ago
+                .map_or("not verified yet".into(), |ago| format!("verified {} ago", age(ago))),
+        );
+        let wrong = [
+            ("cannot be updated:", &self.error),
+            ("is not whole:", &self.fault),
+            ("has a gap", &self.gap),
+        ];
+        let wrong = wrong.into_iter().filter_map(|(what, why)| {
+            Some(("!!", format!("the archive {what} {}", why.as_ref()?)))
+        });
+        [("archive", facts.join(" · "))].into_iter().chain(wrong).collect()
+    }
+}

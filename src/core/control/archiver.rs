@@ -1,0 +1,35 @@
+//! Which member writes to the archive.
+//!
+//! The name only avoids needless work. A node that was replaced and does not know it yet goes on writing, which is harmless:
+//! it has committed transactions only, and writers of one history need no lock.
+
+use packmaster_proto::control as pb;
+
+use super::apply::{AUTOMATIC, About, Decided, refuse_if};
+use super::settings::ARCHIVE_URL;
+use super::state::State;
+use crate::types::NodeId;
+
+impl State {
+    /// None if the cluster has no archive, or no member is named for it.
+    pub fn archiver(&self) -> Option<NodeId> {
+        let named = self.member(NodeId(self.archiver.node))?;
+        self.setting(ARCHIVE_URL).map(|_| named.id)
+    }
+
+    /// Raft index of the last command that has named one. The next one must name it.
+    pub fn archiver_changed(&self) -> u64 {
+        self.archiver.index
+    }
+
+    pub(super) fn on_archiver_named(&mut self, at: u64, named: &pb::ArchiverNamed) -> Decided {
+        let node = NodeId(named.node);
+        self.known(node)?;
+        refuse_if(self.is_witness(node), || "a witness has nothing to archive".into())?;
+        refuse_if(named.after != self.archiver.index, || "another node was named since".into())?;
+        self.archiver = pb::Archiver { node: node.0, index: self.applied };
+        let about = About { what: "archiver", why: &named.why, ..Default::default() };
+        self.record(at, About { asked_by: AUTOMATIC, node: Some(node), ..about });
+        Ok(())
+    }
+}

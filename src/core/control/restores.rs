@@ -1,0 +1,91 @@
+//! Restores. A restore is a pack whose base is an earlier state, so it uses a pack's commands from the seal on.
+//!
+//! Commits go on while the base is built, and are given up with the others: the new file has them without their objects
+//! (`local_file::rechain`). So every transaction keeps its epoch and seq, and the election of the new generation compares
+//! positions like any other. That election is the one moment at which the state changes. An election for any other reason
+//! cancels the restore for good, since whoever has confirmed it may not want it later.
+
+use packmaster_proto::control as pb;
+
+use super::apply::{About, Decided, NUMBER_MAX, clip, refuse_if};
+use super::codec::get_chain;
+use super::state::{GENERATIONS_MAX, State};
+use crate::mutants::{self, Mutant};
+use crate::types::{Generation, Seq};
+
+impl State {
+    /// The restore that the pack in progress is, if it is one.
+    pub fn restoring(&self) -> Option<&pb::Restore> {
+        self.restores.running.as_ref()
+    }
+
+    /// The restore that has made this generation, if one has.
+    pub fn restore_of(&self, generation: Generation) -> Option<&pb::Restore> {
+        self.restores.done.iter().find(|restore| restore.generation == generation.0)
+    }
+
+    /// The newest restore that has taken effect.
+    pub fn last_restore(&self) -> Option<&pb::Restore> {
+        self.restores.done.last()
+    }
+
+    /// Whether an oid may have named another object in this generation than a later restore has made it name.
+    pub fn has_reused_oids_since(&self, generation: Generation) -> bool {
+        self.restores.reused_in > generation.0
+    }
+
+    pub(super) fn on_restore_start(&mut self, at: u64, restore: &pb::RestoreStart) -> Decided {
+        let (Some(start), Some(source)) = (&restore.start, &restore.source) else {
+            return Err("the restore does not say what to restore".into());
+        };
+        if source.generation != 0 {
+            get_chain("the chain of the state", &source.chain)?;
+            let base_hash = get_chain("the base hash of the state", &source.base_hash)?;
+            let record = self.generation_record(Generation(source.generation));
+            let is_ours = record.is_some_and(|record| record.base_hash == base_hash);
+            refuse_if(!is_ours || source.seq >= NUMBER_MAX, || {
+                format!("the cluster does not know that file of generation {}", source.generation)
+            })?;
+        }
+        self.on_pack_start(at, start)?;
+        let source = pb::RestoreSource { what: clip(&source.what), ..source.clone() };
+        let entry = self.history.back_mut().expect("the start was recorded");
+        entry.what = "restore start".into();
+        entry.why = clip(&format!("{}, of {}", entry.why, source.what));
+        let (generation, source) = (start.generation, Some(source));
+        self.restores.running = Some(pb::Restore { generation, source, ..Default::default() });
+        Ok(())
+    }
+
+    pub(super) fn on_restore_seal(&mut self, at: u64, sealed: &pb::RestoreSeal) -> Decided {
+        refuse_if(self.restoring().is_none(), || "no restore is in progress".into())?;
+        self.seal_pack(at, sealed.seal.as_ref().ok_or("the command has no seal")?)?;
+        self.restores.running.as_mut().expect("checked above").reuses_oids = sealed.reuses_oids;
+        Ok(())
+    }
+
+    /// The generation of the pack in progress was elected. `floor` is the last transaction before that.
+    pub(super) fn finish_restore(&mut self, at: u64, floor: Seq, asked_by: &str) {
+        let Some(restore) = self.restores.running.take() else { return };
+        let what = restore.source.as_ref().map_or("", |source| &source.what);
+        let why = format!(
+            "the present state is {what}; to take this back: packmaster ctl restore --at-seq {floor}"
+        );
+        self.record(at, About { what: "restore", why: &why, asked_by, ..Default::default() });
+        if restore.reuses_oids && !mutants::broken(Mutant::ReusedOidsStayConnected) {
+            self.restores.reused_in = restore.generation;
+            self.forget_proxies();
+        }
+        self.restores.done.push(restore);
+        if self.restores.done.len() > GENERATIONS_MAX {
+            self.restores.done.remove(0);
+        }
+    }
+
+    /// An epoch start is committed at `seq`.
+    pub(super) fn note_restore_opened(&mut self, seq: Seq) {
+        if let Some(restore) = self.restores.done.last_mut().filter(|last| last.opened_seq == 0) {
+            restore.opened_seq = seq.0;
+        }
+    }
+}

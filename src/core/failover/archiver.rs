@@ -1,0 +1,79 @@
+//! The Raft leader's choice of the node that writes to the archive: one that is in step, and not the master if there is another.
+
+use packmaster_proto::control::ArchiverNamed;
+use packmaster_proto::control::command::Kind;
+
+use super::controller::{Controller, ControllerAction, View, name};
+use crate::control::ARCHIVE_URL;
+use crate::delays::ARCHIVER_PATIENCE_MS;
+use crate::mutants::{self, Mutant};
+use crate::types::NodeId;
+
+/// How fit a node is, from the worst to the best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fitness {
+    Silent,
+    Behind,
+    Failed,
+    Drained,
+    Master,
+    Fit,
+}
+
+impl Fitness {
+    fn of(view: &View<'_>, id: NodeId) -> Fitness {
+        let Some(beat) = view.beat(id).filter(|_| view.is_alive(id)) else {
+            return Fitness::Silent;
+        };
+        if !beat.in_step || beat.quarantined.is_some() {
+            Fitness::Behind
+        } else if beat.archive_failed {
+            Fitness::Failed
+        } else if view.state.maintenance().is_drained(id) {
+            Fitness::Drained
+        } else if view.state.master().is_some_and(|(master, _)| master == id) {
+            Fitness::Master
+        } else {
+            Fitness::Fit
+        }
+    }
+
+    fn text(self) -> &'static str {
+        match self {
+            Fitness::Silent => "does not answer",
+            Fitness::Behind => "is not in step",
+            Fitness::Failed => "could not write to it",
+            Fitness::Drained => "is drained",
+            Fitness::Master | Fitness::Fit => "is the master",
+        }
+    }
+}
+
+impl Controller {
+    /// A silent archiver is replaced at once. Other reasons must last, since most pass within an election.
+    pub(super) fn name_archiver(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+        if view.state.setting(ARCHIVE_URL).is_none() {
+            return;
+        }
+        let present = view.state.archiver().map(|id| (Fitness::of(view, id), id));
+        let all = view.state.data_members().map(|member| (Fitness::of(view, member.id), member.id));
+        let best = all.filter(|(fitness, _)| *fitness > Fitness::Behind).max();
+        let Some((_, node)) = best.filter(|best| present.is_none_or(|present| best.0 > present.0))
+        else {
+            self.archiver_unfit = None;
+            return;
+        };
+        let since = *self.archiver_unfit.get_or_insert(view.now);
+        let mut why = format!("{} writes to the archive", name(view, node));
+        if let Some((fitness, id)) = present {
+            let waits =
+                fitness > Fitness::Silent && view.now.since_ms(since) < ARCHIVER_PATIENCE_MS;
+            if waits || mutants::broken(Mutant::ArchiverNotReplaced) {
+                return;
+            }
+            why += &format!(", since {} {}", name(view, id), fitness.text());
+        }
+        let named = ArchiverNamed { node: node.0, after: view.state.archiver_changed(), why };
+        self.propose(view, Kind::ArchiverNamed(named), out);
+    }
+}

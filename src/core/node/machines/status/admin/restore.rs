@@ -1,0 +1,41 @@
+//! The Raft leader's answer to `ctl restore`.
+
+use packmaster_proto::admin::Restore;
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::{Beat, PackStart, RestoreStart, Seen};
+
+use super::{Asks, try_out};
+use crate::control::{self, Refusal};
+use crate::failover::controller::preflight;
+use crate::node::ground::{Context, consensus};
+
+pub(super) fn ask(
+    restore: Restore,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Refusal> {
+    let view = consensus::view(own, cx);
+    preflight(&view)?;
+    let beats = cx.control.members().filter_map(|member| view.beat(member.id));
+    let mut proxies = beats.flat_map(|beat| &beat.report().proxies);
+    if let Some(old) = proxies.find(|proxy| !proxy.knows_restores) {
+        return Err(format!(
+            "the proxy {} runs a version that knows no restores: upgrade it first",
+            old.name
+        )
+        .into());
+    }
+    let generation = cx.control.generation().ok_or("there is no generation yet")?.number.next().0;
+    let start = Some(PackStart { generation, asked_by, after: seen.packs_changed });
+    let kind = CommandKind::RestoreStart(RestoreStart { start, source: restore.source });
+    if !restore.dry_run {
+        return Ok(Asks::For(kind));
+    }
+    consensus::check_level(
+        &control::command(cx.control.epoch(), 0, cx.setup.id, kind.clone()),
+        cx,
+    )?;
+    try_out(kind, format!("the restore would make generation {generation}"), cx)
+}

@@ -1,0 +1,147 @@
+//! Finds out what can be restored from an archive.
+
+use std::sync::Arc;
+
+use packmaster_core::admin::shell::printable;
+use packmaster_core::replica::{ReplicaError, SourceError};
+use packmaster_core::shelf::{Found, Progress, Scan};
+
+use super::choice::{Whole, whole_part};
+use super::folder::Folder;
+use super::names::NEXT;
+use super::object::{ObjectError, Point, get_piece};
+use super::store::Store;
+use super::survey::Survey;
+use crate::disk::HashBehind;
+
+/// Bytes that are verified between two steps of the progress bar.
+const STEP_BYTES: u64 = 4 << 20;
+
+/// What can be restored from one folder.
+pub struct Range {
+    pub folder: String,
+    pub timeline: u32,
+    pub cluster: Option<String>,
+    pub origin: Option<String>,
+    pub first: Option<Point>,
+    /// Its end; None if nothing can be restored.
+    pub whole: Option<Whole>,
+    pub current_us: Option<u64>,
+    pub fault: Option<String>,
+    /// It is encrypted, and there is no identity.
+    pub needs_identity: bool,
+}
+
+/// What can be restored from an archive.
+pub struct Findings {
+    pub ranges: Vec<Range>,
+    /// Faults of the archive as a whole.
+    pub faults: Vec<String>,
+    /// What takes nothing away from any range.
+    pub remarks: Vec<String>,
+}
+
+impl Findings {
+    pub fn is_sound(&self) -> bool {
+        self.faults.is_empty() && self.ranges.iter().all(|range| range.fault.is_none())
+    }
+}
+
+pub fn inspect(store: &Arc<dyn Store>, reads_all: bool) -> Result<Findings, ReplicaError> {
+    inspect_with(store, reads_all, &mut |_, _| {})
+}
+
+/// `progress` is called with the bytes of a folder that were read, and with all of them.
+pub fn inspect_with(
+    store: &Arc<dyn Store>,
+    reads_all: bool,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Findings, ReplicaError> {
+    let mut survey = Survey::of(store)?;
+    if survey.folders.is_empty() && survey.unfinished.is_empty() {
+        let why =
+            "this is not an archive: the setting archive.url or replicate --archive creates one";
+        return Err(SourceError::Refused(why.to_owned()).into());
+    }
+    let mut faults: Vec<_> = survey.tie().into_iter().chain(survey.doubt.clone()).collect();
+    let unfinished = survey.unfinished.iter().map(|folder| {
+        format!("the first object of {} is missing, or its upload has not ended", folder.name)
+    });
+    let mut remarks: Vec<_> = unfinished.collect();
+    if survey.folders.is_empty() {
+        faults.append(&mut remarks);
+    }
+    let names: Vec<_> = survey.folders.iter().map(|folder| folder.name.to_string()).collect();
+    let mut ranges = Vec::new();
+    for folder in &mut survey.folders {
+        folder.examine()?;
+        if reads_all {
+            verify(folder, progress)?;
+            remarks.extend(damaged_spares(&**store, folder)?);
+        }
+        match folder.lists_next.then(|| folder.read_next()).transpose()? {
+            Some(Ok(next)) if !names.contains(&next.folder) => {
+                faults.push(format!("the folder {} is missing", printable(&next.folder)));
+            }
+            Some(Err(why)) => faults.push(format!("{}/{NEXT} {why}", folder.name)),
+            _ => {}
+        }
+        let known = folder.furthest().1;
+        ranges.push(Range {
+            folder: folder.name.to_string(),
+            timeline: folder.name.timeline,
+            cluster: known.cluster.as_deref().map(printable),
+            origin: known.origin.as_deref().map(printable),
+            first: folder.summary().first,
+            whole: whole_part(folder),
+            current_us: folder.summary().current_us.filter(|current_us| *current_us > 0),
+            fault: folder.fault(),
+            needs_identity: !folder.can_read(known),
+        });
+    }
+    Ok(Findings { ranges, faults, remarks })
+}
+
+/// Reads the folder's file as a restore does, and verifies its chain.
+fn verify(folder: &mut Folder, progress: &mut dyn FnMut(u64, u64)) -> Result<(), ReplicaError> {
+    while whole_part(folder).is_some() && folder.can_read(folder.furthest().1) {
+        let fetcher = folder.open();
+        let mut scan = Scan::up_to(fetcher.as_file(), fetcher.len()).hashed_by(HashBehind::start());
+        let scanned = loop {
+            match scan.step(STEP_BYTES, &mut |_: Found<'_>| {}) {
+                Ok(Progress::More) => progress(scan.position().0, fetcher.len()),
+                other => break other,
+            }
+        };
+        progress(fetcher.len(), fetcher.len());
+        match scanned {
+            Ok(_) => {
+                folder.note_sound(&fetcher);
+                break;
+            }
+            Err(error) => folder.learn(&fetcher, error.into())?,
+        }
+    }
+    folder.check_row()
+}
+
+/// Reads the pieces that are not in the row: those after a gap, and those of writers that have overlapped.
+fn damaged_spares(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, SourceError> {
+    let mut damaged = Vec::new();
+    for piece in folder.pieces.iter().filter(|piece| folder.row().binary_search(piece).is_err()) {
+        match get_piece(store, &folder.name, piece) {
+            Ok(_) => {}
+            Err(ObjectError::Store(error)) => return Err(error),
+            Err(why) => {
+                damaged.push(format!("{}/{piece}, which no restore uses, {why}", folder.name))
+            }
+        }
+    }
+    Ok(damaged)
+}
+
+/// The states that lie between two ranges and are in neither.
+pub fn gap(before: &Range, after: &Range) -> Option<(Point, Point)> {
+    let (last, first) = (before.whole.as_ref()?.last?, after.first?);
+    (before.timeline == after.timeline && first.seq > last.seq + 1).then_some((last, first))
+}

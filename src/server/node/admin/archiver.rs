@@ -1,0 +1,298 @@
+//! Writes this node's files to the cluster's archive, while Raft names this node for that.
+//!
+//! One thread asks the core for its orders and reports to it. The uploads have a thread of their own, and so has the `upkeep`, so that a
+//! store that hangs delays nothing else. Neither is waited for when it is no longer wanted: writers of one history need no lock.
+
+mod upkeep;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail};
+use packmaster_core::admin::shell::printable;
+use packmaster_core::control::{ARCHIVE_URL, Settings};
+use packmaster_core::replica::{Held, ReplicaError};
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn};
+use packmaster_proto::control::ArchiveReport;
+use prost::Message;
+use slog::{Logger, info, warn};
+use tokio::runtime::Handle;
+
+use super::admin_gateway::AdminGateway;
+use super::files::{Asker, DataFile, Files};
+use crate::archive::{self, Current, Keys, Store, Update, WriteError, Writer, Written};
+use crate::disk::last::Last;
+use crate::system::lock;
+
+/// A file in the data directory with the URL of an archive that another cluster has written, and that this one may continue.
+pub const TAKES_OVER: &str = "archive-taken-over";
+/// A file in the data directory with the time of the newest backup, in microseconds since 1970.
+const LAST_BACKUP: &str = "last-backup";
+/// How often the core is asked, with and without an archive.
+const TURN_EVERY: Duration = Duration::from_millis(200);
+const IDLE_TURN_EVERY: Duration = Duration::from_secs(1);
+/// While nobody commits, the archive itself is told this often that it is still current.
+const CURRENT_EVERY_US: u64 = 60_000_000;
+const RETRY_WITHIN: Duration = Duration::from_secs(10);
+/// A longer error is cut, since every report carries it.
+const ERROR_CHARS_MAX: usize = 400;
+
+/// One term of this node as the archiver, with unchanged settings.
+struct Term {
+    orders: ArchiveOrders,
+    settings: Settings,
+    asker: Asker,
+    directory: PathBuf,
+    log: Logger,
+    report: Mutex<ArchiveReport>,
+    is_over: AtomicBool,
+    /// The upkeep has found damage, which the next update is to mend.
+    is_damaged: AtomicBool,
+}
+
+/// The threads end when the core no longer answers.
+pub(in crate::node) fn start(gateway: AdminGateway, directory: &Path, log: Logger) {
+    let (asker, directory, failed) =
+        (Asker { gateway, runtime: Handle::current() }, directory.to_owned(), log.clone());
+    if let Err(error) = spawn("archive orders", move || take_turns(&asker, &directory, &log)) {
+        warn!(failed, "this node can't write to an archive"; "why" => %error);
+    }
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+    std::thread::Builder::new().name(name.into()).spawn(work).map(drop)
+}
+
+fn take_turns(asker: &Asker, directory: &Path, log: &Logger) {
+    let backup_file = directory.join(LAST_BACKUP);
+    let mut backup_wall_us = std::fs::read_to_string(&backup_file)
+        .ok()
+        .and_then(|text| text.trim().parse().ok())
+        .unwrap_or(0);
+    let (mut term, mut reported) = (None::<Arc<Term>>, None);
+    while !asker.gateway.is_closed() {
+        let present = term.as_ref().map(|term| lock(&term.report).clone());
+        let report = present.clone().filter(|_| present != reported);
+        let answer = asker.ask(Verb::ArchiveTurn(ArchiveTurn { report, backup_wall_us }));
+        let Some(mut orders) = answer.ok().and_then(|reply| ArchiveOrders::decode(reply.data).ok())
+        else {
+            sleep(IDLE_TURN_EVERY);
+            continue;
+        };
+        reported = present;
+        if orders.backup_wall_us > backup_wall_us {
+            backup_wall_us = orders.backup_wall_us;
+            // The other nodes remember it too.
+            let _ = std::fs::write(&backup_file, format!("{backup_wall_us}\n"));
+        }
+        let (known, pause) =
+            (orders.known.take(), if orders.url.is_empty() { IDLE_TURN_EVERY } else { TURN_EVERY });
+        orders.backup_wall_us = 0;
+        if let Some(ended) = term.take_if(|term| term.orders != orders) {
+            ended.is_over.store(true, Ordering::Relaxed);
+        }
+        if term.is_none() && orders.is_archiver {
+            term = Some(Term::begin(orders, known, asker, directory, log));
+        }
+        sleep(pause);
+    }
+    term.inspect(|term| term.is_over.store(true, Ordering::Relaxed));
+}
+
+impl Term {
+    fn begin(
+        orders: ArchiveOrders,
+        known: Option<ArchiveReport>,
+        asker: &Asker,
+        directory: &Path,
+        log: &Logger,
+    ) -> Arc<Term> {
+        let report = ArchiveReport {
+            url_changed: orders.url_changed,
+            error: String::new(),
+            ..known.unwrap_or_default()
+        };
+        let term = Arc::new(Term {
+            settings: Settings::from_texts(&orders.settings),
+            orders,
+            asker: asker.clone(),
+            directory: directory.to_owned(),
+            log: log.clone(),
+            report: Mutex::new(report),
+            is_over: AtomicBool::new(false),
+            is_damaged: AtomicBool::new(false),
+        });
+        let worker = term.clone();
+        if let Err(error) = spawn("archive", move || worker.upload()) {
+            term.fail(&error.to_string());
+        }
+        term
+    }
+
+    /// Returns false as soon as the term is over.
+    fn rest_until(&self, due: Instant) -> bool {
+        while !self.is_over.load(Ordering::Relaxed) && Instant::now() < due {
+            sleep(TURN_EVERY.min(due.saturating_duration_since(Instant::now())));
+        }
+        !self.is_over.load(Ordering::Relaxed)
+    }
+
+    fn fail(&self, why: &str) {
+        let why: String = printable(why).chars().take(ERROR_CHARS_MAX).collect();
+        if std::mem::replace(&mut lock(&self.report).error, why.clone()).is_empty() {
+            warn!(self.log, "the archive can't be updated"; "url" => &self.orders.url, "why" => why);
+        }
+    }
+
+    fn open(&self) -> Result<Arc<dyn Store>> {
+        let texts = self.settings.archive_recipients.split(',').filter(|text| !text.is_empty());
+        let recipients = texts.map(archive::recipient).collect::<Result<_>>();
+        let recipients = recipients.map_err(|why| anyhow!("archive.recipient: {why}"))?;
+        Ok(archive::open(&self.orders.url, true, Keys { recipients, ..Keys::default() })?)
+    }
+
+    fn upload(self: Arc<Term>) {
+        let every = Duration::from_millis(self.settings.archive_every_ms);
+        let (mut uploads, mut due) = (None, Instant::now());
+        while self.rest_until(due) {
+            let began = Instant::now();
+            let updated = match &mut uploads {
+                Some(uploads) => Ok(uploads),
+                None => self.open().map(|store| uploads.insert(Uploads::new(&self, store))),
+            };
+            due = match updated.and_then(|uploads| uploads.update(&self)) {
+                Ok(true) => began + every,
+                Ok(false) => Instant::now() + TURN_EVERY,
+                Err(error) => {
+                    self.fail(&error.to_string());
+                    Instant::now() + every.min(RETRY_WITHIN)
+                }
+            };
+        }
+    }
+}
+
+/// The state of the thread that uploads.
+struct Uploads {
+    writer: Writer,
+    /// The file that the archive has last been found to end with.
+    current: Option<DataFile>,
+    /// For the upkeep, until that is started.
+    store: Option<Arc<dyn Store>>,
+}
+
+impl Uploads {
+    fn new(term: &Term, store: Arc<dyn Store>) -> Uploads {
+        let mut writer = Writer::new(store.clone());
+        // More would take memory and processor time from the node.
+        writer.lanes = 2;
+        let mut settings = term.orders.settings.clone();
+        settings.remove(ARCHIVE_URL);
+        writer.settings = Some(settings);
+        writer.takes_over = std::fs::read_to_string(term.directory.join(TAKES_OVER))
+            .is_ok_and(|url| url == term.orders.url);
+        Uploads { writer, current: None, store: Some(store) }
+    }
+
+    /// Returns whether the archive has everything that was acknowledged before the call.
+    fn update(&mut self, term: &Arc<Term>) -> Result<bool> {
+        let asked = Current::now();
+        // If the cluster has no master, the status says so.
+        let Ok(files) = Files::list(&term.asker, &term.directory, self.current.as_ref()) else {
+            return Ok(false);
+        };
+        let newest = &files.all[0];
+        if self.current.as_ref().is_none_or(|current| current.generation != newest.generation) {
+            self.finish_older(term, &files)?;
+        }
+        self.writer.verifies_all |= term.is_damaged.swap(false, Ordering::Relaxed);
+        // The archive is looked at after the list was made, so a refusal needs a second list.
+        if !self.write(term, &files, newest, newest.len, Some(asked))? {
+            return Ok(false);
+        }
+        if std::mem::take(&mut self.writer.takes_over) {
+            std::fs::remove_file(term.directory.join(TAKES_OVER))?;
+        }
+        let last = Last::read(newest.len, |offset, buf| newest.file.read_at(offset, buf))?;
+        let mut report = lock(&term.report);
+        (report.generation, report.seq) = (newest.generation.0, last.map_or(0, |last| last.seq.0));
+        report.current_wall_us = asked.wall_us;
+        if !std::mem::take(&mut report.error).is_empty() || self.current.is_none() {
+            info!(term.log, "the archive is up to date"; "url" => &term.orders.url, "seq" => report.seq);
+        }
+        self.current = Some(newest.clone());
+        if let Some(store) = self.store.take() {
+            let term = term.clone();
+            spawn("archive upkeep", move || upkeep::run(&term, store))?;
+        }
+        Ok(true)
+    }
+
+    /// Adds what only the files from before packs have.
+    fn finish_older(&mut self, term: &Term, files: &Files) -> Result<()> {
+        let Some((generation, seq)) = self.writer.end_of(files.provenance.origin)? else {
+            return Ok(());
+        };
+        for old in files.all[1..].iter().rev().filter(|old| old.generation.0 >= generation) {
+            if old.generation.0 == generation && files.last_needed(old)?.0 <= seq {
+                continue;
+            }
+            let end = files.committed(old).map_err(WriteError::from);
+            match end.and_then(|end| {
+                end.map(|(end, _)| self.offer(term, files, old, end, None)).transpose()
+            }) {
+                Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
+                    warn!(term.log, "a file from before a pack is left out of the archive"; "why" => %error);
+                }
+                written => _ = written?,
+            }
+        }
+        Ok(())
+    }
+
+    fn write(
+        &mut self,
+        term: &Term,
+        files: &Files,
+        file: &DataFile,
+        end: u64,
+        current: Option<Current>,
+    ) -> Result<bool> {
+        match self.offer(term, files, file, end, current) {
+            Ok(written) => Ok(written != Written::Undecided),
+            Err(WriteError::NeedsRebase(why)) => bail!("{why}: set archive.url to a new place"),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn offer(
+        &mut self,
+        term: &Term,
+        files: &Files,
+        file: &DataFile,
+        end: u64,
+        current: Option<Current>,
+    ) -> Result<Written, WriteError> {
+        let said = &files.provenance;
+        let held =
+            Held { file: file.file.clone(), end, origin: said.origin, copy: 0, archived: None };
+        let cluster = Some(said.cluster.clone());
+        let update = Update {
+            held,
+            cluster,
+            rollback: said.rollback,
+            current,
+            rebase: false,
+            is_replaced: false,
+        };
+        let written = self.writer.update(&update, CURRENT_EVERY_US);
+        for remark in self.writer.take_remarks() {
+            warn!(term.log, "about the archive"; "url" => &term.orders.url, "what" => remark);
+        }
+        written
+    }
+}

@@ -1,0 +1,142 @@
+//! This node's data files, for threads that read them beside the core. They get committed transactions only.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use packmaster_core::replica::{Provenance, ReplicaError, first_state, seal_of};
+use packmaster_core::shelf::{Moment, Scan, TxMeta};
+use packmaster_core::storage::task::{FIRST, generation_of};
+use packmaster_core::storage::{Disk, DiskFile};
+use packmaster_core::types::{Chain, Generation, Seq};
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest, ListFiles, Outcome};
+use tokio::runtime::Handle;
+
+use super::admin_gateway::AdminGateway;
+use crate::disk::posix::PosixDisk;
+
+/// Asks the core from a thread of its own.
+#[derive(Clone)]
+pub(super) struct Asker {
+    pub gateway: AdminGateway,
+    pub runtime: Handle,
+}
+
+impl Asker {
+    pub fn ask(&self, verb: Verb) -> Result<AdminReply, ReplicaError> {
+        let request = AdminRequest { verb: Some(verb), ..AdminRequest::default() };
+        // The runtime may shut down while this waits.
+        let (gateway, (answer, answered)) = (self.gateway.clone(), std::sync::mpsc::channel());
+        self.runtime.spawn(async move { answer.send(gateway.ask_core(request).await) });
+        match answered.recv() {
+            Ok(reply) if reply.outcome() == Outcome::Done => Ok(reply),
+            Ok(reply) => Err(ReplicaError::Refused(reply.message)),
+            Err(_) => Err(ReplicaError::Refused("the node is shutting down".into())),
+        }
+    }
+}
+
+/// The file of one generation.
+#[derive(Clone)]
+pub(super) struct DataFile {
+    pub generation: Generation,
+    pub base_hash: Chain,
+    pub file: Arc<dyn DiskFile>,
+    /// Of the current file, what is committed. An older one may end with transactions that never were.
+    pub len: u64,
+}
+
+/// The files, with every commit that was acknowledged before they were listed.
+pub(super) struct Files {
+    /// Newest first; never empty.
+    pub all: Vec<DataFile>,
+    pub provenance: Provenance,
+}
+
+impl Files {
+    /// `known`: a file of an earlier list, which need not be opened again.
+    pub fn list(
+        asker: &Asker,
+        directory: &Path,
+        known: Option<&DataFile>,
+    ) -> Result<Files, ReplicaError> {
+        let reply = asker.ask(Verb::ListFiles(ListFiles::default()))?;
+        let provenance = Provenance::from(reply.provenance.unwrap_or_default());
+        let disk = PosixDisk::read_only(directory);
+        let (names, mut all) = (disk.list()?, Vec::new());
+        for (nth, offered) in reply.files.iter().enumerate() {
+            let Some(base) =
+                provenance.bases.iter().find(|base| base.generation.0 == u64::from(offered.id))
+            else {
+                continue;
+            };
+            let (generation, base_hash) = (base.generation, base.base_hash);
+            let is_oldest = generation == provenance.bases[0].generation;
+            // An imported file has the name of the first generation, and its seal need not follow its base.
+            let open = |name: &String| {
+                let is_imported = is_oldest && name == FIRST;
+                let file = (is_imported || generation_of(name) == Some(generation))
+                    .then(|| disk.open(name).ok())??;
+                (is_imported || seal_of(&file).ok()??.2 == base_hash).then_some(file)
+            };
+            let known =
+                known.filter(|known| known.base_hash == base_hash).map(|known| known.file.clone());
+            match known.or_else(|| names.iter().find_map(open)) {
+                Some(file) => all.push(DataFile { generation, base_hash, file, len: offered.len }),
+                None if nth == 0 => break,
+                None => {}
+            }
+        }
+        if all.is_empty() {
+            return Err(ReplicaError::Refused(format!(
+                "the current file is not in {}",
+                directory.display()
+            )));
+        }
+        Ok(Files { all, provenance })
+    }
+
+    /// The last transaction of an older file that the next generation does not have the state of.
+    pub fn last_needed(&self, old: &DataFile) -> Result<Seq, ReplicaError> {
+        let next = old.generation.next();
+        if let Some(file) = self.all.iter().find(|file| file.generation == next)
+            && let Some(first) = file.first_state()?
+            && seal_of(&file.file)?.is_some_and(|(_, seal, _)| seal.is_restore())
+        {
+            return Ok(Seq(first.seq.0 - 1));
+        }
+        let base = self.provenance.bases.iter().find(|base| base.generation == next);
+        Ok(base.map_or(Seq(0), |base| base.cut))
+    }
+
+    /// The length of the part of a file that belongs to the cluster's history, and its last transaction. None if the file has left that
+    /// history before the cut of the next generation.
+    pub fn committed(&self, file: &DataFile) -> Result<Option<(u64, Seq)>, ReplicaError> {
+        let until = |seq| -> Result<_, ReplicaError> {
+            let scan = Scan::up_to(file.file.clone(), file.len).skipping_base().believing();
+            let mut scan = scan.at_moment(seq);
+            scan.finish(&mut |_| {})?;
+            Ok(scan.sealed().map(|(_, tip)| tip))
+        };
+        let Some(next) =
+            self.provenance.bases.iter().find(|base| base.generation == file.generation.next())
+        else {
+            return Ok(until(None)?.map(|tip| (tip.offset, tip.seq)));
+        };
+        let Some(cut) =
+            until(Some(Moment::Seq(next.cut)))?.filter(|tip| tip.chain == next.cut_chain)
+        else {
+            return Ok(None);
+        };
+        let needed = self.last_needed(file)?;
+        let last = if needed > cut.seq { until(Some(Moment::Seq(needed)))? } else { Some(cut) };
+        Ok(last.map(|tip| (tip.offset, tip.seq)))
+    }
+}
+
+impl DataFile {
+    /// None for a file that has every state from its beginning on.
+    pub fn first_state(&self) -> Result<Option<TxMeta>, ReplicaError> {
+        first_state(&self.file, self.len)
+    }
+}

@@ -1,0 +1,109 @@
+//! Answers the requests of `ctl restore` that need no core: takes a file to restore from, and makes the `plan`.
+
+pub mod plan;
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use packmaster_core::admin::{data_reply, done_reply, refusal};
+use packmaster_core::storage::task::upload_name;
+use packmaster_proto::admin::{AdminReply, PlanRestore, Upload};
+use tokio::runtime::Handle;
+
+use super::admin_gateway::AdminGateway;
+use super::files::Asker;
+use crate::disk::private::create_file;
+use crate::system::lock;
+
+/// An upload leaves the node this much of its disk.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+/// The results of this many plans are kept, for administrators who ask at the same time.
+const PLANS_MAX: usize = 4;
+
+pub(in crate::node) struct RestoreDesk {
+    directory: PathBuf,
+    /// By the number that ctl gives them, the newest last. Only that one may be running, and has no answer then.
+    plans: Mutex<Vec<(u64, Option<AdminReply>)>>,
+}
+
+impl RestoreDesk {
+    /// Removes what an earlier process was sent.
+    pub fn new(directory: &Path) -> Arc<RestoreDesk> {
+        let desk = RestoreDesk { directory: directory.to_owned(), plans: Mutex::default() };
+        desk.remove_uploads();
+        Arc::new(desk)
+    }
+
+    /// Begins the plan, unless another one is being made. The answer has no JSON until it is done.
+    pub fn plan(self: &Arc<Self>, asked: PlanRestore, gateway: &AdminGateway) -> AdminReply {
+        let mut plans = lock(&self.plans);
+        if let Some((_, Some(reply))) = plans.iter().find(|(number, _)| *number == asked.plan) {
+            return reply.clone();
+        }
+        if plans.last().is_none_or(|(_, reply)| reply.is_some()) {
+            if plans.len() == PLANS_MAX {
+                plans.remove(0);
+            }
+            plans.push((asked.plan, None));
+            let (desk, asker) =
+                (self.clone(), Asker { gateway: gateway.clone(), runtime: Handle::current() });
+            tokio::task::spawn_blocking(move || {
+                let reply = match plan::make(asked.state, &asker, &desk.directory) {
+                    Ok(plan) => data_reply(0, &plan),
+                    Err(why) => refusal(0, why.to_string()),
+                };
+                lock(&desk.plans).last_mut().expect("it was pushed").1 = Some(reply);
+            });
+        }
+        done_reply(0, String::new(), Vec::new())
+    }
+
+    pub async fn upload(self: &Arc<Self>, upload: Upload) -> AdminReply {
+        let desk = self.clone();
+        let written = tokio::task::spawn_blocking(move || desk.write(&upload)).await;
+        match written.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            Ok(()) => done_reply(0, String::new(), Vec::new()),
+            Err(error) => {
+                refusal(0, format!("cannot keep the file in {}: {error}", self.directory.display()))
+            }
+        }
+    }
+
+    /// Nothing is synced: the next process removes the file anyway.
+    fn write(&self, upload: &Upload) -> io::Result<()> {
+        let path = self.directory.join(upload_name(upload.id));
+        if upload.data.is_empty() {
+            return fs::remove_file(path);
+        }
+        let space = rustix::fs::statvfs(&self.directory)?;
+        if space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let mut file = if upload.offset == 0 {
+            self.remove_uploads();
+            create_file(&path)?
+        } else {
+            fs::OpenOptions::new().append(true).open(&path)?
+        };
+        if file.metadata()?.len() != upload.offset {
+            return Err(io::Error::other("a part of it is missing"));
+        }
+        file.write_all(&upload.data)
+    }
+
+    fn remove_uploads(&self) {
+        let is_upload = |name: &str| {
+            name.rsplit_once('-')
+                .and_then(|(_, id)| u64::from_str_radix(id, 16).ok())
+                .is_some_and(|id| upload_name(id) == name)
+        };
+        for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
+            if entry.file_name().to_str().is_some_and(is_upload) {
+                // The next upload tries again.
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Finds an earlier state in this node's files, and compares it with the present one.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
+use packmaster_core::admin::top::class_of;
+use packmaster_core::pack::layout::Objects;
+use packmaster_core::shelf::{Found, Moment, Scan};
+use packmaster_core::storage::Disk;
+use packmaster_core::storage::task::upload_name;
+use packmaster_core::types::{Oid, Seq};
+use packmaster_proto::admin::plan_restore::State;
+use serde::{Deserialize, Serialize};
+
+use crate::archive::{Point, words};
+use crate::disk::posix::PosixDisk;
+use crate::node::admin::files::{Asker, DataFile, Files};
+
+/// So many commits are listed, and classes for each.
+const LISTED_MAX: usize = 1000;
+const CLASSES_MAX: usize = 4;
+
+/// What a restore would do.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Plan {
+    /// None for a file that was sent.
+    pub state: Option<PastState>,
+    pub classes: BTreeMap<String, Changes>,
+    /// None for a file that was sent, which need not be of this history.
+    pub given_up: Option<Commits>,
+    /// The newest transaction when this was made.
+    pub present_seq: u64,
+}
+
+/// A state in a file of the cluster. Hashes are hexadecimal.
+#[derive(Serialize, Deserialize)]
+pub struct PastState {
+    pub generation: u64,
+    pub base_hash: String,
+    pub chain: String,
+    pub last: Point,
+}
+
+/// Numbers of objects.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Changes {
+    pub changed: u64,
+    pub removed: u64,
+    pub brought_back: u64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Commits {
+    pub count: u64,
+    pub first: Option<Point>,
+    pub last: Option<Point>,
+    /// The newest ones, if a list was asked for.
+    pub listed: VecDeque<Commit>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Commit {
+    pub at: Point,
+    pub objects: usize,
+    pub classes: BTreeSet<String>,
+}
+
+pub(in crate::node::admin) fn make(
+    state: Option<State>,
+    asker: &Asker,
+    directory: &Path,
+) -> Result<Plan> {
+    let files = Files::list(asker, directory, None)?;
+    let (mut plan, current) = (Plan::default(), &files.all[0]);
+    let (mut earlier, is_current) = match state.context("the request names no state")? {
+        State::CommitsSinceWallUs(since_us) => {
+            let given_up = Some(commits(&files, Moment::Time(since_us), true)?);
+            return Ok(Plan { given_up, ..plan });
+        }
+        State::Upload(id) => {
+            let file = PosixDisk::read_only(directory).open(&upload_name(id))?;
+            (Objects::found_by(Scan::still(file)?, &mut |_, _| {})?, false)
+        }
+        State::AtSeq(seq) => find(&files, Moment::Seq(Seq(seq)), &mut plan)?,
+        State::AtWallUs(time_us) => find(&files, Moment::Time(time_us), &mut plan)?,
+    };
+    ensure!(
+        earlier.place(Oid::ROOT).is_some(),
+        "that state has no root object: the database was still empty"
+    );
+    let mut present = objects(current, current.len, None)?;
+    plan.present_seq = present.reached().sealed.map_or(0, |(_, tip)| tip.seq.0);
+    // What the root did not reach may have been packed away since, and does not come back.
+    let mut oids = if is_current { Default::default() } else { earlier.walk(&mut |_, _| {})? };
+    oids.extend(present.oids().map(|oid| oid.0));
+    for oid in oids.iter().map(Oid) {
+        if is_current && earlier.place(oid) == present.place(oid) {
+            continue;
+        }
+        let (record, count): (_, fn(&mut Changes) -> &mut u64) =
+            match (earlier.record(oid)?, present.record(oid)?) {
+                (Some(then), Some(now)) if then != now => (then, |changes| &mut changes.changed),
+                (Some(then), None) => (then, |changes| &mut changes.brought_back),
+                (None, Some(now)) => (now, |changes| &mut changes.removed),
+                _ => continue,
+            };
+        *count(plan.classes.entry(class(record)).or_default()) += 1;
+    }
+    Ok(plan)
+}
+
+fn class(record: &[u8]) -> String {
+    class_of(record).unwrap_or_else(|| "?".to_owned())
+}
+
+/// The build verifies the chain, so this does not.
+fn objects(file: &DataFile, end: u64, moment: Option<Moment>) -> Result<Objects> {
+    let scan = Scan::up_to(file.file.clone(), end).believing().at_moment(moment);
+    Ok(Objects::found_by(scan, &mut |_, _| {})?)
+}
+
+/// The objects at that moment, and whether the current file has them.
+fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool)> {
+    let mut later: Option<(&DataFile, Point)> = None;
+    for file in &files.all {
+        if let Some(first) = file.first_state()?.filter(|first| moment.is_before(first)) {
+            later = Some((file, Point { seq: first.seq.0, time_us: first.time_us }));
+            continue;
+        }
+        let Some((end, last_seq)) =
+            (if later.is_some() { files.committed(file)? } else { Some((file.len, Seq(0))) })
+        else {
+            break;
+        };
+        let earlier = objects(file, end, Some(moment))?;
+        let (_, tip) = earlier.reached().sealed.context("the file has no seal")?;
+        let last = Point { seq: tip.seq.0, time_us: earlier.reached().time_us };
+        match (moment, later) {
+            (Moment::Seq(seq), None) => {
+                ensure!(seq <= tip.seq, "there is no seq {seq} yet: the newest is {}", tip.seq)
+            }
+            (Moment::Seq(seq), Some(_)) if seq != tip.seq => break,
+            (Moment::Time(_), Some((_, next)))
+                if tip.seq == last_seq && next.seq > last_seq.0 + 1 =>
+            {
+                break;
+            }
+            _ => {}
+        }
+        let (base_hash, chain) = (file.base_hash.to_string(), tip.chain.to_string());
+        plan.state = Some(PastState { generation: file.generation.0, base_hash, chain, last });
+        plan.given_up = Some(commits(files, Moment::Seq(tip.seq), false)?);
+        return Ok((earlier, later.is_none()));
+    }
+    let oldest = later.map(|(_, first)| first).unwrap_or_default();
+    bail!("its files go back to {}", words::point(oldest))
+}
+
+/// The commits after a moment, as far as this node has them.
+fn commits(files: &Files, after: Moment, lists: bool) -> Result<Commits> {
+    let mut commits = Commits::default();
+    for (nth, file) in files.all.iter().enumerate().rev() {
+        let is_covered = nth > 0
+            && files.all[nth - 1].first_state()?.is_none_or(|first| !after.is_before(&first));
+        let end = if nth == 0 || is_covered { None } else { files.committed(file)? };
+        let Some(end) = end.map(|(end, _)| end).or((nth == 0).then_some(file.len)) else {
+            continue;
+        };
+        Scan::up_to(file.file.clone(), end).skipping_base().believing().finish(&mut |found| {
+            let Found::Chained { bytes, records, meta, .. } = found else { return };
+            if records.is_empty()
+                || !after.is_before(&meta)
+                || commits.last.is_some_and(|last| last.seq >= meta.seq.0)
+            {
+                return;
+            }
+            let at = Point { seq: meta.seq.0, time_us: meta.time_us };
+            (commits.count, commits.first, commits.last) =
+                (commits.count + 1, commits.first.or(Some(at)), Some(at));
+            if lists {
+                let classes: BTreeSet<String> =
+                    records.iter().map(|record| class(record.record(bytes))).collect();
+                let classes = classes.into_iter().take(CLASSES_MAX).collect();
+                commits.listed.push_back(Commit { at, objects: records.len(), classes });
+                commits.listed.drain(..commits.listed.len().saturating_sub(LISTED_MAX));
+            }
+        })?;
+    }
+    Ok(commits)
+}
