@@ -20,6 +20,7 @@ use crate::playground::reserve_base;
 const README: &str = "README.md";
 const INSTALL: &str = "deploy/guides/install.md";
 const BACKUP: &str = "deploy/guides/backup.md";
+const TROUBLE: &str = "deploy/guides/trouble.md";
 /// Only a failing test waits that long.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The root directory of a host is the working directory of its processes.
@@ -288,11 +289,16 @@ fn a_new_cluster_is_backed_up_and_restored() {
     machines.type_in("cp backup/*.durus backup.durus");
     assert_eq!(machines.commit(DB3, "lost"), "kept lost");
 
-    for step in 1..=5 {
-        machines.type_in(&block(BACKUP, &format!("**{step}. ")));
+    let restores = block(BACKUP, "## Restore a cluster");
+    let restore = restores.lines().find(|line| line.ends_with("backup.durus")).expect("a command");
+    machines.type_in(&format!("{restore} --yes"));
+    assert_eq!(machines.commit(DB3, "later"), "kept later");
+
+    for step in 1..=3 {
+        machines.type_in(&block(TROUBLE, &format!("**{step}. ")));
     }
     machines.wait_for_three_nodes();
-    machines.type_in(&block(BACKUP, "**6. "));
+    machines.type_in(&block(TROUBLE, "**4. "));
     assert_eq!(machines.commit(DB3, "restored"), "kept restored");
     machines.type_in("for i in 1 2 3; do ssh root@db$i systemctl stop packmaster; done");
 }
