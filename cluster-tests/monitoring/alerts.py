@@ -36,7 +36,8 @@ class Prometheus:
     def __init__(self, play):
         self.play, self.fired, self.began = play, set(), time.time()
         self.address = f'127.0.0.1:{play.port_base + 9}'
-        (play.home / 'alerts.yml').write_text(re.sub(r'\[\d+[mh]', '[6s', re.sub(r'for: \w+', 'for: 1s', RULES)))
+        rules = re.sub(r'\[\d+[mh]', '[6s', re.sub(r'for: \w+', 'for: 1s', RULES))
+        (play.home / 'alerts.yml').write_text(rules.replace('> 2 * 86400', '> 2'))
         config = (DEPLOY / 'prometheus.yml').read_text().replace('15s', '1s')
         targets = json.dumps([node['http'] for node in play.nodes.values()])
         config = re.sub('- targets: .*', f'- targets: {targets}', config).replace('# - {', '- {')
@@ -226,6 +227,34 @@ def loss(play, prometheus):
     prometheus.expect('TransactionsLost')
 
 
+def own_archive(play, prometheus):
+    def archive():
+        return play.status()['backups']['archive']
+
+    def folders():
+        return sorted((play.home / 'share/own').glob('v2-*'))
+
+    play.type(f'ctl backup {play.home}/backup.durus')
+    prometheus.expect('BackupOld')
+    play.type('ctl config set archive.every 1s')
+    play.type('ctl config set scrub.every 2s')
+    play.type(f'ctl config set archive.url {play.home}/share/own')
+    prometheus.expect('ClusterArchiveFailing', 'ClusterArchiveBehind', 'ClusterArchiveUnverified')
+    (play.home / 'share').mkdir()
+    wait_for('a verified archive', lambda: archive()['verified'])
+    for count in [2, 3]:
+        play.wait_healthy()
+        play.type('ctl pack --wait')
+        wait_for('the next folder', lambda count=count: len(folders()) == count)
+    prometheus.expect_none()
+    middle = folders()[1]
+    middle.rename(play.home / 'lost')
+    prometheus.expect('ClusterArchiveDamaged', 'ClusterArchiveGap')
+    (play.home / 'lost').rename(middle)
+    wait_for('a whole archive', lambda: not archive()['fault'])
+    play.type('ctl config set scrub.every default')
+
+
 def check_dashboard(prometheus):
     for panel in json.loads((DEPLOY / 'dashboard.json').read_text())['panels']:
         for target in panel['targets']:
@@ -281,7 +310,8 @@ def main():
         follow(play)
         prometheus = Prometheus(play)
         prometheus.expect_none()
-        for incident in [standby, kills, packs, full_disk, removed_file, slow_disks, bad_clients, through_proxy, lost_learner, neglect, loss]:
+        for incident in [standby, kills, packs, full_disk, removed_file, slow_disks, bad_clients, through_proxy, lost_learner, neglect, loss,
+                         own_archive]:
             incident(play, prometheus)
             prometheus.expect_none()
             print(f'ok: {incident.__name__}')

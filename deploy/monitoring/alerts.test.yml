@@ -400,3 +400,148 @@ tests:
               summary: "The certificate of the proxy web expires within 30 days."
               runbook_url: deploy/guides/trouble.md#packmasterproxycertificateexpires
       - {alertname: PackmasterProxyCertificateExpires, eval_time: 91m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_archive_interval_seconds{job="packmaster",instance="db1"}
+        values: 10+0x180
+      - series: packmaster_archive_behind_seconds{job="packmaster",instance="db1"}
+        values: 9+0x19 100+60x39 9+0x120
+      - series: packmaster_archive_failing{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x39 0+0x120
+      - series: packmaster_archive_damaged{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x39 0+0x120
+    alert_rule_test:
+      - {alertname: PackmasterClusterArchiveBehind, eval_time: 29m}
+      - alertname: PackmasterClusterArchiveBehind
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "The archive of packmaster lacks commits."
+              runbook_url: deploy/guides/trouble.md#packmasterclusterarchivebehind
+      - {alertname: PackmasterClusterArchiveBehind, eval_time: 61m}
+      - {alertname: PackmasterClusterArchiveFailing, eval_time: 24m}
+      - alertname: PackmasterClusterArchiveFailing
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "packmaster cannot write to its archive."
+              runbook_url: deploy/guides/trouble.md#packmasterclusterarchivefailing
+      - {alertname: PackmasterClusterArchiveFailing, eval_time: 61m}
+      - {alertname: PackmasterClusterArchiveDamaged, eval_time: 19m}
+      - alertname: PackmasterClusterArchiveDamaged
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "Objects in the archive of packmaster are missing or damaged."
+              runbook_url: deploy/guides/trouble.md#packmasterclusterarchivedamaged
+      - {alertname: PackmasterClusterArchiveDamaged, eval_time: 61m}
+  # The first upload does not end.
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_archive_interval_seconds{job="packmaster",instance="db1"}
+        values: _x20 10+0x160
+      - series: packmaster_archive_behind_seconds{job="packmaster",instance="db1"}
+        values: _x60 9+0x120
+    alert_rule_test:
+      - {alertname: PackmasterClusterArchiveBehind, eval_time: 29m}
+      - alertname: PackmasterClusterArchiveBehind
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "The archive of packmaster lacks commits."
+              runbook_url: deploy/guides/trouble.md#packmasterclusterarchivebehind
+      - {alertname: PackmasterClusterArchiveBehind, eval_time: 61m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_archive_gap{job="packmaster",instance="db1"}
+        values: 0+0x19 1+0x400
+    alert_rule_test:
+      - {alertname: PackmasterClusterArchiveGap, eval_time: 19m}
+      - alertname: PackmasterClusterArchiveGap
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "The archive of packmaster has a new gap."
+              runbook_url: deploy/guides/trouble.md#packmasterclusterarchivegap
+      - {alertname: PackmasterClusterArchiveGap, eval_time: 381m}
+  - interval: 5m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_archive_interval_seconds{job="packmaster",instance="db1"}
+        values: 10+0x160
+      - series: packmaster_archive_verified_age_seconds{job="packmaster",instance="db1"}
+        values: 603600+300x149 0+300x10
+    alert_rule_test:
+      - {alertname: PackmasterClusterArchiveUnverified, eval_time: 739m}
+      - alertname: PackmasterClusterArchiveUnverified
+        eval_time: 740m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "The archive of packmaster has not been verified for long."
+              runbook_url: deploy/guides/trouble.md#packmasterclusterarchiveunverified
+      - {alertname: PackmasterClusterArchiveUnverified, eval_time: 751m}
+  # It was never verified.
+  - interval: 5m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_archive_interval_seconds{job="packmaster",instance="db1"}
+        values: 10+0x160
+      - series: packmaster_archive_verified_age_seconds{job="packmaster",instance="db1"}
+        values: _x150 0+300x10
+    alert_rule_test:
+      - {alertname: PackmasterClusterArchiveUnverified, eval_time: 719m}
+      - alertname: PackmasterClusterArchiveUnverified
+        eval_time: 720m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "The archive of packmaster has not been verified for long."
+              runbook_url: deploy/guides/trouble.md#packmasterclusterarchiveunverified
+      - {alertname: PackmasterClusterArchiveUnverified, eval_time: 751m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_backup_age_seconds{job="packmaster",instance="db1"}
+        values: 171601+60x59 0+60x120
+    alert_rule_test:
+      - {alertname: PackmasterBackupOld, eval_time: 24m}
+      - alertname: PackmasterBackupOld
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "The last backup of packmaster is two days old, and there is no archive."
+              runbook_url: deploy/guides/trouble.md#packmasterbackupold
+      - {alertname: PackmasterBackupOld, eval_time: 61m}
+  # An archive has replaced the backups.
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_archive_interval_seconds{job="packmaster",instance="db1"}
+        values: 10+0x180
+      - series: packmaster_backup_age_seconds{job="packmaster",instance="db1"}
+        values: 900000+60x180
+    alert_rule_test:
+      - {alertname: PackmasterBackupOld, eval_time: 90m}
+  # A cluster with neither archive nor backup.
+  - interval: 5m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_verdict{job="packmaster",instance="db1"}
+        values: 0+0x160
+    alert_rule_test:
+      - {alertname: PackmasterClusterArchiveBehind, eval_time: 13h}
+      - {alertname: PackmasterClusterArchiveFailing, eval_time: 13h}
+      - {alertname: PackmasterClusterArchiveDamaged, eval_time: 13h}
+      - {alertname: PackmasterClusterArchiveGap, eval_time: 13h}
+      - {alertname: PackmasterClusterArchiveUnverified, eval_time: 13h}
+      - {alertname: PackmasterBackupOld, eval_time: 13h}

@@ -152,6 +152,56 @@ groups:
         annotations:
           summary: "The certificate of the proxy {{ $labels.proxy }} expires within 30 days."
           runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterproxycertificateexpires"
+      - alert: PackmasterClusterArchiveBehind
+        # The second line: nothing is written yet.
+        expr: |
+          min by (job) (packmaster_archive_behind_seconds) > 2 * max by (job) (packmaster_archive_interval_seconds) + 60
+            or max by (job) (packmaster_archive_interval_seconds) unless min by (job) (packmaster_archive_behind_seconds)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} lacks commits."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterclusterarchivebehind"
+      - alert: PackmasterClusterArchiveFailing
+        expr: max by (job) (packmaster_archive_failing) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} cannot write to its archive."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterclusterarchivefailing"
+      - alert: PackmasterClusterArchiveDamaged
+        expr: max by (job) (packmaster_archive_damaged) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "Objects in the archive of {{ $labels.job }} are missing or damaged."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterclusterarchivedamaged"
+      - alert: PackmasterClusterArchiveGap
+        # Nobody can close a gap, so the alert ends after six hours.
+        expr: max by (job) (packmaster_archive_gap) > min by (job) (min_over_time(packmaster_archive_gap[6h]))
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} has a new gap."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterclusterarchivegap"
+      - alert: PackmasterClusterArchiveUnverified
+        # Also if it was never verified.
+        expr: |
+          max by (job) (packmaster_archive_interval_seconds)
+            unless min by (job) (packmaster_archive_verified_age_seconds) < 7 * 86400
+        for: 12h
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} has not been verified for long."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterclusterarchiveunverified"
+      - alert: PackmasterBackupOld
+        # Remove `unless` if you make regular backups beside an archive.
+        expr: |
+          min by (job) (packmaster_backup_age_seconds) > 2 * 86400
+            unless max by (job) (packmaster_archive_interval_seconds)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.job }} is two days old, and there is no archive."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterbackupold"
       - alert: PackmasterReplicaBehind
         expr: packmaster_replica_lag_seconds > 60 or packmaster_replica_source_up == 0
         for: 5m
