@@ -8,6 +8,7 @@
 //! Every rule that a model keeps can be switched off, one at a time: then the search must find a counterexample. A
 //! rule whose absence nobody notices is not needed, or its model is too weak.
 
+pub mod archiver;
 pub mod data_voters;
 pub mod election;
 pub mod identity;
@@ -15,6 +16,7 @@ pub mod log;
 pub mod packs;
 pub mod raft_rejoin;
 pub mod raft_voters;
+pub mod restore;
 pub mod switch;
 
 use std::collections::BTreeSet;

@@ -5,10 +5,12 @@
 //! largest `--ignored larger_scopes`. `PACKMASTER_MODEL_TRACES=1` prints each
 //! counterexample.
 
+use packmaster_models::archiver::Archiver;
 use packmaster_models::election::{Election, Step};
 use packmaster_models::packs::Packs;
+use packmaster_models::restore::Restore;
 use packmaster_models::switch::Switch;
-use packmaster_models::{election, fall, hold, one_at_a_time, packs, switch};
+use packmaster_models::{archiver, election, fall, hold, one_at_a_time, packs, restore, switch};
 
 /// Three nodes, three epochs, three transactions, two crashes.
 const WHOLE: election::Scope = election::Scope { writes: 3, crashes: 2, ..election::Scope::NONE };
@@ -291,6 +293,104 @@ fn every_rule_of_packs_in_the_log_is_needed() {
     fall("packs", neither, "GenerationEquivalent");
 }
 
+// ---- restores ----
+
+const RESTORE: restore::Scope =
+    restore::Scope { epochs: 3, writes: 2, crashes: 1, reuses_oids: false };
+const SMALL_RESTORE: restore::Scope = restore::Scope { writes: 1, ..RESTORE };
+const REUSED_OIDS: restore::Scope =
+    restore::Scope { crashes: 0, reuses_oids: true, ..SMALL_RESTORE };
+
+#[test]
+fn a_restore_leaves_the_old_state_or_the_new_one() {
+    use restore::Point::*;
+    let _guard = one_at_a_time();
+    hold("restore", Restore::new(SMALL_RESTORE)).reached(&[
+        CommitAfterCutGivenUp,
+        LateNodeElected,
+        CrashBeforeFlip,
+        OldBaseRefused,
+    ]);
+    hold("restore, reused oids", Restore::new(REUSED_OIDS)).reached(&[SessionClosed]);
+}
+
+#[test]
+fn every_rule_of_a_restore_is_needed() {
+    use restore::Rule::*;
+    let _guard = one_at_a_time();
+    let sound = restore::Scope { crashes: 0, ..SMALL_RESTORE };
+    let rules = [
+        (TailEmptied, sound, "GivenUpStaysGone"),
+        (LateTailEmptied, sound, "GivenUpStaysGone"),
+        (TailKeepsNumbers, sound, "NumbersNeverGoBack"),
+        (OtherElectionsCancel, sound, "OneStatePerNumber"),
+        (FlipAfterElection, sound, "OldOrNew"),
+        (FlipAfterSync, SMALL_RESTORE, "OldOrNew"),
+        (SessionsTold, sound, "SyncSeesRestore"),
+        (ReusedOidsClose, REUSED_OIDS, "OidNamesOneObject"),
+        (OldBaseConflicts, sound, "NoCommitOnOldRead"),
+        (OwnStartUntilOpened, sound, "NoCommitOnOldRead"),
+    ];
+    for (rule, scope, property) in rules {
+        fall("restore", Restore::new(scope).without(rule), property);
+    }
+}
+
+// ---- the archiver ----
+
+const ARCHIVER: archiver::Scope =
+    archiver::Scope { writes: 2, packs: 2, elections: 1, kills: 1, suspicions: 1, fetches: 0 };
+/// An archiver is replaced while it runs.
+const SUSPICION: archiver::Scope = archiver::Scope { elections: 0, kills: 0, ..ARCHIVER };
+
+#[test]
+fn the_archiver_leaves_no_gap_and_no_fork() {
+    use archiver::Point::*;
+    let _guard = one_at_a_time();
+    let kill = archiver::Scope { elections: 0, suspicions: 0, ..ARCHIVER };
+    hold("archiver, kill", Archiver::new(kill)).reached(&[
+        ReplacedAfterKill,
+        OlderFileUploaded,
+        OlderFileRemoved,
+    ]);
+    let election = archiver::Scope { kills: 0, suspicions: 0, ..ARCHIVER };
+    hold("archiver, election", Archiver::new(election)).reached(&[MovedOffMaster]);
+    hold("archiver, suspicion", Archiver::new(SUSPICION))
+        .reached(&[TwoUploadAtOnce, OlderFileRefused]);
+    let all = archiver::Scope { writes: 1, packs: 1, ..ARCHIVER };
+    hold("archiver, one pack", Archiver::new(all));
+}
+
+#[test]
+fn every_rule_of_the_archiver_is_needed() {
+    use archiver::Rule::*;
+    let _guard = one_at_a_time();
+    let two_elections = archiver::Scope { elections: 2, kills: 0, suspicions: 0, ..ARCHIVER };
+    let rules = [
+        (SilentReplaced, ARCHIVER, "ArchiveCatchesUp"),
+        (KeptForArchive, SUSPICION, "ArchiveHasNoGap"),
+        (AllNodesKeep, SUSPICION, "ArchiveHasNoGap"),
+        (ReportAfterUpload, SUSPICION, "ArchiveHasNoGap"),
+        (ArchiveDecides, ARCHIVER, "ArchiveHasNoGap"),
+        (OlderRefused, SUSPICION, "ArchiveNeverGoesBack"),
+        (PiecesOnlyAdded, SUSPICION, "ArchiveNeverGoesBack"),
+        (CommittedOnly, two_elections, "ArchiveHasNoFork"),
+    ];
+    for (rule, scope, property) in rules {
+        fall("archiver", Archiver::new(scope).without(rule), property);
+    }
+}
+
+/// A node that has fetched its base lacks the older files that the other nodes keep for the archive.
+#[test]
+fn an_archiver_without_the_older_files_leaves_a_gap_unless_it_yields() {
+    let _guard = one_at_a_time();
+    let scope = archiver::Scope { elections: 0, suspicions: 0, fetches: 1, ..ARCHIVER };
+    let without = Archiver::new(scope).without(archiver::Rule::LackingNodeYields);
+    fall("archiver, fetched base", without, "ArchiveHasNoGap");
+    hold("archiver, fetched base", Archiver::new(scope)).reached(&[archiver::Point::Yielded]);
+}
+
 // ---- large scopes, for the long run ----
 
 #[test]
@@ -350,7 +450,21 @@ fn long_run_a_switch_loses_nothing() {
     ]);
 }
 
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_restore_leaves_the_old_state_or_the_new_one() {
+    let _guard = one_at_a_time();
+    hold("restore", Restore::new(RESTORE));
+}
+
 // ---- still larger scopes ----
+
+#[test]
+#[ignore = "some minutes"]
+fn larger_scopes_of_the_archiver() {
+    let _guard = one_at_a_time();
+    hold("archiver", Archiver::new(ARCHIVER));
+}
 
 #[test]
 #[ignore = "some minutes"]
