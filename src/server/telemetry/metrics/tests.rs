@@ -12,7 +12,7 @@ fn deployed(name: &str) -> String {
     std::fs::read_to_string(format!("{}/../../deploy/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
-/// Of a node that has a certificate, packs and rebases, so that no metric is absent.
+/// Of a node that has a certificate, an archive and a backup, and packs and rebases, so that no metric is absent.
 fn all_metrics() -> String {
     let mut status = status(&view(2));
     let node =
@@ -24,6 +24,11 @@ fn all_metrics() -> String {
     status.proxies.connected =
         from_value(json!([{"name": "", "node": "", "clients": 1, "certificate": certificate}]))
             .unwrap();
+    let archive = json!({
+        "url": "", "every_seconds": 1, "seq": 1, "behind_seconds": 1, "verified_seconds_ago": 1,
+        "reaches_back_to": "2026-01-01T00:00:00Z",
+    });
+    status.backups = from_value(json!({"archive": archive, "last_backup_seconds_ago": 1})).unwrap();
     let own = &mut status.nodes[1];
     own.certificate =
         from_value(json!({"expires_seconds": 1, "days_left": 1, "file": ""})).unwrap();
