@@ -1,10 +1,12 @@
-//! `packmaster drill`: the short one passes, one whose database loses a commit fails, and SIGINT leaves nothing behind.
+//! `packmaster drill`: the short one passes, also with its archive in S3; one whose database loses a commit fails; and SIGINT
+//! leaves nothing behind.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
 
+use cluster_tests::bigfile;
 use cluster_tests::binary::packmaster;
 use cluster_tests::permit;
 use cluster_tests::ports::Ports;
@@ -12,6 +14,8 @@ use cluster_tests::stock;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::s3::{BUCKET, S3};
 
 /// A short drill, which is killed when this is dropped. Its temporary directory and its report are in `dir`.
 struct Drill {
@@ -23,18 +27,23 @@ struct Drill {
 
 impl Drill {
     fn start() -> Drill {
+        Drill::start_with(|_| {})
+    }
+
+    fn start_with(adjust: impl FnOnce(&mut Command)) -> Drill {
         permit::take();
         let (ports, dir) = (Ports::reserve(), TempDir::new().expect("create a directory"));
-        let mut child = Command::new(packmaster())
+        let mut command = Command::new(packmaster());
+        command
             .args(["drill", "--short", "--output", "json", "--report", "report.txt"])
             .args(["--port-base", &ports.port(0).to_string(), "--python"])
             .arg(stock::python())
             .current_dir(dir.path())
             .env("TMPDIR", dir.path())
             .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("start a drill");
+            .stderr(Stdio::piped());
+        adjust(&mut command);
+        let mut child = command.spawn().expect("start a drill");
         let progress = BufReader::new(child.stderr.take().expect("a pipe"));
         Drill { child, progress, ports, dir }
     }
@@ -91,22 +100,75 @@ fn long_run_the_short_drill_passes_and_states_its_losses() {
     let text = drill.text();
     assert_eq!((code, report["verdict"].as_str()), (Some(0), Some("passed")), "{text}");
     let steps = report["steps"].as_array().expect("steps");
-    assert_eq!(steps.len(), 13);
+    assert_eq!(steps.len(), 16);
     for step in steps {
         let number = |key: &str| step[key].as_u64().expect("a number");
         let name = step["name"].as_str().expect("a name");
         assert!(number("found") > 0 && number("reads") > 0, "{step:#}");
-        let loses = ["rescue", "restore a backup"].contains(&name);
-        assert_eq!(number("found") < number("acknowledged"), loses, "{step:#}");
-        if ["rolling restart", "lose a disk"].contains(&name) {
+        let loses = ["rescue", "restore a backup", "go back"].contains(&name);
+        // The archive may have been updated just before the hosts were lost.
+        if name != "lose all hosts" {
+            assert_eq!(number("found") < number("acknowledged"), loses, "{step:#}");
+        }
+        if ["undo", "go back"].contains(&name) {
+            assert_eq!(step["errors"], serde_json::json!({}), "{step:#}");
+        }
+        if ["rolling restart", "lose a disk", "lose all hosts"].contains(&name) {
             assert!(step["errors"].as_object().is_some_and(|it| !it.is_empty()), "{step:#}");
         }
     }
     assert!(text.starts_with("PASSED."), "{text}");
-    for part in ["No upgrade was tested", "    packmaster ctl member add n5 --wait\n"] {
+    for part in [
+        "No upgrade was tested",
+        "    packmaster ctl member add n5 --wait\n",
+        "    packmaster ctl undo ",
+        "    packmaster ctl restore --at-seq ",
+        "    packmaster serve --restore ",
+    ] {
         assert!(text.contains(part), "{part} is missing in\n{text}");
     }
     assert_eq!(drill.files(), 1, "only the report is left");
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_drill_with_its_archive_in_s3_passes_and_leaves_another_archive_alone() {
+    let (s3, dir) = (S3::start(), TempDir::new().expect("create a directory"));
+    let given = format!("s3://{BUCKET}/site");
+    let type_in = |args: &[&str]| {
+        let mut command = Command::new(packmaster());
+        s3.configure(command.args(args).current_dir(dir.path()));
+        let output = command.output().expect("run packmaster");
+        assert!(output.status.success(), "{args:?}: {output:?}");
+    };
+    let other = dir.path().join("other.durus");
+    bigfile::write(&other, 100, 100).expect("write a file");
+    type_in(&["replicate", "-s", "other.durus", "-d", "replica.durus", "--archive", &given]);
+
+    let mut drill = Drill::start_with(|command| s3.configure(command.args(["--archive", &given])));
+    let (code, report) = drill.finish();
+    let text = drill.text();
+    assert_eq!((code, report["verdict"].as_str()), (Some(0), Some("passed")), "{text}");
+    let archive = report["archive"].as_str().expect("the place of the archives");
+    assert!(archive.starts_with(&format!("{given}/drill-")), "{archive}");
+    assert!(text.contains(&format!("packmaster serve --restore {archive}/2 ")), "{text}");
+    // That of the first cluster, which has had failovers, a pack and changes of members.
+    type_in(&["archive", "verify", &format!("{archive}/1")]);
+
+    type_in(&["replicate", "-s", &format!("archive:{given}"), "-d", "restored.durus"]);
+    let read = |file: &Path| fs::read(file).expect("read a file");
+    assert!(read(&dir.path().join("restored.durus")) == read(&other));
+}
+
+#[test]
+fn a_drill_refuses_an_archive_that_is_not_in_s3() {
+    let dir = TempDir::new().expect("create a directory");
+    let mut drill = Command::new(packmaster());
+    drill.args(["drill", "--python"]).arg(stock::python()).arg("--archive").arg(dir.path());
+    let output = drill.current_dir(dir.path()).output().expect("run the drill");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert!(said.contains("--archive needs s3://BUCKET/PREFIX"), "{said}");
 }
 
 #[test]

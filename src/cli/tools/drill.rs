@@ -4,6 +4,7 @@
 //! work all the time and record what they are told. After each step the database is read through every node, and `check`
 //! compares it with those records. The first step that fails ends the drill. Nothing here talks to a node directly.
 
+mod archive;
 mod check;
 mod clients;
 mod report;
@@ -18,6 +19,7 @@ use std::process::{Command, ExitCode};
 use std::time::{Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
+use archive::Archive;
 use clients::{Clients, Python};
 use packmaster_server::errln;
 use packmaster_server::system::fail;
@@ -31,12 +33,14 @@ use super::{error_text, print, stamp};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The drill starts a cluster of its own, and touches no other. Its steps: deploy, load, rolling restart, replace a node, rotate
-certificates, pack, promote, lose a disk, grow to five, shrink to three, upgrade, rescue, restore a backup.
+certificates, pack, promote, lose a disk, grow to five, shrink to three, upgrade, rescue, restore a backup, undo,
+go back, lose all hosts. In the last three, the clients use a proxy.
 Exit status: 0 passed; 1 failed, interrupted, or could not start; 2 usage.
 Examples: packmaster drill --short
-          packmaster drill --python venv/bin/python --from /usr/bin/packmaster --report drill.txt")]
+          packmaster drill --python venv/bin/python --from /usr/bin/packmaster --report drill.txt
+          packmaster drill --short --archive s3://bucket/drills")]
 pub struct Args {
-    /// The same steps with little data and no rest between them: under a minute in place of seven
+    /// The same steps with little data and no rest between them: about a minute in place of eight
     #[arg(long)]
     short: bool,
     /// The Python for the clients; it must have Durus
@@ -51,6 +55,10 @@ pub struct Args {
     /// Work in this empty directory, and keep it; otherwise a temporary one is used, and kept only after a failure
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// Keep the cluster's archive in S3, with the AWS_ variables of this environment. The drill writes only below a new
+    /// prefix, PREFIX/drill-TIME-NUMBER, and does not remove it [default: a directory of the drill]
+    #[arg(long, value_name = "s3://BUCKET/PREFIX")]
+    archive: Option<String>,
     /// The first of 18 ports on 127.0.0.1
     #[arg(long, default_value_t = 7972, value_parser = clap::value_parser!(u16).range(1024..=65500))]
     port_base: u16,
@@ -70,6 +78,7 @@ pub fn run(args: Args) -> ExitCode {
 fn drill_and_report(args: &Args) -> Result<Verdict> {
     let python = Python::find(&args.python)?;
     let old_program = args.from.as_deref().map(old_program).transpose()?;
+    let in_s3 = args.archive.as_deref().map(Archive::in_s3).transpose()?;
     site::check_ports(args.port_base)?;
     let stop = Stop::on_signals()?;
     let mut home = Home::empty("drill", args.data.as_deref())?;
@@ -82,6 +91,7 @@ fn drill_and_report(args: &Args) -> Result<Verdict> {
     let drill = Drill {
         clients: Clients::new(python, home.path())?,
         site: Site::new(home.path(), args.port_base, &stop)?,
+        archive: in_s3.unwrap_or_else(|| Archive::in_directory(home.path())),
         size: if args.short { SHORT } else { LONG },
         this_program: std::env::current_exe().context("cannot find the path of this program")?,
         old_program,
@@ -142,23 +152,23 @@ fn take_steps(mut drill: Drill, stop: &Stop, short: bool, durus_version: String)
         not_run: STEPS[steps.len()..].iter().map(|step| step.name).collect(),
         steps,
         directory: None,
+        archive: drill.archive.left_behind(),
     }
 }
 
 fn take_step(drill: &mut Drill, step: &Step) -> StepReport {
     let (from, began) = (drill.clients.checked_until, Instant::now());
     let mut what_happened = None;
-    let mut result =
-        drill.clients.spread(&drill.site.shell, &drill.site.addresses()).and_then(|()| {
-            what_happened = Some((step.run)(drill)?);
-            drill.site.wait_until_healthy().map(drop)
-        });
+    let mut result = drill.spread_clients().and_then(|()| {
+        what_happened = Some((step.run)(drill)?);
+        drill.site.wait_until_healthy().map(drop)
+    });
     let seconds = began.elapsed().as_secs_f64();
     result =
         result.and_then(|()| drill.work_for(drill.size.dwell)).and_then(|()| drill.check_data());
     let tally = drill.clients.tally_since(from);
     let result = result.and_then(|()| {
-        let may_break = step.cost != Cost::Pause;
+        let may_break = matches!(step.cost, Cost::Connections | Cost::Commits);
         ensure!(
             may_break || tally.errors.is_empty(),
             "clients have lost connections: {:?}",
@@ -171,7 +181,7 @@ fn take_step(drill: &mut Drill, step: &Step) -> StepReport {
         what_happened,
         error: result.err().map(|error| error_text(&error)),
         seconds,
-        may_lose_commits: step.cost == Cost::Commits,
+        may_lose_commits: matches!(step.cost, Cost::Commits | Cost::OnlyCommits),
         tally,
         commands: drill.site.shell.take_typed(),
     }

@@ -5,7 +5,7 @@
 //!
 //! The checker of `cluster-tests` takes the order from the files of all generations. A drill destroys those.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +23,8 @@ type Seen = (usize, usize, Tag);
 #[serde(rename_all = "snake_case")]
 pub enum Line {
     Connected {},
+    /// The client was told to pause, and has no commit in progress.
+    Paused {},
     /// A sync, and what the client has read after it.
     Read {
         asked: Time,
@@ -47,6 +49,7 @@ pub enum Line {
 /// Everything that one client has recorded.
 #[derive(Debug, Default)]
 pub struct Record {
+    pub is_paused: bool,
     connections: usize,
     reads: Vec<Read>,
     commits: Vec<Commit>,
@@ -93,11 +96,23 @@ impl Period {
     }
 }
 
+/// A restore of a running cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Restore {
+    /// The time of the restored state. No commit was in progress then.
+    pub state: Time,
+    /// When the command was started, and when it had ended.
+    pub asked: Time,
+    pub done: Time,
+}
+
 /// A promise that was broken.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum Violation {
     #[error("commit {0} was acknowledged, but the database does not have it")]
     Lost(Tag),
+    #[error("commit {0} is newer than the restored state, but the database still has it")]
+    NotGivenUp(Tag),
     #[error("commit {0} is stored twice")]
     Twice(Tag),
     #[error("commit {0} is stored, but no client has sent it")]
@@ -139,7 +154,11 @@ pub struct Tally {
 impl Record {
     pub fn add(&mut self, line: Line) {
         match line {
-            Line::Connected {} => self.connections += 1,
+            Line::Connected {} => {
+                self.connections += 1;
+                self.is_paused = false;
+            }
+            Line::Paused {} => self.is_paused = true,
             Line::Read { asked, answered, seen } => {
                 self.reads.push(Read { connection: self.connections, asked, answered, seen });
             }
@@ -218,6 +237,27 @@ pub fn tally(records: &[Record], books: &Books, period: Period) -> Tally {
         }
     }
     tally
+}
+
+/// Checks that no commit is stored that was sent between the restored state and the command. Returns the period for `check`.
+///
+/// A restore takes effect at one moment while its command runs. So the period ends as soon as a commit is acknowledged that stays.
+pub fn given_up_by(
+    restore: Restore,
+    records: &[Record],
+    books: &Books,
+) -> Result<Period, Violation> {
+    let stored: HashSet<&Tag> = books.iter().flatten().collect();
+    let mut until = restore.done;
+    for commit in records.iter().flat_map(|record| &record.commits) {
+        if commit.sent >= restore.state && stored.contains(&commit.tag) {
+            if commit.sent < restore.asked {
+                return Err(Violation::NotGivenUp(commit.tag));
+            }
+            until = until.min(commit.acknowledged().unwrap_or(Time::MAX));
+        }
+    }
+    Ok(Period { from: restore.state, until })
 }
 
 /// Checks all that the clients were told before `asked`. The `books` were read after that time, and the `records` after the

@@ -3,10 +3,13 @@
     client.py fill ADDRESS MEGABYTES      makes the books if needed, and adds other data, of which half is garbage
     client.py work NUMBER PACE RECORD     commits and reads, and writes everything into the file RECORD
     client.py read ADDRESS...             prints all entries of the books, one line for each address
+    client.py delete ADDRESS              deletes a part of the other data: the mistake that an undo takes back
+    client.py digest ADDRESS...           prints a hash of that part, one line for each address
 
 The database has some *books*. Each commit appends its unique tag to two of them. So the database itself shows which
 commits it has, and in which order. check.rs compares that with the records.
 """
+import hashlib
 import json
 import os
 import random
@@ -84,7 +87,7 @@ class Client(object):
         self.record.write(json.dumps({kind: what}, separators=(',', ':')) + '\n')
 
     def listen(self):
-        """Each line of standard input has the addresses to use from now on. Its end is the end of the drill."""
+        """Each line of standard input has the addresses to use from now on; none means a pause. Its end ends the drill."""
         for line in sys.stdin:
             self.wanted = line.split()
         os._exit(0)
@@ -95,6 +98,11 @@ class Client(object):
             if self.addresses is not self.wanted:
                 self.addresses, self.tried = self.wanted, 0
                 self.disconnect()
+                if not self.addresses:
+                    self.note('paused')
+            if not self.addresses:
+                time.sleep(RECONNECT_AFTER_S)
+                continue
             if self.connection is None:
                 self.connect()
                 continue
@@ -179,5 +187,18 @@ def read(*addresses):
         connection.get_storage().close()
 
 
+def delete(address: str) -> None:
+    connection = connect(address)
+    del connection.get_root()['filler'][0][:]
+    connection.commit()
+
+
+def digest(*addresses: str) -> None:
+    for address in addresses:
+        connection = connect(address)
+        print(hashlib.sha256(b''.join(item['data'] for item in connection.get_root()['filler'][0])).hexdigest())
+        connection.get_storage().close()
+
+
 if __name__ == '__main__':
-    {'fill': fill, 'work': work, 'read': read}[sys.argv[1]](*sys.argv[2:])
+    {'fill': fill, 'work': work, 'read': read, 'delete': delete, 'digest': digest}[sys.argv[1]](*sys.argv[2:])

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::shell::quoted;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::check::{self, Books, Period, Record, Tally, Time};
+use super::check::{self, Books, Period, Record, Restore, Tally, Time};
 use super::shell::Shell;
 
 const SCRIPT: &str = include_str!("client.py");
@@ -82,6 +82,7 @@ pub struct Clients {
     /// When those books were asked for. Everything before that is checked.
     pub checked_until: Time,
     given_up: Vec<Period>,
+    restores: Vec<Restore>,
 }
 
 /// The process of one client, which is killed when this is dropped.
@@ -105,8 +106,17 @@ impl Clients {
         let directory = home.join("clients");
         fs::create_dir(&directory)?;
         fs::write(directory.join("client.py"), SCRIPT)?;
-        let (workers, records, books, given_up) = Default::default();
-        Ok(Clients { python, directory, workers, records, books, checked_until: 0, given_up })
+        let (workers, records, books, given_up, restores) = Default::default();
+        Ok(Clients {
+            python,
+            directory,
+            workers,
+            records,
+            books,
+            checked_until: 0,
+            given_up,
+            restores,
+        })
     }
 
     fn command(&self, verb: &str) -> Command {
@@ -149,14 +159,48 @@ impl Clients {
 
     /// Gives every node a client, so that whatever happens to a node happens to a client.
     pub fn spread(&mut self, shell: &Shell, addresses: &[String]) -> Result<()> {
+        self.send_to(addresses);
+        self.work_for(shell, Duration::ZERO)
+    }
+
+    /// Waits until no client has a commit in progress. They go on after `spread`.
+    pub fn pause(&mut self, shell: &Shell) -> Result<()> {
+        self.send_to(&[]);
+        let mut wait = shell.wait("the clients to pause", POLL);
+        while !self.records.iter().all(|record| record.is_paused) {
+            wait.pause("")?;
+            self.read_records()?;
+        }
+        Ok(())
+    }
+
+    fn send_to(&mut self, addresses: &[String]) {
         let mut addresses = addresses.to_vec();
         for worker in &mut self.workers {
             let stdin = worker.child.stdin.as_mut().expect("it is a pipe");
             // If the client has ended, `read_records` says why.
             let _ = writeln!(stdin, "{}", addresses.join(" "));
-            addresses.rotate_left(1);
+            if !addresses.is_empty() {
+                addresses.rotate_left(1);
+            }
         }
-        self.work_for(shell, Duration::ZERO)
+    }
+
+    /// Lets a further client empty a list that the others do not use. Its commit is the only one of that class meanwhile.
+    pub fn delete_list(&self, shell: &Shell, address: &str) -> Result<()> {
+        self.run(shell, "delete", &[address.to_owned()]).map(drop)
+    }
+
+    /// The hash of the content of that list, which must be the same at all these addresses.
+    pub fn digest_of_list(&self, shell: &Shell, addresses: &[String]) -> Result<String> {
+        let lines = self.run(shell, "digest", addresses)?;
+        let first = lines.lines().next().unwrap_or_default();
+        ensure!(
+            lines.lines().eq(addresses.iter().map(|_| first)),
+            "clients of {} read different data",
+            addresses.join(", ")
+        );
+        Ok(first.to_owned())
     }
 
     /// Waits this long, and then until every client has committed again.
@@ -200,10 +244,22 @@ impl Clients {
         ensure!(lines.lines().count() == addresses.len(), "a client has not read every node");
         for (line, address) in lines.lines().zip(addresses) {
             self.books = serde_json::from_str(line).context("the content of the database")?;
-            check::check(&self.records, &self.books, asked, &self.given_up)
-                .with_context(|| format!("the data of the node at {address} is wrong"))?;
+            self.check_books(asked).with_context(|| format!("the data at {address} is wrong"))?;
         }
         Ok(())
+    }
+
+    fn check_books(&self, asked: Time) -> Result<(), check::Violation> {
+        let mut given_up = self.given_up.clone();
+        for restore in &self.restores {
+            given_up.push(check::given_up_by(*restore, &self.records, &self.books)?);
+        }
+        check::check(&self.records, &self.books, asked, &given_up)
+    }
+
+    /// From now on, the commits that this restore has given up must be missing.
+    pub fn note_restore(&mut self, restore: Restore) {
+        self.restores.push(restore);
     }
 
     /// From now on, commits since `from` may be missing. No node may run at this moment.

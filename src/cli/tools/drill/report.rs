@@ -26,6 +26,8 @@ pub struct Report {
     pub not_run: Vec<&'static str>,
     /// The directory with logs, data and the records of the clients, if it was kept.
     pub directory: Option<String>,
+    /// The place in S3 with the drill's archives, which it does not remove.
+    pub archive: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -88,7 +90,7 @@ pub fn summary(verdict: Verdict, steps: &[StepReport], total: &Tally) -> String 
                 "PASSED. All {number} steps worked.\n\
                  In {} steps of maintenance and failures, none of {kept} acknowledged commits (saved changes) was lost, and no \
                  client waited longer than {pause:.2} s.\n\
-                 The last {} steps are disasters, after which only an older copy of the data is left. As expected, they lost \
+                 In {} steps the data went back to an earlier state, after a disaster or on purpose. As expected, they lost \
                  the newest commits ({}), and no others.\n\
                  No commit was stored twice, and none of {} reads was outdated or inconsistent.",
                 others.len(),
@@ -109,7 +111,7 @@ impl Report {
             "LONGEST PAUSE is the longest time that any client had to wait from one commit to its next. ACKNOWLEDGED commits \
              are those that a client was told are stored; FOUND are those that every node had after the step. CLIENT ERRORS \
              are broken connections, after which the client connected to another node; `packmaster proxy` hides these from \
-             applications, except in the last two steps.",
+             applications, except in the steps that begin a new cluster.",
             WIDTH,
         );
         text += "\nWhat happened\n\n";
@@ -129,6 +131,9 @@ impl Report {
         text += &format!("\n{}", paragraph(&self.conditions(), WIDTH));
         if let Some(directory) = &self.directory {
             text += &format!("\nThe logs and data of the nodes are kept in {directory}\n");
+        }
+        if let Some(archive) = &self.archive {
+            text += &format!("\nThe drill's archives can be removed. They are below {archive}/\n");
         }
         text
     }

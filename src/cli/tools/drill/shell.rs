@@ -15,6 +15,8 @@ use crate::tools::playground::Stop;
 
 /// Time limit for one command or one wait. It only ends a drill that hangs, and says nothing about speed.
 const PATIENCE: Duration = Duration::from_secs(180);
+/// So much is shown of the log of a server that has ended.
+const LOG_LINES: usize = 8;
 /// The error of every wait after a signal.
 pub const INTERRUPTED: &str = "a signal has ended the drill";
 
@@ -41,6 +43,24 @@ impl Drop for Group {
             let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
             let _ = self.0.wait();
         }
+    }
+}
+
+/// A server that a command line has started. It is killed when this is dropped.
+pub struct Background {
+    group: Group,
+    line: String,
+    log: PathBuf,
+}
+
+impl Background {
+    /// Fails if it has ended.
+    pub fn check(&mut self) -> Result<()> {
+        let Some(status) = self.group.0.try_wait()? else { return Ok(()) };
+        let log = text(File::open(&self.log)?)?;
+        let lines = Vec::from_iter(log.lines());
+        let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
+        bail!("`{}` has ended unexpectedly ({status}). The end of its log:\n{last}", self.line)
     }
 }
 
@@ -77,6 +97,21 @@ impl Shell {
         let Ended { succeeded, stdout, stderr } = self.try_line(line)?;
         ensure!(succeeded, "`{line}` has failed: {}", (stdout + &stderr).trim());
         Ok(stdout)
+    }
+
+    /// Starts a server, and lists its line in the report. Its output goes to the file `log` in the drill's directory.
+    pub fn start(&mut self, line: &str, log: &str) -> Result<Background> {
+        self.note(format!("{line} &"));
+        let log = self.home.join(log);
+        let output = File::options().create(true).append(true).open(&log)?;
+        // Standard input ends even if the drill is killed. Then the subshell kills its process group, which has only the server.
+        let script = format!("exec 3<&0; (read -r _ <&3; kill -KILL 0) & exec {line}");
+        let mut command = Command::new("sh");
+        command.args(["-c", &script]).process_group(0);
+        command.current_dir(&self.home).envs(self.exported.iter().cloned());
+        command.stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output);
+        let child = command.spawn().with_context(|| format!("cannot start `{line}`"))?;
+        Ok(Background { group: Group(child), line: line.to_owned(), log })
     }
 
     /// Runs a line that only looks at something. The report does not list it.

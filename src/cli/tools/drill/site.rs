@@ -2,7 +2,7 @@
 //! ports of 127.0.0.1.
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_server::config::{OneOrMore, RawConfig, RawListen, RawTls};
 use packmaster_server::telemetry::parse_status;
 
-use super::shell::Shell;
+use super::shell::{Background, Shell};
 use crate::tools::playground::Stop;
 use crate::tools::playground::nodes::{Node, NodePlan, stop_all};
 
 pub const CLUSTER: &str = "drill";
-/// Three hosts, one that replaces a lost one, and two more.
+/// Three hosts, one that replaces a lost one, and two more. A later host and the proxy get ports of hosts that are gone.
 const HOSTS: u16 = 6;
 const PORTS_PER_HOST: u16 = 3;
 /// Interval between two `ctl status`.
@@ -29,6 +29,7 @@ pub struct Site {
     pub shell: Shell,
     /// The hosts that are in use, in the order of their nodes' ids.
     pub hosts: Vec<Host>,
+    proxy: Option<Background>,
     home: PathBuf,
     port_base: u16,
     hosts_made: u16,
@@ -40,6 +41,18 @@ pub struct Host {
     pub dir: String,
     pub plan: NodePlan,
     process: Option<Node>,
+    /// In place of `process`, if `packmaster serve` has begun the node.
+    served: Option<Background>,
+}
+
+impl Host {
+    /// The option with which `ctl` asks its node.
+    fn ctl_option(&self) -> String {
+        match self.served {
+            Some(_) => format!("--config {}/data/packmaster.toml", self.dir),
+            None => format!("--node {}", self.plan.peer),
+        }
+    }
 }
 
 /// How a configuration describes the cluster.
@@ -63,12 +76,12 @@ impl Site {
     pub fn new(home: &Path, port_base: u16, stop: &Stop) -> Result<Site> {
         let shell = Shell::new(home, stop.clone())?;
         let (home, stop) = (home.to_owned(), stop.clone());
-        Ok(Site { shell, hosts: Vec::new(), home, port_base, hosts_made: 0, stop })
+        Ok(Site { shell, hosts: Vec::new(), proxy: None, home, port_base, hosts_made: 0, stop })
     }
 
     /// A new host for the node with this id. It takes the place of the one that the node had before.
     pub fn add_host(&mut self, id: usize) -> Result<usize> {
-        let first_port = self.port_base + self.hosts_made * PORTS_PER_HOST;
+        let first_port = self.port_base + self.hosts_made % HOSTS * PORTS_PER_HOST;
         let address = |offset: u16| format!("127.0.0.1:{}", first_port + offset);
         self.hosts_made += 1;
         let dir = format!("db{}", self.hosts_made);
@@ -87,7 +100,7 @@ impl Site {
             program: Some(self.home.join("bin/packmaster")),
             is_restarted: false,
         };
-        let host = Host { dir, plan, process: None };
+        let host = Host { dir, plan, process: None, served: None };
         match self.hosts.get_mut(id - 1) {
             Some(old) => *old = host,
             None => self.hosts.push(host),
@@ -152,10 +165,53 @@ impl Site {
         0..self.hosts.len()
     }
 
-    /// The addresses for clients of the nodes that run.
+    /// The addresses for clients of the nodes that run, and of the proxy.
     pub fn addresses(&self) -> Vec<String> {
-        let running = self.hosts.iter().filter(|host| host.process.is_some());
-        running.map(|host| host.plan.durus.clone()).collect()
+        let runs = |host: &&Host| host.process.is_some() || host.served.is_some();
+        let nodes = self.hosts.iter().filter(runs).map(|host| host.plan.durus.clone());
+        nodes.chain(self.proxy.as_ref().map(|_| self.proxy_address())).collect()
+    }
+
+    /// Where the clients work: at the proxy if there is one, and otherwise at the nodes.
+    pub fn addresses_for_work(&self) -> Vec<String> {
+        if self.proxy.is_some() { vec![self.proxy_address()] } else { self.addresses() }
+    }
+
+    pub fn proxy_address(&self) -> String {
+        format!("127.0.0.1:{}", self.port_base + HOSTS * PORTS_PER_HOST - 1)
+    }
+
+    /// Starts the proxy with these options, and waits until it listens.
+    pub fn start_proxy(&mut self, options: &str) -> Result<()> {
+        let address = self.proxy_address();
+        let line = format!("packmaster proxy {options} --listen {address}");
+        self.proxy = Some(self.shell.start(&line, "proxy.log")?);
+        let mut wait = self.shell.wait("the proxy to listen", POLL);
+        while TcpStream::connect(&address).is_err() {
+            self.check_processes()?;
+            wait.pause("")?;
+        }
+        Ok(())
+    }
+
+    pub fn kill_proxy(&mut self) {
+        self.shell.note("# kill the proxy".to_owned());
+        self.proxy = None;
+    }
+
+    /// Begins a cluster on a new host, with `packmaster serve` and these options. The other hosts must be gone. Returns the
+    /// option with which `ctl` finds it.
+    pub fn serve(&mut self, options: &str) -> Result<String> {
+        self.hosts.clear();
+        self.add_host(1)?;
+        let Host { dir, plan, served, .. } = &mut self.hosts[0];
+        let NodePlan { durus, peer, http, .. } = &plan;
+        let port = durus.rsplit(':').next().unwrap_or_default();
+        let line = format!(
+            "packmaster serve {options} --file {dir}/{CLUSTER}.durus --data {dir}/data --port {port} --peer {peer} --http {http}"
+        );
+        *served = Some(self.shell.start(&line, &format!("{dir}/node.log"))?);
+        Ok(self.hosts[0].ctl_option())
     }
 
     pub fn start(&mut self, host: usize) -> Result<()> {
@@ -201,8 +257,8 @@ impl Site {
         (host, options): (usize, &str),
         find: impl Fn(&Status) -> Option<T>,
     ) -> Result<T> {
-        let peer = &self.hosts[host].plan.peer;
-        let line = format!("packmaster ctl --node {peer} {options} status --output json");
+        let node = self.hosts[host].ctl_option();
+        let line = format!("packmaster ctl {node} {options} status --output json");
         let mut wait = self.shell.wait(what, POLL);
         loop {
             self.check_processes()?;
@@ -226,7 +282,8 @@ impl Site {
                 bail!("{name} has ended unexpectedly ({how}). The end of its log:\n{last}");
             }
         }
-        Ok(())
+        let served = self.hosts.iter_mut().filter_map(|host| host.served.as_mut());
+        served.chain(&mut self.proxy).try_for_each(Background::check)
     }
 
     /// Waits until every node says that the cluster is healthy, and that exactly these hosts are its voters.
@@ -253,6 +310,7 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
+        self.proxy = None;
         let mut nodes: Vec<Node> = self.hosts.drain(..).filter_map(|host| host.process).collect();
         stop_all(&mut nodes, STOP_MAX, || self.stop.count() > 1);
     }

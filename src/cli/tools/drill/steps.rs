@@ -2,6 +2,8 @@
 //!
 //! A step begins with a healthy cluster whose data has just been checked. The caller checks it again afterwards.
 
+mod ways_back;
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -11,6 +13,7 @@ use packmaster_core::admin::render::bytes;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::admin::wrap::split_advice;
 
+use super::archive::{self, Archive};
 use super::clients::{CLIENTS, Clients};
 use super::site::{CLUSTER, Site, Start};
 
@@ -27,9 +30,11 @@ pub enum Cost {
     Connections,
     /// The newest commits. The step says which ones, with `Clients::give_up_since`.
     Commits,
+    /// The newest commits, but no connection. The step says which ones, with `Clients::note_restore`.
+    OnlyCommits,
 }
 
-pub const STEPS: [Step; 13] = [
+pub const STEPS: [Step; 16] = [
     Step { name: "deploy", run: deploy, cost: Cost::Pause },
     Step { name: "load", run: load, cost: Cost::Pause },
     Step { name: "rolling restart", run: rolling_restart, cost: Cost::Connections },
@@ -43,6 +48,9 @@ pub const STEPS: [Step; 13] = [
     Step { name: "upgrade", run: upgrade, cost: Cost::Connections },
     Step { name: "rescue", run: rescue, cost: Cost::Commits },
     Step { name: "restore a backup", run: restore, cost: Cost::Commits },
+    Step { name: "undo", run: ways_back::undo, cost: Cost::Pause },
+    Step { name: "go back", run: ways_back::go_back, cost: Cost::OnlyCommits },
+    Step { name: "lose all hosts", run: ways_back::lose_all_hosts, cost: Cost::Commits },
 ];
 
 /// What differs between the short drill and the long one.
@@ -64,6 +72,7 @@ pub const LONG: Size =
 pub struct Drill {
     pub clients: Clients,
     pub site: Site,
+    pub archive: Archive,
     pub size: Size,
     pub this_program: PathBuf,
     /// The program to begin with, if it is another one.
@@ -77,6 +86,10 @@ impl Drill {
 
     pub fn work_for(&mut self, time: Duration) -> Result<()> {
         self.clients.work_for(&self.site.shell, time)
+    }
+
+    pub fn spread_clients(&mut self) -> Result<()> {
+        self.clients.spread(&self.site.shell, &self.site.addresses_for_work())
     }
 
     pub fn check_data(&mut self) -> Result<()> {
@@ -157,6 +170,10 @@ fn deploy(drill: &mut Drill) -> Result<String> {
     let version = versions(&drill.site.wait_until_healthy()?);
     let megabytes = drill.size.megabytes;
     drill.clients.start(&drill.site.shell, &drill.site.addresses(), megabytes)?;
+    // An older program may know no archive. Then the cluster gets it after the upgrade.
+    if drill.old_program.is_none() {
+        drill.archive.begin(&mut drill.site)?;
+    }
     Ok(format!(
         "Three nodes of packmaster {version} were set up with TLS between them, and filled with {megabytes} MB of data."
     ))
@@ -312,6 +329,11 @@ fn upgrade(drill: &mut Drill) -> Result<String> {
     drill.restart_each(Some("packmaster ctl upgrade check"))?;
     let is_new = |status: &Status| (versions(status) == NEW).then_some(());
     drill.site.wait_for(&format!("all nodes to report version {NEW}"), (0, ""), is_new)?;
+    if drill.old_program.is_some() {
+        drill.archive.begin(&mut drill.site)?;
+    }
+    // The archive has followed the cluster through all steps so far.
+    archive::wait_until_current(&mut drill.site, drill.clients.checked_until)?;
     Ok(match drill.old_program {
         None => format!(
             "No upgrade was tested: its commands were typed, but the nodes were restarted on the same version, {NEW}. \
@@ -374,9 +396,11 @@ fn restore(drill: &mut Drill) -> Result<String> {
         drill.site.configure(host, Start::Import(BACKUP))?;
     }
     drill.site.all().try_for_each(|host| drill.site.start(host))?;
+    drill.site.wait_until_healthy()?;
+    drill.archive.begin(&mut drill.site)?;
     Ok(format!(
         "A backup was made and verified while the clients worked. {age:.1} s later all nodes were stopped, and a new cluster was \
-         started from the backup alone, which lacks the commits of that time."
+         started from the backup alone, which lacks the commits of that time. That cluster got a new archive."
     ))
 }
 

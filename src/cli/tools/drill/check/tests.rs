@@ -77,6 +77,28 @@ fn only_commits_of_a_period_that_was_given_up_may_be_missing() {
 }
 
 #[test]
+fn a_restore_gives_up_exactly_the_commits_between_its_state_and_one_moment() {
+    // Another client, whose commit 5 is acknowledged at 18.
+    let other = || {
+        let mut record = Record::default();
+        record.add(Line::Read { asked: 15, answered: 16, seen: vec![(0, 1, 1)] });
+        record.add(Line::Send { at: 17, tag: 5 });
+        record.add(Line::Acknowledged { at: 18 });
+        record
+    };
+    let judge = |asked, stored| {
+        let (records, books) = ([writer(), other()], books(stored));
+        let period = given_up_by(Restore { state: 14, asked, done: 50 }, &records, &books)?;
+        check(&records, &books, 100, &[period])
+    };
+    assert_eq!(judge(25, [&[1], &[1], &[]]), Ok(()));
+    assert_eq!(judge(25, [&[], &[], &[]]), Err(Violation::Lost(1)));
+    assert_eq!(judge(25, [&[1], &[1, 2], &[2]]), Err(Violation::NotGivenUp(2)));
+    assert_eq!(judge(19, [&[1], &[1, 2], &[2]]), Ok(()), "it took effect between 5 and 2");
+    assert_eq!(judge(15, [&[1, 5], &[1], &[]]), Err(Violation::Lost(2)), "2 came after 5");
+}
+
+#[test]
 fn the_checker_uses_no_code_of_the_server() {
     let source = include_str!("../check.rs");
     assert!(!source.contains("crate::") && !source.contains("super::"));

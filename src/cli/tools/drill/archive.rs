@@ -1,0 +1,95 @@
+//! Where the clusters of a drill keep their archives, and how far those have come.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::control::{ARCHIVE_URL, check_setting};
+use packmaster_server::archive::{Keys, open};
+
+use super::check::Time;
+use super::clients::now;
+use super::site::Site;
+use crate::tools::stamp;
+
+/// The setting `archive.every`.
+pub const EVERY_S: u32 = 1;
+/// An archive that is further behind than its interval plus 2 s is not up to date.
+const BEHIND_MAX_S: f64 = EVERY_S as f64 + 2.0;
+/// The status cuts times to milliseconds.
+const ROUNDING_S: f64 = 0.001;
+const POLL: Duration = Duration::from_millis(100);
+
+pub struct Archive {
+    /// A place that only this drill uses.
+    root: String,
+    /// An archive belongs to one cluster, so each gets a number.
+    clusters: u32,
+}
+
+impl Archive {
+    pub fn in_directory(home: &Path) -> Archive {
+        Archive { root: home.join("archive").display().to_string(), clusters: 0 }
+    }
+
+    /// Checks the name and the `AWS_` variables, and sends no request.
+    pub fn in_s3(given: &str) -> Result<Archive> {
+        let url = check_setting(ARCHIVE_URL, given).ok().flatten().unwrap_or_default();
+        ensure!(
+            url.starts_with("s3://"),
+            "--archive needs s3://BUCKET/PREFIX. Without it, the archive is in the drill's directory"
+        );
+        let root = format!("{url}/drill-{}-{:08x}", stamp(), fastrand::u32(..));
+        open(&root, true, Keys::default())?;
+        Ok(Archive { root, clusters: 0 })
+    }
+
+    /// The place in S3, if the drill may have written to it.
+    pub fn left_behind(&self) -> Option<String> {
+        (self.clusters > 0 && self.root.starts_with("s3://")).then(|| self.root.clone())
+    }
+
+    /// That of the present cluster, as a word of a command.
+    pub fn place(&self) -> String {
+        quoted(&format!("{}/{}", self.root, self.clusters))
+    }
+
+    /// Gives the present cluster an archive, and waits until that has the database.
+    pub fn begin(&mut self, site: &mut Site) -> Result<()> {
+        self.clusters += 1;
+        if self.left_behind().is_none() {
+            site.shell.type_line(&format!("mkdir -p {}", self.place()))?;
+        }
+        site.shell.type_line(&format!("packmaster ctl config set archive.every {EVERY_S}s"))?;
+        site.shell.type_line(&format!("packmaster ctl config set archive.url {}", self.place()))?;
+        wait_until_current(site, 0).map(drop)
+    }
+}
+
+/// Waits until the archive is up to date, and has all commits from before `wanted`. Returns the time before which it has all,
+/// according to the status.
+pub fn wait_until_current(site: &mut Site, wanted: Time) -> Result<Time> {
+    let mut wait = site.shell.wait("the archive to be up to date", POLL);
+    loop {
+        let asked = now();
+        let of = |status: &Status| status.backups.archive.clone();
+        let archive = site.wait_for("the status to show the archive", (0, ""), of)?;
+        if let Some(fault) = &archive.fault {
+            bail!("the archive is not whole: {fault}");
+        }
+        let present = match (archive.behind_seconds, archive.error) {
+            (None, Some(error)) => bail!("the archive cannot be written: {error}"),
+            (None, None) => "Nothing is written yet.".to_owned(),
+            (Some(behind), error) => {
+                let complete_until = asked.saturating_sub(((behind + ROUNDING_S) * 1e9) as Time);
+                if behind <= BEHIND_MAX_S && complete_until >= wanted {
+                    return Ok(complete_until);
+                }
+                format!("It is {behind:.1} s behind. {}", error.unwrap_or_default())
+            }
+        };
+        wait.pause(&present)?;
+    }
+}
