@@ -12,6 +12,7 @@ mod failover;
 mod files;
 mod growth;
 mod membership;
+mod own_archive;
 mod pack;
 mod pack_cluster;
 mod proxy;
@@ -28,7 +29,7 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 18] = [
+const BENCHES: [Bench; 19] = [
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
     ("calm", "needless elections in a busy cluster", &[], calm::run),
@@ -40,6 +41,7 @@ const BENCHES: [Bench; 18] = [
     ("files", "the tools on files, beside the usual commands", &[], files::run),
     ("growth", "starts and packs of a small and a large file", &[], growth::run),
     ("membership", "nodes that come back or join", &[], membership::run),
+    ("own_archive", "a cluster's archive and its restore", own_archive::PARTS, own_archive::run),
     ("pack", "an offline pack, beside stock Durus", &[], pack::run),
     ("pack_cluster", "what clients notice of a pack", &[], pack_cluster::run),
     ("proxy", "what a proxy costs and gains", &["speed", "pauses", "clients"], proxy::run),

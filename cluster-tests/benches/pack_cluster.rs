@@ -9,8 +9,6 @@
 //!
 //! The last line of the output has all figures as JSON.
 
-use std::io::{self, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread::sleep;
@@ -22,6 +20,7 @@ use cluster_tests::journal::longest_gap;
 use cluster_tests::status::Status;
 use serde_json::json;
 
+use crate::support::page::look;
 use crate::support::steady::{Answer, Load, quantile_of};
 use crate::support::{Options, large};
 
@@ -88,7 +87,7 @@ fn under_load(cluster: &Cluster, live: &[u64], before_s: f64) -> ([f64; 10], f64
     let until = monotonic() + before_s;
     while monotonic() < until {
         sleep(LOOK);
-        look(cluster);
+        look::<Status>(cluster);
     }
     let asked = monotonic();
     cluster.ctl(&["pack"]).done();
@@ -165,16 +164,6 @@ struct Seen {
     local_build_s: f64,
 }
 
-/// The status, by HTTP. A process of `ctl` for each look would delay commits about as much as the pack does.
-fn look(cluster: &Cluster) -> Option<Status> {
-    let node = cluster.nodes.iter().find(|node| node.pid().is_some())?;
-    let mut page = TcpStream::connect(node.http).ok()?;
-    page.write_all(b"GET /status HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
-    let text = io::read_to_string(page).ok()?;
-    let (head, body) = text.split_once("\r\n\r\n")?;
-    head.starts_with("HTTP/1.1 200").then(|| serde_json::from_str(body).expect("a status"))
-}
-
 /// Reads the status until `generation` is the current one.
 fn watch(cluster: &Cluster, generation: u64) -> Seen {
     let began = monotonic();
@@ -182,7 +171,7 @@ fn watch(cluster: &Cluster, generation: u64) -> Seen {
     loop {
         assert!(monotonic() - began < GIVE_UP_S, "the pack takes too long: {phases:?}");
         sleep(LOOK);
-        let Some(status) = look(cluster) else { continue };
+        let Some(status) = look::<Status>(cluster) else { continue };
         let at = monotonic();
         if status.generation.as_ref().is_some_and(|now| now.number >= generation) {
             phases.push(("switch".into(), at));

@@ -5,6 +5,7 @@ pub mod driver;
 pub mod etcd;
 pub mod floor;
 pub mod large;
+pub mod page;
 pub mod pause;
 pub mod single;
 pub mod stages;

@@ -87,7 +87,7 @@ fn work(to: SocketAddr, nth: usize, own: &[u64], stop: &AtomicBool) -> Told {
 }
 
 /// Changes one letter of the text, so that length and references stay the same.
-fn change(record: &mut [u8]) {
+pub fn change(record: &mut [u8]) {
     let len = u32::from_be_bytes(record[8..12].try_into().expect("4 bytes")) as usize;
     // Four bytes of pickle follow the text.
     if let Some(letter) = record.get_mut(12 + len - 5) {
