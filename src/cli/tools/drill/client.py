@@ -87,7 +87,7 @@ class Client(object):
         self.record.write(json.dumps({kind: what}, separators=(',', ':')) + '\n')
 
     def listen(self):
-        """Each line of standard input has the addresses to use from now on; none means a pause. Its end ends the drill."""
+        """Each line of standard input has the addresses to use; none means a pause. Its end ends the drill."""
         for line in sys.stdin:
             self.wanted = line.split()
         os._exit(0)
