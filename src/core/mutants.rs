@@ -275,6 +275,7 @@ mutants! {
     RestoreNotToldToProxy: "after a restore, a proxy's feed has a gap", "design";
     CommitOverRestore: "a commit that is based on a state before a restore is in conflict", "design";
     ReusedOidsStayConnected: "clients are disconnected if a restore gives an oid back to its former object", "design";
+    RevivedOidOverwritten: "an unused oid of a session gets no new object if a restore has brought back the old one", "design";
     ArchiverNotReplaced: "an archiver that has failed is replaced", "design";
     UnarchivedRemoved: "older generations are kept until the archive has them", "design";
     CorruptionCutAsTorn: "damage to data that was once complete is corruption, not an incomplete write", "CTRL paper";

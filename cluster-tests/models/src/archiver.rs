@@ -9,8 +9,6 @@
 //!   is an upload that has not happened yet.
 //! * All nodes know the newest report. A node that knows an older one keeps more files, and here any node may.
 //! * The archive has its first folder, and disks have room. A node whose disk runs short accepts a gap.
-//!
-//! The implementation does not have the rule `LackingNodeYields`, which matters only in a scope with `fetches`.
 
 use std::collections::BTreeMap;
 

@@ -71,6 +71,7 @@ impl Askers {
         let change = matches!(
             verb,
             Verb::Pack(_)
+                | Verb::Restore(_)
                 | Verb::SetPause(_)
                 | Verb::ConfigSet(_)
                 | Verb::NoteHook(_)
@@ -183,7 +184,9 @@ impl Askers {
         let setting = why.split(" = ").next().unwrap_or_default().to_string();
         if let Some((by, seen)) = by.and_then(|by| Some((by, self.seen.get(&by)?))) {
             let (acts_on, saw) = match what.as_str() {
-                "pack start" if last.begun.insert(by) => (last.packs, seen.packs_changed),
+                "pack start" | "restore start" if last.begun.insert(by) => {
+                    (last.packs, seen.packs_changed)
+                }
                 "pack cancel" => (last.started, seen.pack),
                 what if PLANNED.contains(&what) => (last.pause, seen.pause_changed),
                 "setting" => {
@@ -198,8 +201,10 @@ impl Askers {
             );
         }
         match what.as_str() {
-            "pack start" => (last.packs, last.started) = (index, index),
-            "pack cancel" | "pack cancelled by election" => last.packs = index,
+            "pack start" | "restore start" => (last.packs, last.started) = (index, index),
+            "pack cancel" | "pack cancelled by election" | "restore cancelled" => {
+                last.packs = index
+            }
             // The first generation is not the result of a pack.
             "generation" if last.started != 0 => last.packs = index,
             what if PLANNED.contains(&what) => last.pause = index,

@@ -614,6 +614,14 @@ impl Ledger {
         states.collect()
     }
 
+    /// Whether a restore has been built of a state from before a pack. Only then may an oid have been given out since.
+    pub fn has_revived(&self) -> bool {
+        let seals = Vec::from_iter(self.bases.keys().filter_map(|hash| self.txs.get(hash)));
+        let crosses =
+            |restore: &Tx, of| seals.iter().any(|seal| (of..restore.seq).contains(&seal.seq));
+        seals.iter().any(|seal| seal.restores().is_some_and(|of| crosses(seal, of)))
+    }
+
     /// The base hashes of the files on a disk that has lost nothing.
     pub fn seals_on(&self, node: usize) -> Option<BTreeMap<Hash, u64>> {
         let view = &self.disks[node];

@@ -56,6 +56,7 @@ impl Hunt {
             | M::RestoreNotToldToProxy
             | M::CommitOverRestore
             | M::ReusedOidsStayConnected
+            | M::RevivedOidOverwritten
             | M::ArchiverNotReplaced
             | M::UnarchivedRemoved => Options::with_restores(),
             M::ProxyFedUncommitted => Options {

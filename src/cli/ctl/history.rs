@@ -77,14 +77,17 @@ fn commits(client: &Client, since_us: u64) -> Result<Answer, Failure> {
     let left_out = commits.count - commits.listed.len() as u64;
     let mut text = format!("{:>10}  {:24}  {:>7}  CLASSES", "SEQ", "TIME", "OBJECTS");
     let mut rows = Vec::new();
-    for Commit { at, objects, classes } in commits.listed {
+    for Commit { at, objects, classes, is_given_up } in commits.listed {
         let time = rfc3339(at.time_us).unwrap_or_default();
-        rows.push(json!({"seq": at.seq, "time": time, "objects": objects, "classes": classes}));
+        rows.push(json!({"seq": at.seq, "time": time, "objects": objects, "classes": classes, "given_up": is_given_up}));
         text += &format!(
             "\n{:>10}  {time:24}  {objects:>7}  {}",
             at.seq,
             printable(&Vec::from_iter(classes).join(" "))
         );
+        if is_given_up {
+            text += "  (given up by a restore)";
+        }
     }
     if left_out > 0 {
         errln!("{left_out} older commits are left out; `packmaster shelf log` lists all of a file");

@@ -102,7 +102,7 @@ fn show(found: &Found) -> Result<Answer, Failure> {
                 lost.text()
             );
             if !found.missing.is_empty() {
-                text += "\nMake sure that the missing nodes are gone: a node also refuses connections while it verifies its file \
+                text += "\nMake sure that the missing nodes are gone: one of 0.2.0 also refuses connections while it verifies its file \
                          at the start.";
             }
             let command = command(remains, best, &lost);

@@ -88,6 +88,11 @@ fn age(seconds_ago: f64) -> String {
 }
 
 impl Backups {
+    /// Whether there is neither an archive nor a backup.
+    pub fn is_empty(&self) -> bool {
+        self.archive.is_none() && self.last_backup.is_none()
+    }
+
     /// Labels and sentences, for the terminal and the page.
     pub fn rows(&self) -> Vec<(&'static str, String)> {
         let mut rows = self.archive.as_ref().map(ArchiveStatus::rows).unwrap_or_default();

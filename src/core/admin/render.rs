@@ -38,10 +38,11 @@ pub fn short_status(status: &Status) -> String {
     };
     let Status { cluster, epoch, .. } = status;
     let facts = format!(
-        "cluster {cluster} · epoch {epoch} · generation {} · {}, about {} % garbage\n",
+        "cluster {cluster} · epoch {epoch} · generation {} · {}, about {} % garbage{}\n",
         master.generation,
         bytes(master.disk.file_bytes),
-        master.disk.garbage_percent()
+        master.disk.garbage_percent(),
+        if status.backups.is_empty() { " · no backup" } else { "" }
     );
     let mut table = nodes(status);
     table
@@ -86,9 +87,15 @@ fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> St
     }
     out.push_str(&status.durability_now.lines(&status.durability));
     out.push_str(&short_facts.unwrap_or_else(|| facts(status)));
-    out.extend(
-        status.backups.rows().iter().map(|(label, text)| format!("{label:8}{}\n", printable(text))),
-    );
+    if is_full || !status.backups.is_empty() {
+        out.extend(
+            status
+                .backups
+                .rows()
+                .iter()
+                .map(|(label, text)| format!("{label:8}{}\n", printable(text))),
+        );
+    }
     out.push_str(&versions(status));
     out.push_str(&status.proxies.lines(is_full));
     out.push_str(&held_back(status));

@@ -200,7 +200,7 @@ impl Sessions {
         self.sessions.values_mut().for_each(|session| session.revoked.clear());
         for (conn, oids) in revoked {
             if let Some(session) = self.sessions.get_mut(&ConnId(*conn)) {
-                session.revoked.clone_from(oids);
+                session.revoked.extend(oids);
                 self.judge_revoked(ConnId(*conn), out);
             }
         }

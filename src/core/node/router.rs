@@ -3,6 +3,7 @@
 //!
 //! It decides nothing. If several machines must act in a certain order, that order is defined here and nowhere else.
 
+mod flips;
 pub(super) mod heartbeat;
 mod timers;
 
@@ -14,7 +15,6 @@ use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{PeerMessage, Seen};
 use packmaster_proto::proxy::LinkMessage;
-use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use self::heartbeat::{full_beat, own_beat};
@@ -32,17 +32,16 @@ use super::machines::status::{admin, beats, copies};
 use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::ground::{
-    Action, BadMessage, Context, Event, FromUs, Ignored, Input, JobPurpose, Poll, Purpose, Rebased,
-    archive, consensus, jobs, local_file, members, peers, stop, voter,
+    Action, BadMessage, Context, Event, FromUs, Ignored, Input, JobPurpose, Poll, Purpose, archive,
+    consensus, jobs, local_file, members, peers, stop, voter,
 };
 use crate::node::machines::role::serve;
 use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
 use crate::replication::requests;
-use crate::shelf::Shelf;
 use crate::storage::DiskError;
 use crate::storage::task::TaskDone;
-use crate::types::{Epoch, Generation, LinkId, NodeId, Now, Tip};
+use crate::types::{Epoch, Generation, LinkId, NodeId, Now};
 use crate::work::{self, Work};
 
 /// How often every machine is asked in a step. What is possible after that is done in the next step, so that each one ends.
@@ -596,97 +595,6 @@ impl Core {
         self.flip_if_ready();
         self.role.on_elected(elected, &mut self.cx);
         self.on_events();
-    }
-
-    // ---- committed transactions, and the next generation ----
-
-    /// Shows everything that is committed, and tells the sessions.
-    pub(super) fn apply_committed(&mut self) {
-        let visible = self.role.visible(&self.cx);
-        self.clients.show(visible, self.proxies.reads_before(), &mut self.cx);
-    }
-
-    /// If the new generation was elected and its file is complete, that becomes the current file.
-    fn flip_if_ready(&mut self) {
-        local_file::follow_at_once(&mut self.cx);
-        self.flip_if_complete();
-    }
-
-    fn flip_if_complete(&mut self) -> bool {
-        let Some(next) = self.generations.take_elected(&mut self.cx) else { return false };
-        // This must be computed when the next file has what came after the cut. Otherwise those objects would count as
-        // removed.
-        let removed =
-            next.removed.unwrap_or_else(|| self.cx.file.shelf().oids() - next.shelf.oids());
-        self.flip_to(next.shelf, next.durable, removed, true);
-        true
-    }
-
-    /// Makes `shelf` the current file. It `continues` the old one unless that had another history.
-    fn flip_to(&mut self, shelf: Shelf, durable: Tip, removed: RoaringTreemap, continues: bool) {
-        let is_restored = shelf.is_restored();
-        // The build of a restore does not know what was created after the earlier state.
-        let removed = if is_restored && continues {
-            self.cx.file.shelf().oids() - shelf.oids()
-        } else {
-            removed
-        };
-        let continues =
-            continues && (!is_restored || mutants::broken(Mutant::RestoreNotToldToProxy));
-        let generation = shelf.generation();
-        slog::info!(self.cx.log, "changed to a new generation"; "generation" => generation.0,
-            "base_hash" => %shelf.base_hash(), "removed" => removed.len());
-        let from = self.cx.file.generation();
-        local_file::take_file(shelf, durable, &mut self.cx);
-        self.proxies.on_flipped(
-            from,
-            Some(&removed).filter(|_| continues && self.clients.is_serving()),
-            &self.cx,
-        );
-        self.scrub.scrubbed(&mut self.cx);
-        self.generations.on_flipped();
-        self.clients.on_flipped(from, &mut self.cx);
-        self.clients.on_removed(generation, removed, &mut self.cx);
-        self.cx.beat_soon();
-    }
-
-    /// A node with an older generation changes to the base that it has built or fetched.
-    fn on_rebased(&mut self, rebased: Rebased) {
-        let Rebased { shelf, durable, removed, built, shares_cut } = rebased;
-        let end = shelf.tip().seq;
-        let old = self.cx.file.shelf().name().to_owned();
-        let is_given_up = !shares_cut && !self.cx.file.shelf().is_blank();
-        let removed = if shares_cut {
-            // The sessions must learn what is committed before the new file shows it.
-            self.apply_committed();
-            // This node's clients must be told what the pack has removed.
-            removed.unwrap_or_else(|| self.cx.file.shelf().oids() - shelf.oids())
-        } else {
-            self.clients.drop_shown(self.cx.file.committed(), end, &mut self.cx);
-            self.cx.file.jump_to(end);
-            self.clients.on_jumped(end);
-            removed.unwrap_or_default()
-        };
-        self.flip_to(shelf, durable, removed, shares_cut);
-        if is_given_up {
-            voter::keep_given_up(old, &mut self.cx);
-        }
-        self.after_flip(built);
-    }
-
-    /// The new generation was elected before this node was ready. Now it is.
-    fn on_next_complete(&mut self) {
-        let built = self.cx.file.next().is_some_and(|next| next.removed.is_some());
-        if self.flip_if_complete() {
-            self.after_flip(built);
-        }
-    }
-
-    fn after_flip(&mut self, built: bool) {
-        let generation = self.cx.file.generation();
-        self.generations.note_rebased(generation, built, &mut self.cx);
-        self.role.hello_master(&mut self.cx);
-        self.role.report_to_leader(&mut self.cx);
     }
 
     // ---- heartbeats ----

@@ -86,6 +86,19 @@ impl Block {
         self.free.clear();
     }
 
+    /// These oids of the block have objects, since a restore has brought them back. Returns the lent ones by session.
+    pub fn on_revived(&mut self, oids: &[Oid]) -> Vec<(u64, Vec<Oid>)> {
+        let revived: RoaringTreemap = oids.iter().map(|oid| oid.0).collect();
+        self.free.retain(|oid| !revived.contains(oid.0));
+        let take = |(session, it): (&u64, &mut Borrower)| {
+            let mut held = &it.lent & &revived;
+            it.lent -= &revived;
+            held.extend(it.claim.1.iter().map(|oid| oid.0).filter(|oid| revived.contains(*oid)));
+            (!held.is_empty()).then(|| (*session, held.iter().map(Oid).collect()))
+        };
+        self.sessions.iter_mut().filter_map(take).collect()
+    }
+
     /// The free oids, and the lent ones by session.
     pub fn save(&self) -> (Vec<Oid>, Vec<(u64, RoaringTreemap)>) {
         (

@@ -8,7 +8,7 @@ use packmaster_proto::{proxy as pb, replication};
 use super::cache::Position;
 use super::nodes::{Choice, Pending};
 use super::{Enrollment, Proxy, Stage};
-use crate::durus::{Answer, Ask, CloseReason};
+use crate::durus::{Answer, Ask, BLOCK_SESSION, CloseReason};
 use crate::mutants::{self, Mutant};
 use crate::node::Action;
 use crate::replication::requests::{self, Reply, Request};
@@ -238,7 +238,10 @@ impl Proxy {
             self.follow();
         }
         self.enrollment.requests.on_registered(epoch);
-        let revoked: Vec<_> = reply.revoked.into_iter().map(wire::pool).collect();
+        let mut revoked: Vec<_> = reply.revoked.into_iter().map(wire::pool).collect();
+        let revived = revoked.iter().filter(|(session, _)| *session == BLOCK_SESSION);
+        let revived = Vec::from_iter(revived.flat_map(|(_, oids)| oids).copied());
+        revoked.extend(self.enrollment.block.on_revived(&revived));
         self.with_view(None, |sessions, _, _, actions| sessions.revoke(&revoked, actions));
     }
 
@@ -335,6 +338,9 @@ impl Proxy {
         if self.enrollment.position.replace(after).is_some() {
             slog::warn!(self.setup.log, "the node does not remember all changes since this proxy's position: clients will empty \
                 their caches"; "from_seq" => before.seq.0, "to_seq" => seq.0);
+        }
+        if generation > before.generation {
+            self.enrollment.block.on_packed();
         }
         if !mutants::broken(Mutant::CacheOutlivesGap) {
             self.cache.clear();

@@ -88,6 +88,15 @@ impl TxMeta {
     pub fn is_restore(&self) -> bool {
         matches!(self.kind, Kind::Seal(_)) && self.commit_id.0.starts_with(RESTORED)
     }
+
+    /// For the seal of a restore: the transaction whose state it has, or 0 if that is of another history.
+    pub fn restored_seq(&self) -> Option<Seq> {
+        self.commit_id
+            .0
+            .last_chunk()
+            .filter(|_| self.is_restore())
+            .map(|seq| Seq(u64::from_be_bytes(*seq)))
+    }
 }
 
 /// A complete transaction, to be appended in one write.

@@ -13,6 +13,7 @@
 
 mod choice;
 
+mod credentials;
 mod directory;
 mod encoding;
 mod fetch;

@@ -14,6 +14,7 @@ use packmaster_core::replica::SourceError;
 use reqwest::Url;
 use tokio::runtime::{Builder, Runtime};
 
+use super::credentials;
 use super::encoding::Keys;
 use super::store::Store;
 
@@ -56,7 +57,17 @@ impl Settings {
                 settings.insert(name.to_owned(), value.to_owned());
             }
         }
-        Ok(Settings(settings))
+        let mut settings = Settings(settings);
+        if let Some(path) = settings
+            .get("AWS_SHARED_CREDENTIALS_FILE")
+            .filter(|_| settings.get("AWS_ACCESS_KEY_ID").is_none())
+        {
+            let profile = settings.get("AWS_PROFILE").unwrap_or("default");
+            let keys = credentials::read(path, profile)
+                .map_err(|why| format!("AWS_SHARED_CREDENTIALS_FILE, {path}: {why}"))?;
+            settings.0.extend(keys);
+        }
+        Ok(settings)
     }
 
     fn get(&self, name: &str) -> Option<&str> {

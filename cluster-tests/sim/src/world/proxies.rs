@@ -379,6 +379,7 @@ impl World {
             || self.options.gives_up
             || self.options.rescue
             || self.has_rolled_back
+            || self.ledger.has_revived()
             || self.trace.said("forgetting a silent proxy that holds the oid") > 0;
         let what = match () {
             () if is(CloseReason::Goodbye) || is(CloseReason::Finished) => return,
@@ -390,6 +391,11 @@ impl World {
             }
             () if is(CloseReason::Revoked) && self.has_rolled_back => {
                 "proxy's client has an oid of a lost history"
+            }
+            () if (is(CloseReason::Revoked) || reason.contains("back to its former object"))
+                && self.ledger.has_revived() =>
+            {
+                "proxy's client has an oid that a restore needs"
             }
             () if is(CloseReason::ProxyInOtherCluster) && self.options.rescue => {
                 "client of a proxy in another cluster"

@@ -163,3 +163,58 @@ fn leaving_ends_the_cluster_and_keeps_every_commit() {
     hosts.refuses(0, "packmaster leave", "others may have newer commits");
     assert!(!fs::exists(hosts.path(0, "site-stock.durus")).unwrap());
 }
+
+#[test]
+fn a_restored_cluster_has_the_old_settings_and_the_archive_only_if_it_takes_it_over() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let archive = hosts.path(0, "shop").display().to_string();
+    let shows = |hosts: &Hosts, host, verb: &str, text: &str| {
+        wait_for(text, || {
+            let shown = hosts.type_in(host, &format!("packmaster ctl {verb} || true"));
+            if shown.contains(text) { Ok(()) } else { Err(shown) }
+        });
+    };
+    let lost = hosts.serve();
+    hosts.type_in(
+        0,
+        &WRITE.replace(
+            "'site.durus'",
+            "__import__('durus.client_storage').client_storage.ClientStorage()",
+        ),
+    );
+    hosts.type_in(0, &format!("packmaster ctl config set keep.age 77h; packmaster ctl config set archive.url '{archive}'"));
+    shows(&hosts, 0, "status", "at most");
+    lost.stop();
+
+    let sums = |hosts: &Hosts| hosts.type_in(0, "sha1sum shop/*/*");
+    let before = sums(&hosts);
+    let rehearsal = hosts.start(1, &format!("packmaster serve --restore '{archive}'"));
+    rehearsal.wait_for_text("serving as master");
+    shows(&hosts, 1, "config show", "3days 5h");
+    shows(&hosts, 1, "status", "no backup");
+    rehearsal.stop();
+    assert_eq!(sums(&hosts), before);
+
+    let heir =
+        hosts.start(2, &format!("packmaster serve --restore '{archive}' --take-over-archive"));
+    heir.wait_for_text("the archive is up to date");
+    assert_ne!(sums(&hosts), before);
+    hosts.type_in(2, &format!("packmaster archive verify '{archive}'"));
+}
+
+#[test]
+fn each_host_restores_through_its_own_socket() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, WRITE);
+    let _nodes = (hosts.serve(), hosts.join(0, 1), hosts.join(0, 2));
+    hosts.wait_until(0, "three voters", |status| status.survives_failures == 1);
+    let count = "python -c \"from durus.connection import Connection; from durus.client_storage import ClientStorage
+print(len(Connection(ClientStorage()).root))\"";
+    let write = WRITE.replace("site.durus", "other.durus");
+    hosts.type_in(1, &format!("{write}; {write}; packmaster ctl history --commits"));
+    let printed = hosts.type_in(1, "packmaster ctl restore --from other.durus --yes");
+    assert_eq!(hosts.type_in(0, count), "2");
+    hosts.wait_until(0, "three voters", |status| status.survives_failures == 1);
+    hosts.type_in(2, &format!("{} --yes", printed.split("to take this back: ").last().unwrap()));
+    assert_eq!(hosts.type_in(0, count), "1");
+}

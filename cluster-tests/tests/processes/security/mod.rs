@@ -193,6 +193,14 @@ fn roles(cluster: &mut Cluster, certs: &Certificates) {
     cluster.ctl(&["backup", copy.to_str().expect("UTF-8")]).done();
     let refused = cluster.ctl(&["member", "remove", &slave]);
     assert!(refused.stderr.contains("member remove needs the role admin"), "{refused:?}");
+    for words in [
+        &["undo", "1"][..],
+        &["restore", "--at-seq", "1", "--dry-run"],
+        &["config", "set", "archive.url", "/archive"],
+    ] {
+        let refused = cluster.ctl(words);
+        assert!(refused.stderr.contains("needs the role admin"), "{refused:?}");
+    }
     cluster.certificate = admin;
 }
 

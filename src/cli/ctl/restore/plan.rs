@@ -3,7 +3,9 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+use std::time::Duration;
 
+use packmaster_core::admin::model::NodeStatus;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::words::NodeRole;
@@ -14,13 +16,15 @@ use packmaster_proto::admin::plan_restore::State;
 use packmaster_proto::admin::{ADMIN_BYTES_MAX, PlanRestore, Upload};
 use packmaster_proto::control::RestoreSource;
 use packmaster_server::archive::{Point, words};
-use packmaster_server::node::admin::restore::plan::Plan;
+use packmaster_server::node::admin::restore::plan::{Plan, TOO_OLD};
 use serde_json::{Value, json};
 
 use crate::client::{Client, Failure, refused};
 use crate::ctl::POLL;
 use crate::tools::shelf::past::check_reached;
 use crate::tools::{error_text, open_read_only, progress};
+
+const REACHED_WITHIN: Duration = Duration::from_secs(3);
 
 /// A file that a node keeps until this is dropped.
 struct Sent {
@@ -42,19 +46,34 @@ pub(super) struct Planned {
     sent: Option<Sent>,
 }
 
-/// The voters that are in step, with their names. The master comes first if `master_first`, and otherwise last, to spare it.
+/// The voters that are in step and accept this client, with their names. The master comes first if `master_first`, and otherwise last,
+/// to spare it.
 fn voters(client: &Client, master_first: bool) -> Result<Vec<(String, Client)>, Failure> {
     let status = client.status()?;
-    if status.nodes.len() == 1 {
-        return Ok(vec![(status.answered_by, client.clone())]);
-    }
     let mut nodes =
         Vec::from_iter(status.nodes.iter().filter(|node| node.in_step && node.is_data_voter()));
     nodes.sort_by_key(|node| node.is(NodeRole::Master) != master_first);
-    Ok(nodes
-        .into_iter()
-        .map(|node| (node.name.clone(), client.only(&node.addresses.peer)))
-        .collect())
+    // A host's own socket needs no certificate, and a tunnel has another address than the member.
+    let given = Vec::from_iter(client.nodes().iter().map(|address| client.only(address)));
+    let reach = |node: &NodeStatus| {
+        let mut ways = [client.only(&node.addresses.peer)].into_iter().chain(given.iter().cloned());
+        let leads_there = |way: &Client| {
+            way.within(REACHED_WITHIN).status().is_ok_and(|status| status.answered_by == node.name)
+        };
+        let way = if given.len() == 1 && status.answered_by == node.name {
+            client.clone()
+        } else {
+            ways.find(leads_there)?
+        };
+        Some((node.name.clone(), way))
+    };
+    let reached = Vec::from_iter(nodes.into_iter().filter_map(reach));
+    if reached.is_empty() {
+        return Err(refused(
+            "no node that has data and is in step can be asked from here: see `packmaster ctl status`",
+        ));
+    }
+    Ok(reached)
 }
 
 pub(in crate::ctl) fn ask(node: &Client, state: State) -> Result<Plan, Failure> {
@@ -82,13 +101,19 @@ pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<Plan, Fai
             None => causes.push((vec![name], why)),
         }
     }
+    if let [(_, why)] = &causes[..] {
+        return Err(refused(why));
+    }
     let causes = causes.iter().map(|(names, why)| format!("\n  {}: {why}", names.join(", ")));
-    Err(refused(format!("no node has that state:{}", String::from_iter(causes))))
+    Err(refused(format!("no node can answer that:{}", String::from_iter(causes))))
 }
 
 impl Planned {
     pub fn in_cluster(client: &Client, state: State) -> Result<Planned, Failure> {
         let plan = ask_any(client, state).map_err(|failure| {
+            if !failure.to_string().contains(TOO_OLD) {
+                return failure;
+            }
             let archive = client.status().ok().and_then(|status| status.backups.archive);
             let way = archive.map_or("FILE-OR-ARCHIVE".to_owned(), |archive| quoted(&archive.url));
             refused(format!(
@@ -131,13 +156,14 @@ impl Planned {
         {
             return Ok(Planned { plan, what, sent: None });
         }
-        let (_, node) = voters(client, true)?
-            .into_iter()
-            .next()
-            .ok_or_else(|| refused("no node is in step"))?;
+        let (_, node) = voters(client, true)?.swap_remove(0);
         let sent = Sent { node, id: fastrand::u64(1..) };
         send(&sent, path, reached.end)?;
-        Ok(Planned { plan: ask(&sent.node, State::Upload(sent.id))?, what, sent: Some(sent) })
+        let mut plan = ask(&sent.node, State::Upload(sent.id))?;
+        if let Some(last) = last {
+            plan.given_up = ask(&sent.node, State::CommitsSinceWallUs(last.time_us))?.given_up;
+        }
+        Ok(Planned { plan, what, sent: Some(sent) })
     }
 
     pub fn source(&self) -> RestoreSource {
@@ -165,11 +191,24 @@ impl Planned {
             "The present state, seq {}, would be replaced by {}.\n",
             self.plan.present_seq, self.what
         );
-        text += &match self.plan.given_up.as_ref().map(|commits| (commits.count, commits.first.zip(commits.last))) {
-            Some((count, Some((first, last)))) => format!("Commits given up: {count}, from {} to {}.", words::point(first), words::point(last)),
-            Some(_) => "Nothing was committed since.".to_owned(),
-            None => "No node has that state, so it is unknown which commits are given up: it may be of another database.".to_owned(),
+        text += &match self
+            .plan
+            .given_up
+            .as_ref()
+            .map(|commits| (commits.count, commits.first.zip(commits.last)))
+        {
+            Some((count, Some((first, last)))) => format!(
+                "Commits given up: {count}, from {} to {}.",
+                words::point(first),
+                words::point(last)
+            ),
+            Some(_) => "The nodes have no commit after it.".to_owned(),
+            None => "The file has no hash chain, so it is unknown which commits are given up."
+                .to_owned(),
         };
+        if self.sent.is_some() {
+            text += "\nNo node has that state: it is older than their files, or of another database. More may be given up.";
+        }
         if self.plan.classes.is_empty() {
             return text + "\nNo object differs.";
         }

@@ -32,6 +32,8 @@ pub(super) struct Undo {
     pub referred: BTreeMap<Oid, Oid>,
     /// Why it cannot be taken back.
     pub obstacles: BTreeMap<Oid, String>,
+    /// The first later transaction that has stored each object.
+    changed_by: BTreeMap<Oid, Seq>,
     /// Of the newest file.
     pub generation: u64,
 }
@@ -84,7 +86,7 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<Undo> {
     ensure!(seq <= last, "there is no seq {seq} yet");
     ensure!(
         !undo.objects.is_empty(),
-        "seq {seq} has stored no object: it is the start of an epoch"
+        "seq {seq} has stored no object: it is the start of an epoch, or a restore has given it up"
     );
     let mut earlier = objects(first, Some(Moment::Seq(Seq(seq.0 - 1))))?;
     for (oid, object) in &mut undo.objects {
@@ -98,6 +100,13 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<Undo> {
         "seq {seq} has only created objects, so there is no earlier state of any"
     );
     files.into_iter().rev().try_for_each(|file| undo.follow_pack(file, seq))?;
+    for (oid, object) in &undo.objects {
+        if let Some(by) = undo.changed_by.get(oid) {
+            undo.obstacles
+                .entry(*oid)
+                .or_insert(format!("oid {oid}, {}, was changed by seq {by}", object.class()));
+        }
+    }
     Ok(undo)
 }
 
@@ -140,18 +149,17 @@ fn record_at(transaction: &[u8], offset: usize) -> Vec<u8> {
 impl Undo {
     fn note_changes(&mut self, found: &Found<'_>, seq: Seq) {
         let Found::Chained { records, meta, .. } = found else { return };
-        for at in records.iter().filter(|_| meta.seq > seq) {
-            if let Some(object) = self.objects.get(&at.oid) {
-                let why = || {
-                    format!("oid {}, {}, was changed by seq {}", at.oid, object.class(), meta.seq)
-                };
-                self.obstacles.entry(at.oid).or_insert_with(why);
-            }
+        for at in records.iter().filter(|at| meta.seq > seq && self.objects.contains_key(&at.oid)) {
+            self.changed_by.entry(at.oid).or_insert(meta.seq);
         }
     }
 
     /// An oid that the base of a later file lacks names nothing from there on, or another object.
     fn follow_pack(&mut self, file: Arc<dyn DiskFile>, seq: Seq) -> Result<()> {
+        if let Some(restored) = seal_of(&file)?.and_then(|(_, seal, _)| seal.restored_seq()) {
+            ensure!(seq <= restored, "seq {seq} was given up by a restore");
+            self.changed_by.retain(|_, by| *by <= restored);
+        }
         let mut gone =
             BTreeSet::from_iter(self.objects.keys().chain(self.referred.keys()).copied());
         Scan::up_to(file.clone(), file.len()?).finish(&mut |found| match found {

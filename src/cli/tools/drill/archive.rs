@@ -79,6 +79,9 @@ pub fn wait_until_current(site: &mut Site, wanted: Time) -> Result<Time> {
         if let Some(fault) = &archive.fault {
             bail!("the archive is not whole: {fault}");
         }
+        if let Some(gap) = &archive.gap {
+            bail!("the archive has a gap {gap}");
+        }
         let present = match (archive.behind_seconds, archive.error) {
             (None, Some(error)) => bail!("the archive cannot be written: {error}"),
             (None, None) => "Nothing is written yet.".to_owned(),

@@ -93,7 +93,7 @@ impl Restore {
             )
         });
         outln!(
-            "Restored {}{}, with {} changed settings. The new cluster {}.",
+            "Restored {}{}, with the old settings ({} changed). The new cluster {}.",
             file.display(),
             state.unwrap_or_default(),
             settings.len(),

@@ -6,10 +6,10 @@ use packmaster_proto::replication as pb;
 use super::*;
 use crate::node::testing::{carry_out, first_of};
 use crate::replication::wire;
-use crate::shelf;
+use crate::shelf::{self, Shelf};
 use crate::storage::mem::MemDisk;
 use crate::storage::task;
-use crate::types::ConnId;
+use crate::types::{ConnId, Tip};
 
 /// Each pass of a poll answers one of them. (Regression: what a step had left over waited for the next input.)
 #[test]

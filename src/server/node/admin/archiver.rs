@@ -12,9 +12,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
+use packmaster_core::admin::generations::Generations;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::control::{ARCHIVE_URL, Settings};
+use packmaster_core::delays::ARCHIVE_FAILED_MS;
 use packmaster_core::replica::{Held, ReplicaError};
+use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn};
 use packmaster_proto::control::ArchiveReport;
@@ -38,6 +41,8 @@ const IDLE_TURN_EVERY: Duration = Duration::from_secs(1);
 /// While nobody commits, the archive itself is told this often that it is still current.
 const CURRENT_EVERY_US: u64 = 60_000_000;
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
+/// After this time a gap is better than no update. A node that could not write is named again by then.
+const HOLDER_PATIENCE: Duration = Duration::from_millis(ARCHIVE_FAILED_MS + 60_000);
 /// A longer error is cut, since every report carries it.
 const ERROR_CHARS_MAX: usize = 400;
 
@@ -169,6 +174,8 @@ impl Term {
                 Ok(false) => Instant::now() + TURN_EVERY,
                 Err(error) => {
                     self.fail(&error.to_string());
+                    // The file with the keys is read again until they have worked.
+                    uploads.take_if(|it| it.current.is_none() && it.lacks_since.is_none());
                     Instant::now() + every.min(RETRY_WITHIN)
                 }
             };
@@ -183,6 +190,8 @@ struct Uploads {
     current: Option<DataFile>,
     /// For the upkeep, until that is started.
     store: Option<Arc<dyn Store>>,
+    /// Since when this node waits for another one to take over, which has an older file.
+    lacks_since: Option<Instant>,
 }
 
 impl Uploads {
@@ -195,7 +204,7 @@ impl Uploads {
         writer.settings = Some(settings);
         writer.takes_over = std::fs::read_to_string(term.directory.join(TAKES_OVER))
             .is_ok_and(|url| url == term.orders.url);
-        Uploads { writer, current: None, store: Some(store) }
+        Uploads { writer, current: None, store: Some(store), lacks_since: None }
     }
 
     /// Returns whether the archive has everything that was acknowledged before the call.
@@ -234,24 +243,43 @@ impl Uploads {
 
     /// Adds what only the files from before packs have.
     fn finish_older(&mut self, term: &Term, files: &Files) -> Result<()> {
-        let Some((generation, seq)) = self.writer.end_of(files.provenance.origin)? else {
+        let Some((first, seq)) = self.writer.end_of(files.provenance.origin)? else {
             return Ok(());
         };
-        for old in files.all[1..].iter().rev().filter(|old| old.generation.0 >= generation) {
-            if old.generation.0 == generation && files.last_needed(old)?.0 <= seq {
+        for generation in (first..files.all[0].generation.0).map(Generation) {
+            let needed = files.last_needed(generation)?;
+            if generation.0 == first && needed.0 <= seq {
                 continue;
             }
-            let end = files.committed(old).map_err(WriteError::from);
-            match end.and_then(|end| {
-                end.map(|(end, _)| self.offer(term, files, old, end, None)).transpose()
-            }) {
+            let old = files.all.iter().find(|old| old.generation == generation);
+            let is_whole = match old.map(|old| self.add_older(term, files, old)).transpose() {
                 Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
-                    warn!(term.log, "a file from before a pack is left out of the archive"; "why" => %error);
+                    warn!(term.log, "a file from before a pack can't be archived"; "why" => %error);
+                    false
                 }
-                written => _ = written?,
+                added => added?.flatten().is_some_and(|last| last >= needed),
+            };
+            // The failure makes the leader name another node. If none of them has the file, there is a gap.
+            if !is_whole
+                && holders(term, generation)? > usize::from(old.is_some())
+                && self.lacks_since.get_or_insert_with(Instant::now).elapsed() < HOLDER_PATIENCE
+            {
+                bail!("this node lacks states of generation {generation}, which another one has");
             }
         }
+        self.lacks_since = None;
         Ok(())
+    }
+
+    /// Returns the last transaction that it has of the cluster's history.
+    fn add_older(
+        &mut self,
+        term: &Term,
+        files: &Files,
+        old: &DataFile,
+    ) -> Result<Option<Seq>, WriteError> {
+        let Some((end, last)) = files.committed(old)? else { return Ok(None) };
+        self.offer(term, files, old, end, None).map(|_| Some(last))
     }
 
     fn write(
@@ -264,7 +292,9 @@ impl Uploads {
     ) -> Result<bool> {
         match self.offer(term, files, file, end, current) {
             Ok(written) => Ok(written != Written::Undecided),
-            Err(WriteError::NeedsRebase(why)) => bail!("{why}: set archive.url to a new place"),
+            Err(WriteError::NeedsRebase(why)) => bail!(
+                "{why}: set archive.url to a new place. Only `serve --restore` with --take-over-archive continues it"
+            ),
             Err(error) => Err(error.into()),
         }
     }
@@ -295,4 +325,12 @@ impl Uploads {
         }
         written
     }
+}
+
+/// How many nodes answer and have a file of that generation.
+fn holders(term: &Term, generation: Generation) -> Result<usize> {
+    let reply = term.asker.ask(Verb::Generations(Default::default()))?;
+    let all: Generations = serde_json::from_slice(&reply.json)?;
+    let nodes = all.nodes.iter().filter(|node| node.answering);
+    Ok(nodes.filter(|node| node.generations.iter().any(|kept| kept.number == generation.0)).count())
 }

@@ -64,12 +64,10 @@ impl Files {
         let provenance = Provenance::from(reply.provenance.unwrap_or_default());
         let disk = PosixDisk::read_only(directory);
         let (names, mut all) = (disk.list()?, Vec::new());
-        for (nth, offered) in reply.files.iter().enumerate() {
-            let Some(base) =
-                provenance.bases.iter().find(|base| base.generation.0 == u64::from(offered.id))
-            else {
-                continue;
-            };
+        let current = reply.files.first().cloned().unwrap_or_default();
+        // The core looks for older files only now and then.
+        let bases = provenance.bases.iter().rev().skip_while(|base| base.generation.0 != u64::from(current.id));
+        for (nth, base) in bases.enumerate() {
             let (generation, base_hash) = (base.generation, base.base_hash);
             let is_oldest = generation == provenance.bases[0].generation;
             // An imported file has the name of the first generation, and its seal need not follow its base.
@@ -82,7 +80,10 @@ impl Files {
             let known =
                 known.filter(|known| known.base_hash == base_hash).map(|known| known.file.clone());
             match known.or_else(|| names.iter().find_map(open)) {
-                Some(file) => all.push(DataFile { generation, base_hash, file, len: offered.len }),
+                Some(file) => {
+let len = if nth == 0 { current.len } else { file.len()? };
+all.push(DataFile { generation, base_hash, file, len });
+}
                 None if nth == 0 => break,
                 None => {}
             }
@@ -97,8 +98,8 @@ impl Files {
     }
 
     /// The last transaction of an older file that the next generation does not have the state of.
-    pub fn last_needed(&self, old: &DataFile) -> Result<Seq, ReplicaError> {
-        let next = old.generation.next();
+    pub fn last_needed(&self, old: Generation) -> Result<Seq, ReplicaError> {
+        let next = old.next();
         if let Some(file) = self.all.iter().find(|file| file.generation == next)
             && let Some(first) = file.first_state()?
             && seal_of(&file.file)?.is_some_and(|(_, seal, _)| seal.is_restore())
@@ -128,7 +129,7 @@ impl Files {
         else {
             return Ok(None);
         };
-        let needed = self.last_needed(file)?;
+        let needed = self.last_needed(file.generation)?;
         let last = if needed > cut.seq { until(Some(Moment::Seq(needed)))? } else { Some(cut) };
         Ok(last.map(|tip| (tip.offset, tip.seq)))
     }

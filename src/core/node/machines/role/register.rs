@@ -17,7 +17,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::control::PROXIES_MAX;
-use crate::durus::{Answer, BLOCK_SESSION, Holder, OidUse, SessionKey, StillCached};
+use crate::durus::{Answer, BLOCK_SESSION, CommitAsk, Holder, OidUse, SessionKey, StillCached};
 use crate::mutants::{self, Mutant};
 use crate::node::ground::{Context, Handled, bad, consensus};
 use crate::node::machines::role::Role;
@@ -32,9 +32,18 @@ pub struct Registered {
     incarnation: u64,
     told: Generation,
     still_cached: Option<StillCached>,
+    /// By session: oids that it takes for unused, although a restore has brought their objects back.
+    revived: BTreeMap<u64, Vec<Oid>>,
 }
 
 impl Registered {
+    /// Whether the commit would store a new object in place of a restored one. It may have begun before its session learned that.
+    pub(super) fn is_mistaken(&self, commit: &CommitAsk) -> bool {
+        let of = |session| self.revived.get(&session).into_iter().flatten();
+        of(commit.session).any(|oid| commit.records.iter().any(|(stored, _)| stored == oid))
+            || of(BLOCK_SESSION).any(|oid| commit.claimed.contains(oid))
+    }
+
     fn has_sent(&self, asker: &Asker) -> bool {
         self.boot == asker.boot && self.incarnation == asker.incarnation
     }
@@ -74,8 +83,15 @@ impl Master {
         let block = register.pools.iter().filter(|pool| is_first && pool.session == BLOCK_SESSION);
         let key = SessionKey { holder, session: BLOCK_SESSION };
         let exists = |oid| shelf.contains(oid);
-        let mut uses =
-            block.flat_map(|pool| &pool.oids).map(|oid| self.oids.check(key, Oid(*oid), &exists));
+        let is_news = cx
+            .control
+            .last_restore()
+            .is_some_and(|restore| restore.generation > register.told_generation);
+        let oids = block
+            .flat_map(|pool| &pool.oids)
+            .map(|oid| Oid(*oid))
+            .filter(|oid| !(is_news && is_revived(*oid, cx)));
+        let mut uses = oids.map(|oid| self.oids.check(key, oid, &exists));
         let is_taken = uses.any(|used| matches!(used, OidUse::Existing | OidUse::Foreign));
         is_taken.then_some("it has oids that were given to others")
     }
@@ -195,13 +211,19 @@ impl Role {
         if matches!(holder, Holder::Proxy(_)) || cx.control.last_restore().is_some() {
             revoked = with_stored(revoked, &pools, |oid| shelf.contains(oid));
         }
+        let mut revived = BTreeMap::new();
+        for (session, oids) in &pools {
+            let oids = Vec::from_iter(oids.iter().copied().filter(|oid| is_revived(*oid, cx)));
+            revived.extend((!oids.is_empty()).then_some((*session, oids)));
+        }
+        revoked.extend(revived.get(&BLOCK_SESSION).map(|oids| (BLOCK_SESSION, oids.clone())));
         // No client can have been told of a generation that the master does not have. Such a number counts as 0.
         let told = Some(Generation(register.told_generation));
         let told = told.filter(|told| *told <= shelf.generation()).unwrap_or_default();
         // Without a readable set, the master waits until all clients were told.
         let still_cached =
             register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
-        let registered = Registered { boot, incarnation, told, still_cached };
+        let registered = Registered { boot, incarnation, told, still_cached, revived };
         // Reservations of an earlier process or incarnation have ended.
         master
             .reservations
@@ -258,6 +280,17 @@ impl Role {
             self.grant_wanted(cx);
         }
     }
+}
+
+/// For an oid that a session holds as unused: whether the base has an object for it, which only a restore brings about.
+fn is_revived(oid: Oid, cx: &Context) -> bool {
+    let shelf = cx.file.shelf();
+    let is_in_base = || {
+        oid < shelf.map_end() && shelf.base_unused().is_some_and(|unused| !unused.contains(oid.0))
+    };
+    cx.control.last_restore().is_some()
+        && is_in_base()
+        && !mutants::broken(Mutant::RevivedOidOverwritten)
 }
 
 /// Adds the oids that have objects. Only their holder knows whether its session has stored them, or whether a lost history

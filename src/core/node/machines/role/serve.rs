@@ -351,7 +351,13 @@ impl Role {
             records: &commit.records,
             touched: commit.touched.as_ref(),
         };
-        let verdict = self.judge_commit(&asker, &request, cx)?;
+        let mut verdict = self.judge_commit(&asker, &request, cx)?;
+        let registered = self.master().and_then(|master| master.registered.get(&asker.holder()));
+        if verdict == CommitCheck::Accept && registered.is_some_and(|it| it.is_mistaken(&commit)) {
+            verdict = CommitCheck::Refused(
+                "it uses an oid that a restore has given back to its former object".into(),
+            );
+        }
         if verdict != CommitCheck::SendTouched {
             self.release(&asker, commit.session);
         }

@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::top::class_of;
 use packmaster_core::pack::layout::Objects;
+use packmaster_core::replica::seal_of;
 use packmaster_core::shelf::{Found, Moment, Scan};
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::upload_name;
@@ -20,6 +21,9 @@ use crate::node::admin::files::{Asker, DataFile, Files};
 /// So many commits are listed, and classes for each.
 const LISTED_MAX: usize = 1000;
 const CLASSES_MAX: usize = 4;
+
+/// How the refusal of a state begins that an archive or a backup may still have.
+pub const TOO_OLD: &str = "the files go back only to";
 
 /// What a restore would do.
 #[derive(Default, Serialize, Deserialize)]
@@ -64,6 +68,8 @@ pub struct Commit {
     pub at: Point,
     pub objects: usize,
     pub classes: BTreeSet<String>,
+    /// By a restore.
+    pub is_given_up: bool,
 }
 
 pub(in crate::node::admin) fn make(
@@ -154,12 +160,37 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
         return Ok((earlier, later.is_none()));
     }
     let oldest = later.map(|(_, first)| first).unwrap_or_default();
-    bail!("its files go back to {}", words::point(oldest))
+    bail!("{TOO_OLD} {}", words::point(oldest))
 }
 
-/// The commits after a moment, as far as this node has them.
+/// For each restore, newest first: its first transaction, and the one whose state it has.
+struct Restores(Vec<(Seq, Seq)>);
+
+impl Restores {
+    fn of(files: &Files) -> Result<Restores> {
+        let mut restores = Vec::new();
+        for file in &files.all {
+            let restored = seal_of(&file.file)?.and_then(|(_, seal, _)| seal.restored_seq());
+            restores.extend(file.first_state()?.map(|first| first.seq).zip(restored));
+        }
+        Ok(Restores(restores))
+    }
+
+    /// Whether the present state does not descend from this commit. One restore may have taken back another.
+    fn give_up(&self, seq: Seq) -> bool {
+        let mut newest = Seq(u64::MAX);
+        for (first, restored) in &self.0 {
+            if (seq.next()..=newest).contains(first) {
+                newest = *restored;
+            }
+        }
+        seq > newest
+    }
+}
+
+/// The commits after a moment, as far as this node has them. Only a list has those that are given up already.
 fn commits(files: &Files, after: Moment, lists: bool) -> Result<Commits> {
-    let mut commits = Commits::default();
+    let (mut commits, restores) = (Commits::default(), Restores::of(files)?);
     for (nth, file) in files.all.iter().enumerate().rev() {
         let is_covered = nth > 0
             && files.all[nth - 1].first_state()?.is_none_or(|first| !after.is_before(&first));
@@ -172,6 +203,7 @@ fn commits(files: &Files, after: Moment, lists: bool) -> Result<Commits> {
             if records.is_empty()
                 || !after.is_before(&meta)
                 || commits.last.is_some_and(|last| last.seq >= meta.seq.0)
+                || !lists && restores.give_up(meta.seq)
             {
                 return;
             }
@@ -182,10 +214,32 @@ fn commits(files: &Files, after: Moment, lists: bool) -> Result<Commits> {
                 let classes: BTreeSet<String> =
                     records.iter().map(|record| class(record.record(bytes))).collect();
                 let classes = classes.into_iter().take(CLASSES_MAX).collect();
-                commits.listed.push_back(Commit { at, objects: records.len(), classes });
+                commits.listed.push_back(Commit {
+                    at,
+                    objects: records.len(),
+                    classes,
+                    is_given_up: restores.give_up(meta.seq),
+                });
                 commits.listed.drain(..commits.listed.len().saturating_sub(LISTED_MAX));
             }
         })?;
     }
     Ok(commits)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_that_is_taken_back_gives_up_what_came_after_it() {
+        let given_up = |restores: &[(u64, u64)]| {
+            let restores =
+                Restores(restores.iter().map(|(first, of)| (Seq(*first), Seq(*of))).collect());
+            Vec::from_iter((1..10).filter(|seq| restores.give_up(Seq(*seq))))
+        };
+        assert_eq!(given_up(&[(5, 2)]), [3, 4]);
+        assert_eq!(given_up(&[(8, 4), (5, 2)]), [5, 6, 7]);
+        assert_eq!(given_up(&[(8, 6), (5, 2)]), [3, 4, 7]);
+    }
 }

@@ -1,0 +1,231 @@
+//! The archive that a cluster writes itself.
+
+use std::fs;
+use std::process::Command;
+
+use cluster_tests::binary::packmaster;
+use cluster_tests::client::Busy;
+use cluster_tests::cluster::{Builder, Cluster};
+use serde_json::Value;
+
+use crate::archive_encrypted::{PUBLIC, SECRET};
+use crate::restore::{restore, seq};
+use crate::s3::S3;
+use crate::standby::{Standby, flip, put};
+use crate::stock_client::StockClient;
+
+fn set(cluster: &Cluster, name: &str, value: &str) {
+    cluster.ctl(&["config", "set", name, value]).done();
+}
+
+#[track_caller]
+fn wait_archive(cluster: &Cluster, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    cluster.wait_for(what, 60, |cluster| {
+        let status: Value = serde_json::from_str(&cluster.ctl(&["status"]).stdout).ok()?;
+        Some(status["backups"]["archive"].clone()).filter(&is_so)
+    })
+}
+
+/// Commits `n`, and waits until the archive has it. Returns its seq, and the archiver.
+#[track_caller]
+fn archived(cluster: &Cluster, n: u32) -> (u64, usize) {
+    let master = cluster.master();
+    put(cluster.nodes[master].durus, n);
+    let seq = cluster
+        .try_status_of(master)
+        .unwrap()
+        .nodes
+        .iter()
+        .map(|node| node.committed_seq)
+        .max()
+        .unwrap();
+    let archive = wait_archive(cluster, "the commit in the archive", |archive| {
+        archive["seq"].as_u64() >= Some(seq)
+    });
+    (seq, cluster.index(archive["node"].as_str().unwrap()))
+}
+
+fn every_state_is_archived(standby: &Standby, url: &str) {
+    let mut cluster = Builder::default().prepare();
+    let launch = |cluster: &mut Cluster, node| {
+        let mut command = Command::new(packmaster());
+        standby.s3.iter().for_each(|s3| s3.configure(&mut command));
+        cluster.launch_by(node, command);
+    };
+    (0..3).for_each(|node| launch(&mut cluster, node));
+    cluster.wait_healthy();
+    fs::write(standby.path("key"), SECRET).unwrap();
+    set(&cluster, "archive.every", "1s");
+    set(&cluster, "archive.recipient", PUBLIC);
+    set(&cluster, "archive.url", url);
+    let (first, archiver) = archived(&cluster, 0);
+    assert_ne!(archiver, cluster.master());
+
+    cluster.kill(archiver);
+    let mut seqs = vec![first, archived(&cluster, 1).0];
+    launch(&mut cluster, archiver);
+    for n in 2..4 {
+        put(cluster.nodes[cluster.master()].durus, n);
+        seqs.push(seq(&cluster).parse().unwrap());
+        cluster.ctl(&["pack", "--wait"]).done();
+    }
+    seqs.push(archived(&cluster, 4).0);
+    restore(&cluster, &["--at-seq", &seqs[4].to_string()]);
+    seqs.push(archived(&cluster, 5).0);
+    for (n, seq) in (0..).zip(&seqs) {
+        assert_eq!(standby.restored(url, &format!("--identity key --at-seq {seq}")), n);
+    }
+
+    let node = cluster.nodes[0].peer;
+    standby.run(&format!("packmaster ctl --nodes {node} restore --yes --from {url} --identity key --at-seq {first}")).done();
+    assert_eq!(StockClient::connect(cluster.nodes[0].durus).run("result = root['n']"), "0");
+    archived(&cluster, 6);
+    assert_eq!(standby.restored(url, "--identity key"), 6);
+    standby.run(&format!("packmaster archive verify {url} --identity key")).done();
+    let archive =
+        wait_archive(&cluster, "a verification", |archive| archive["verified"].is_string());
+    assert!(
+        archive["reaches_back_to"].is_string()
+            && ["gap", "fault", "error"].iter().all(|key| archive[key].is_null()),
+        "{archive}"
+    );
+    cluster.wait_level();
+    cluster.finish();
+}
+
+#[test]
+fn a_directory_gets_every_state_through_a_kill_packs_and_restores() {
+    let standby = Standby::new(None);
+    every_state_is_archived(&standby, standby.path("archive").to_str().unwrap());
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_s3_gets_every_state_through_a_kill_packs_and_restores() {
+    every_state_is_archived(&Standby::new(Some(S3::start())), "s3://bucket/site");
+}
+
+#[test]
+fn the_commits_that_a_restore_gives_up_are_all_in_the_archive() {
+    let (cluster, standby) = (Builder::default().start(), Standby::new(None));
+    set(&cluster, "archive.every", "1s");
+    set(&cluster, "archive.url", standby.path("archive").to_str().unwrap());
+    let (good, _) = archived(&cluster, 1);
+    let mut client = StockClient::connect(cluster.nodes[0].durus);
+    let busy = Busy::start([move || _ = client.run("c.abort(); root['n'] += 1; c.commit()")]);
+    for _ in 0..3 {
+        restore(&cluster, &["--at-seq", &good.to_string()]);
+        let seq = cluster.committed_seq();
+        wait_archive(&cluster, "the restore in the archive", |archive| archive["seq"].as_u64() >= Some(seq));
+    }
+    busy.finish();
+    let listed = standby.run("packmaster archive list archive").done();
+    assert!(!listed.contains("gap") && cluster.nodes.iter().all(|node| !node.log_text().contains("it lacks the states")), "{listed}");
+    cluster.wait_level();
+    cluster.finish();
+}
+
+#[test]
+fn a_store_that_fails_stops_no_pack_and_gets_everything_later() {
+    let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
+    let (archive, aside) = (standby.path("archive"), standby.path("aside"));
+    set(&cluster, "archive.every", "1s");
+    set(&cluster, "archive.url", archive.to_str().unwrap());
+    archived(&cluster, 0);
+    fs::rename(&archive, &aside).unwrap();
+    fs::write(&archive, "not a directory").unwrap();
+    let seqs = [1, 2, 3].map(|n| {
+        put(cluster.nodes[0].durus, n);
+        let seq = seq(&cluster);
+        cluster.ctl(&["pack", "--wait"]).done();
+        (n, seq)
+    });
+    wait_archive(&cluster, "the error", |archive| archive["error"].is_string());
+    assert_eq!(cluster.metric(0, "packmaster_archive_failing"), Some(1));
+    fs::remove_file(&archive).unwrap();
+    fs::rename(&aside, &archive).unwrap();
+    archived(&cluster, 4);
+    for (n, seq) in seqs {
+        assert_eq!(standby.restored("archive", &format!("--at-seq {seq}")), n);
+    }
+    cluster.finish();
+}
+
+#[test]
+fn a_node_that_lacks_an_older_file_leaves_the_archive_to_another() {
+    let (mut cluster, standby) = (Builder::default().start(), Standby::new(None));
+    set(&cluster, "archive.every", "1h");
+    put(cluster.nodes[0].durus, 0);
+    set(&cluster, "archive.url", standby.path("archive").to_str().unwrap());
+    let archive =
+        wait_archive(&cluster, "the first update", |archive| archive["seq"].as_u64() > Some(0));
+    let (archiver, master) = (cluster.index(archive["node"].as_str().unwrap()), cluster.master());
+    put(cluster.nodes[master].durus, 1);
+    let only_in_the_old_file = seq(&cluster);
+    put(cluster.nodes[master].durus, 2);
+    cluster.ctl(&["pack", "--wait"]).done();
+    cluster.wait_level();
+    let next = 3 - archiver - master;
+    cluster.terminate(next);
+    fs::remove_file(cluster.nodes[next].data.join("g00000001.durus")).unwrap();
+    cluster.launch(next);
+    cluster.wait_healthy();
+    cluster.kill(archiver);
+    set(&cluster, "archive.every", "1s");
+    archived(&cluster, 3);
+    assert_eq!(standby.restored("archive", &format!("--at-seq {only_in_the_old_file}")), 1);
+    cluster.launch(archiver);
+    cluster.wait_level();
+    cluster.finish();
+}
+
+#[test]
+fn damage_is_found_and_a_whole_history_is_written_again() {
+    let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
+    set(&cluster, "archive.every", "1s");
+    set(&cluster, "archive.url", standby.path("archive").to_str().unwrap());
+    archived(&cluster, 1);
+    wait_archive(&cluster, "a verification", |archive| archive["verified"].is_string());
+    let first = standby.objects("archive").remove(0);
+    flip(&first, fs::metadata(&first).unwrap().len() - 30);
+    set(&cluster, "scrub.every", "2s");
+    cluster.wait_logged(0, "archive", 2);
+    standby.wait_for("a whole archive", || {
+        standby.run("packmaster archive verify archive").code == Some(0)
+    });
+    assert_eq!(standby.restored("archive", ""), 1);
+    cluster.finish();
+}
+
+#[test]
+fn another_cluster_does_not_write_to_it() {
+    let standby = Standby::new(None);
+    let [owner, other] = [(); 2].map(|()| Builder::default().nodes(1).start());
+    set(&owner, "archive.url", standby.path("archive").to_str().unwrap());
+    archived(&owner, 1);
+    owner.finish();
+    let before = standby.objects("archive");
+    put(other.nodes[0].durus, 2);
+    set(&other, "archive.keep", "1s");
+    set(&other, "archive.url", standby.path("archive").to_str().unwrap());
+    wait_archive(&other, "the refusal", |archive| archive["error"].is_string());
+    assert_eq!(standby.objects("archive"), before);
+    other.finish();
+}
+
+#[test]
+fn the_status_knows_the_last_backup_also_after_a_restart() {
+    let (mut cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
+    let status = cluster.ctl(&["status"]).done().json();
+    assert!(
+        status["backups"]["last_backup"].is_null() && status["verdict"] == "healthy",
+        "{status}"
+    );
+    cluster.ctl(&["backup", standby.path("copy.durus").to_str().unwrap()]).done();
+    let noted = cluster.nodes[0].data.join("last-backup");
+    standby.wait_for("the note", || noted.exists());
+    cluster.terminate(0);
+    cluster.launch(0);
+    cluster.wait_for("the age", 60, |cluster| cluster.metric(0, "packmaster_backup_age_seconds"));
+    cluster.finish();
+}

@@ -1,0 +1,42 @@
+//! Reads keys for S3 from a credentials file, in the format of Amazon's own tools. No error quotes the file.
+
+use std::collections::BTreeMap;
+
+const NEEDED: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+const OPTIONAL: &str = "AWS_SESSION_TOKEN";
+
+/// The keys of a profile, under the names of their variables.
+pub(super) fn read(path: &str, profile: &str) -> Result<BTreeMap<String, String>, String> {
+    parse(&std::fs::read_to_string(path).map_err(|error| error.to_string())?, profile)
+}
+
+fn parse(text: &str, profile: &str) -> Result<BTreeMap<String, String>, String> {
+    let (mut keys, mut section) = (BTreeMap::new(), "default");
+    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+        if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            section = name.trim();
+        } else if let Some((name, value)) = line.split_once('=').filter(|_| section == profile) {
+            let value =
+                value.split_whitespace().next().unwrap_or_default().trim_matches(['"', '\'']);
+            keys.insert(name.trim().to_ascii_uppercase(), value.to_owned());
+        }
+    }
+    keys.retain(|name, value| (NEEDED.contains(&&**name) || name == OPTIONAL) && !value.is_empty());
+    match NEEDED.iter().find(|name| !keys.contains_key(**name)) {
+        Some(name) => Err(format!("[{profile}] has no {}", name.to_ascii_lowercase())),
+        None => Ok(keys),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_keys_of_one_profile_are_read() {
+        let text = "\u{feff}[default]\r\n# aws_access_key_id = old\r\naws_access_key_id = a ; ours\r\nAWS_SECRET_ACCESS_KEY=\"b=/+\"\r\n\
+                    [other]\r\naws_access_key_id = secret\r\n";
+        assert_eq!(Vec::from_iter(parse(text, "default").unwrap().into_values()), ["a", "b=/+"]);
+        assert_eq!(parse(text, "other").unwrap_err(), "[other] has no aws_secret_access_key");
+    }
+}
