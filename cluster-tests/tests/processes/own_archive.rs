@@ -110,17 +110,24 @@ fn the_commits_that_a_restore_gives_up_are_all_in_the_archive() {
     let (cluster, standby) = (Builder::default().start(), Standby::new(None));
     set(&cluster, "archive.every", "1s");
     set(&cluster, "archive.url", standby.path("archive").to_str().unwrap());
+    set(&cluster, "keep.generations", "5");
     let (good, _) = archived(&cluster, 1);
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     let busy = Busy::start([move || _ = client.run("c.abort(); root['n'] += 1; c.commit()")]);
     for _ in 0..3 {
         restore(&cluster, &["--at-seq", &good.to_string()]);
         let seq = cluster.committed_seq();
-        wait_archive(&cluster, "the restore in the archive", |archive| archive["seq"].as_u64() >= Some(seq));
+        wait_archive(&cluster, "the restore in the archive", |archive| {
+            archive["seq"].as_u64() >= Some(seq)
+        });
     }
     busy.finish();
     let listed = standby.run("packmaster archive list archive").done();
-    assert!(!listed.contains("gap") && cluster.nodes.iter().all(|node| !node.log_text().contains("it lacks the states")), "{listed}");
+    assert!(
+        !listed.contains("gap")
+            && cluster.nodes.iter().all(|node| !node.log_text().contains("it lacks the states")),
+        "{listed}"
+    );
     cluster.wait_level();
     cluster.finish();
 }

@@ -137,7 +137,7 @@ fn a_state_before_a_pack_disconnects_clients_only_if_an_oid_was_given_again() {
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     client.commit("root['c'] = Dict(n=1, all=[Dict(n=7) for _ in range(5000)])");
     restore(&cluster, &["--at-seq", &good]);
-    assert!(client.state().ends_with("Error"));
+    assert!(["ShortRead", "ConnectionResetError", "BrokenPipeError"].contains(&&*client.state()));
     assert_eq!(state_on(&cluster, 0), "{'a': 1, 'b': 1}");
     cluster.finish();
 }

@@ -422,8 +422,11 @@ impl Ledger {
         let sound = view.fate == Fate::Sound && !view.spoilt;
         let current = view.current.filter(|_| fetch.offset == 0 && sound);
         let Some(file) = current.and_then(|number| view.files.get(&number)) else { return };
+        // A restore also needs the earlier state.
+        let restores = base.and_then(|base| self.txs[&base].restores());
+        let lacks_state = restores.is_some_and(|seq| seq <= file.cut);
         assert!(
-            file.generation + 1 != generation || file.at(cut) != Some(previous),
+            file.generation + 1 != generation || file.at(cut) != Some(previous) || lacks_state,
             "violated NoNeedlessCopy: node {} fetches the base of generation {generation}, but its own file has the cut",
             from + 1
         );

@@ -8,6 +8,21 @@ use prost::Message as _;
 use super::World;
 
 impl World {
+    fn note_forgetting(&mut self, command: Option<&Command>) {
+        let proxies = &mut self.proxies;
+        match command {
+            Some(Command::ProxyEnrolled(it)) => _ = proxies.enrolled.insert(it.proxy),
+            Some(Command::PackSeal(_)) => proxies.are_doomed = false,
+            Some(Command::RestoreSeal(it)) => proxies.are_doomed = it.reuses_oids,
+            Some(Command::Fence(it))
+                if proxies.are_doomed && it.reason() == Reason::GenerationSwitch =>
+            {
+                proxies.forgotten.append(&mut proxies.enrolled)
+            }
+            _ => {}
+        }
+    }
+
     /// Counts each command once, when the first node stores it.
     pub(super) fn note_commands(&mut self, node: usize, record: &RaftRecord) {
         for entry in &record.entries {
@@ -15,6 +30,7 @@ impl World {
                 continue;
             }
             let Ok(command) = control::Command::decode(&entry.data[..]) else { continue };
+            self.note_forgetting(command.kind.as_ref());
             let what = match command.kind {
                 Some(Command::Fence(fence)) => {
                     self.trace.line(format_args!("FENCE {:?}: {}", fence.reason(), fence.why));

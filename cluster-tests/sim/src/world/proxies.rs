@@ -33,6 +33,9 @@ pub(super) struct Proxies {
     made: u64,
     /// The ids for which a ProxyForgotten was proposed.
     pub(super) forgotten: BTreeSet<u64>,
+    pub enrolled: BTreeSet<u64>,
+    /// The pack in progress is a restore that forgets all proxies.
+    pub are_doomed: bool,
 }
 
 struct Running {

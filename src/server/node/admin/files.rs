@@ -66,24 +66,34 @@ impl Files {
         let (names, mut all) = (disk.list()?, Vec::new());
         let current = reply.files.first().cloned().unwrap_or_default();
         // The core looks for older files only now and then.
-        let bases = provenance.bases.iter().rev().skip_while(|base| base.generation.0 != u64::from(current.id));
+        let bases = provenance
+            .bases
+            .iter()
+            .rev()
+            .skip_while(|base| base.generation.0 != u64::from(current.id));
         for (nth, base) in bases.enumerate() {
             let (generation, base_hash) = (base.generation, base.base_hash);
-            let is_oldest = generation == provenance.bases[0].generation;
-            // An imported file has the name of the first generation, and its seal need not follow its base.
             let open = |name: &String| {
-                let is_imported = is_oldest && name == FIRST;
-                let file = (is_imported || generation_of(name) == Some(generation))
-                    .then(|| disk.open(name).ok())??;
-                (is_imported || seal_of(&file).ok()??.2 == base_hash).then_some(file)
+                let is_it = if nth == 0 {
+                    *name == current.name
+                } else {
+                    generation_of(name) == Some(generation)
+                };
+                let file = is_it.then(|| disk.open(name).ok())??;
+                (nth == 0 || seal_of(&file).ok()??.2 == base_hash).then_some(file)
+            };
+            // An imported file has the name of the first generation, and its seal need not follow its base.
+            let imported = || {
+                (nth > 0 && generation == provenance.bases[0].generation)
+                    .then(|| disk.open(FIRST).ok())?
             };
             let known =
                 known.filter(|known| known.base_hash == base_hash).map(|known| known.file.clone());
-            match known.or_else(|| names.iter().find_map(open)) {
+            match known.or_else(|| names.iter().find_map(open)).or_else(imported) {
                 Some(file) => {
-let len = if nth == 0 { current.len } else { file.len()? };
-all.push(DataFile { generation, base_hash, file, len });
-}
+                    let len = if nth == 0 { current.len } else { file.len()? };
+                    all.push(DataFile { generation, base_hash, file, len });
+                }
                 None if nth == 0 => break,
                 None => {}
             }
