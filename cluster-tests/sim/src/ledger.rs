@@ -110,6 +110,8 @@ struct DiskView {
     hurt: bool,
     /// A base that was built on this node was wrong.
     spoilt: bool,
+    /// A read of it has failed or gone astray.
+    has_misread: bool,
     /// It has received a forged message in another node's name.
     deceived: bool,
     /// The cluster has continued without this disk, and knows another one under its id.
@@ -216,6 +218,7 @@ impl Ledger {
         let mut platter = medium.lock();
         self.disks[node].hurt = platter.hurt().is_some();
         self.disks[node].spoilt = platter.has_spoilt();
+        self.disks[node].has_misread = platter.has_misread();
         let (changed, names_changed) = platter.take_changes();
         if changed.is_empty() && !names_changed {
             return;

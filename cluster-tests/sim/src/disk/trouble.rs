@@ -44,6 +44,8 @@ pub(super) struct Troubles {
     /// Each error affects an operation after this number of others of its kind.
     armed: Vec<(Error, u32)>,
     room: Room,
+    /// Whether a read has ever failed or gone astray.
+    has_misread: bool,
     /// Whether space has ever been short.
     was_short: bool,
     /// Number of bases that will be built wrong, and whether one already was.
@@ -64,6 +66,7 @@ impl Troubles {
             armed: Vec::new(),
             room: Room::Enough,
             was_short: false,
+            has_misread: false,
             spoils: 0,
             has_spoilt: false,
             wrong_place: false,
@@ -126,6 +129,10 @@ impl Platter {
         self.troubles.was_short |= room != Room::Enough;
     }
 
+    pub fn has_misread(&self) -> bool {
+        self.troubles.has_misread
+    }
+
     pub fn was_short(&self) -> bool {
         self.troubles.was_short
     }
@@ -178,6 +185,7 @@ impl Platter {
             return false;
         }
         self.troubles.armed.remove(at);
+        self.troubles.has_misread |= matches!(error, Error::Read | Error::AstrayRead);
         self.troubles.hurt = Some(match error {
             Error::Read => "a failed read",
             Error::AstrayRead | Error::AstrayForPeer => "a read gone astray",

@@ -422,9 +422,9 @@ impl Ledger {
         let sound = view.fate == Fate::Sound && !view.spoilt;
         let current = view.current.filter(|_| fetch.offset == 0 && sound);
         let Some(file) = current.and_then(|number| view.files.get(&number)) else { return };
-        // A restore also needs the earlier state.
+        // A restore also needs the earlier state, and is not built again after a failed read.
         let restores = base.and_then(|base| self.txs[&base].restores());
-        let lacks_state = restores.is_some_and(|seq| seq <= file.cut);
+        let lacks_state = restores.is_some_and(|seq| seq <= file.cut || view.has_misread);
         assert!(
             file.generation + 1 != generation || file.at(cut) != Some(previous) || lacks_state,
             "violated NoNeedlessCopy: node {} fetches the base of generation {generation}, but its own file has the cut",

@@ -74,19 +74,14 @@ impl Files {
         for (nth, base) in bases.enumerate() {
             let (generation, base_hash) = (base.generation, base.base_hash);
             let open = |name: &String| {
-                let is_it = if nth == 0 {
-                    *name == current.name
-                } else {
-                    generation_of(name) == Some(generation)
-                };
-                let file = is_it.then(|| disk.open(name).ok())??;
-                (nth == 0 || seal_of(&file).ok()??.2 == base_hash).then_some(file)
+                let file =
+                    (generation_of(name) == Some(generation)).then(|| disk.open(name).ok())??;
+                let is_named = name.contains(&format!("-{}.", &base_hash.to_string()[..8]));
+                (is_named || seal_of(&file).ok()??.2 == base_hash).then_some(file)
             };
             // An imported file has the name of the first generation, and its seal need not follow its base.
-            let imported = || {
-                (nth > 0 && generation == provenance.bases[0].generation)
-                    .then(|| disk.open(FIRST).ok())?
-            };
+            let imported =
+                || (generation == provenance.bases[0].generation).then(|| disk.open(FIRST).ok())?;
             let known =
                 known.filter(|known| known.base_hash == base_hash).map(|known| known.file.clone());
             match known.or_else(|| names.iter().find_map(open)).or_else(imported) {

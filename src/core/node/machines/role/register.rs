@@ -208,11 +208,13 @@ impl Role {
         let pools: Vec<_> = register.pools.into_iter().map(wire::pool).collect();
         let shelf = cx.file.shelf();
         let mut revoked = master.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
-        if matches!(holder, Holder::Proxy(_)) || cx.control.last_restore().is_some() {
+        let knows_restore =
+            cx.control.last_restore().is_some() && !mutants::broken(Mutant::RevivedOidOverwritten);
+        if matches!(holder, Holder::Proxy(_)) || knows_restore {
             revoked = with_stored(revoked, &pools, |oid| shelf.contains(oid));
         }
         let mut revived = BTreeMap::new();
-        for (session, oids) in &pools {
+        for (session, oids) in pools.iter().filter(|_| knows_restore) {
             let oids = Vec::from_iter(oids.iter().copied().filter(|oid| is_revived(*oid, cx)));
             revived.extend((!oids.is_empty()).then_some((*session, oids)));
         }
@@ -288,9 +290,7 @@ fn is_revived(oid: Oid, cx: &Context) -> bool {
     let is_in_base = || {
         oid < shelf.map_end() && shelf.base_unused().is_some_and(|unused| !unused.contains(oid.0))
     };
-    cx.control.last_restore().is_some()
-        && is_in_base()
-        && !mutants::broken(Mutant::RevivedOidOverwritten)
+    cx.control.last_restore().is_some() && is_in_base()
 }
 
 /// Adds the oids that have objects. Only their holder knows whether its session has stored them, or whether a lost history
