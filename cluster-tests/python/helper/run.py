@@ -1,4 +1,4 @@
-"""Builds the wheel of deploy/python, installs it in a temporary directory, and runs tests.py and test_plugin.py against it."""
+"""Builds the wheel of deploy/python, installs it in a temporary directory, and runs the tests beside this file against it."""
 
 import argparse
 import json
@@ -46,7 +46,8 @@ def main(scratch):
         if python:
             pip(python, "install", "--target", scratch / name, wheel, *([] if options.all_pythons else ["--no-deps"]))
             cluster = {"PACKMASTER_BIN": options.binary, "FIRST_PORT": options.first_port}
-            run(python, "-B", HERE / "tests.py", PYTHONPATH=scratch / name, **cluster)
+            for tests in ["tests.py", "read_ahead_tests.py"]:
+                run(python, "-B", HERE / tests, PYTHONPATH=scratch / name, **cluster)
             pip(python, "install", "--target", scratch / f"pytest-{name}", "pytest")
             paths = f"{scratch / name}:{scratch}/pytest-{name}"
             run(python, "-B", "-m", "pytest", "-q", "-p", "no:cacheprovider", HERE / "test_plugin.py", PYTHONPATH=paths, **cluster)

@@ -7,7 +7,13 @@ missed, so the storage reports every cached object as changed.
 An object that the application still holds may be gone by then, and its oid may belong to another one: after a pack, or if the
 cluster was put back from snapshots. Where that shows, the object is retired: it conflicts for ever, and is never stored.
 
-Nothing here repeats a commit or starts a thread.
+A load may fetch other records too (`read_ahead`). The node counts them as loaded, so it reports their changes, and they are
+as valid as the objects in the cache of the `Connection`. They are dropped when a sync or a commit reports them, when this
+client stores them, and with the socket.
+
+The master refuses a commit if any loaded object changes while the data is on its way. If that object may have been only
+fetched ahead, the `Connection` is told of the change, and the data is sent again unless it sees a conflict. Nothing here
+repeats a commit that may have been stored, or starts a thread.
 """
 
 from __future__ import annotations
@@ -29,12 +35,15 @@ from durus.storage import Storage
 from durus.utils import int4_to_str, int8_to_str, loads, str_to_int4
 
 from .addresses import Address, Addresses, Endpoint, endpoints
+from .read_ahead import Credit, ReadAhead
 
 _VERSION = int4_to_str(1)
 _OIDS_PER_REQUEST = 32
 _OID_MAX = 2**64 - 1
 _CHUNK_BYTES_MAX = 1 << 16
 _RETRY_PAUSE_S = 0.1
+# How often the data of one commit is sent at most. After a refusal the node reserves the next try, so two nearly always do.
+_SENDS_MAX = 4
 
 _log = logging.getLogger("packmaster")
 
@@ -68,6 +77,7 @@ class ClientStorage(Storage):
     tls: an `ssl.SSLContext` for the TCP addresses.
     timeout: seconds of silence after which a node counts as lost.
     retry_for: seconds after which no further round of attempts to connect begins.
+    read_ahead: bytes of memory for records that are fetched before they are needed. 0 fetches none.
     """
 
     def __init__(
@@ -80,11 +90,15 @@ class ClientStorage(Storage):
         address: Address | None = None,
         host: str | None = None,
         port: int | None = None,
+        read_ahead: int = 4 << 20,
     ) -> None:
+        if read_ahead < 0:
+            raise ValueError(f"read_ahead is {read_ahead}: give a number of bytes, or 0 to turn it off")
         if isinstance(tls, int):  # The class of Durus takes the port in this place.
             tls, port = None, tls
         self._addresses = endpoints(addresses, address, host, port)
         self._tls, self._timeout, self._retry_for = tls, timeout, retry_for
+        self._read_ahead_bytes, self._credit = read_ahead, Credit()
         self._closed = False
         self._loss = None  # Why the last link ended.
         self._unknown = False  # Whether this transaction has a commit with an unknown outcome.
@@ -102,24 +116,19 @@ class ClientStorage(Storage):
         return self._addresses[0] if self._link else None
 
     def load(self, oid: bytes) -> bytes:
-        with self._exchange() as link:
-            link.send(b"L" + oid)
-            answer = link.read_record()
-        retired = self._check_held(oid, *answer)
-        if retired is not None and retired is _caller(Connection.load_state, "obj"):
-            raise DurusKeyError(oid)
-        return _record(oid, *answer)
+        status, record = b"O", self._link.ahead.take(oid) if self._link else None
+        if record is None:
+            status, record = self._fetch(oid)
+        if self._held:
+            retired = self._check_held(oid, status, record)
+            if retired is not None and retired is _caller(Connection.load_state, "obj"):
+                raise DurusKeyError(oid)
+        return record or _record(oid, status, record)
 
     def bulk_load(self, oids: Iterable[bytes]) -> Iterator[bytes]:
-        oids, answers = list(oids), []
+        oids = list(oids)
         with self._exchange() as link:
-            link.send(b"B" + int4_to_str(len(oids)) + b"".join(oids))
-            for _ in oids:
-                status, record = link.read_record()
-                answers.append((status, record))
-                # A node sends nothing after the first failure to a client that greets and does not pipeline.
-                if record is None:
-                    break
+            answers = [(status, link.read_record(status)) for _, status in link.ask_bulk(oids)]
         for oid, answer in zip(oids, answers):
             # The caller may have reconnected meanwhile, and the new node would never invalidate these records.
             if link is not self._link:
@@ -130,8 +139,7 @@ class ClientStorage(Storage):
     def sync(self) -> list[bytes]:
         try:
             with self._exchange() as link:
-                link.send(b"S")
-                return link.read_oids()
+                return link.ask_changes(b"S")
         except (ConnectionLost, CommitOutcomeUnknown):
             # `_sync` ends a transaction. `Connection` also syncs within one, after a load of a changed object.
             connection = _caller(Connection._sync)
@@ -171,9 +179,8 @@ class ClientStorage(Storage):
     def end(self, handle_invalidations: Callable[[list[bytes]], None] | None = None) -> None:
         records, new_oids = self._records, self._new_oids
         self._records, self._new_oids = None, []
-        data = b"".join(part for oid, record in records.items() for part in (int4_to_str(8 + len(record)), oid, record))
         try:
-            self._commit(data, new_oids, handle_invalidations)
+            self._commit(records, new_oids, handle_invalidations)
         except ConflictError:
             raise
         except BaseException:
@@ -188,8 +195,21 @@ class ClientStorage(Storage):
     def close(self) -> None:
         link, self._link, self._closed = self._link, None, True
         if link:
-            with contextlib.closing(link.socket), contextlib.suppress(OSError):
+            with contextlib.closing(link), contextlib.suppress(OSError):
                 link.send(b".")
+
+    def _fetch(self, oid: bytes) -> tuple[bytes, bytes | None]:
+        """Returns the status and the record from the node. The same request may fetch other records ahead."""
+        with self._exchange() as link:
+            siblings = link.ahead.on_miss(oid)
+            if not siblings:
+                link.send(b"L" + oid)
+                return link.read_missed(link.read_status(b"OIK"))
+            try:
+                return link.load_with(oid, siblings)
+            except (OSError, ProtocolError):
+                self._credit.on_link_lost()
+                raise
 
     def _check_held(self, oid: bytes, status: bytes, record: "bytes | None") -> "PersistentObject | None":
         """Retires and returns the object of an earlier link, if its oid has no object now, or one of another class."""
@@ -203,25 +223,38 @@ class ClientStorage(Storage):
         held._p_oid = int8_to_str(_OID_MAX)
         return held
 
-    def _commit(self, data, new_oids, handle_invalidations):
-        conflict = None
-        with self._exchange() as link:
-            link.send(b"C")
-            changed = link.read_oids()
-            try:
-                if changed and handle_invalidations:
-                    handle_invalidations(changed)
-            except ConflictError as error:
-                conflict, data = error, b""
-                link.unused_oids.extend(reversed(new_oids))
-            # Empty data ends the commit without an answer.
-            self._unknown = bool(data)
-            link.send(int4_to_str(len(data)) + data)
-            if data and link.read_status(b"OI") == b"I":
-                conflict = WriteConflictError()
-            self._unknown = False
-        if conflict:
-            raise conflict
+    def _commit(self, records, new_oids, handle_invalidations):
+        data = b"".join(part for oid, record in records.items() for part in (int4_to_str(8 + len(record)), oid, record))
+        for refusals in range(_SENDS_MAX):
+            with self._exchange() as link:
+                # A client is not told of its own changes.
+                link.ahead.discard(records)
+                conflict = _conflict(link.ask_changes(b"C"), handle_invalidations)
+                is_refused = self._send_data(link, b"" if conflict else data)
+            if conflict:
+                # The node itself gives out the oids of a refused commit again.
+                if not refusals:
+                    link.unused_oids.extend(reversed(new_oids))
+                raise conflict
+            if not is_refused:
+                return
+            if not (link.ahead.has_fetched and handle_invalidations):
+                break
+            # Unlike C, a sync waits until the node has the change that caused the refusal.
+            with self._exchange() as link:
+                changed = link.ask_changes(b"S")
+                conflict = _conflict(changed, handle_invalidations)
+            if conflict or not changed:
+                break
+        raise conflict or WriteConflictError()
+
+    def _send_data(self, link: _Link, data: bytes) -> bool:
+        """Ends the command C, and returns whether the commit was refused. Empty data gets no answer."""
+        self._unknown = bool(data)
+        link.send(int4_to_str(len(data)) + data)
+        is_refused = bool(data) and link.read_status(b"OI") == b"I"
+        self._unknown = False
+        return is_refused
 
     @contextlib.contextmanager
     def _exchange(self):
@@ -233,7 +266,7 @@ class ClientStorage(Storage):
             yield link
         except BaseException as error:
             self._link, self._loss = None, f"lost the node at {self.address}: {error!r}"
-            link.socket.close()
+            link.close()
             self._next_address()
             _log.warning("%s", self._loss)
             if isinstance(error, Exception if self._unknown else (OSError, ProtocolError)):
@@ -249,11 +282,12 @@ class ClientStorage(Storage):
 
     def _connect(self):
         deadline = time.monotonic() + self._retry_for
+        ahead = ReadAhead(self._read_ahead_bytes, self._credit)
         while True:
             failures = []
             for _ in range(len(self._addresses)):
                 try:
-                    return _Link(self._addresses[0], self._tls, self._timeout)
+                    return _Link(self._addresses[0], self._tls, self._timeout, ahead)
                 except (OSError, ProtocolError) as error:
                     failures.append(f"{self._addresses[0]}: {error!r}")
                     self._next_address()
@@ -266,10 +300,14 @@ class ClientStorage(Storage):
 
 
 class _Link:
-    """A socket to one node. The unused oids belong to it: when it ends, the cluster gives them to other clients."""
+    """A socket to one node, and what is valid only as long as it lasts.
 
-    def __init__(self, address, tls, timeout):
-        self.unused_oids = []
+    When it ends, the cluster gives its unused oids to other clients, and nobody reports changes of its fetched records.
+    """
+
+    def __init__(self, address, tls, timeout, ahead):
+        self.unused_oids, self.ahead = [], ahead
+        self._reader = None
         is_unix = isinstance(address, str)
         self.socket = socket.socket(socket.AF_UNIX) if is_unix else socket.create_connection(address, timeout)
         try:
@@ -280,15 +318,21 @@ class _Link:
                 self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 if tls is not None:
                     self.socket = tls.wrap_socket(self.socket, server_hostname=address[0])
+            self._reader = self.socket.makefile("rb", _CHUNK_BYTES_MAX)
             self.send(b"V" + _VERSION)
             if self.read(4) != _VERSION:
                 raise ProtocolError("the server does not speak version 1 of the Durus protocol")
             # A node answers a sync only when it has every acknowledged commit. One without a master does not answer.
-            self.send(b"S")
-            self.read_oids()
+            self.ask_changes(b"S")
         except BaseException:
-            self.socket.close()
+            self.close()
             raise
+
+    def close(self) -> None:
+        # The socket stays open as long as its reader does.
+        if self._reader:
+            self._reader.close()
+        self.socket.close()
 
     def send(self, data):
         # With `sendall`, the timeout would limit the whole transfer instead of the silence.
@@ -297,14 +341,10 @@ class _Link:
             rest = rest[self.socket.send(rest[:_CHUNK_BYTES_MAX]) :]
 
     def read(self, count):
-        chunks = []
-        while count:
-            chunk = self.socket.recv(min(count, _CHUNK_BYTES_MAX))
-            if not chunk:
-                raise ConnectionError("the node has closed the connection")
-            chunks.append(chunk)
-            count -= len(chunk)
-        return b"".join(chunks)
+        data = self._reader.read(count)
+        if len(data) < count:
+            raise ConnectionError("the node has closed the connection")
+        return data
 
     def read_status(self, allowed):
         status = self.read(1)
@@ -312,12 +352,64 @@ class _Link:
             raise ProtocolError(f"unexpected status {status!r}")
         return status
 
-    def read_oids(self):
-        return split_oids(self.read(8 * str_to_int4(self.read(4))))
+    def read_record(self, status: bytes) -> bytes | None:
+        return self.read(int.from_bytes(self.read(4), "big")) if status == b"O" else None
 
-    def read_record(self):
-        status = self.read_status(b"OIK")
-        return status, self.read(str_to_int4(self.read(4))) if status == b"O" else None
+    def read_missed(self, status: bytes) -> tuple[bytes, bytes | None]:
+        """Reads the rest of the answer for an oid that was not among the fetched records."""
+        record = self.read_record(status)
+        if record is not None:
+            self.ahead.on_loaded(record)
+        return status, record
+
+    def ask_changes(self, command: bytes) -> list[bytes]:
+        """Sends S or C, and returns the oids that have changed."""
+        self.send(command)
+        changed = split_oids(self.read(8 * str_to_int4(self.read(4))))
+        self.ahead.discard(changed)
+        return changed
+
+    def ask_bulk(self, oids: list[bytes]) -> Iterator[tuple[bytes, bytes]]:
+        """Sends B, and yields each oid that is answered with its status. The caller reads the record that follows an O.
+
+        A stock server answers every oid. A node may stop after the first failure, as stock clients expect. So a V follows
+        the request, and its answer marks the end: it begins with a zero byte, which is no status.
+        """
+        self.send(b"".join([b"B", int4_to_str(len(oids)), *oids, b"V", _VERSION]))
+        end, allowed = _VERSION, b"OIK"
+        for oid in oids:
+            status = self.read_status(allowed)
+            if status == b"\0":
+                end = _VERSION[1:]
+                break
+            allowed = b"OIK" if status == b"O" else b"OIK\0"
+            yield oid, status
+        if self.read(len(end)) != end:
+            raise ProtocolError("unexpected data after the answers to a bulk load")
+
+    def load_with(self, oid: bytes, siblings: list[bytes]) -> tuple[bytes, bytes | None]:
+        """Returns the status and the record of `oid`. Keeps the records of the siblings, and ignores their failures."""
+        answers, ahead = self.ask_bulk([oid, *siblings]), self.ahead
+        answer = self.read_missed(next(answers)[1])
+        for sibling, status in answers:
+            if status == b"O":
+                length = int.from_bytes(self.read(4), "big")
+                if ahead.admit(length):
+                    ahead.put(sibling, self.read(length))
+                else:
+                    for offset in range(0, length, _CHUNK_BYTES_MAX):
+                        self.read(min(length - offset, _CHUNK_BYTES_MAX))
+        return answer
+
+
+def _conflict(changed: list[bytes], handle_invalidations: Callable[[list[bytes]], None] | None) -> ConflictError | None:
+    """Tells the `Connection` of the changes, and returns its error if the transaction has used one of these objects."""
+    try:
+        if changed and handle_invalidations:
+            handle_invalidations(changed)
+    except ConflictError as error:
+        return error
+    return None
 
 
 def _record(oid, status, record):
