@@ -87,14 +87,14 @@ mod tests {
             ("not/mounted/site.durus", "mkdir -p not/mounted"),
             ("backups/", "names a directory"),
             ("backups/.", "names a directory"),
-            ("tools", "names a directory"),
+            ("disk", "names a directory"),
             ("-", "standard output"),
             ("Cargo.toml", "already exists"),
         ] {
             let error = check_new_file(Path::new(path)).unwrap_err().to_string();
             assert!(error.contains(why), "{path}: {error}");
         }
-        for path in ["site.durus", "./nas:site", "2026-12-19T14:00:00.durus", "tools/a:b"] {
+        for path in ["site.durus", "./nas:site", "2026-12-19T14:00:00.durus", "disk/a:b"] {
             check_new_file(Path::new(path)).unwrap();
         }
     }

@@ -374,7 +374,7 @@ fn run_core(
     let (_readiness, readiness_ends) = tokio::sync::oneshot::channel();
     let inlet = Inlet::new()?;
     let salvage = Desk::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
-    let desk = salvage.clone();
+    let (desk, disk) = (salvage.clone(), prepared.disk.clone());
     let enrolment = Enrolment::of(&config, &guard, log)?;
     let ((_duties, duties_end), to_core) =
         (tokio::sync::oneshot::channel::<()>(), inlet.to_core.clone());
@@ -391,8 +391,8 @@ fn run_core(
         pages: Box::new(move |gateway| {
             gateway.set_monitor(monitor.clone());
             gateway.set_salvage(desk);
-            gateway.set_restore(RestoreDesk::new(&directory));
-            archiver::start(gateway.clone(), &directory, archive_log);
+            gateway.set_restore(RestoreDesk::new(&directory, disk.clone()));
+            archiver::start(gateway.clone(), &directory, disk, archive_log);
             if let Some(enrolment) = enrolment {
                 gateway.set_enrolment(enrolment.clone());
                 let duties = Box::pin(do_duties(enrolment, gateway.clone(), to_core));

@@ -17,6 +17,7 @@ use packmaster_core::admin::shell::printable;
 use packmaster_core::control::{ARCHIVE_URL, Settings};
 use packmaster_core::delays::ARCHIVE_FAILED_MS;
 use packmaster_core::replica::{Held, ReplicaError};
+use packmaster_core::storage::Disk;
 use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn};
@@ -60,9 +61,14 @@ struct Term {
 }
 
 /// The threads end when the core no longer answers.
-pub(in crate::node) fn start(gateway: AdminGateway, directory: &Path, log: Logger) {
+pub(in crate::node) fn start(
+    gateway: AdminGateway,
+    directory: &Path,
+    disk: Arc<dyn Disk>,
+    log: Logger,
+) {
     let (asker, directory, failed) =
-        (Asker { gateway, runtime: Handle::current() }, directory.to_owned(), log.clone());
+        (Asker { gateway, runtime: Handle::current(), disk }, directory.to_owned(), log.clone());
     if let Err(error) = spawn("archive orders", move || take_turns(&asker, &directory, &log)) {
         warn!(failed, "this node can't write to an archive"; "why" => %error);
     }
@@ -211,7 +217,7 @@ impl Uploads {
     fn update(&mut self, term: &Arc<Term>) -> Result<bool> {
         let asked = Current::now();
         // If the cluster has no master, the status says so.
-        let Ok(files) = Files::list(&term.asker, &term.directory, self.current.as_ref()) else {
+        let Ok(files) = Files::list(&term.asker, self.current.as_ref()) else {
             return Ok(false);
         };
         let newest = &files.all[0];

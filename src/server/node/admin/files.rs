@@ -1,6 +1,5 @@
 //! This node's data files, for threads that read them beside the core. They get committed transactions only.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use packmaster_core::replica::{Provenance, ReplicaError, first_state, seal_of};
@@ -13,13 +12,14 @@ use packmaster_proto::admin::{AdminReply, AdminRequest, ListFiles, Outcome};
 use tokio::runtime::Handle;
 
 use super::admin_gateway::AdminGateway;
-use crate::disk::posix::PosixDisk;
 
-/// Asks the core from a thread of its own.
+/// Asks the core, and reads its files, from a thread of its own.
 #[derive(Clone)]
 pub(super) struct Asker {
     pub gateway: AdminGateway,
     pub runtime: Handle,
+    /// The node's own, which checks each read.
+    pub disk: Arc<dyn Disk>,
 }
 
 impl Asker {
@@ -55,14 +55,10 @@ pub(super) struct Files {
 
 impl Files {
     /// `known`: a file of an earlier list, which need not be opened again.
-    pub fn list(
-        asker: &Asker,
-        directory: &Path,
-        known: Option<&DataFile>,
-    ) -> Result<Files, ReplicaError> {
+    pub fn list(asker: &Asker, known: Option<&DataFile>) -> Result<Files, ReplicaError> {
         let reply = asker.ask(Verb::ListFiles(ListFiles::default()))?;
         let provenance = Provenance::from(reply.provenance.unwrap_or_default());
-        let disk = PosixDisk::read_only(directory);
+        let disk = &asker.disk;
         let (names, mut all) = (disk.list()?, Vec::new());
         let current = reply.files.first().cloned().unwrap_or_default();
         // The core looks for older files only now and then.
@@ -94,10 +90,9 @@ impl Files {
             }
         }
         if all.is_empty() {
-            return Err(ReplicaError::Refused(format!(
-                "the current file is not in {}",
-                directory.display()
-            )));
+            return Err(ReplicaError::Refused(
+                "the current file is not in the data directory".into(),
+            ));
         }
         Ok(Files { all, provenance })
     }

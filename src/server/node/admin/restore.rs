@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use packmaster_core::admin::{data_reply, done_reply, refusal};
+use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::upload_name;
 use packmaster_proto::admin::{AdminReply, PlanRestore, Upload};
 use tokio::runtime::Handle;
@@ -24,14 +25,15 @@ const PLANS_MAX: usize = 4;
 
 pub(in crate::node) struct RestoreDesk {
     directory: PathBuf,
+    disk: Arc<dyn Disk>,
     /// By the number that ctl gives them, the newest last. Only that one may be running, and has no answer then.
     plans: Mutex<Vec<(u64, Option<AdminReply>)>>,
 }
 
 impl RestoreDesk {
     /// Removes what an earlier process was sent.
-    pub fn new(directory: &Path) -> Arc<RestoreDesk> {
-        let desk = RestoreDesk { directory: directory.to_owned(), plans: Mutex::default() };
+    pub fn new(directory: &Path, disk: Arc<dyn Disk>) -> Arc<RestoreDesk> {
+        let desk = RestoreDesk { directory: directory.to_owned(), disk, plans: Mutex::default() };
         desk.remove_uploads();
         Arc::new(desk)
     }
@@ -47,10 +49,16 @@ impl RestoreDesk {
                 plans.remove(0);
             }
             plans.push((asked.plan, None));
-            let (desk, asker) =
-                (self.clone(), Asker { gateway: gateway.clone(), runtime: Handle::current() });
+            let (desk, asker) = (
+                self.clone(),
+                Asker {
+                    gateway: gateway.clone(),
+                    runtime: Handle::current(),
+                    disk: self.disk.clone(),
+                },
+            );
             tokio::task::spawn_blocking(move || {
-                let reply = match plan::make(asked.state, &asker, &desk.directory) {
+                let reply = match plan::make(asked.state, &asker) {
                     Ok(plan) => data_reply(0, &plan),
                     Err(why) => refusal(0, why.to_string()),
                 };

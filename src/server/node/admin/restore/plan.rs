@@ -1,21 +1,20 @@
 //! Finds an earlier state in this node's files, and compares it with the present one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::top::class_of;
 use packmaster_core::pack::layout::Objects;
 use packmaster_core::replica::seal_of;
 use packmaster_core::shelf::{Found, Moment, Scan};
-use packmaster_core::storage::Disk;
+
 use packmaster_core::storage::task::upload_name;
 use packmaster_core::types::{Oid, Seq};
 use packmaster_proto::admin::plan_restore::State;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{Point, words};
-use crate::disk::posix::PosixDisk;
+
 use crate::node::admin::files::{Asker, DataFile, Files};
 
 /// So many commits are listed, and classes for each.
@@ -72,12 +71,8 @@ pub struct Commit {
     pub is_given_up: bool,
 }
 
-pub(in crate::node::admin) fn make(
-    state: Option<State>,
-    asker: &Asker,
-    directory: &Path,
-) -> Result<Plan> {
-    let files = Files::list(asker, directory, None)?;
+pub(in crate::node::admin) fn make(state: Option<State>, asker: &Asker) -> Result<Plan> {
+    let files = Files::list(asker, None)?;
     let (mut plan, current) = (Plan::default(), &files.all[0]);
     let (mut earlier, is_current) = match state.context("the request names no state")? {
         State::CommitsSinceWallUs(since_us) => {
@@ -85,7 +80,7 @@ pub(in crate::node::admin) fn make(
             return Ok(Plan { given_up, ..plan });
         }
         State::Upload(id) => {
-            let file = PosixDisk::read_only(directory).open(&upload_name(id))?;
+            let file = asker.disk.open(&upload_name(id))?;
             (Objects::found_by(Scan::still(file)?, &mut |_, _| {})?, false)
         }
         State::AtSeq(seq) => find(&files, Moment::Seq(Seq(seq)), &mut plan)?,
