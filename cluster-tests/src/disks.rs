@@ -123,8 +123,21 @@ impl SlowDisk {
         fs::rename(&fresh, &self.control).expect("rename the file with the delay of a disk");
     }
 
-    pub fn environment(&self) -> [(&'static str, &Path); 2] {
-        [("LD_PRELOAD", &self.library), ("SLOW_DISK", &self.control)]
+    pub fn environment(&self) -> [(&'static str, PathBuf); 3] {
+        [
+            ("LD_PRELOAD", self.library.clone()),
+            ("SLOW_DISK", self.control.clone()),
+            ("SLOW_DISK_READS", self.reads()),
+        ]
+    }
+
+    /// How many reads have been delayed.
+    pub fn delayed_reads(&self) -> u64 {
+        fs::metadata(self.reads()).map_or(0, |meta| meta.len())
+    }
+
+    fn reads(&self) -> PathBuf {
+        self.control.with_extension("reads")
     }
 }
 

@@ -3,7 +3,7 @@
  * The environment variable SLOW_DISK names a file with two decimal numbers: the delay of a sync and of a read, in
  * milliseconds. The file is read again every 5 ms during a delay, so a long delay ends when the test resets it. Nothing
  * else changes: after a sync the data is on the disk. Reads that do not wait for the disk (preadv2 with RWF_NOWAIT) are
- * not delayed. */
+  * not delayed. Each delayed read adds a byte to the file that SLOW_DISK_READS names. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
@@ -39,6 +39,17 @@ static void wait_as_told(int what)
         nanosleep(&step, 0);
 }
 
+static void count_read(void)
+{
+    const char *path = getenv("SLOW_DISK_READS");
+    int file = path ? open(path, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600) : -1;
+    if (file < 0)
+        return;
+    if (write(file, ".", 1) != 1)
+        abort();
+    close(file);
+}
+
 int fsync(int file)
 {
     static int (*next)(int);
@@ -62,6 +73,8 @@ ssize_t pread64(int file, void *bytes, size_t count, off64_t offset)
     static ssize_t (*next)(int, void *, size_t, off64_t);
     if (!next)
         next = (ssize_t (*)(int, void *, size_t, off64_t))dlsym(RTLD_NEXT, "pread64");
+    if (told_ms(READ) > 0)
+        count_read();
     wait_as_told(READ);
     return next(file, bytes, count, offset);
 }

@@ -19,6 +19,8 @@ const TEXT: usize = 1000;
 const READ_MS: u64 = 10;
 /// Objects in the bulk load. With that delay for each, it takes a second.
 const LOADED: u64 = 100;
+/// The load is repeated at most so often, until the disk has delayed that many reads.
+const LOADS_MAX: u64 = 15;
 /// Minimum number of commits by another client during the bulk load. If they waited too, there would be one or two.
 const COMMITS_MIN: u64 = 20;
 
@@ -58,17 +60,29 @@ fn commits_do_not_wait_for_another_clients_reads_from_disk() {
 
     let file = File::open(node.file()).expect("open the node's file");
     file.sync_all().expect("sync the node's file");
-    fadvise(&file, 0, None, Advice::DontNeed).expect("drop the file from the page cache");
-    node.slow_disk().set_read_ms(READ_MS);
-    let loading = std::thread::spawn(move || reader.load_all(&oids).expect("load"));
+    // A read that must not wait still starts the disk, and gets its data if that has answered at once. Then nothing is delayed.
     let mut commits = 0;
-    while !loading.is_finished() {
-        commit(b"again");
-        commits += 1;
+    for _ in 0..LOADS_MAX {
+        fadvise(&file, 0, None, Advice::DontNeed).expect("drop the file from the page cache");
+        node.slow_disk().set_read_ms(READ_MS);
+        std::thread::scope(|scope| {
+            let loading = scope.spawn(|| reader.load_all(&oids).expect("load"));
+            while !loading.is_finished() {
+                commit(b"again");
+                commits += 1;
+            }
+            assert!(loading.join().expect("load") == warm, "the records have changed");
+        });
+        node.slow_disk().set_read_ms(0);
+        if node.slow_disk().delayed_reads() >= LOADED {
+            break;
+        }
     }
-    node.slow_disk().set_read_ms(0);
-    assert!(loading.join().expect("load") == warm, "the records have changed");
-    println!("{commits} commits during a bulk load from the disk");
-    assert!(commits >= COMMITS_MIN, "{commits} commits during a bulk load from the disk");
+    let delayed = node.slow_disk().delayed_reads();
+    println!("{commits} commits during {delayed} reads from the disk");
+    assert!(
+        delayed >= LOADED && commits >= COMMITS_MIN,
+        "{commits} commits during {delayed} reads from the disk"
+    );
     cluster.finish();
 }
