@@ -85,6 +85,8 @@ pub const SWITCH_MS: u64 = 2000;
 pub const SWITCH_PATIENCE_MS: u64 = 1000;
 /// A process sends each other node a pulse this often (`failover::silence`).
 pub const PULSE_EVERY_MS: u64 = 50;
+/// A master does so this often while it has clients, since the others then suspect it sooner (`failover::watch`).
+pub const BUSY_PULSE_EVERY_MS: u64 = 20;
 /// Heartbeats that carry news are sent without waiting for the interval, but at least this far apart: on a line that loses much,
 /// every loss would cause another one.
 pub const BEAT_SOON_US: u64 = 1000;

@@ -116,6 +116,7 @@ mutants! {
     // Failure detection.
     LevelNotAwaited: "a command is proposed only if the versions of all members know it", "packmaster: design";
     LateBeatBelieved: "a late heartbeat of an ended process is not taken for a restart", "packmaster 0.2.0";
+    ElectionsCostNothing: "each needless election gives a silent master more time", "packmaster: design";
     SilenceNeverWidens: "a node whose pulses were late is given more time", "packmaster: design";
     CutOffStaysReady: "a node is ready only while its master and a majority hear each other", "packmaster: design";
     // Raft.

@@ -272,6 +272,7 @@ impl Hunt {
             M::StarvingNotReserved | M::ReservationNeverGrows => Options::with_starving(),
             M::LateBeatBelieved => Options::with_late_beats(),
             M::SilenceNeverWidens => Options::with_stalls(),
+            M::ElectionsCostNothing => Options::with_questions(),
             M::CutOffStaysReady => Options::with_cuts(),
             // Machines with a speed. The situations for these rules occur at the end of a run.
             M::ToldWhatItNeverHad | M::ToldAllAtOnce => {

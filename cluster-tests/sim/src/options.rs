@@ -28,6 +28,10 @@ pub struct Options {
     pub records: bool,
     /// Processes send pulses, so that the limit for silence adapts, and does so after a second.
     pub pulses: bool,
+    /// The pulses are not those of 0.2.0, so a silent master is asked.
+    pub asks_master: bool,
+    /// Proxies fetch ahead, and take long records in pieces.
+    pub fetches_ahead: bool,
     /// A load balancer asks the nodes during a pack, and while some are cut off.
     pub cuts: bool,
     /// The second node runs a version that knows only the first level of commands.
@@ -99,6 +103,8 @@ impl Default for Options {
             gives_up: false,
             records: false,
             pulses: false,
+            asks_master: false,
+            fetches_ahead: false,
             cuts: false,
             older_version: false,
             clients: 4,
@@ -183,6 +189,11 @@ impl Options {
     pub fn with_stalls() -> Options {
         let usual = Options::default();
         Options { pulses: true, faults: false, faults_ms: 2000, last_pack_permille: 0, ..usual }
+    }
+
+    /// The same, and a silent master is asked.
+    pub fn with_questions() -> Options {
+        Options { asks_master: true, ..Options::with_stalls() }
     }
 
     /// All nodes often stop together, and then all their files are damaged.
@@ -279,11 +290,14 @@ impl Options {
 
     /// For the soak: a scenario for every fourth seed, and restores for every eighth.
     pub fn of_long_run(seed: u64) -> Options {
-        match seed % 8 {
+        let options = match seed % 8 {
             3 | 7 => Options::of_scenario(seed),
             5 => Options::with_restores(),
             _ => Options::of_seed(seed),
-        }
+        };
+        // Otherwise as in 0.2.0.
+        let is_new = !seed.is_multiple_of(3);
+        Options { asks_master: is_new, fetches_ahead: is_new, ..options }
     }
 
     /// The options that a seed determines, so that the number of a failing seed is all one needs to repeat it.

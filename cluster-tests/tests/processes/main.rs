@@ -48,6 +48,7 @@ mod pack;
 mod pack_objects;
 mod playground;
 mod proxy;
+mod proxy_ahead;
 mod proxy_returns;
 mod python_helper;
 mod readiness;

@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use packmaster_proto::control::{Beat, PeerView};
+use packmaster_proto::control::{Beat, PeerView, Pulse};
 use serde::{Deserialize, Serialize};
 
 use super::processes::{Processes, succeeds_master};
 use super::silence::{Delays, Pulses};
 use super::timing::Timing;
+use super::watch::{Finding, Watch};
 use crate::control::State;
 use crate::delays::VIEW_VALID_MS;
 use crate::mutants::{self, Mutant};
@@ -44,6 +45,7 @@ pub struct Peer {
 pub struct Health {
     peers: BTreeMap<NodeId, Peer>,
     own_delays: Delays,
+    watch: Watch,
 }
 
 /// How a node looks to one observer.
@@ -58,7 +60,11 @@ impl Health {
     /// All peers count as heard from at `now`.
     pub fn new(peers: impl IntoIterator<Item = NodeId>, now: Now) -> Health {
         let fresh = |id| (id, Peer { heard: now, ..Peer::default() });
-        Health { peers: peers.into_iter().map(fresh).collect(), own_delays: Delays::default() }
+        Health {
+            peers: peers.into_iter().map(fresh).collect(),
+            own_delays: Delays::default(),
+            watch: Watch::default(),
+        }
     }
 
     /// The other members have changed.
@@ -85,14 +91,52 @@ impl Health {
             peer.heard = now;
             peer.overdue = false;
         }
+        self.watch.on_sign(id, now);
     }
 
-    /// The peer's process runs. Its core may hang, so it does not count as heard.
-    pub fn on_pulse(&mut self, id: NodeId, now: Now) {
-        if let Some(peer) = self.peers.get_mut(&id) {
-            peer.pulses.get_or_insert_with(|| Pulses::new(now)).on_pulse(now);
-            peer.overdue = false;
+    /// The peer's process runs. Its core may hang, so only a question or an answer counts as heard.
+    pub fn on_pulse(&mut self, id: NodeId, pulse: Pulse, now: Now) {
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        if pulse.asks || pulse.answers {
+            let took_ms = pulse.answers.then(|| self.watch.on_answer(id, now)).flatten();
+            peer.pulses
+                .iter_mut()
+                .zip(took_ms)
+                .for_each(|(pulses, took_ms)| pulses.on_answer(took_ms, now));
+            return self.on_heard(id, now);
         }
+        peer.pulses.get_or_insert_with(|| Pulses::new(now)).on_pulse(pulse.after_ms.into(), now);
+        peer.overdue = false;
+        self.watch.on_sign(id, now);
+    }
+
+    /// The peer has sent something for clients.
+    pub fn on_busy(&mut self, id: NodeId) {
+        self.watch.on_busy(id);
+    }
+
+    /// `master`: if that is another node. `is_cheap`: whether an election would lose neither commits nor a pack.
+    pub fn watch_master(
+        &mut self,
+        master: Option<NodeId>,
+        is_cheap: bool,
+        timing: &Timing,
+        now: Now,
+    ) -> Option<Finding> {
+        self.watch.set_master(master, now);
+        let peer = self.peers.get_mut(&master?).filter(|peer| is_cheap && !peer.overdue)?;
+        let finding = self.watch.look(
+            peer.pulses.as_ref()?.for_watch(peer.heard, timing)?,
+            timing.silence_ms,
+            now,
+        )?;
+        peer.overdue = finding != Finding::Ask;
+        Some(finding)
+    }
+
+    /// When `watch_master` must be called, in microseconds of the monotonic clock.
+    pub fn watch_due_us(&self) -> Option<u64> {
+        self.watch.due_us()
     }
 
     /// This node's timer has come, `late_ms` after its time. Returns the peers that have become overdue, each with its limit in

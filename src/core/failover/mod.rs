@@ -25,3 +25,4 @@ mod recovered;
 mod silence;
 mod timing;
 mod view;
+pub(crate) mod watch;

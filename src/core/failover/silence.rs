@@ -9,12 +9,15 @@
 //! Without enough pulses to judge by, or with great delays, no node is overdue, and only `silence_ms` applies. Pulses never
 //! count against that limit, so a core that hangs is noticed as well.
 //!
+//! The master is judged sooner by `watch`, if it answers questions.
+//!
 //! A master or a Raft leader that is overdue for a majority is replaced. Nothing else depends on this module, and safety does
 //! not: a needless election only makes clients wait. With durability `local` it could lose commits, so no node is overdue then.
 
 use serde::{Deserialize, Serialize};
 
 use super::timing::Timing;
+use super::watch::Signs;
 use crate::delays::PULSE_EVERY_MS;
 use crate::mutants::{self, Mutant};
 use crate::types::Now;
@@ -23,19 +26,17 @@ use crate::types::Now;
 const LIMIT_MS_MIN: u64 = 4 * PULSE_EVERY_MS;
 /// A pulse may be this many times as late as the worst recent delay. Stalls have a long tail.
 const MARGIN: u64 = 8;
-/// A delay is remembered for one to two periods of this length.
-const PERIOD_MS: u64 = 60_000;
 
-/// The worst recent delay of something that should be regular.
+/// The worst recent delay of something that should be regular. It is remembered for one to two periods.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Delays {
+pub struct Delays<const PERIOD_MS: u64 = 60_000> {
     /// In the present period, and in the one before it.
     worst_ms: [u64; 2],
     /// The beginning of the present period.
     since: Now,
 }
 
-impl Delays {
+impl<const PERIOD_MS: u64> Delays<PERIOD_MS> {
     pub fn note(&mut self, late_ms: u64, now: Now) {
         if now.since_ms(self.since) >= PERIOD_MS {
             (self.worst_ms, self.since) = ([0, self.worst_ms[0]], now);
@@ -43,7 +44,7 @@ impl Delays {
         self.worst_ms[0] = self.worst_ms[0].max(late_ms);
     }
 
-    fn worst_ms(&self) -> u64 {
+    pub(super) fn worst_ms(&self) -> u64 {
         match mutants::broken(Mutant::SilenceNeverWidens) {
             true => 0,
             false => self.worst_ms[0].max(self.worst_ms[1]),
@@ -57,17 +58,48 @@ pub struct Pulses {
     first: Now,
     last: Now,
     delays: Delays,
+    /// The delays of the last seconds; None if the peer answers no question.
+    recent: Option<Delays<4000>>,
 }
 
 impl Pulses {
     /// The first pulse has arrived.
     pub fn new(now: Now) -> Pulses {
-        Pulses { first: now, last: now, delays: Delays { since: now, ..Delays::default() } }
+        Pulses {
+            first: now,
+            last: now,
+            delays: Delays { since: now, ..Delays::default() },
+            recent: None,
+        }
     }
 
-    pub fn on_pulse(&mut self, now: Now) {
+    /// `after_ms`: the interval that the sender has meant, if it says so.
+    pub fn on_pulse(&mut self, after_ms: u64, now: Now) {
         self.delays.note(self.late_ms(now), now);
+        if after_ms > 0 {
+            self.recent
+                .get_or_insert_default()
+                .note(now.since_ms(self.last).saturating_sub(after_ms), now);
+        }
         self.last = now;
+    }
+
+    /// The answer to a question has taken so long.
+    pub fn on_answer(&mut self, took_ms: u64, now: Now) {
+        self.recent.iter_mut().for_each(|recent| recent.note(took_ms, now));
+    }
+
+    /// None if the peer is not to be judged by questions. `heard`: when its last other message arrived.
+    pub fn for_watch(&self, heard: Now, timing: &Timing) -> Option<Signs> {
+        let recent = self.recent.as_ref().filter(|_| self.are_enough(timing))?;
+        let last = if heard.mono_us > self.last.mono_us { heard } else { self.last };
+        Some(Signs { last, delay_ms: recent.worst_ms().max(self.late_ms(heard)) })
+    }
+
+    fn are_enough(&self, timing: &Timing) -> bool {
+        timing
+            .silence_adapts_after_ms
+            .is_some_and(|calm_ms| self.last.since_ms(self.first) >= calm_ms)
     }
 
     fn late_ms(&self, at: Now) -> u64 {
@@ -77,11 +109,10 @@ impl Pulses {
     /// The limit in milliseconds, if the peer has been silent for longer. `heard`: when its last other message arrived. `own`:
     /// the delays of this node's timer. While this node stalls, all others seem silent.
     pub fn exceeded_ms(&self, heard: Now, own: &Delays, timing: &Timing, now: Now) -> Option<u64> {
-        let calm_ms = timing.silence_adapts_after_ms?;
         // A pulse that other messages have overtaken is late, even if it never arrives.
         let worst_ms = self.delays.worst_ms().max(own.worst_ms()).max(self.late_ms(heard));
         let limit_ms = (PULSE_EVERY_MS + MARGIN * worst_ms).max(LIMIT_MS_MIN);
-        let applies = self.last.since_ms(self.first) >= calm_ms && limit_ms < timing.silence_ms;
+        let applies = self.are_enough(timing) && limit_ms < timing.silence_ms;
         let silent_ms = now.since_ms(heard).min(now.since_ms(self.last));
         (applies && silent_ms >= limit_ms).then_some(limit_ms)
     }
@@ -99,7 +130,7 @@ mod tests {
     fn pulses(seconds: u64, late_ms: u64) -> Pulses {
         let mut pulses = Pulses::new(at(0));
         for nth in 1..=seconds * 1000 / PULSE_EVERY_MS {
-            pulses.on_pulse(at(nth * PULSE_EVERY_MS + late_ms));
+            pulses.on_pulse(0, at(nth * PULSE_EVERY_MS + late_ms));
         }
         pulses
     }

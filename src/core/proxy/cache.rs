@@ -12,6 +12,7 @@ use packmaster_proto::proxy::Version;
 use roaring::RoaringTreemap;
 
 use super::CacheStatus;
+use super::ahead::FetchAhead;
 use crate::durus::{Ahead, Unread, View};
 use crate::mutants::{self, Mutant};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq};
@@ -41,11 +42,15 @@ pub struct Arrived {
     pub objects: BTreeMap<Oid, Version>,
     /// The object that cannot be read, and why.
     pub failed: Option<(Oid, String)>,
+    /// The only object that was asked for, if the others are fetched ahead.
+    pub only: Option<Oid>,
 }
 
 pub struct Cache {
-    /// A read changes the order.
-    records: RefCell<LruCache<Oid, Bytes>>,
+    /// Each with whether it was fetched ahead and is unused. A read changes the order.
+    records: RefCell<LruCache<Oid, (Bytes, bool)>>,
+    /// None: nothing is fetched ahead.
+    ahead: Option<RefCell<FetchAhead>>,
     bytes: u64,
     bytes_max: u64,
     hits: Cell<u64>,
@@ -57,8 +62,9 @@ fn memory(record: &Bytes) -> u64 {
 }
 
 impl Cache {
-    pub fn new(bytes_max: u64) -> Cache {
+    pub fn new(bytes_max: u64, fetches_ahead: bool) -> Cache {
         Cache {
+            ahead: (fetches_ahead && bytes_max > 0).then(RefCell::default),
             records: RefCell::new(LruCache::unbounded()),
             bytes: 0,
             bytes_max,
@@ -71,25 +77,42 @@ impl Cache {
         self.records.borrow().contains(&oid)
     }
 
+    /// The objects to fetch together with this one.
+    pub fn siblings(&self, oid: Oid) -> Vec<Oid> {
+        self.ahead
+            .as_ref()
+            .map(|ahead| ahead.borrow_mut().siblings(oid, |oid| self.contains(oid)))
+            .unwrap_or_default()
+    }
+
+    fn note_use(&self, record: &[u8], was_ahead: bool) {
+        self.ahead.iter().for_each(|ahead| ahead.borrow_mut().on_used(record, was_ahead));
+    }
+
     pub fn keep(&mut self, arrived: &Arrived) {
         for (oid, Version { record, current }) in &arrived.objects {
+            let is_ahead = arrived.only.is_some_and(|only| only != *oid);
+            if let Some(ahead) = self.ahead.as_mut().filter(|_| is_ahead) {
+                ahead.get_mut().on_fetched(record);
+            }
             let current = *current || mutants::broken(Mutant::CacheTakesReplaced);
             if current && !record.is_empty() && memory(record) <= self.bytes_max / SHARE_MAX {
                 self.bytes += memory(record);
                 // A copy, since the record is a part of the link's buffer and would keep all of it.
-                let before = self.records.get_mut().put(*oid, Bytes::copy_from_slice(record));
-                self.bytes -= before.as_ref().map_or(0, memory);
+                let before =
+                    self.records.get_mut().put(*oid, (Bytes::copy_from_slice(record), is_ahead));
+                self.bytes -= before.map_or(0, |(record, _)| memory(&record));
             }
         }
         while self.bytes > self.bytes_max {
             self.bytes -= memory(
-                &self.records.get_mut().pop_lru().expect("the bytes are those of records").1,
+                &self.records.get_mut().pop_lru().expect("the bytes are those of records").1.0,
             );
         }
     }
 
     pub fn remove(&mut self, oid: Oid) {
-        self.bytes -= self.records.get_mut().pop(&oid).as_ref().map_or(0, memory);
+        self.bytes -= self.records.get_mut().pop(&oid).map_or(0, |(record, _)| memory(&record));
     }
 
     pub fn remove_all(&mut self, oids: &RoaringTreemap) {
@@ -124,6 +147,10 @@ impl ProxyView<'_> {
         }
         let version = arrived.objects.get(&oid).filter(|it| fits(it)).ok_or(Unread::NotCached)?;
         self.cache.misses.update(|it| it + 1);
+        // A bulk load has named what it wants.
+        if arrived.only.is_some() || arrived.objects.len() == 1 {
+            self.cache.note_use(&version.record, false);
+        }
         Ok(Some(version.record.clone()).filter(|record| !record.is_empty()))
     }
 }
@@ -131,7 +158,13 @@ impl ProxyView<'_> {
 impl View for ProxyView<'_> {
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, Unread> {
         self.arrived(oid, |it| it.current).or_else(|unread| {
-            let record = self.cache.records.borrow_mut().get(&oid).cloned().ok_or(unread)?;
+            let take =
+                |(record, is_ahead): &mut (Bytes, bool)| (record.clone(), std::mem::take(is_ahead));
+            let (record, was_ahead) =
+                self.cache.records.borrow_mut().get_mut(&oid).map(take).ok_or(unread)?;
+            if was_ahead {
+                self.cache.note_use(&record, true);
+            }
             self.cache.hits.update(|it| it + 1);
             Ok(Some(record))
         })
@@ -171,11 +204,11 @@ mod tests {
 
     #[test]
     fn the_least_recently_read_record_makes_space_and_a_large_one_is_not_kept() {
-        let mut cache = Cache::new(8 * (ENTRY_BYTES + 100));
+        let mut cache = Cache::new(8 * (ENTRY_BYTES + 100), false);
         let keep = |cache: &mut Cache, oid, len| {
             let objects =
                 [(Oid(oid), Version { record: vec![1; len].into(), current: true })].into();
-            cache.keep(&Arrived { as_of: Seq(1), objects, failed: None });
+            cache.keep(&Arrived { as_of: Seq(1), objects, failed: None, only: None });
         };
         [0, 1, 2, 3, 4, 5, 6, 7, 7].into_iter().for_each(|oid| keep(&mut cache, oid, 100));
         ProxyView { position: Position::default(), cache: &cache, arrived: None }

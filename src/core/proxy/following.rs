@@ -62,7 +62,10 @@ impl Proxy {
     fn on_followed(&mut self, kind: Kind) -> Result<(), LinkError> {
         match kind {
             Kind::Feed(feed) => self.on_feed(feed)?,
-            Kind::Loaded(loaded) => self.on_loaded(loaded),
+            Kind::Loaded(loaded) if self.enrollment.loads.fits(&loaded) => self.on_loaded(loaded),
+            Kind::Piece(piece) if self.enrollment.loads.on_piece(&piece) => {
+                self.nodes.progress.on_loaded()
+            }
             Kind::RegisterReply(reply) if self.trial.is_some() => self.on_trial_reply(&reply),
             Kind::RegisterReply(reply) => self.on_register_reply(reply),
             Kind::Reply(reply) => self.on_reply(requests::reply(reply)?),
@@ -159,6 +162,7 @@ impl Proxy {
                 commit_id: commit_id.map(|id| id.0.to_vec().into()).unwrap_or_default(),
                 proved_from: proved_from.0,
                 knows_restores: true,
+                piece_bytes: self.setup.piece_bytes,
             }),
         );
         self.ping(link);

@@ -300,6 +300,8 @@ mod tests {
             nodes,
             limits,
             cache_bytes_max: 0,
+            fetches_ahead: false,
+            piece_bytes: 0,
             block_oids: 1,
             sent_again_bytes_max: 0,
             drain_ms: 0,

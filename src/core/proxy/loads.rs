@@ -5,18 +5,25 @@ use std::collections::BTreeMap;
 use packmaster_proto::proxy as pb;
 
 use super::cache::Arrived;
-use crate::durus::Sessions;
+use crate::durus::{Sessions, TRANSACTION_BYTES_MOST};
 use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::types::{ConnId, Oid, Seq};
 
 /// After so many failed reads, the load fails. That is long enough to try several nodes.
 const FAILURES_MAX: u32 = 32;
 
+/// The node sends only a few pieces before it hears that they have arrived.
+const PIECES_PER_REPORT: u32 = 2;
+
 struct Wanted {
     conn: ConnId,
     oids: Vec<Oid>,
     as_of: Seq,
     failures: u32,
+    /// No session waits for the oids after the first.
+    is_ahead: bool,
+    /// What has come of the first record in pieces.
+    begun: Vec<u8>,
 }
 
 #[derive(Default)]
@@ -28,12 +35,17 @@ pub struct Loads {
     put_off: BTreeMap<u64, Wanted>,
     arrived_bytes: u64,
     reported_bytes: u64,
+
+    unreported_pieces: u32,
 }
 
 impl Loads {
-    pub fn add(&mut self, conn: ConnId, oids: Vec<Oid>, as_of: Seq) {
+    pub fn add(&mut self, conn: ConnId, oids: Vec<Oid>, as_of: Seq, is_ahead: bool) {
         self.last_id += 1;
-        self.unsent.insert(self.last_id, Wanted { conn, oids, as_of, failures: 0 });
+        self.unsent.insert(
+            self.last_id,
+            Wanted { conn, oids, as_of, failures: 0, is_ahead, begun: Vec::new() },
+        );
     }
 
     pub fn take_due(&mut self, sessions: &Sessions) -> Option<pb::Load> {
@@ -52,9 +64,35 @@ impl Loads {
         None
     }
 
-    pub fn on_loaded(&mut self, loaded: pb::Loaded) -> Option<(ConnId, Arrived)> {
+    /// False if it does not follow the earlier pieces.
+    pub fn on_piece(&mut self, piece: &pb::Piece) -> bool {
+        self.arrived_bytes += piece.data.len() as u64;
+        self.unreported_pieces += 1;
+        let Some(Wanted { begun, .. }) = self.sent.get_mut(&piece.id) else { return true };
+        let follows = (piece.offset == 0 || piece.offset == begun.len() as u64)
+            && piece.offset < TRANSACTION_BYTES_MOST as u64;
+        begun.truncate(piece.offset as usize);
+        begun.extend_from_slice(&piece.data);
+        follows
+    }
+
+    /// Whether the pieces have arrived that this answer continues.
+    pub fn fits(&self, loaded: &pb::Loaded) -> bool {
+        loaded.offset == 0
+            || self
+                .sent
+                .get(&loaded.id)
+                .is_none_or(|wanted| wanted.begun.len() as u64 == loaded.offset)
+    }
+
+    pub fn on_loaded(&mut self, mut loaded: pb::Loaded) -> Option<(ConnId, Arrived)> {
         self.arrived_bytes += loaded.objects.iter().map(|it| it.record.len() as u64).sum::<u64>();
         let mut wanted = self.sent.remove(&loaded.id)?;
+        let mut begun = std::mem::take(&mut wanted.begun);
+        if let Some(first) = loaded.objects.first_mut().filter(|_| loaded.offset > 0) {
+            begun.extend_from_slice(&first.record);
+            first.record = begun.into();
+        }
         wanted.failures += u32::from(!loaded.failed.is_empty());
         if loaded.objects.is_empty() && wanted.failures < FAILURES_MAX {
             self.put_off.insert(loaded.id, wanted);
@@ -65,8 +103,9 @@ impl Loads {
             .first()
             .filter(|_| loaded.objects.is_empty())
             .map(|oid| (*oid, loaded.failed));
+        let only = wanted.oids.first().copied().filter(|_| wanted.is_ahead);
         let objects = wanted.oids.into_iter().zip(loaded.objects).collect();
-        Some((wanted.conn, Arrived { as_of: Seq(loaded.seq), objects, failed }))
+        Some((wanted.conn, Arrived { as_of: Seq(loaded.seq), objects, failed, only }))
     }
 
     pub fn ask_again(&mut self) {
@@ -90,10 +129,11 @@ impl Loads {
     /// Whether the node must be told soon what has arrived, so that it need not pause.
     pub fn must_report(&self) -> bool {
         self.arrived_bytes - self.reported_bytes >= LOADED_WINDOW_BYTES / 4
+            || self.unreported_pieces >= PIECES_PER_REPORT
     }
 
     pub fn report(&mut self) -> u64 {
-        self.reported_bytes = self.arrived_bytes;
+        (self.reported_bytes, self.unreported_pieces) = (self.arrived_bytes, 0);
         self.arrived_bytes
     }
 }

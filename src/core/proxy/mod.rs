@@ -18,6 +18,7 @@
 //!
 //! Nothing here decides whether a commit is stored, and safety depends on no timeout.
 
+mod ahead;
 mod block;
 mod cache;
 mod following;
@@ -61,6 +62,10 @@ pub struct Setup {
     pub limits: Limits,
     /// Memory for cached records; 0: there is no cache.
     pub cache_bytes_max: u64,
+    /// Whether it fetches objects into the cache that a client will probably ask for.
+    pub fetches_ahead: bool,
+    /// Longer records come from the node in pieces, so that they hold up no other client; 0: they come whole.
+    pub piece_bytes: u32,
     /// Oids that it asks for at a time, up to `durus::BLOCK_OIDS_MAX`.
     pub block_oids: u32,
     /// A longer commit is repeated to the same master by its id only.
@@ -147,7 +152,7 @@ impl Proxy {
             enrollment: Enrollment::new(setup.id.for_proxy(), &setup),
             trial: None,
             is_refused: false,
-            cache: Cache::new(setup.cache_bytes_max),
+            cache: Cache::new(setup.cache_bytes_max, setup.fetches_ahead),
             startup_queue: StartupQueue::default(),
             pinged: Retry::default(),
             check_due_us: 0,
@@ -301,8 +306,10 @@ impl Proxy {
                 Err(SessionAction::Prefetch { conn, mut oids, as_of }) => {
                     // The session needs the first one even if it is cached: in an earlier state.
                     let first = oids.first().copied();
+                    let only = first.filter(|_| oids.len() == 1);
                     oids.retain(|oid| Some(*oid) == first || !self.cache.contains(*oid));
-                    loads.add(conn, oids, as_of);
+                    oids.extend(only.into_iter().flat_map(|oid| self.cache.siblings(oid)));
+                    loads.add(conn, oids, as_of, only.is_some());
                 }
                 Err(SessionAction::Ask { id, ask }) => {
                     if let Some(ask) = block.on_ask(id, ask, position.is_some_and(|it| it.has_root))

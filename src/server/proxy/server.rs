@@ -233,6 +233,8 @@ fn core(
         nodes: config.nodes.clone(),
         limits: config.limits.clients.clone(),
         cache_bytes_max: config.cache_bytes_max,
+        fetches_ahead: true,
+        piece_bytes: 256 << 10,
         block_oids: BLOCK_OIDS_MAX,
         sent_again_bytes_max: SMALL_COMMIT_BYTES_MAX,
         drain_ms: u64::try_from(config.drain.as_millis()).unwrap_or(u64::MAX),

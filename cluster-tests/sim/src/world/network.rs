@@ -102,8 +102,12 @@ impl World {
 
     /// Sends the pulses of a process, which do not depend on its core.
     pub(super) fn pulse(&mut self, node: usize, life: u64) {
+        let pulse = Pulse {
+            after_ms: if self.options.asks_master { PULSE_EVERY_MS as u32 } else { 0 },
+            ..Pulse::default()
+        };
         for to in (0..self.hosts.len()).filter(|to| *to != node) {
-            self.send(node, to, PeerMessage { kind: Some(Kind::Pulse(Pulse {})) });
+            self.send(node, to, PeerMessage { kind: Some(Kind::Pulse(pulse)) });
         }
         self.at(PULSE_EVERY_MS * 1000, Event::Pulse { node, life });
     }

@@ -170,6 +170,8 @@ impl World {
                 ..Limits::default()
             },
             cache_bytes_max: [0, 4 << 10, 1 << 20, 1 << 20][self.rng.index(4)],
+            fetches_ahead: self.options.fetches_ahead,
+            piece_bytes: if self.options.fetches_ahead { 100 } else { 0 },
             block_oids: self.rng.between(10, 100) as u32,
             sent_again_bytes_max: self.sent_again_bytes_max(),
             drain_ms: self.rng.below(300),
@@ -361,6 +363,15 @@ impl World {
             Action::LinkSend { link, message } => {
                 if let Some(Kind::Follow(follow)) = &message.kind {
                     self.note_follow(proxy, link, (follow.enrolled != 0).then_some(follow.proxy));
+                }
+                if matches!(&message.kind, Some(Kind::Load(load)) if load.oids.len() > 1) {
+                    let clients = Vec::from_iter(self.running(proxy).conns.values().copied());
+                    if clients
+                        .iter()
+                        .all(|client| !self.clients[*client].waits_for().starts_with("Bulk"))
+                    {
+                        self.count("proxy fetches ahead");
+                    }
                 }
                 self.send_on_link(link, Way::ToNode, message);
             }

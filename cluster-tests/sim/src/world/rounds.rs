@@ -148,7 +148,12 @@ impl World {
         match action {
             Action::Send { to, message } => self.send(node, to.0 as usize - 1, message),
             Action::ClientSend { conn, bytes } => self.client_send(node, conn, bytes),
-            Action::LinkSend { link, message } => self.send_on_link(link, Way::ToProxy, message),
+            Action::LinkSend { link, message } => {
+                if let Some(packmaster_proto::proxy::link_message::Kind::Piece(_)) = message.kind {
+                    self.count("piece of a long record");
+                }
+                self.send_on_link(link, Way::ToProxy, message)
+            }
             Action::LinkClose { link, reason } => self.close_link(link, &reason),
             Action::ClientRead { conn, on } => self.read_client(node, conn.0, on),
             Action::ClientDrain { conn } => {

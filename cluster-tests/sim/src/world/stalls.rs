@@ -9,10 +9,20 @@ const NOTICED_US: u64 = 250_000;
 /// A stall that is too short for an election, and one that only a master with punctual pulses is replaced for.
 const STALLS_US: [u64; 2] = [120_000, 300_000];
 
+/// Time after which a stall is forgotten; within which an idle master that is asked is fenced; and of a stall just longer than that.
+const FORGOTTEN_US: u64 = 10_000_000;
+const ASKED_US: u64 = 120_000;
+const SHORT_STALL_US: u64 = 125_000;
+/// After so many short stalls, no further one causes an election.
+const SHORT_STALLS: usize = 12;
+
 impl World {
     pub(super) fn last_stalls(&mut self) {
         if !self.options.pulses || self.options.faults {
             return;
+        }
+        if self.options.asks_master {
+            return self.last_questions();
         }
         self.until(self.now + CALM_US, |_| false);
         let master = self.ledger.master().expect("a healthy cluster has a master");
@@ -35,6 +45,37 @@ impl World {
             );
             self.count("stalls tolerated");
         }
+        self.rest_equal();
+    }
+
+    fn last_questions(&mut self) {
+        // Stalls the master, and returns whether it is fenced within `us`.
+        let stall = |world: &mut World, for_us, us| {
+            world.until(world.now + FORGOTTEN_US, |_| false);
+            let (master, before) = (
+                world.ledger.master().expect("a healthy cluster has a master"),
+                world.fences.len(),
+            );
+            world.stall(master, for_us);
+            world.until(world.now + us, |world| world.fences.len() > before)
+        };
+        if self.rng.chance(500) {
+            let is_noticed = (0..3).all(|_| stall(self, CALM_US, ASKED_US));
+            assert!(
+                is_noticed,
+                "violated SilenceAdapts: a master that is asked is not replaced {ASKED_US} us after it has stopped"
+            );
+            self.count("silent master asked");
+        } else {
+            let elections =
+                Vec::from_iter((0..SHORT_STALLS + 3).map(|_| stall(self, SHORT_STALL_US, CALM_US)));
+            assert!(
+                !elections[SHORT_STALLS..].contains(&true),
+                "violated SilenceAdapts: short stalls go on causing elections: {elections:?}"
+            );
+            self.count("stalls tolerated");
+        }
+        self.until(self.now + 2 * CALM_US, |_| false);
         self.rest_equal();
     }
 

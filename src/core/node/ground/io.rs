@@ -416,6 +416,7 @@ pub fn lane(message: &PeerMessage, small_max: u64) -> Lane {
             }
             _ => Lane::Requests,
         },
+        Some(Kind::Pulse(pulse)) if pulse.asks || pulse.answers => Lane::Requests,
         Some(
             Kind::AppendReply(_)
             | Kind::Confirm(_)
@@ -488,4 +489,9 @@ mod tests {
         }
         assert!(LANES.iter().enumerate().all(|(number, lane)| *lane as usize == number));
     }
+}
+
+/// Whether a master sends this because clients are at work.
+pub fn is_for_clients(message: &PeerMessage) -> bool {
+    matches!(message.kind, Some(Kind::Append(_) | Kind::Confirm(_) | Kind::ClientReply(_)))
 }

@@ -129,10 +129,7 @@ pub fn admit(
         cx.members.on_other_disk(from, from_disk, message, cx.now);
         return Err(if has_left { Ignored::InSuccessor } else { Ignored::OtherDisk });
     }
-    match message.kind {
-        Some(MessageKind::Pulse(_)) => cx.peers.health_mut().on_pulse(from, cx.now),
-        _ => cx.peers.health_mut().on_heard(from, cx.now),
-    }
+    peers::on_message(from, &message, cx);
     Ok(message)
 }
 

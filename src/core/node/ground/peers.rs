@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use packmaster_proto::control::{CertificateReport, EnrolmentReport};
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{CertificateReport, EnrolmentReport, PeerMessage, Pulse};
 use packmaster_proto::replication::Register;
 use serde::{Deserialize, Serialize};
 
 use crate::durus::{Answer, Holder};
 use crate::failover::health::{Health, PeerStatus};
+use crate::failover::watch::Finding;
+use crate::node::ground::io::is_for_clients;
 use crate::node::ground::{Context, consensus};
 use crate::plausible::{Claims, Memory, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::replication::quorum::Durability;
@@ -76,6 +79,45 @@ impl Peers {
     }
 }
 
+/// Notes the sign of life that each message is, and answers the question for one.
+pub fn on_message(from: NodeId, message: &PeerMessage, cx: &mut Context) {
+    let Some(Kind::Pulse(pulse)) = message.kind else {
+        if is_for_clients(message) {
+            cx.peers.health.on_busy(from);
+        }
+        return cx.peers.health.on_heard(from, cx.now);
+    };
+    cx.peers.health.on_pulse(from, pulse, cx.now);
+    if pulse.asks {
+        cx.send(from, Kind::Pulse(Pulse { answers: true, ..Pulse::default() }));
+    }
+}
+
+/// Asks a silent master, and tells the others if it is overdue.
+pub fn watch_master(cx: &mut Context) {
+    let master = cx
+        .control
+        .master()
+        .map(|(id, _)| id)
+        .filter(|id| *id != cx.setup.id && cx.control.is_open());
+    let is_cheap = cx.settings.durability != Durability::Local && cx.control.pack().is_none();
+    match cx.peers.health.watch_master(master, is_cheap, &cx.setup.timing, cx.now).zip(master) {
+        Some((Finding::Ask, master)) => {
+            cx.send(master, Kind::Pulse(Pulse { asks: true, ..Pulse::default() }))
+        }
+        Some((Finding::Overdue { limit_ms }, master)) => {
+            tell_overdue(master, limit_ms, cx);
+            cx.decide_soon();
+        }
+        None => {}
+    }
+}
+
+fn tell_overdue(peer: NodeId, limit_ms: u64, cx: &mut Context) {
+    slog::info!(cx.log, "a node is overdue"; "peer" => cx.control.name_of(peer), "limit_ms" => limit_ms);
+    cx.beat_soon();
+}
+
 /// Finds out which peers have become overdue, and tells the others. `late_ms`: how late the timer for this is.
 pub fn look_for_overdue(late_ms: u64, cx: &mut Context) {
     // With this setting, a needless election would lose what the master has acknowledged alone in the meantime.
@@ -83,8 +125,7 @@ pub fn look_for_overdue(late_ms: u64, cx: &mut Context) {
         return;
     }
     for (peer, limit_ms) in cx.peers.health.on_tick(late_ms, &cx.setup.timing, cx.now) {
-        slog::info!(cx.log, "a node is overdue"; "peer" => cx.control.name_of(peer), "limit_ms" => limit_ms);
-        cx.beat_soon();
+        tell_overdue(peer, limit_ms, cx);
     }
 }
 

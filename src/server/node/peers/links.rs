@@ -27,8 +27,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use packmaster_core::delays::PULSE_EVERY_MS;
-use packmaster_core::node::io::{LANES, SMALL_COMMIT_BYTES_MAX, lane};
+use packmaster_core::delays::{BUSY_PULSE_EVERY_MS, PULSE_EVERY_MS};
+use packmaster_core::node::io::{LANES, SMALL_COMMIT_BYTES_MAX, is_for_clients, lane};
 use packmaster_core::types::NodeId;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Lane, PeerMessage, Pulse};
@@ -61,6 +61,8 @@ use elsewhere::Routes;
 /// Greatest length of one write in bytes.
 const WRITE_BYTES: usize = 1 << 20;
 const BATCH_MAX: usize = 256;
+/// A master counts as busy for about a second after its last message for clients.
+const BUSY_PULSES: u64 = 1000 / BUSY_PULSE_EVERY_MS;
 /// The core's thread writes up to this many bytes of short messages per round. Longer messages are left to the link's
 /// task.
 const ROUND_BYTES: usize = 64 << 10;
@@ -119,6 +121,8 @@ struct Gate {
     connected: AtomicBool,
     /// Whether pulses are sent on the connection.
     pulses: AtomicBool,
+    /// So many of the next pulses follow the shorter interval.
+    busy_pulses: AtomicU64,
     /// The connection, while the task sends on it.
     line: Mutex<Option<Arc<Line>>>,
     /// The queue has exceeded its limit since the connection was opened.
@@ -269,6 +273,9 @@ impl Links {
             debug!(log, "dropped a message to a node that is not a member"; "node" => to.0);
             return;
         };
+        if is_for_clients(&message) {
+            links.lanes[Lane::Bulk as usize].gate.busy_pulses.store(BUSY_PULSES, Ordering::Relaxed);
+        }
         links.lanes[lane(&message, SMALL_COMMIT_BYTES_MAX) as usize].send(message);
     }
 
@@ -401,12 +408,18 @@ async fn next_batch(
     line: &Line,
 ) -> std::io::Result<()> {
     while gate.pulses.load(Ordering::Acquire) {
-        let idle = Duration::from_millis(PULSE_EVERY_MS);
-        if timeout(idle, queued.recv_many(batch, BATCH_MAX)).await.is_ok() {
+        let is_busy = gate.busy_pulses.load(Ordering::Relaxed) > 0;
+        gate.busy_pulses.fetch_sub(is_busy.into(), Ordering::Relaxed);
+        let after_ms = if is_busy { BUSY_PULSE_EVERY_MS } else { PULSE_EVERY_MS };
+        if timeout(Duration::from_millis(after_ms), queued.recv_many(batch, BATCH_MAX))
+            .await
+            .is_ok()
+        {
             return Ok(());
         }
         let mut pulse = BytesMut::new();
-        frame::encode(&PeerMessage { kind: Some(Kind::Pulse(Pulse {})) }, &mut pulse);
+        let kind = Some(Kind::Pulse(Pulse { after_ms: after_ms as u32, ..Pulse::default() }));
+        frame::encode(&PeerMessage { kind }, &mut pulse);
         line.send(&pulse).await?;
     }
     queued.recv_many(batch, BATCH_MAX).await;

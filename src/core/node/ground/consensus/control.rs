@@ -507,6 +507,7 @@ pub fn poll_raft_clock(cx: &mut Context) {
         // waited.
         cx.raft.tick_due_us = cx.now.mono_us + cx.setup.timing.raft_tick_ms * 1000;
     }
+    peers::watch_master(cx);
     replace_dead_leader(cx);
     yield_leadership(cx);
 }

@@ -12,6 +12,7 @@ use packmaster_proto::proxy::link_message::Kind;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::pieces::{Long, Next, Pieces};
 use super::proof::chain_at;
 use crate::durus::{OIDS_AT_ONCE, Unread};
 use crate::mutants::{self, Mutant};
@@ -67,6 +68,7 @@ pub struct Feed {
     loads: VecDeque<pb::Load>,
     /// Loads that wait for the disk, with the number of the read.
     reading: Vec<(ConnId, pb::Load)>,
+    pieces: Pieces,
     /// Bytes of records that were sent, and that have arrived.
     sent_bytes: u64,
     arrived_bytes: u64,
@@ -84,6 +86,7 @@ impl Feed {
             lacks_chain: follow.chain.is_empty(),
             loads: VecDeque::new(),
             reading: Vec::new(),
+            pieces: Pieces::new(follow),
             sent_bytes: 0,
             arrived_bytes: 0,
         }
@@ -109,7 +112,7 @@ impl Feed {
     }
 
     pub fn on_load(&mut self, load: pb::Load) -> Handled {
-        let is_full = self.loads.len() + self.reading.len() >= LOADS_MAX;
+        let is_full = self.loads.len() + self.reading.len() + self.pieces.loads() >= LOADS_MAX;
         if is_full || load.oids.len() > OIDS_AT_ONCE || load.seq > self.seq.0 {
             return bad("it asks for too many objects, or for a state that it was not told of");
         }
@@ -124,7 +127,7 @@ impl Feed {
         }
     }
 
-    /// Sends at most one message with changes, and answers at most one load. Returns whether more can be done at once.
+    /// Sends at most one message with changes, and one piece, and answers at most one load. Returns whether more can be done at once.
     pub fn serve(&mut self, flip: Option<&Flip>, reads: &mut u64, cx: &mut Context) -> bool {
         let end = (newest(cx), cx.file.generation());
         // The proxy may come from a node that is ahead.
@@ -150,7 +153,43 @@ impl Feed {
         if let Some(load) = self.loads.pop_front() {
             self.answer(load, reads, cx);
         }
-        !self.loads.is_empty()
+        let has_sent = self.send_piece(cx);
+        self.loads.extend(self.pieces.take_put_off());
+        has_sent || !self.loads.is_empty()
+    }
+
+    /// Returns whether one was due.
+    fn send_piece(&mut self, cx: &mut Context) -> bool {
+        let shelf = cx.file.shelf();
+        match self.pieces.next(self.sent_bytes - self.arrived_bytes) {
+            None => return false,
+            Some(Next::Piece(piece)) => {
+                self.sent_bytes += piece.data.len() as u64;
+                self.send(Kind::Piece(piece), cx);
+            }
+            Some(Next::End(Long { load, generation, at, rest, offset }))
+                if generation == shelf.generation() && shelf.knows_state(at) =>
+            {
+                self.sent_bytes += rest.len() as u64;
+                let objects = vec![pb::Version {
+                    record: rest,
+                    current: shelf.is_unchanged(Oid(load.oids[0]), at, self.seq),
+                }];
+                self.send(
+                    Kind::Loaded(pb::Loaded {
+                        id: load.id,
+                        seq: at.0,
+                        objects,
+                        offset,
+                        ..Default::default()
+                    }),
+                    cx,
+                );
+            }
+            // It is not known any more whether the record is current.
+            Some(Next::End(long)) => self.loads.push_front(long.load),
+        }
+        true
     }
 
     /// None if this node does not know what follows the proxy's position.
@@ -196,6 +235,17 @@ impl Feed {
         for oid in oids.clone() {
             let found = shelf.load_before(oid, at);
             match found.map_err(|error| cx.damage.unread(shelf.generation(), &error)) {
+                Ok(Some(Some(rest))) if self.pieces.is_long(&rest) => {
+                    if loaded.objects.is_empty() {
+                        return self.pieces.add(Long {
+                            load,
+                            generation: shelf.generation(),
+                            at,
+                            rest,
+                            offset: 0,
+                        });
+                    }
+                }
                 Ok(record) => {
                     let record = record.expect("the state is known").unwrap_or_default();
                     bytes += record.len();

@@ -7,6 +7,7 @@
 mod expiry;
 mod feed;
 mod follower;
+mod pieces;
 mod proof;
 
 use std::collections::{BTreeMap, BTreeSet};

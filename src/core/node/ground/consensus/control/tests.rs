@@ -116,7 +116,7 @@ fn no_node_is_overdue_while_an_election_could_lose_commits() {
         core.cx.settings.durability = durability;
         for ms in (10..11_300).step_by(10) {
             if ms <= 11_000 && ms % 50 == 0 {
-                says(&mut core, at(ms), 2, Kind::Pulse(Pulse {}));
+                says(&mut core, at(ms), 2, Kind::Pulse(Pulse::default()));
             }
             core.step(at(ms), Input::Tick, &mut Vec::new());
         }

@@ -1,0 +1,227 @@
+//! Finds a silent master *overdue* within some tens of milliseconds, by asking it.
+//!
+//! An election takes a few milliseconds, and costs no client an error. So it is cheaper to hold one in vain than to wait until the master
+//! is certainly gone. A master that has just worked for clients is asked after a short silence, an idle one when its pulse is missing.
+//! Its core answers, and if that is busy, its next pulse does. It is overdue after two questions in vain. A question counts only if this
+//! node has woken on time to look for the answer, since all others seem silent to a node that stalls.
+//!
+//! The time for the answers grows with the round trip and the delays of the last seconds, and with each needless election: one after
+//! which the master was back at once. A long stall changes nothing, since that election has saved time. An election also cancels a
+//! pack, so during one only `silence` judges.
+
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{PULSE_EVERY_MS, Retry};
+use crate::mutants::{self, Mutant};
+use crate::types::{NodeId, Now};
+
+/// The silence after which a master is asked: if it has just worked for clients, and otherwise.
+const BUSY_SILENCE_MS: u64 = 15;
+const IDLE_SILENCE_MS: u64 = PULSE_EVERY_MS + 10;
+const QUESTIONS: u64 = 2;
+/// The time for each answer is at least this, and this many times the worst recent delay.
+const ANSWER_MS_MIN: u64 = 20;
+const MARGIN: u64 = 2;
+/// The round trip is measured this often.
+const MEASURE_EVERY_MS: u64 = 1000;
+/// The first needless election adds about what it has cost. Each further one doubles that.
+const ELECTION_MS: u64 = 10;
+/// The addition is halved after this time without one.
+const HALF_LIFE_MS: u64 = 1_800_000;
+
+/// What has arrived from a peer.
+#[derive(Clone, Copy)]
+pub struct Signs {
+    pub last: Now,
+    /// The worst recent delay of a pulse or an answer.
+    pub delay_ms: u64,
+}
+
+/// What the caller must do.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Finding {
+    Ask,
+    Overdue { limit_ms: u64 },
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Watch {
+    master: Option<Master>,
+    verdict: Option<Verdict>,
+    /// What needless elections have added to the limit, and when that was last raised.
+    added: (u64, Now),
+    due_us: Option<u64>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Master {
+    id: NodeId,
+    is_busy: bool,
+    /// Questions in the present silence that were in vain, and when the last one was sent.
+    suspicion: Option<(u64, Now)>,
+    /// The oldest question without an answer.
+    asked: Option<Now>,
+    has_answered: bool,
+    measured: Retry,
+}
+
+/// A master that this node has found overdue.
+#[derive(Debug, Serialize, Deserialize)]
+struct Verdict {
+    id: NodeId,
+    /// If it is back before this time, an election was needless.
+    soon_us: u64,
+    is_back: bool,
+}
+
+impl Watch {
+    /// The master, if it is another node and no election is in progress.
+    pub fn set_master(&mut self, id: Option<NodeId>, now: Now) {
+        self.due_us = None;
+        if self.master.as_ref().map(|master| master.id) != id {
+            self.master = id.map(|id| Master { id, ..Master::default() });
+        }
+        let Some(verdict) = &self.verdict else { return };
+        if verdict.is_back
+            && id != Some(verdict.id)
+            && !mutants::broken(Mutant::ElectionsCostNothing)
+        {
+            (self.added, self.verdict) = (((2 * self.added_ms(now)).max(ELECTION_MS), now), None);
+        } else if now.mono_us >= verdict.soon_us {
+            self.verdict = None;
+        }
+    }
+
+    fn added_ms(&self, now: Now) -> u64 {
+        self.added.0 >> (now.since_ms(self.added.1) / HALF_LIFE_MS).min(63)
+    }
+
+    fn master(&mut self, id: NodeId) -> Option<&mut Master> {
+        self.master.as_mut().filter(|master| master.id == id)
+    }
+
+    /// Anything has arrived from this peer.
+    pub fn on_sign(&mut self, id: NodeId, now: Now) {
+        self.master(id).into_iter().for_each(|master| master.suspicion = None);
+        if let Some(verdict) = self.verdict.as_mut().filter(|verdict| verdict.id == id) {
+            verdict.is_back |= now.mono_us < verdict.soon_us;
+        }
+    }
+
+    pub fn on_busy(&mut self, id: NodeId) {
+        self.master(id).into_iter().for_each(|master| master.is_busy = true);
+    }
+
+    /// Returns how many milliseconds the answer has taken.
+    pub fn on_answer(&mut self, id: NodeId, now: Now) -> Option<u64> {
+        let master = self.master(id)?;
+        let asked = master.asked.take()?;
+        master.has_answered = true;
+        Some(now.since_ms(asked))
+    }
+
+    /// To be called after `set_master`, unless the master is overdue already. No limit reaches `silence_ms`.
+    pub fn look(&mut self, signs: Signs, silence_ms: u64, now: Now) -> Option<Finding> {
+        let added_ms = self.added_ms(now);
+        let master = self.master.as_mut()?;
+        let answer_ms = ANSWER_MS_MIN.max(MARGIN * signs.delay_ms) + added_ms / QUESTIONS;
+        let applies = master.has_answered && QUESTIONS * answer_ms < silence_ms;
+        let due_us = match master.suspicion {
+            Some((_, asked)) => asked.mono_us + answer_ms * 1000,
+            None => {
+                signs.last.mono_us
+                    + 1000 * if master.is_busy { BUSY_SILENCE_MS } else { IDLE_SILENCE_MS }
+            }
+        };
+        if applies && now.mono_us >= due_us {
+            let is_on_time = now.mono_us - due_us < answer_ms * 1000 / 2;
+            let in_vain = master.suspicion.map_or(0, |(before, _)| before + u64::from(is_on_time));
+            if in_vain == QUESTIONS {
+                let limit_ms = now.since_ms(signs.last);
+                self.verdict = Some(Verdict {
+                    id: master.id,
+                    soon_us: now.mono_us + limit_ms * 1000,
+                    is_back: false,
+                });
+                return Some(Finding::Overdue { limit_ms });
+            }
+            (master.suspicion, master.is_busy) = (Some((in_vain, now)), false);
+            self.due_us = Some(now.mono_us + answer_ms * 1000);
+        } else {
+            self.due_us = applies.then_some(due_us);
+            if !master.measured.is_due(MEASURE_EVERY_MS, now) {
+                return None;
+            }
+        }
+        master.measured = Retry::since(now);
+        master.asked.get_or_insert(now);
+        Some(Finding::Ask)
+    }
+
+    /// When `look` must be called, in microseconds of the monotonic clock.
+    pub fn due_us(&self) -> Option<u64> {
+        self.due_us
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MASTER: NodeId = NodeId(2);
+
+    fn at(ms: u64) -> Now {
+        Now { mono_us: ms * 1000, wall_us: 0 }
+    }
+
+    /// A busy master falls silent at `from_ms`, and this node looks this often. Returns the silence after which it is overdue.
+    fn overdue_after(
+        watch: &mut Watch,
+        from_ms: u64,
+        delay_ms: u64,
+        every_ms: usize,
+    ) -> Option<u64> {
+        let signs = Signs { last: at(from_ms), delay_ms };
+        watch.set_master(Some(MASTER), signs.last);
+        assert_eq!(watch.look(signs, 500, signs.last), Some(Finding::Ask));
+        watch.on_answer(MASTER, signs.last);
+        watch.on_busy(MASTER);
+        (0..1000).step_by(every_ms).find(|ms| {
+            matches!(watch.look(signs, 500, at(from_ms + ms)), Some(Finding::Overdue { .. }))
+        })
+    }
+
+    #[test]
+    fn the_limit_grows_with_the_delays_and_a_node_that_stalls_finds_nothing() {
+        let after =
+            |delay_ms, every_ms| overdue_after(&mut Watch::default(), 0, delay_ms, every_ms);
+        assert_eq!(
+            [after(1, 1), after(30, 1), after(200, 1), after(1, 40)],
+            [Some(55), Some(135), None, None]
+        );
+    }
+
+    #[test]
+    fn only_an_election_after_which_the_master_is_back_at_once_widens_the_limit() {
+        let mut watch = Watch::default();
+        let mut stall = |from_ms, for_ms| {
+            let after_ms = overdue_after(&mut watch, from_ms, 0, 1).unwrap();
+            watch.set_master(None, at(from_ms + after_ms));
+            watch.on_sign(MASTER, at(from_ms + for_ms));
+            watch.set_master(None, at(from_ms + for_ms));
+            after_ms
+        };
+        let limits = [
+            (0, 300),
+            (10_000, 100),
+            (20_000, 100),
+            (30_000, 100),
+            (40_000, 300),
+            (30_100 + 2 * HALF_LIFE_MS, 300),
+        ];
+        assert_eq!(
+            limits.map(|(from_ms, for_ms)| stall(from_ms, for_ms)),
+            [55, 55, 65, 75, 95, 65]
+        );
+    }
+}

@@ -1,0 +1,85 @@
+//! The long records that are on their way to one proxy. They travel in pieces, one record after the other, and only a few pieces at a
+//! time. So changes, answers and short records do not wait behind them.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use packmaster_proto::proxy as pb;
+use serde::{Deserialize, Serialize};
+
+use crate::types::{Generation, Seq};
+
+/// So many pieces may be on their way.
+const WINDOW: u64 = 8;
+/// So many pieces are held in memory, beside one more record. Further records are read again when it is their turn.
+const HELD_MAX: usize = 512;
+/// What a proxy may ask for, in bytes.
+const PIECE_BYTES_MIN: usize = 64;
+const PIECE_BYTES_MAX: usize = 1 << 20;
+
+/// The first record of a load, as of `at`.
+#[derive(Serialize, Deserialize)]
+pub struct Long {
+    pub load: pb::Load,
+    pub generation: Generation,
+    pub at: Seq,
+    /// What is not sent yet, and how much is.
+    pub rest: Bytes,
+    pub offset: u64,
+}
+
+pub enum Next {
+    Piece(pb::Piece),
+    /// The rest fits into the answer.
+    End(Long),
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Pieces {
+    /// None: the proxy takes records whole.
+    piece_bytes: Option<usize>,
+    held: VecDeque<Long>,
+    put_off: VecDeque<pb::Load>,
+}
+
+impl Pieces {
+    pub fn new(follow: &pb::Follow) -> Pieces {
+        let piece_bytes = (follow.piece_bytes > 0)
+            .then(|| (follow.piece_bytes as usize).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX));
+        Pieces { piece_bytes, held: VecDeque::new(), put_off: VecDeque::new() }
+    }
+
+    pub fn loads(&self) -> usize {
+        self.held.len() + self.put_off.len()
+    }
+
+    pub fn is_long(&self, record: &Bytes) -> bool {
+        self.piece_bytes.is_some_and(|bytes| record.len() > bytes)
+    }
+
+    pub fn add(&mut self, long: Long) {
+        let held: usize = self.held.iter().map(|long| long.rest.len()).sum();
+        match held < HELD_MAX * self.piece_bytes.unwrap_or_default() {
+            true => self.held.push_back(long),
+            false => self.put_off.push_back(long.load),
+        }
+    }
+
+    /// A load that is to be answered anew, since nothing else is held.
+    pub fn take_put_off(&mut self) -> Option<pb::Load> {
+        self.put_off.pop_front_if(|_| self.held.is_empty())
+    }
+
+    /// `on_their_way`: bytes of records of which the proxy has not said that they have arrived.
+    pub fn next(&mut self, on_their_way: u64) -> Option<Next> {
+        let bytes = self.piece_bytes.filter(|bytes| on_their_way < WINDOW * *bytes as u64)?;
+        let long = self.held.front_mut()?;
+        if long.rest.len() <= bytes {
+            return self.held.pop_front().map(Next::End);
+        }
+        let piece =
+            pb::Piece { id: long.load.id, offset: long.offset, data: long.rest.split_to(bytes) };
+        long.offset += bytes as u64;
+        Some(Next::Piece(piece))
+    }
+}

@@ -1,0 +1,107 @@
+//! Chooses what a proxy fetches into its cache before a client asks for it.
+//!
+//! A record lists the objects that it refers to. If a client misses one of them, the others are fetched in the same request. Sessions
+//! know nothing of that, so it changes no answer and causes no conflict.
+//!
+//! A budget bounds the waste. Each record that is fetched ahead is paid for, and one that is then used earns what several cost. Every
+//! miss earns a little, so that a walk is noticed after random lookups have used the budget up.
+
+use std::collections::VecDeque;
+
+use crate::durus::OIDS_AT_ONCE;
+use crate::shelf;
+use crate::types::Oid;
+
+/// The references of so many records are remembered, and so many of each.
+const PARENTS_MAX: usize = 64;
+const REFERENCES_MAX: usize = 128 << 10;
+/// A smaller request does not pay.
+const BATCH_MIN: usize = 4;
+
+/// In what a miss earns.
+const RECORD_COST: i64 = 8;
+const BYTES_PER_COST: usize = 256;
+const USE_EARNS: i64 = 8 * RECORD_COST;
+const BUDGET_AT_FIRST: i64 = 32 * RECORD_COST;
+const BUDGET_MAX: i64 = 1024 * RECORD_COST;
+
+pub struct FetchAhead {
+    /// The newest first. Durus writes references in ascending order; others are not found.
+    parents: VecDeque<Vec<Oid>>,
+    budget: i64,
+}
+
+impl Default for FetchAhead {
+    fn default() -> FetchAhead {
+        FetchAhead { parents: VecDeque::new(), budget: BUDGET_AT_FIRST }
+    }
+}
+
+impl FetchAhead {
+    /// A client is the first to get this record since it has come from a node.
+    pub fn on_used(&mut self, record: &[u8], was_ahead: bool) {
+        self.budget = (self.budget + if was_ahead { USE_EARNS } else { 1 }).min(BUDGET_MAX);
+        let references =
+            Vec::from_iter(shelf::refs(record).into_iter().flatten().take(REFERENCES_MAX));
+        if references.len() > BATCH_MIN {
+            self.parents.truncate(PARENTS_MAX - 1);
+            self.parents.push_front(references);
+        }
+    }
+
+    /// A record has arrived that nobody has asked for.
+    pub fn on_fetched(&mut self, record: &[u8]) {
+        self.budget = (self.budget - (record.len() / BYTES_PER_COST) as i64).max(-BUDGET_MAX);
+    }
+
+    /// The objects to fetch together with this one.
+    pub fn siblings(&mut self, oid: Oid, is_cached: impl Fn(Oid) -> bool) -> Vec<Oid> {
+        let count = usize::try_from(self.budget / RECORD_COST).unwrap_or(0).min(OIDS_AT_ONCE - 1);
+        let place =
+            |(nth, parent): (usize, &Vec<Oid>)| Some((nth, parent.binary_search(&oid).ok()?));
+        let Some((nth, at)) =
+            (count >= BATCH_MIN).then(|| self.parents.iter().enumerate().find_map(place)).flatten()
+        else {
+            return Vec::new();
+        };
+        let parent = self.parents.remove(nth).expect("just found");
+        let others = parent[at + 1..].iter().chain(&parent[..at]).take(4 * OIDS_AT_ONCE);
+        let siblings = Vec::from_iter(others.copied().filter(|oid| !is_cached(*oid)).take(count));
+        self.parents.push_front(parent);
+        self.budget -= siblings.len() as i64 * RECORD_COST;
+        siblings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// Loads these of the 20 children of each of 1,000 parents. Returns the requests for children, and the records fetched in vain.
+    fn walk(children: std::ops::Range<u64>) -> (usize, usize) {
+        let (mut ahead, mut cached, mut requests) = (FetchAhead::default(), BTreeSet::new(), 0);
+        for first in (0..1000u64).map(|parent| parent * 20) {
+            let references = (first..first + 20).flat_map(u64::to_be_bytes);
+            ahead.on_used(&Vec::from_iter([0; 12].into_iter().chain(references)), false);
+            for oid in children.clone().map(|nth| Oid(first + nth)) {
+                let was_ahead = cached.remove(&oid);
+                if !was_ahead {
+                    requests += 1;
+                    let siblings = ahead.siblings(oid, |oid| cached.contains(&oid));
+                    cached.extend(siblings);
+                }
+                ahead.on_used(&[0; 12], was_ahead);
+            }
+        }
+        (requests, cached.len())
+    }
+
+    #[test]
+    fn a_walk_takes_one_request_for_each_parent_and_single_lookups_waste_little() {
+        assert_eq!(walk(0..20), (1000, 0));
+        let (requests, in_vain) = walk(7..8);
+        assert!(requests == 1000 && in_vain < 300, "{in_vain}");
+    }
+}
