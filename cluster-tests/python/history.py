@@ -1,6 +1,7 @@
-"""One stock client that changes the cells until standard input ends, and records all its requests and answers.
+"""One client that changes the cells until standard input ends, and records all its requests and answers.
 
-cluster-tests/sim/src/history/record.rs reads the records.
+cluster-tests/sim/src/history/record.rs reads the records. It is a stock client, or with --read-ahead one of
+deploy/python. A record that was fetched ahead counts as loaded when the client uses it, so a stale one breaks the rules.
 
 A seed determines the transactions. Each either counts cells up after it has read others, or puts a new cell on a shelf
 and drops an old one, or moves a cell to another shelf (in two transactions), or reads everything, or changes something
@@ -26,8 +27,11 @@ from durus.utils import ShortRead
 import cells
 from cells import Cell
 
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), '../../deploy/python'))
+import packmaster
+
 # A refused connection is an AssertionError in ClientStorage; connect() makes it an OSError.
-LOST = (ShortRead, OSError)
+LOST = (ShortRead, OSError, packmaster.ConnectionLost, packmaster.CommitOutcomeUnknown)
 PAUSE_BEFORE_RECONNECT_S = 0.02
 # Small enough that objects are dropped from the cache and loaded again.
 CACHE = 20
@@ -48,20 +52,17 @@ class Record(object):
         self.file.write(json.dumps(what, separators=(',', ':')) + '\n')
 
 
-class RecordedStorage(ClientStorage):
-    """The stock client storage. It records requests and answers, and changes nothing."""
+class Recording(object):
+    """Records the requests and answers of the storage that follows it among the base classes, and changes nothing."""
 
-    def __init__(self, record, host, port):
-        self.record = record
-        self.tag = None
-        self.reads = {}
-        ClientStorage.__init__(self, host=host, port=port)
+    tag = None
+    reads = {}
 
     def load(self, oid):
         asked = now()
         number = cells.number(oid)
         try:
-            found = ClientStorage.load(self, oid)
+            found = super().load(oid)
         except ReadConflictError:
             self.record.line('invalid', t=(asked, now()), oid=number)
             raise
@@ -73,19 +74,19 @@ class RecordedStorage(ClientStorage):
 
     def sync(self):
         asked = now()
-        oids = list(ClientStorage.sync(self))
+        oids = list(super().sync())
         self.record.line('sync', t=(asked, now()), oids=[cells.number(oid) for oid in oids])
         return oids
 
     def end(self, handle_invalidations=None):
         asked = now()
-        writes = [cells.number(oid) for oid in self.records]
-        # The time and the oids of the answer to C. The storage calls `handle` only if there are oids.
-        told = [asked, []]
+        writes = [cells.number(oid) for oid in self.stored_oids()]
+        # The time and the oids of each answer with changes. The storage calls `handle` only if there are oids.
+        told = []
         gave_up = []
 
         def handle(oids):
-            told[:] = [now(), [cells.number(oid) for oid in oids]]
+            told.append((now(), [cells.number(oid) for oid in oids]))
             try:
                 handle_invalidations(oids)
             except ConflictError:
@@ -94,18 +95,57 @@ class RecordedStorage(ClientStorage):
 
         outcome = None
         try:
-            ClientStorage.end(self, handle)
+            super().end(handle)
             outcome = 'acknowledged'
-        except ConflictError:
-            outcome = 'given_up' if gave_up else 'conflict'
+        except ConflictError as error:
+            # ConnectionLost promises that nothing is stored.
+            outcome = 'given_up' if gave_up or isinstance(error, LOST) else 'conflict'
             raise
         finally:
             # If the connection broke, the record has no answer.
             answered = now()
-            self.record.line('begin', t=(asked, told[0]), oids=told[1])
-            self.record.line('send', t=told[0], tag=self.tag, reads=sorted(self.reads.items()), writes=writes)
+            told = told or [(asked, [])]
+            for at, oids in told:
+                self.record.line('begin', t=(asked, at), oids=oids)
+            # Data that was refused and sent again counts as sent once, after the last of these answers.
+            self.record.line('send', t=told[-1][0], tag=self.tag, reads=sorted(self.reads.items()), writes=writes)
             if outcome is not None:
                 self.record.line('answer', t=answered, outcome=outcome)
+
+
+class StockStorage(Recording, ClientStorage):
+
+    def __init__(self, client, name, host, port):
+        self.record = client.record
+        super().__init__(host=host, port=port)
+        self.record.line('open', node=name)
+
+    def stored_oids(self):
+        return self.records
+
+
+class ReadAheadStorage(Recording, packmaster.ClientStorage):
+    """Like a stock storage it has one connection, and waits without a time limit. So it is one session for the checker."""
+
+    def __init__(self, client, name, host, port):
+        self.record, self.counts = client.record, client.counts
+        asked = now()
+        super().__init__(host=host, port=port, timeout=None, retry_for=0)
+        self.record.line('open', node=name)
+        # The storage syncs when it connects.
+        self.record.line('sync', t=(asked, now()), oids=[])
+
+    def stored_oids(self):
+        return self._records
+
+    def load(self, oid):
+        self.counts['fetched_ahead'] += bool(self._link) and oid in self._link.ahead._records
+        return super().load(oid)
+
+    def _connect(self):
+        if self._loss:
+            raise ConnectionError(self._loss)
+        return super()._connect()
 
 
 class Client(object):
@@ -118,6 +158,7 @@ class Client(object):
         self.pace = options.pace
         self.stay = options.stay
         self.packs = options.packs
+        self.storage_class = ReadAheadStorage if options.read_ahead else StockStorage
         self.random = random.Random(options.seed)
         self.record = Record(os.path.join(options.records, 'c%d.json' % options.number))
         self.connection = None
@@ -128,7 +169,7 @@ class Client(object):
         self.reads = {}
         self.changed = {}
         self.counts = dict.fromkeys(
-            ['acknowledged', 'conflicts', 'lost', 'refused', 'hops', 'packs', 'looks', 'dropped'], 0)
+            ['acknowledged', 'conflicts', 'lost', 'refused', 'hops', 'packs', 'looks', 'dropped', 'fetched_ahead'], 0)
 
     def run(self):
         while not self.stop.is_set():
@@ -139,11 +180,11 @@ class Client(object):
                     self.hop()
                 else:
                     self.transaction()
+            except LOST as error:
+                self.lost(error)
             except ConflictError:
                 self.counts['conflicts'] += 1
                 self.give_up()
-            except LOST as error:
-                self.lost(error)
             if self.pace:
                 time.sleep(self.random.uniform(0.5, 1.5) * self.pace)
         self.leave()
@@ -153,12 +194,11 @@ class Client(object):
         name, host, port = self.node
         self.nodes = self.nodes[1:] + self.nodes[:1]
         try:
-            storage = RecordedStorage(self.record, host, port)
+            storage = self.storage_class(self, name, host, port)
         except (AssertionError, ShortRead, OSError):
             self.counts['refused'] += 1
             time.sleep(PAUSE_BEFORE_RECONNECT_S)
             return
-        self.record.line('open', node=name)
         self.hand = None
         self.connection = Connection(storage, cache_size=CACHE)
         root = self.connection.get_root()
@@ -292,6 +332,7 @@ def main():
     parser.add_argument('--pace', type=float, default=0.0, help='mean pause between transactions, in seconds')
     parser.add_argument('--stay', action='store_true', help='use only the first node')
     parser.add_argument('--packs', action='store_true', help='pack now and then')
+    parser.add_argument('--read-ahead', action='store_true', help='use packmaster.ClientStorage')
     options = parser.parse_args()
     stop = threading.Event()
     client = Client(options, stop)

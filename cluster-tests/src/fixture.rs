@@ -1,4 +1,5 @@
-//! A cluster of real processes under stock clients, to which a test applies faults at moments drawn from a seed.
+//! A cluster of real processes under Python clients, to which a test applies faults at moments drawn from a seed.
+//! Every second client uses the Python module and reads ahead. The others are stock clients.
 //!
 //! At the end, checkers compare every answer that a client received with the files of all nodes, and these files with
 //! each other. A client may lose its connection only if the test did something to its node. All other clients may see
@@ -130,6 +131,9 @@ impl Fixture {
         if place.packs {
             args.push("--packs");
         }
+        if self.clients.len() % 2 == 1 {
+            args.push("--read-ahead");
+        }
         let host = self.cluster.host(place.host);
         self.clients.push(Workload::start_on(&host, "history.py", &args));
     }
@@ -203,18 +207,20 @@ impl Fixture {
             |what: &str| said.iter().filter_map(|one: &Value| one[what].as_u64()).sum::<u64>();
         let epoch = self.cluster.wait_level().epoch;
         print(&format!(
-            "real faults: {}: {} faults, {} epochs, {} lost connections, {} moves of clients, longest time \
-             without an acknowledgement {} ms; {judged:?}; {:.0} s",
+            "real faults: {}: {} faults, {} epochs, {} lost connections, {} moves of clients, {} loads \
+             of records fetched ahead, longest time without an acknowledgement {} ms; {judged:?}; {:.0} s",
             self.name,
             self.faults,
             epoch,
             recorded.lost.len(),
             sum("hops"),
+            sum("fetched_ahead"),
             gap / 1_000_000,
             self.began.elapsed().as_secs_f64()
         ));
         let numbers = [judged.acknowledged, judged.conflicts + judged.given_up, judged.loads];
         assert!(!numbers.contains(&0), "the clients did too little to test anything: {judged:?}");
+        assert!(said.len() < 2 || sum("fetched_ahead") > 0, "no client has read ahead");
         self.cluster.finish();
     }
 

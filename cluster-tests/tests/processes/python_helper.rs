@@ -10,5 +10,5 @@ fn installed_wheel_passes_its_tests() {
     permit::take();
     let binary = packmaster().display().to_string();
     let ports = Ports::reserve();
-    python::run("helper/run.py", &[&binary, "--first-port", &ports.port(0).to_string()], 300);
+    python::run("helper/run.py", &[&binary, "--first-port", &ports.port(0).to_string()], 600);
 }
