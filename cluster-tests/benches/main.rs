@@ -1,6 +1,7 @@
 //! The benchmarks: `cargo bench -p cluster-tests --profile dist -- NAME [PART...] [OPTIONS]`. Without a name, they are
 //! listed. `PACKMASTER_BIN` names the binary to measure instead of the one that cargo builds.
 
+mod application;
 mod archive;
 mod backup;
 mod calm;
@@ -29,7 +30,8 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 19] = [
+const BENCHES: [Bench; 20] = [
+    ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
     ("calm", "needless elections in a busy cluster", &[], calm::run),
