@@ -200,16 +200,21 @@ class ClientStorage(Storage):
 
     def _fetch(self, oid: bytes) -> tuple[bytes, bytes | None]:
         """Returns the status and the record from the node. The same request may fetch other records ahead."""
-        with self._exchange() as link:
-            siblings = link.ahead.on_miss(oid)
-            if not siblings:
-                link.send(b"L" + oid)
-                return link.read_missed(link.read_status(b"OIK"))
-            try:
+        # The same as `_exchange`, without the cost of its generator in every load.
+        link, siblings = self._link, []
+        if link is None:
+            raise self._error()
+        try:
+            if self._read_ahead_bytes and (siblings := link.ahead.on_miss(oid)):
                 return link.load_with(oid, siblings)
-            except (OSError, ProtocolError):
+            link.send(b"L" + oid)
+            status = link.read_status(b"OIK")
+            return link.read_missed(status) if self._read_ahead_bytes else (status, link.read_record(status))
+        except BaseException as error:
+            if siblings and isinstance(error, (OSError, ProtocolError)):
                 self._credit.on_link_lost()
-                raise
+            self._end_link(link, error)
+            raise
 
     def _check_held(self, oid: bytes, status: bytes, record: "bytes | None") -> "PersistentObject | None":
         """Retires and returns the object of an earlier link, if its oid has no object now, or one of another class."""
@@ -265,13 +270,17 @@ class ClientStorage(Storage):
         try:
             yield link
         except BaseException as error:
-            self._link, self._loss = None, f"lost the node at {self.address}: {error!r}"
-            link.close()
-            self._next_address()
-            _log.warning("%s", self._loss)
-            if isinstance(error, Exception if self._unknown else (OSError, ProtocolError)):
-                raise self._error() from error
+            self._end_link(link, error)
             raise
+
+    def _end_link(self, link: _Link, error: BaseException) -> None:
+        """Raises the storage's own error instead of this one, if the node is the cause or a commit is open."""
+        self._link, self._loss = None, f"lost the node at {self.address}: {error!r}"
+        link.close()
+        self._next_address()
+        _log.warning("%s", self._loss)
+        if isinstance(error, Exception if self._unknown else (OSError, ProtocolError)):
+            raise self._error() from error
 
     def _error(self):
         if self._closed:
