@@ -9,8 +9,8 @@ the buffer.
 has the references of earlier parents, in the order of their loads. If misses follow the trail, what comes next in it is
 fetched.
 
-*Credit* limits the waste. Each fetched record costs credit, each one that is used earns more, and each load without a
-fetch earns a little. So a walk soon fetches whole batches, and random lookups fetch almost nothing.
+*Credit* limits the waste. Each fetched record costs credit, each one that is used earns more, and while it is used up,
+each load earns a little. So a walk soon fetches whole batches, and random lookups fetch almost nothing.
 
 Nothing here uses the socket, or knows when a record becomes stale. The storage calls `discard`.
 """
@@ -26,8 +26,10 @@ from durus.serialize import split_oids
 _BYTES_PER_CREDIT = 1024
 # A used record earns this, and the cost of its bytes. Fetching goes on while one of four small records is used.
 _CREDIT_PER_HIT = 4
-# Loads without a fetch earn this, up to the credit of a new storage.
+# A load earns this while the credit is too low to look for something to fetch.
 _CREDIT_PER_MISS = 1 / 16
+# Looking in vain costs this, so that random lookups do it for one load in five.
+_CREDIT_PER_SEARCH = 1 / 4
 _CREDIT_AT_START = 64
 # With less, nothing is fetched: a smaller batch says too little about whether fetching pays.
 _CREDIT_TO_FETCH = 8
@@ -199,7 +201,9 @@ class ReadAhead:
             self.has_fetched = True
             self._batch, self._batch_room_bytes, self._batch_record_bytes_max = [], self._records_bytes_max, 0
             credit.balance -= len(oids)
-        elif credit.balance < _CREDIT_AT_START:
+        elif credit.balance >= _CREDIT_TO_FETCH:
+            credit.balance -= _CREDIT_PER_SEARCH
+        else:
             credit.balance += _CREDIT_PER_MISS
         return oids
 
