@@ -17,6 +17,7 @@ pub mod packs;
 pub mod raft_rejoin;
 pub mod raft_voters;
 pub mod restore;
+pub mod saved_index;
 pub mod switch;
 
 use std::collections::BTreeSet;

@@ -9,6 +9,7 @@ use packmaster_models::archiver::Archiver;
 use packmaster_models::election::{Election, Step};
 use packmaster_models::packs::Packs;
 use packmaster_models::restore::Restore;
+use packmaster_models::saved_index::{self, SavedIndex};
 use packmaster_models::switch::Switch;
 use packmaster_models::{archiver, election, fall, hold, one_at_a_time, packs, restore, switch};
 
@@ -455,6 +456,35 @@ fn long_run_a_switch_loses_nothing() {
 fn long_run_a_restore_leaves_the_old_state_or_the_new_one() {
     let _guard = one_at_a_time();
     hold("restore", Restore::new(RESTORE));
+}
+
+// ---- the saved index ----
+
+const DAMAGED: saved_index::Scope =
+    saved_index::Scope { writes: 2, kills: 2, damages: 2, replacements: 0 };
+const REPLACED: saved_index::Scope = saved_index::Scope { damages: 0, replacements: 1, ..DAMAGED };
+
+#[test]
+fn a_start_by_the_index_loses_nothing_and_heals() {
+    use saved_index::Point::*;
+    let _guard = one_at_a_time();
+    let points = [ElectedWithUnseenDamage, Repaired, RestoredTogether, IndexRefused];
+    hold("index, damaged", SavedIndex::new(DAMAGED)).reached(&points);
+    hold("index, replaced", SavedIndex::new(REPLACED)).reached(&[IndexRefused]);
+}
+
+#[test]
+fn each_rule_of_the_index_is_needed() {
+    use saved_index::Rule::*;
+    let _guard = one_at_a_time();
+    for (scope, rule, property) in [
+        (REPLACED, ChainCompared, "LeaderCompleteness"),
+        (DAMAGED, PrefixChecked, "RotNeverLeaves"),
+        (DAMAGED, VerifiedByScrub, "VerifiedIsSound"),
+        (DAMAGED, IndexWithdrawn, "SoundIsEnough"),
+    ] {
+        fall("index", SavedIndex::new(scope).without(rule), property);
+    }
 }
 
 // ---- still larger scopes ----
