@@ -21,20 +21,19 @@ use crate::raft::{RaftLog, RaftLogError};
 use crate::replication::wire::Position;
 use crate::shelf::{Opened, Shelf, ShelfError};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING, generation_of};
-use crate::storage::{Disk, DiskError, promise, whole};
+use crate::storage::{Disk, DiskError, promise, synced, whole};
 use crate::types::{Epoch, NodeId, Seq};
 
 /// The name of the file with the decision: a `Rescue`, and its CRC32C in 4 bytes.
 const NAME: &str = "rescue";
 /// Files of the old cluster that must not count in the new one.
-const OF_THE_OLD: [&str; 11] = [
+const OF_THE_OLD: [&str; 10] = [
     "raft-a.log",
     "raft-b.log",
     promise::NAME,
     identity::NAME,
     identity::SECOND,
     founders::MEMBERS,
-    crate::storage::synced::SYNCED,
     RECOVERING,
     REJOINING,
     AMNESIAC,
@@ -211,7 +210,12 @@ fn put_aside(
     for name in files {
         disk.rename(&name, &format!("{prefix}{name}"))?;
     }
-    put_memory_aside(disk, rescue)?;
+    if disk.read_link(CURRENT)?.as_ref() == Some(&rescue.file) {
+        // The note of what is synced stays true for this file. Without it, the start would write all of it again.
+        put_files_aside(disk, &OF_THE_OLD, rescue)?;
+    } else {
+        put_memory_aside(disk, rescue)?;
+    }
     Ok(decide(disk, &Rescue { is_aside: true, ..rescue.clone() })?)
 }
 
@@ -227,7 +231,11 @@ pub fn check_identity(disk: &dyn Disk, me: &Rescued) -> Result<(), RescueError> 
 
 /// Durably puts aside all that the directory remembers of the old cluster, except for its data.
 pub fn put_memory_aside(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
-    for name in OF_THE_OLD {
+    put_files_aside(disk, &[&OF_THE_OLD[..], &[synced::SYNCED]].concat(), rescue)
+}
+
+fn put_files_aside(disk: &dyn Disk, names: &[&str], rescue: &Rescue) -> Result<(), DiskError> {
+    for name in names {
         if disk.exists(name)? {
             disk.rename(name, &format!("{}{name}", prefix(rescue)))?;
         }
@@ -248,6 +256,8 @@ fn open_file(
         disk.rename(CURRENT, if disk.exists(name)? { &aside } else { name })?;
     }
     let (Opened { mut shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
+    // The rescue gives up what the file lacks, so the start must not miss it.
+    synced::lower(disk, shelf.tip().offset)?;
     if let Some(torn) = torn {
         let keep_as = format!("{prefix}{name}-from-{}", torn.offset);
         warn!(log, "rescue: the end of the file does not verify, and is cut off"; "offset" => torn.offset, "bytes" => torn.len,

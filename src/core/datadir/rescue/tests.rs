@@ -165,3 +165,19 @@ fn a_log_of_a_newer_version_is_refused() {
     let snapshot = pb::RaftSnapshot { data: state.encode_to_vec().into(), ..Default::default() };
     assert_eq!(refuse_newer(Some(&snapshot), &[]), Err(StateError::Level(level)));
 }
+
+#[test]
+fn the_note_of_what_is_synced_stays_only_for_the_current_file_and_up_to_its_end() {
+    let me = first_of_three();
+    for (current, more) in [(FILE, 0), (FILE, 500), (LATER, 0)] {
+        let disk = decided_disk(&me);
+        disk.set_link(CURRENT, current).unwrap();
+        let shelf = Shelf::open(&disk, FILE).unwrap().shelf;
+        let (generation, end) = (shelf.generation(), shelf.tip().offset);
+        synced::begin(&disk, generation, end + more).unwrap();
+        let any: Arc<dyn Disk> = Arc::new(disk.clone());
+        carry_out(&any, &me, &Logger::root(slog::Discard, o!())).unwrap();
+        let noted = synced::noted(&disk, generation).unwrap();
+        assert_eq!(noted, if current == FILE { end } else { 0 });
+    }
+}
