@@ -3,8 +3,8 @@
 //!
 //! For a file of so many objects and one of a tenth of them, both in the page cache: the time from the start of a single node
 //! until its file is open and until it answers a load, its memory then, and an offline pack. Beside them is what the machine needs to hash the
-//! file, and to write the packed one. The last line of the
-//! output has all figures as JSON.
+//! file, and to write the packed one. Then an import until the first load, beside `cp`, `sync` and `sha1sum`. The last
+//! line of the output has all figures as JSON.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -22,13 +22,15 @@ const OBJECTS: u64 = 10_000_000;
 const RUNS: usize = 5;
 
 /// The figures that `measure` returns, in order.
-const ROWS: [&str; 6] = [
+const ROWS: [&str; 8] = [
     "start until the file is open, s",
     "until a master is elected and answers a load, s",
     "memory then, MiB",
     "offline pack, s",
     "its greatest memory, MiB",
     "writing and syncing as many bytes, s",
+    "import until a load is answered, s",
+    "cp, sync and sha1sum, s",
 ];
 const PACK_ROW: usize = 3;
 
@@ -56,6 +58,18 @@ pub fn run(options: &Options) {
 }
 
 fn measure(cluster: &mut Cluster, program: &Path, made: &Path) -> [f64; ROWS.len()] {
+    let [open_s, start_s, memory] = start(cluster, program);
+    let packed = cluster.dir().join("packed");
+    let (pack_s, peak) = large::pack(program, made, &packed);
+    let write_s = large::write_as_much(&packed);
+    let mut new = Builder::default().nodes(1).import(made).prepare();
+    let [_, import_s, _] = start(&mut new, program);
+    new.finish();
+    [open_s, start_s, memory, pack_s, peak, write_s, import_s, copy_seconds(made, &packed)]
+}
+
+/// Starts and stops the node. Returns the first three figures.
+fn start(cluster: &mut Cluster, program: &Path) -> [f64; 3] {
     let began = Instant::now();
     cluster.launch_by(0, Command::new(program));
     let address = cluster.nodes[0].durus;
@@ -66,19 +80,25 @@ fn measure(cluster: &mut Cluster, program: &Path, made: &Path) -> [f64; ROWS.len
         }
         began.elapsed().as_secs_f64()
     };
-    // A node listens when it has verified its file.
+    // A node listens when it has opened its file.
     let open_s = seconds_until(&|| TcpStream::connect(address).is_ok());
     let load = || Client::connect(address).and_then(|mut client| client.load(0));
     let start_s = seconds_until(&|| matches!(load(), Ok(Loaded::Record(_))));
     let pid = cluster.nodes[0].pid().expect("it runs").as_raw_nonzero().get() as u32;
     let memory = large::memory_mib(pid, "VmRSS:").expect("its memory");
     cluster.terminate(0);
-    let packed = cluster.dir().join("packed");
-    let (pack_s, peak) = large::pack(program, made, &packed);
-    [open_s, start_s, memory, pack_s, peak, large::write_as_much(&packed)]
+    [open_s, start_s, memory]
 }
 
-/// A start verifies the whole file, and one hash cannot use several processors.
+fn copy_seconds(from: &Path, to: &Path) -> f64 {
+    std::fs::remove_file(to).expect("remove the earlier file");
+    let (began, script) = (Instant::now(), r#"cp "$0" "$1" && sync "$1" && sha1sum "$1""#);
+    let ended = Command::new("sh").args(["-c", script]).args([from, to]).output().expect("run sh");
+    assert!(ended.status.success(), "{ended:?}");
+    began.elapsed().as_secs_f64()
+}
+
+/// A start without an index verifies the whole file, and one hash cannot use several processors.
 fn hash_seconds(bytes: u64) -> f64 {
     const SAMPLE_MIB: u32 = 256;
     let (piece, mut sha, began) = (vec![7_u8; 1 << 20], Sha1::new(), Instant::now());

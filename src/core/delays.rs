@@ -247,6 +247,12 @@ pub const NAMES_EVERY_MS: u64 = 500;
 pub const SAY_AGAIN_MS: u64 = 60_000;
 /// A scrub that failed is not repeated sooner, unless somebody asks for one.
 pub const SCRUB_AGAIN_MS: u64 = 60_000;
+/// The index of a growing data file is saved at most this often.
+pub const INDEX_EVERY_MS: u64 = 60_000;
+/// The saved index is removed if a repair has failed, and the damage is known for this long.
+pub const INDEX_WITHDRAWN_AFTER_MS: u64 = 3000;
+/// While that damage lasts, a node checks this often that the index is gone.
+pub const INDEX_WITHDRAW_AGAIN_MS: u64 = 200;
 /// A block that could not be repaired is tried again after this long; twice as long each time, up to the maximum.
 pub const REPAIR_AGAIN_MS: u64 = 250;
 /// The longest that `REPAIR_AGAIN_MS` grows to.

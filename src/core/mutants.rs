@@ -199,6 +199,8 @@ mutants! {
     CopyUncommitted: "a confirmed copy gets committed transactions only", "packmaster: design";
     StaleOnlyCommitted: "a stale copy gets all that the node holds", "packmaster 0.2.0: empty backups";
     // Reading.
+    IndexOfOtherFile: "a saved index counts only for a file with its chains at its places", "design";
+    IndexedPrefixUnchecked: "what a start has not read is checked with the checksums of the saved index", "design";
     BadBaseServed: "in a base that fails its hash, only blocks that match their checksums are read", "ZFS, TigerBeetle";
     ReplacedRecordKept: "a record leaves a node's cache when a later one of its object becomes visible", "design";
     CutRecordKept: "a node empties its cache of records when it cuts off visible transactions", "design";

@@ -324,6 +324,8 @@ impl Hunt {
         let operation = match mutant {
             M::RaftBelievedFromCache => Some("raft log: a is lost after a start"),
             M::PromiseFromCache => Some("promise, a second and third"),
+            M::IndexOfOtherFile => Some("index: the file is replaced"),
+            M::IndexedPrefixUnchecked => Some("index: the prefix is damaged"),
             M::FlipInTwoSteps => Some("flip"),
             M::NoteOutlivesCut => Some("cut back below what was noted, then append"),
             _ => None,

@@ -53,6 +53,8 @@ pub struct Options {
     pub maintenance: bool,
     /// An administrator restores earlier states, and the cluster has an archive.
     pub restores: bool,
+    /// Small files get a saved index, too, so that nodes start without verifying all of them.
+    pub indexes: bool,
     /// Whether faults are injected at all.
     pub faults: bool,
     /// Weights for kinds of faults (see `weight`) that replace those of the seed.
@@ -116,6 +118,7 @@ impl Default for Options {
             echo: false,
             maintenance: false,
             restores: false,
+            indexes: false,
             faults: true,
             favour: Vec::new(),
             every_us: None,
@@ -152,6 +155,12 @@ impl Options {
             last_pack_permille: 0,
             ..Options::default()
         }
+    }
+
+    /// Saved indexes, many starts, and much damage to the files of stopped nodes.
+    pub fn with_indexes() -> Options {
+        let favour = vec![(weight::CRASH, 40), (weight::ROT, 30)];
+        Options { indexes: true, siege_permille: 0, favour, ..Options::default() }
     }
 
     /// Two proxies, and many deaths of nodes and packs.

@@ -84,6 +84,8 @@ const NOT_MISSED: &[(&str, &str, &str)] = &[
         "synced later under its next name",
     ),
     ("first start: import, adopt", "g00000001.durus", "already synced under this name"),
+    ("first start: import, adopt", "synced", "the import has noted the same offset"),
+    ("first start: import with an index", "index.new", "without an index the whole file is read"),
     ("first start: an empty file", "g00000001.durus", "already synced under this name"),
     ("first start: all files", "g00000001.durus", "already synced under this name"),
     ("start: torn tail cut", "raft-a.log", "already durable; needed only after a kill"),

@@ -63,6 +63,7 @@ mod restored;
 mod rot;
 mod s3;
 mod salvage;
+mod saved_index;
 mod security;
 mod serializability;
 mod shelf_commands;

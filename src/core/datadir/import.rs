@@ -2,14 +2,18 @@
 //!
 //! An imported file gets its seal before it gets its name. So under that name there is a complete file or none. After a
 //! crash in between, nothing can be mistaken for a damaged file of the administrator; the copy starts again.
+//!
+//! The copy is written once, and read and hashed once. This process has written and synced all of it without an error,
+//! so it is noted as synced, and the start does not write it again (`storage::again`). A large file also gets its index,
+//! so the start does not read it again. Both come after the name: a crash before them only costs time.
 
 use std::io::{self, Read};
 
 use crate::milestones::{self, Pass};
-use crate::shelf::{self, Shelf, ShelfError};
+use crate::shelf::{INDEX_BYTES_MIN, ShelfError, Taken};
 use crate::storage::checked::IMPORTED;
 use crate::storage::task::{CURRENT, FIRST};
-use crate::storage::{Disk, DiskError, disk_space};
+use crate::storage::{Disk, DiskError, disk_space, synced};
 
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -39,6 +43,16 @@ pub fn import(
     source: &mut dyn Read,
     len: u64,
 ) -> Result<Option<u64>, ImportError> {
+    import_with(disk, source, len, INDEX_BYTES_MIN)
+}
+
+/// The same, and a file of at least `index_bytes_min` bytes gets an index.
+pub fn import_with(
+    disk: &dyn Disk,
+    source: &mut dyn Read,
+    len: u64,
+    index_bytes_min: u64,
+) -> Result<Option<u64>, ImportError> {
     if has_data(disk)? {
         return Ok(None);
     }
@@ -50,14 +64,24 @@ pub fn import(
         // The partial copy would be in the way of the next attempt.
         let _ = disk.remove(IMPORTED);
     }
-    let at = copied?;
+    let taken = copied?;
     disk.rename(IMPORTED, FIRST)?;
     disk.sync_dir()?;
-    Ok(Some(at))
+    match spare_the_start(disk, &taken, index_bytes_min) {
+        Err(ShelfError::Io(error)) if error.is_failed_sync() => Err(error.into()),
+        // The import is complete without that, for example on a disk that is nearly full.
+        _ => Ok(Some(taken.bytes)),
+    }
 }
 
-/// Creates the sealed copy under a temporary name. Returns the number of copied bytes.
-fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<u64, ImportError> {
+fn spare_the_start(disk: &dyn Disk, taken: &Taken, index_bytes_min: u64) -> Result<(), ShelfError> {
+    let shelf = &taken.opened.shelf;
+    synced::begin(disk, shelf.generation(), shelf.tip().offset)?;
+    if shelf.tip().offset >= index_bytes_min { taken.save_index(disk) } else { Ok(()) }
+}
+
+/// Creates the sealed and durable copy under a temporary name.
+fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<Taken, ImportError> {
     let copy = disk.create(IMPORTED)?;
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut at = 0;
@@ -68,31 +92,17 @@ fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<u64, Impo
         }
         // The copy is not verified yet. It is read back and verified before it gets its name.
         copy.write_at(at, &chunk[..read])?;
+        copy.start_writing(at, read as u64);
         at += read as u64;
         milestones::passed(Pass::Copy, at, len);
     }
-    copy.sync()?;
-    drop(copy);
-    match Shelf::open(disk, IMPORTED) {
-        Ok(_) => {}
-        Err(ShelfError::Plain { .. }) => at = seal(disk, at)?,
-        Err(error) => return Err(error.into()),
-    }
-    Ok(at)
-}
-
-/// Appends the seal to a copy of `len` bytes of a plain file. An incomplete transaction, which a killed stock server
-/// may have left, is cut off; it stays in the source, which is never changed. Returns the length before the seal.
-fn seal(disk: &dyn Disk, len: u64) -> Result<u64, ImportError> {
-    let sealed = match shelf::adopt(disk, IMPORTED) {
+    match Taken::take(disk, IMPORTED) {
+        // A killed stock server may have left an incomplete transaction. It stays in the source, which is never changed.
         Err(ShelfError::Torn { offset, .. }) => {
-            let copy = disk.open(IMPORTED)?;
             copy.truncate(offset)?;
             copy.sync()?;
-            drop(copy);
-            shelf::adopt(disk, IMPORTED).map(|_| offset)
+            Ok(Taken::take(disk, IMPORTED)?)
         }
-        adopted => adopted.map(|_| len),
-    };
-    Ok(sealed?)
+        taken => Ok(taken?),
+    }
 }

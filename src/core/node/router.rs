@@ -21,6 +21,7 @@ use self::heartbeat::{full_beat, own_beat};
 use super::machines::clients::Clients;
 use super::machines::generations;
 use super::machines::generations::Generations;
+use super::machines::indexer::{Findings, Indexer};
 use super::machines::leading::Leading;
 use super::machines::mend::Mending;
 use super::machines::names::Names;
@@ -62,6 +63,7 @@ pub struct Core {
     pub(super) mending: Mending,
     pub(super) restoring: Restoring,
     pub(super) scrub: Scrub,
+    pub(super) indexer: Indexer,
     pub(super) names: Names,
     pub(super) leading: Leading,
     pub(super) beats: beats::Beats,
@@ -195,7 +197,7 @@ impl Core {
     /// Lets every machine continue that can: first the state, then data, then clients, and at the end the messages to
     /// other nodes.
     fn poll(&mut self) {
-        const POLLS: [fn(&mut Core); 23] = [
+        const POLLS: [fn(&mut Core); 24] = [
             |core| local_file::poll_durable(&mut core.cx),
             Core::poll_raft,
             |core| voter::poll_amnesia_check(&mut core.cx),
@@ -231,6 +233,10 @@ impl Core {
             |core| core.role.give_up_tail(&mut core.cx),
             |core| core.restoring.poll_restore(&mut core.cx),
             |core| core.mending.poll_mend(&mut core.cx),
+            |core| {
+                let scrub = Findings { is_owed: core.scrub.is_owed(), fatal: core.scrub.fatal() };
+                core.indexer.poll_index(scrub, core.generations.is_moving(), &mut core.cx);
+            },
         ];
         // Each pass can make the next one possible.
         self.goes_on = (0..PASSES_MAX).all(|_| {
@@ -368,6 +374,7 @@ impl Core {
             Some(JobPurpose::Lend) => self.mending.on_lent(job, done.result, cx),
             Some(JobPurpose::Restore) => self.restoring.on_job(job, done.result, cx),
             Some(JobPurpose::Scrub) => self.scrub.on_job(done, cx),
+            Some(JobPurpose::Index) => self.indexer.on_job(done, cx),
             Some(JobPurpose::Copy) => self.copies.on_copy_job(job, done.result, cx),
             None => generations::discard(done, cx),
         }

@@ -1,7 +1,8 @@
 //! Creates a running core from a data directory.
 //!
 //! Everything is read back and verified before this node sends any message: the Raft log, the promise, and the current
-//! file with its whole chain. An incomplete transaction at the end of the file is cut off and kept aside. Damage that
+//! file with its whole chain. Only the prefix of a large file that a saved index covers is verified later (`by_index`).
+//! An incomplete transaction at the end of the file is cut off and kept aside. Damage that
 //! cannot be repaired stops the start with advice for the administrator. If a sync of the previous process has failed,
 //! verified bytes may exist in the page cache only. So they are written again and synced before they count; in the data
 //! file, from where it was last noted as synced (`storage::synced`, `storage::again`). A flip or a build that a crash
@@ -56,7 +57,7 @@ use crate::node::machines::generations::Generations;
 use crate::node::machines::leading::Leading;
 use crate::node::machines::role::Role;
 use crate::node::machines::status::{admin, beats, copies};
-use crate::node::machines::{generations, mend, names, restore, scrub};
+use crate::node::machines::{generations, indexer, mend, names, restore, scrub};
 use crate::node::router::Core;
 use crate::raft::{Driver, DriverError, RaftLog, RaftLogError, Recovered};
 use crate::shelf::{self, Hashing, Shelf, ShelfError};
@@ -77,6 +78,7 @@ const REMEMBER_SEQS: u64 = 50_000;
 /// How many bytes of them are read at most.
 const REMEMBER_BYTES: u64 = 256 << 20;
 
+mod by_index;
 mod data_file;
 mod links;
 mod put_back;
@@ -226,9 +228,16 @@ pub fn start_with(
     crate::storage::names::clear(&*disk, &now.wall_us.to_string())?;
     let was_used =
         setup.born || (rejoins && !is_new) || promised > Epoch(0) || !recovered.is_blank();
-    let shelf = match verified {
-        Some(shelf) if data_file::is_current(&*disk, &shelf)? => shelf,
-        _ => data_file::open_current(&disk, promised, &log, now, others, was_used, hashing)?,
+    if !was_used {
+        data_file::link_imported(&*disk)?;
+    }
+    let (shelf, checker) = match verified {
+        Some(shelf) if data_file::is_current(&*disk, &shelf)? => (Some(shelf), None),
+        _ => by_index::open(&setup, now, &log)?.unzip(),
+    };
+    let shelf = match shelf {
+        Some(shelf) => shelf,
+        None => data_file::open_current(&disk, promised, &log, now, others, was_used, hashing)?,
     };
     let (mut shelf, restored) = put_back::put_back(&*disk, shelf, &log, || {
         // The time is in the names of orphans, which must differ from those that were just made.
@@ -279,14 +288,18 @@ pub fn start_with(
         Some(why) => Trust::Quarantined(why),
     };
     let raft = Driver::new(setup.id, &founders, recovered, election_ticks, &log)?;
-    let checker =
-        remember(&shelf).map_err(|error| StartError::Shelf { name: shelf.name().into(), error })?;
+    let checker = at(shelf.name(), checker.map_or_else(|| remember(&shelf), Ok))?;
     let control = State::new(members);
     let me = setup.id;
     let peers = founders.iter().copied().filter(|id| *id != me);
     shelf.cache_records(setup.record_cache_bytes);
     let tip = shelf.tip();
-    let is_verified = !shelf.has_doubts();
+    let is_verified = !shelf.has_doubts() && shelf.opened_by().is_none();
+    let scrub = match shelf.opened_by() {
+        Some(index) => scrub::Scrub::owing(index.tip.seq),
+        None if is_verified => scrub::Scrub::verified_at(now),
+        None => scrub::Scrub::waiting(),
+    };
     slog::info!(log, "started"; "generation" => shelf.generation().0, "tip" => %tip, "promised" => promised.0);
     let core = Core {
         work: Work::default(),
@@ -295,7 +308,8 @@ pub fn start_with(
         generations: Generations::default(),
         mending: mend::Mending::default(),
         restoring: restore::Restoring::new(kept::read(&*disk)?),
-        scrub: if is_verified { scrub::Scrub::verified_at(now) } else { scrub::Scrub::waiting() },
+        scrub,
+        indexer: indexer::Indexer::new(&shelf),
         names: names::Names::begin_at(now),
         goes_on: false,
         leading: Leading::default(),
@@ -350,7 +364,7 @@ fn write_again(
     } else {
         let from = synced::noted(disk, generation)?.min(end);
         if !shelf.is_blank() {
-            // An imported or rescued file has no note, although nothing has crashed.
+            // A file that was put here by hand has no note, although nothing has crashed.
             if from == 0 {
                 slog::info!(log, "the data file is not known to be synced, so all of it is written again"; "bytes" => end);
             } else {
@@ -507,8 +521,15 @@ fn remember(shelf: &Shelf) -> Result<CommitChecker, ShelfError> {
     while offset < tip.offset {
         let data = shelf.read_range(offset, 1 << 20)?;
         for tx in shelf::split_transactions(&data) {
-            let tx = tx.expect("a verified file");
-            let parsed = shelf::parse(tx).expect("a verified file");
+            let corrupt = |why: String| ShelfError::Corrupt {
+                name: shelf.name().into(),
+                offset,
+                seq: from.next(),
+                why,
+            };
+            let tx = tx.map_err(|why| corrupt(why.to_string()))?;
+            let parsed = shelf::parse(tx).map_err(|why| corrupt(why.to_string()))?;
+            from = parsed.meta.seq;
             let oids: Vec<_> = parsed.records.iter().map(|record| record.oid).collect();
             checker.noted(parsed.meta.seq, parsed.meta.commit_id, &oids);
             offset += tx.len() as u64;

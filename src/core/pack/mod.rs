@@ -36,7 +36,10 @@ pub use pace::Pace;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use crate::shelf::{Doubtful, Opened, Opening, ShelfError, Verified, Verify, blocks_of, restore};
+use crate::shelf::{
+    Doubtful, Indexing, Opened, Opening, SavedIndex, ShelfError, Verified, Verify, blocks_of,
+    restore,
+};
 use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Oid, Seq, Tip};
 
@@ -73,6 +76,8 @@ pub enum Job {
     Judge(Box<Judge>),
     /// A part of the restoration of a damaged file from other damaged ones.
     Restore(Box<restore::Work>),
+    /// Saves the index of a file that is in use.
+    Index(Box<Indexing>),
 }
 
 /// Greatest rates of jobs in bytes per second, read and written; 0: unlimited.
@@ -116,6 +121,8 @@ pub enum JobOutcome {
     Judged(Judged),
     /// Of [`Job::Restore`].
     Restore(restore::Done),
+    /// Of [`Job::Index`].
+    Indexed(SavedIndex),
 }
 
 /// A new base, complete and durable under its temporary name.
@@ -243,6 +250,10 @@ impl Job {
                 None => Step::More { permille: verify.permille() },
             }),
             Job::Judge(judge) => judge.step(disk),
+            Job::Index(indexing) => Ok(match indexing.step(disk, STEP_BYTES)? {
+                Some(saved) => Step::Done(JobOutcome::Indexed(saved)),
+                None => Step::More { permille: indexing.permille() },
+            }),
             Job::Restore(work) => Ok(match work.step(disk)? {
                 Some(done) => Step::Done(JobOutcome::Restore(done)),
                 None => Step::More { permille: 0 },
@@ -266,6 +277,7 @@ impl Job {
             Job::Opening(opening) => opening.read_bytes(),
             Job::Verify { verify, .. } => verify.moved(),
             Job::Judge(judge) => judge.moved(),
+            Job::Index(indexing) => indexing.moved(),
             _ => 0,
         }
     }

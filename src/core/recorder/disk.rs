@@ -71,6 +71,7 @@ impl DiskFile for Recorded<dyn DiskFile> {
         start_writing(offset: u64, len: u64);
         vouch(offset: u64, bytes: &[u8]);
         vouch_sums(sums: &BlockSums);
+        forget_sums();
         identify(of: Identity, base_end: u64);
         believe_saved(of: Identity, end: u64, needed: &[Range<u64>]) -> Result<Option<Vec<u64>>, DiskError>;
         is_checked() -> bool;

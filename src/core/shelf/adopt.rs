@@ -8,8 +8,11 @@
 use std::sync::Arc;
 
 use super::reader::hash_before;
-use super::{Found, Kind, OidMap, Scan, SealInfo, ShelfError, Torn, TxMeta, transaction};
-use crate::storage::{Disk, DiskFile};
+use super::{
+    End, Found, Kind, OidMap, Opened, Opening, Scan, SealInfo, ShelfError, Torn, TxMeta,
+    index_file, transaction,
+};
+use crate::storage::{BlockSums, Disk, DiskFile};
 use crate::types::{Chain, CommitId, Epoch, Generation, Oid, Seq, Tip};
 
 /// The result of `adopt`.
@@ -30,30 +33,91 @@ pub struct Adopted {
 /// Errors: `AlreadyChained` if there is nothing to adopt, `Torn` if the file must be cut first (`cut_torn`), `Corrupt`
 /// and `NotShelf` if it cannot be adopted. After these errors nothing was written.
 pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
-    let file = disk.open(name)?;
-    let mut base = OidMap::new();
-    let mut twice = None;
-    let mut plain_transactions = 0;
-    let mut scan = Scan::new(file.clone(), None)?;
-    let end = scan.finish(&mut |found| match found {
-        Found::Base { oid, offset } => {
-            if base.insert(oid, offset).is_some() {
-                twice.get_or_insert(oid);
-            }
+    let mut scan = Scan::new(disk.open(name)?, None)?;
+    let mut seen = Seen::default();
+    let end = scan.finish(&mut |found| seen.note(&found))?;
+    seal(name, &mut scan, seen, end)
+}
+
+/// A file that was verified in one pass, and adopted if it was plain.
+pub(crate) struct Taken {
+    pub opened: Opened,
+    /// Its length before that.
+    pub bytes: u64,
+    sums: BlockSums,
+}
+
+impl Taken {
+    /// Opens the file, after adopting it if it has no seal. When this returns, all of it is durable. The errors are
+    /// those of `Shelf::open`, and of `adopt` for a plain file.
+    pub fn take(disk: &dyn Disk, name: &str) -> Result<Taken, ShelfError> {
+        let file = disk.open(name)?;
+        let bytes = file.len()?;
+        let scan = Scan::up_to(file.clone(), bytes).keeping_sums(BlockSums::new(0));
+        let (mut opening, mut seen) = (Opening::by(name, scan), Seen::default());
+        let mut end = run(&mut opening, &mut seen)?;
+        if opening.scan().sealed().is_some() {
+            file.sync()?;
+        } else {
+            seal(name, opening.scan(), seen, end)?;
+            opening.scan().go_on(None)?;
+            end = run(&mut opening, &mut Seen::default())?;
         }
-        Found::Plain { .. } => plain_transactions += 1,
-        Found::Seal { .. } => plain_transactions = 0,
-        Found::Chained { .. } => {}
-    })?;
+        Ok(Taken { opened: opening.opened(end)?, bytes, sums: opening.scan().sums().clone() })
+    }
+
+    /// Saves the index of the whole file, unless its end is torn.
+    pub fn save_index(&self, disk: &dyn Disk) -> Result<(), ShelfError> {
+        if self.opened.torn.is_none() {
+            index_file::write(disk, &self.opened.shelf, &self.sums)?;
+        }
+        Ok(())
+    }
+}
+
+fn run(opening: &mut Opening, seen: &mut Seen) -> Result<End, ShelfError> {
+    loop {
+        if let Some(end) = opening.advance(u64::MAX, |found| seen.note(found))? {
+            return Ok(end);
+        }
+    }
+}
+
+/// What an adoption needs from a scan.
+#[derive(Default)]
+struct Seen {
+    base: OidMap,
+    twice: Option<Oid>,
+    plain_transactions: u64,
+}
+
+impl Seen {
+    fn note(&mut self, found: &Found<'_>) {
+        match *found {
+            Found::Base { oid, offset } => {
+                if self.base.insert(oid, offset).is_some() {
+                    self.twice.get_or_insert(oid);
+                }
+            }
+            Found::Plain { .. } => self.plain_transactions += 1,
+            Found::Seal { .. } => self.plain_transactions = 0,
+            Found::Chained { .. } => {}
+        }
+    }
+}
+
+/// Appends the seal to a file whose scan has ended.
+fn seal(name: &str, scan: &mut Scan, seen: Seen, end: End) -> Result<Adopted, ShelfError> {
+    let (file, Seen { base, twice, plain_transactions }) = (scan.file(), seen);
     if let Some(Torn { offset, len }) = end.torn {
         return Err(ShelfError::Torn { name: name.to_owned(), offset, len });
     }
     if scan.sealed().is_some() && end.foreign.is_none() {
         return Err(ShelfError::AlreadyChained { name: name.to_owned() });
     }
-    check_map(&file, &scan, &base, twice)?;
+    check_map(&file, scan, &base, twice)?;
     let (at, _) = scan.position();
-    let Some(meta) = seal_after(&scan) else {
+    let Some(meta) = seal_after(scan) else {
         let why = "no generation can follow the greatest number".to_owned();
         return Err(ShelfError::Corrupt { name: name.to_owned(), offset: at, seq: Seq(0), why });
     };

@@ -47,6 +47,11 @@ pub(super) struct Index {
 }
 
 impl Index {
+    /// The index of the transactions before `end`, as it was saved.
+    pub fn restored(map: OidMap, base: RoaringTreemap, garbage: u64, end: u64) -> Index {
+        Index { map, base, garbage, undo: Undo::beginning_at(end) }
+    }
+
     /// An index of the same base, without later transactions.
     pub fn anew(&self) -> Index {
         Index { base: self.base.clone(), ..Index::default() }

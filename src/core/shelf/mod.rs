@@ -17,10 +17,11 @@
 //! * `restore`: puts a damaged file together again from copies that may be damaged too
 //! * `offset_map`, `oid_map`, `index`: where the objects are, on disk and in memory, and how much of the file is
 //!   garbage
+//! * `index_file`, `indexing`: save what a scan has found, and open a file without reading that part again
 //! * `undo`, `before`: take back the newest changes of the index; find earlier versions of objects
 //!
-//! Nothing here knows of clients, nodes or time. Only `create`, `cut_torn`, `adopt` and `repair` write. Appending to a
-//! file is left to the caller, which decides when to sync.
+//! Nothing here knows of clients, nodes or time. Only `create`, `cut_torn`, `adopt` and `repair` write to a data file.
+//! Appending is left to the caller, which decides when to sync.
 
 mod adopt;
 mod bad_base;
@@ -29,6 +30,8 @@ mod detour;
 mod doubts;
 mod end_tip;
 mod index;
+mod index_file;
+mod indexing;
 mod moment;
 mod offset_map;
 mod oid_map;
@@ -47,11 +50,15 @@ mod verify;
 
 use std::path::Path;
 
+pub(crate) use adopt::Taken;
 pub use adopt::{Adopted, adopt};
 pub(crate) use detour::{Detour, Gap};
 pub(crate) use doubts::blocks_of;
 pub use doubts::{Doubtful, Span};
 pub use end_tip::end_tip;
+pub(crate) use index_file::INDEX_UNFINISHED;
+pub use index_file::{INDEX, INDEX_BYTES_MIN, SavedIndex};
+pub use indexing::Indexing;
 pub use moment::Moment;
 pub use offset_map::{MAP_HEAD, MapShape, OffsetMap, Stitch};
 pub use oid_map::OidMap;

@@ -203,6 +203,19 @@ impl OffsetMap {
         OffsetMap { file: file.clone(), shape, sums: sums.finish() }
     }
 
+    /// The same with checksums that `sums` has returned.
+    pub(super) fn with_sums(
+        file: &Arc<dyn DiskFile>,
+        shape: MapShape,
+        sums: Vec<u32>,
+    ) -> OffsetMap {
+        OffsetMap { file: file.clone(), shape, sums: sums.into() }
+    }
+
+    pub(super) fn sums(&self) -> &[u32] {
+        &self.sums
+    }
+
     pub(crate) fn shape(&self) -> MapShape {
         self.shape
     }

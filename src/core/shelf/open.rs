@@ -1,16 +1,18 @@
 //! Creates shelf files, and opens them in bounded steps.
 
+use roaring::RoaringTreemap;
 use sha1::{Digest, Sha1};
 
 use super::adopt::first_seal;
 use super::index::Index;
+use super::index_file::{Prefix, SavedIndex};
 use super::offset_map::{MapShape, OffsetMap};
 use super::reader::hash_before;
-use super::scan::{Found, Hashing, PREFIX, Progress, Scan, Torn};
+use super::scan::{End, Found, Hashing, PREFIX, Progress, Scan, Torn};
 use super::store::{Opened, Parts, Recent, Shelf, remember};
 use super::{ShelfError, TxMeta, transaction};
 use crate::storage::table_file::Identity;
-use crate::storage::{Disk, DiskError, DiskFile, disk_space};
+use crate::storage::{BlockSums, Disk, DiskError, DiskFile, disk_space};
 use crate::types::{Chain, Seq};
 
 /// Bytes copied at a time when a torn end is saved.
@@ -127,14 +129,43 @@ pub struct Opening {
     ends: Vec<u64>,
     recent: Recent,
     seal: Option<(TxMeta, Chain)>,
+    /// If the scan began after a prefix: its index, and what that says about the base.
+    skipped: Option<(SavedIndex, Base)>,
+}
+
+/// What is known about a base, beside the oids that it uses.
+pub(super) struct Base {
+    pub map: OffsetMap,
+    pub records: u64,
+    /// Oids below the end of the map; None if that could not be read.
+    pub unused: Option<RoaringTreemap>,
 }
 
 impl Opening {
     pub fn new(disk: &dyn Disk, name: &str) -> Result<Opening, ShelfError> {
-        let scan = Scan::new(disk.open(name)?, None)?.vouching();
+        Ok(Opening::by(name, Scan::new(disk.open(name)?, None)?.vouching()))
+    }
+
+    /// `scan` is at the beginning of the file.
+    pub(super) fn by(name: &str, scan: Scan) -> Opening {
         let name = name.to_owned();
         let (index, ends, recent) = (Index::default(), Vec::new(), Recent::new());
-        Ok(Opening { name, scan, index, ends, recent, seal: None })
+        Opening { name, scan, index, ends, recent, seal: None, skipped: None }
+    }
+
+    /// Continues after a prefix. `scan` gets its checksums, and returns a scan that is at its end.
+    pub(super) fn after(
+        name: &str,
+        prefix: Prefix,
+        scan: impl FnOnce(BlockSums) -> Scan,
+    ) -> Opening {
+        let Prefix { saved, seal, ends, recent, sums, base, index, .. } = prefix;
+        let (name, skipped) = (name.to_owned(), Some((saved, base)));
+        Opening { name, scan: scan(sums), index, ends, recent, seal: Some(seal), skipped }
+    }
+
+    pub(super) fn scan(&mut self) -> &mut Scan {
+        &mut self.scan
     }
 
     /// For a file with a damaged base: the base is neither read nor verified. `map` says which objects it contains.
@@ -173,34 +204,49 @@ impl Opening {
 
     /// Reads about `budget` bytes more. Must not be called again after `Some` or an error.
     pub fn step(&mut self, budget: u64) -> Result<Option<Opened>, ShelfError> {
+        self.advance(budget, |_| {})?.map(|end| self.opened(end)).transpose()
+    }
+
+    /// The first half of `step`, which also shows to `visit` what the scan finds.
+    pub(super) fn advance(
+        &mut self,
+        budget: u64,
+        mut visit: impl FnMut(&Found<'_>),
+    ) -> Result<Option<End>, ShelfError> {
         let Opening { scan, index, ends, recent, seal, .. } = self;
-        let progress = scan.step(budget, &mut |found| match found {
-            Found::Base { oid, .. } => {
-                index.base.insert(oid.0);
-            }
-            Found::Plain { offset, records, .. } => index.add(offset, records),
-            Found::Seal { meta, tip, .. } => {
-                *seal = Some((meta, tip.chain));
-                ends.clear();
-                ends.push(tip.offset);
-                recent.clear();
-            }
-            Found::Chained { offset, records, meta, tip, .. } => {
-                ends.push(tip.offset);
-                remember(recent, meta, tip.chain);
-                index.add(offset, records);
+        let progress = scan.step(budget, &mut |found| {
+            visit(&found);
+            match found {
+                Found::Base { oid, .. } => {
+                    index.base.insert(oid.0);
+                }
+                Found::Plain { offset, records, .. } => index.add(offset, records),
+                Found::Seal { meta, tip, .. } => {
+                    *seal = Some((meta, tip.chain));
+                    ends.clear();
+                    ends.push(tip.offset);
+                    recent.clear();
+                }
+                Found::Chained { offset, records, meta, tip, .. } => {
+                    ends.push(tip.offset);
+                    remember(recent, meta, tip.chain);
+                    index.add(offset, records);
+                }
             }
         })?;
-        let end = match progress {
-            Progress::More => return Ok(None),
+        match progress {
+            Progress::More => Ok(None),
             Progress::Stopped => unreachable!("the scan has no seq to stop at"),
-            Progress::End(end) => end,
-        };
+            Progress::End(end) => Ok(Some(end)),
+        }
+    }
+
+    /// The second half, when the scan has ended.
+    pub(super) fn opened(&mut self, end: End) -> Result<Opened, ShelfError> {
         if let Some(offset) = end.foreign {
             return Err(ShelfError::ForeignTail { name: self.name.clone(), offset });
         }
-        let shelf = self.shelf()?;
-        Ok(Some(Opened { shelf, torn: end.torn }))
+        Ok(Opened { shelf: self.shelf()?, torn: end.torn })
     }
 
     /// After `step` has found that the file is corrupt: opens the part before the damage, and reports the rest as torn.
@@ -221,9 +267,8 @@ impl Opening {
         };
         let file = self.scan.file();
         file.identify(Identity { generation: info.generation, base_hash }, self.ends[0]);
-        let map = self.scan.map().expect("the map precedes the seal");
-        // Read now, in a job or at the start, because a new master needs it while its clients wait.
-        let base_unused = map.unused().ok();
+        let (opened_by, base) = self.skipped.take().unzip();
+        let Base { map, records, unused } = base.unwrap_or_else(|| self.scanned_base());
         Ok(Shelf::from_parts(Parts {
             name,
             file,
@@ -231,13 +276,21 @@ impl Opening {
             seal: info,
             seal_meta,
             base_hash,
-            base_records: self.scan.base_records().max(self.index.base.len()),
-            base_unused,
+            base_records: records,
+            base_unused: unused,
             ends: std::mem::take(&mut self.ends),
             recent: std::mem::take(&mut self.recent),
             tip,
             time_us: self.scan.time_us(),
             index: std::mem::take(&mut self.index),
+            opened_by,
         }))
+    }
+
+    fn scanned_base(&self) -> Base {
+        let map = self.scan.map().expect("the map precedes the seal");
+        // Read now, in a job or at the start, because a new master needs it while its clients wait.
+        let unused = map.unused().ok();
+        Base { map, records: self.scan.base_records().max(self.index.base.len()), unused }
     }
 }

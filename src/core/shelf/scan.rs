@@ -109,6 +109,17 @@ enum Phase {
     Tail,
 }
 
+/// What becomes of the checksums of verified blocks. They are made from the same bytes that were hashed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Summing {
+    /// None are made.
+    Off,
+    /// The file is given them.
+    Vouched,
+    /// The scan keeps them.
+    Kept,
+}
+
 /// Computes a SHA-1 of consecutive bytes, at once or on another thread.
 pub trait Hashing: Send {
     /// Adds the next bytes of the file to the hash.
@@ -139,8 +150,7 @@ pub struct Scan {
     map: Option<(MapShape, Sums)>,
     /// The hash of all bytes before `at`; None after a seal, or if no seal is expected.
     whole: Option<Box<dyn Hashing>>,
-    /// The file is given the checksums of all verified blocks. They are made from the same bytes that were hashed.
-    vouches: bool,
+    summing: Summing,
     /// The base is not read, and the chain of its seal is not checked: the caller verifies them.
     skips_base: bool,
     /// No chain is checked: the caller computes all hashes.
@@ -179,7 +189,7 @@ impl Scan {
             base_records: 0,
             map: None,
             whole: Some(Box::new(Sha1::new())),
-            vouches: false,
+            summing: Summing::Off,
             skips_base: false,
             believes: false,
             sums: BlockSums::new(0),
@@ -232,7 +242,18 @@ impl Scan {
 
     /// Gives the file the checksums of verified blocks, so that later reads of them are checked.
     pub fn vouching(self) -> Scan {
-        Scan { vouches: self.file.is_checked(), ..self }
+        let summing = if self.file.is_checked() { Summing::Vouched } else { Summing::Off };
+        Scan { summing, sums: BlockSums::new(self.at), ..self }
+    }
+
+    /// Adds the checksums of verified blocks to `sums`, which end where the scan begins.
+    pub(super) fn keeping_sums(self, sums: BlockSums) -> Scan {
+        Scan { summing: Summing::Kept, sums, ..self }
+    }
+
+    /// After `keeping_sums`, and a seal: the checksums of all verified bytes.
+    pub(super) fn sums(&self) -> &BlockSums {
+        &self.sums
     }
 
     /// Does not read the base, and trusts the chain of the first seal. Reads the offset map.
@@ -373,7 +394,7 @@ impl Scan {
                 let piece = (to - at).min(READ as u64) as usize;
                 let bytes = self.reader.bytes(at, piece)?;
                 whole.update(bytes);
-                if self.vouches {
+                if self.summing != Summing::Off {
                     self.sums.push(bytes);
                 }
                 at += piece as u64;
@@ -385,7 +406,7 @@ impl Scan {
 
     /// Gives the file the checksums of verified blocks. Without a seal there are none.
     fn vouch(&mut self) {
-        if self.vouches && self.sealed.is_some() {
+        if self.summing == Summing::Vouched && self.sealed.is_some() {
             self.file.vouch_sums(&self.sums);
             self.sums = BlockSums::new(self.sums.end());
         }
@@ -504,7 +525,7 @@ impl Scan {
             self.sums = BlockSums::new(self.at);
             return Err(self.corrupt(&why.to_string()));
         }
-        if self.vouches {
+        if self.summing != Summing::Off {
             self.sums.push(bytes);
         }
         Ok(())
@@ -537,7 +558,7 @@ impl Scan {
         if tip.epoch < last.epoch || meta.time_us < self.time_us {
             return Err(self.corrupt("its epoch or time is less than that of the one before"));
         }
-        if self.vouches {
+        if self.summing != Summing::Off {
             self.sums.push(bytes);
         }
         self.sealed = Some((info, tip));

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::before::Before;
 use super::doubts::Doubts;
 use super::index::Index;
+use super::index_file::SavedIndex;
 use super::offset_map::OffsetMap;
 use super::oid_map::OidMap;
 use super::record_cache::RecordCache;
@@ -38,7 +39,7 @@ mod load;
 /// Bytes read at a time to build the index again.
 const REINDEX_READ: u64 = 1 << 20;
 /// Number of chain records that are kept in memory.
-const RECENT_MAX: usize = 1024;
+pub(super) const RECENT_MAX: usize = 1024;
 
 /// The chain records of the newest transactions, oldest first.
 pub(super) type Recent = VecDeque<(TxMeta, Chain)>;
@@ -98,6 +99,7 @@ pub struct Shelf {
     records: RefCell<RecordCache>,
     /// Replaced at each cut. While it is the same, the bytes at an offset have not changed.
     lineage: Arc<()>,
+    opened_by: Option<SavedIndex>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -134,6 +136,7 @@ pub(super) struct Parts {
     pub tip: Tip,
     pub time_us: u64,
     pub index: Index,
+    pub opened_by: Option<SavedIndex>,
 }
 
 /// The result of `Shelf::open`.
@@ -179,7 +182,17 @@ impl Shelf {
             step_reads: StepReads::default(),
             records: RefCell::default(),
             lineage: Arc::default(),
+            opened_by: parts.opened_by,
         }
+    }
+
+    /// The saved index that was read in place of a prefix of the file. None if the whole file was read.
+    pub fn opened_by(&self) -> Option<SavedIndex> {
+        self.opened_by
+    }
+
+    pub(super) fn base_records(&self) -> u64 {
+        self.base_records
     }
 
     /// The file was renamed.

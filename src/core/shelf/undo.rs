@@ -30,6 +30,11 @@ struct Indexed {
 }
 
 impl Undo {
+    /// Remembers nothing before `offset`.
+    pub fn beginning_at(offset: u64) -> Undo {
+        Undo { from: offset, ..Undo::default() }
+    }
+
     /// Remembers nothing.
     #[cfg(test)]
     pub fn forgotten() -> Undo {

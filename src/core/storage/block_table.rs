@@ -39,6 +39,18 @@ impl BlockSums {
         sums
     }
 
+    /// The checksums of a file's first `end` bytes, from what `parts` has returned. None if their number is wrong.
+    pub(crate) fn from_parts(whole: Vec<u32>, rest: u32, end: u64) -> Option<BlockSums> {
+        let fits = whole.len() as u64 == end / CHECK_BLOCK;
+        fits.then_some(BlockSums { start: 0, end, done: whole, open: rest })
+    }
+
+    /// The checksums of all whole blocks of a file, and that of the bytes after them.
+    pub(crate) fn parts(&self) -> (&[u32], u32) {
+        assert_eq!(self.start, 0, "the checksums do not begin with the file");
+        (&self.done, self.open)
+    }
+
     /// The offset of the next byte.
     pub fn end(&self) -> u64 {
         self.end

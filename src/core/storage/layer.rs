@@ -159,6 +159,9 @@ impl<L: FileLayer> DiskFile for L {
     fn vouch_sums(&self, sums: &BlockSums) {
         self.file().vouch_sums(sums);
     }
+    fn forget_sums(&self) {
+        self.file().forget_sums();
+    }
     fn identify(&self, of: Identity, base_end: u64) {
         self.file().identify(of, base_end);
     }

@@ -186,6 +186,8 @@ pub trait DiskFile: Send + Sync {
     fn vouch(&self, _offset: u64, _bytes: &[u8]) {}
     /// The same with the checksums of the bytes, for callers that verify more than they keep in memory.
     fn vouch_sums(&self, _sums: &BlockSums) {}
+    /// All checksums of this file are void, for all its handles. It must be verified again before it is used.
+    fn forget_sums(&self) {}
     /// The verified bytes show that this file has this generation and base. The base ends at `base_end`.
     fn identify(&self, _of: Identity, _base_end: u64) {}
     /// Finds damage in a file whose chain is wrong: the blocks that have other bytes than when the file's table was

@@ -7,7 +7,7 @@ use std::process::{self, ExitCode};
 use std::sync::Arc;
 
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::delays::FOUND_AFTER_MS;
+use packmaster_core::delays::{FOUND_AFTER_MS, INDEX_EVERY_MS};
 use packmaster_core::durus::INVALIDATIONS_AT_ONCE;
 use packmaster_core::node::io::{Input, SMALL_COMMIT_BYTES_MAX};
 use packmaster_core::node::{
@@ -16,7 +16,7 @@ use packmaster_core::node::{
 use packmaster_core::raft::{RaftLog, RaftLogError};
 use packmaster_core::recorder::recorded;
 use packmaster_core::replication::transfer::Pacing;
-use packmaster_core::shelf::{Shelf, ShelfError};
+use packmaster_core::shelf::{INDEX_BYTES_MIN, Shelf, ShelfError};
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::{Disk, DiskError, synced};
 use packmaster_core::types::{BootId, Generation, NodeId};
@@ -518,6 +518,8 @@ fn setup(
         fetch_bytes: FETCH_BYTES_MAX,
         sent_again_bytes_max: SENT_AGAIN_BYTES_MAX,
         follow_bytes: FOLLOW_BYTES,
+        index_bytes_min: INDEX_BYTES_MIN,
+        index_every_ms: INDEX_EVERY_MS,
         record_cache_bytes: config.limits.record_cache_bytes_max,
         invalidations_at_once: INVALIDATIONS_AT_ONCE,
         fetch_bytes_per_s_max: Some(config.limits.fetch_bytes_per_s_max).filter(|max| *max > 0),

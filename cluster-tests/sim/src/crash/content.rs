@@ -180,6 +180,8 @@ pub fn setup(disk: &Arc<dyn Disk>) -> Setup {
         fetch_bytes: 1 << 20,
         sent_again_bytes_max: 64 << 10,
         follow_bytes: 512,
+        index_bytes_min: 0,
+        index_every_ms: 60_000,
         found_after_ms: 0,
         record_cache_bytes: 0,
         invalidations_at_once: 256,

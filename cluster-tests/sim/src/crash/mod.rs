@@ -24,6 +24,7 @@ pub mod cluster;
 pub mod content;
 pub mod files;
 pub mod generations;
+pub mod index;
 pub mod raft_log;
 pub mod replicas;
 pub mod rot;
@@ -78,6 +79,7 @@ pub fn operations() -> Vec<Operation> {
     all.extend(generations::operations());
     all.extend(raft_log::operations());
     all.extend(rot::operations());
+    all.extend(index::operations());
     all.extend(replicas::operations());
     all
 }

@@ -25,6 +25,7 @@ const CLUSTER: &str = "simulated";
 /// What a node logs at its start if both copies of its Raft log are lost.
 const NO_VOTES: &str = "the Raft log is created anew";
 const BAD_BASE: &str = "the file's base is damaged, and what comes after it is whole";
+const BY_INDEX: &str = "the data file is opened by its saved index";
 
 /// Files have at most some hundred kilobytes, so windows and pieces are small too.
 const SIM_PACING: Pacing = Pacing {
@@ -102,6 +103,8 @@ impl World {
             sent_again_bytes_max: self.sent_again_bytes_max(),
             // A pack must end under the load of a run with cuts, and the smallest steps are slower than that.
             follow_bytes: if self.options.cuts { 4 << 10 } else { self.block_bytes },
+            index_bytes_min: if self.options.indexes { 2 << 10 } else { u64::MAX },
+            index_every_ms: 300,
             record_cache_bytes: self.record_cache_bytes,
             invalidations_at_once: INVALIDATIONS_AT_ONCE / SCALE as usize,
             fetch_bytes_per_s_max: None,
@@ -140,6 +143,7 @@ impl World {
             rescued.and_then(|()| Ok(identity::read_or_make(&*disk, CLUSTER, id, || Ok(uuid))?));
         let said = self.trace.said(NO_VOTES);
         let opened = self.trace.said(BAD_BASE);
+        let by_index = self.trace.said(BY_INDEX);
         let started = known.map_err(|error| error.to_string()).and_then(|known| {
             setup.born = known.born;
             setup.kept = Arc::new(identity::kept(CLUSTER, id, known));
@@ -191,7 +195,11 @@ impl World {
             self.count("file opened although its base is damaged");
         }
         self.ledger.has_started(node);
-        self.hosts[node].damage_unseen = false;
+        if self.trace.said(BY_INDEX) > by_index {
+            self.count("start by the saved index");
+        } else {
+            self.hosts[node].damage_unseen = false;
+        }
         self.hosts[node].process = Some(Process {
             core,
             recorder: Recorder::new(if self.options.records { 2 << 20 } else { 0 }),

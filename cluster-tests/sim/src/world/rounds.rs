@@ -246,6 +246,9 @@ impl World {
                     self.hosts[node].disk.as_ref().map(|disk| disk.exists("restored"));
                 self.count(match is_restored {
                     Some(Ok(true)) => "node starts again with its restored file",
+                    _ if reason.contains("verifies all of it") => {
+                        "node starts again to verify its whole file"
+                    }
                     _ => "node that begins with an empty Raft log, since its disk is too old",
                 });
                 self.finish(node);

@@ -37,6 +37,7 @@ mod away;
 mod branches;
 mod common_rot;
 mod damaged_everywhere;
+mod indexes;
 mod limits;
 mod readiness;
 mod restores;

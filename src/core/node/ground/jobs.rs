@@ -21,6 +21,8 @@ pub enum JobPurpose {
     /// Compares or merges damaged files.
     Restore,
     Scrub,
+    /// Saves the index of the current file.
+    Index,
     /// Reads bytes for a tool.
     Copy,
 }

@@ -55,6 +55,10 @@ pub struct Setup {
     pub sent_again_bytes_max: u64,
     /// Bytes of transactions that are re-chained for the next generation's file in one step.
     pub follow_bytes: u64,
+    /// A data file of this many bytes gets a saved index. A shorter one is verified completely at each start.
+    pub index_bytes_min: u64,
+    /// Shortest time between two saved indexes of a file, in milliseconds.
+    pub index_every_ms: u64,
     /// Memory for the records of recently loaded objects, in bytes.
     pub record_cache_bytes: usize,
     /// How many changed objects a client is told of in one share of its session's work.
@@ -94,6 +98,8 @@ impl Setup {
             fetch_bytes: FETCH_BYTES_MAX,
             sent_again_bytes_max: u64::MAX,
             follow_bytes: FOLLOW_BYTES,
+            index_bytes_min: crate::shelf::INDEX_BYTES_MIN,
+            index_every_ms: crate::delays::INDEX_EVERY_MS,
             record_cache_bytes: 0,
             invalidations_at_once: durus::INVALIDATIONS_AT_ONCE,
             fetch_bytes_per_s_max: None,

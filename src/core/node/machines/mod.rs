@@ -8,10 +8,12 @@
 //! * `leading`: the decisions of this node while it is the Raft leader.
 //! * `mend` repairs damaged blocks, and `restore` a damaged file from the damaged files of others.
 //! * `scrub` verifies the whole file, and `names` checks that the files still exist.
+//! * `indexer` saves the index by which the next start opens a large file.
 //! * `status`: heartbeats, and the answers to administrators and tools.
 
 pub(super) mod clients;
 pub(super) mod generations;
+pub(super) mod indexer;
 pub(super) mod leading;
 pub(super) mod mend;
 pub(super) mod names;

@@ -7,6 +7,9 @@
 //! has no others, so it continues, and reports what it has found.
 //!
 //! A pass also begins again when the next generation's file becomes the current one.
+//!
+//! After a start by the saved index, a pass is *owed*. It begins as soon as it can cover the prefix that the start has
+//! not read, whatever `scrub.every` says. Until it ends, the status shows no verification.
 
 use packmaster_proto::control::Scrubbing;
 use serde::{Deserialize, Serialize};
@@ -15,8 +18,8 @@ use crate::control::Refusal;
 use crate::delays::SCRUB_AGAIN_MS;
 use crate::node::ground::{Action, Context, JobDone, JobPurpose, jobs, local_file, members};
 use crate::pack::{Job, JobError, JobOutcome, Rates};
-use crate::shelf::{ShelfError, Verified, Verify};
-use crate::types::{Generation, Now, Tip};
+use crate::shelf::{INDEX, ShelfError, Verified, Verify};
+use crate::types::{Generation, Now, Seq, Tip};
 
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct Scrub {
@@ -33,6 +36,10 @@ pub(in crate::node) struct Scrub {
     waits: Option<String>,
     /// The rates that were last sent to the shell.
     rates: Option<Rates>,
+    /// This process has not verified the file up to this transaction.
+    owed: Option<Seq>,
+    /// Why this process ends as soon as the saved index is removed.
+    fatal: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -43,12 +50,33 @@ struct Running {
     /// A regular pass, at the rate of scrubs.
     paced: bool,
     permille: u32,
+    /// It covers all that the start has not read.
+    is_owed: bool,
 }
 
 impl Scrub {
     /// The start has read and verified the whole file.
     pub(in crate::node) fn verified_at(now: Now) -> Scrub {
         Scrub { last: Some(now), ..Scrub::default() }
+    }
+
+    /// The start has not read the file up to `seq`.
+    pub(in crate::node) fn owing(seq: Seq) -> Scrub {
+        Scrub { owed: Some(seq), ..Scrub::default() }
+    }
+
+    pub(in crate::node) fn is_owed(&self) -> bool {
+        self.owed.is_some()
+    }
+
+    pub(in crate::node) fn fatal(&self) -> Option<&str> {
+        self.fatal.as_deref()
+    }
+
+    /// Whether a pass is owed, and one that begins now would be it. A cut may have removed the end of the prefix.
+    fn can_begin_owed(&self, cx: &Context) -> bool {
+        let until = cx.file.committed().min(cx.file.durable().seq);
+        self.owed.is_some_and(|owed| until >= owed.min(cx.file.tip().seq))
     }
 
     /// The start has found damaged blocks. A pass begins when they are repaired.
@@ -64,6 +92,7 @@ impl Scrub {
         cx.file.note_verified(cx.file.durable().seq, cx.now);
         self.last = Some(cx.now);
         self.found = None;
+        self.owed = None;
     }
 
     /// Sends the rates to the shell, which does not know the cluster's settings.
@@ -97,6 +126,7 @@ impl Scrub {
                 self.failed = false;
                 if generation == cx.file.generation() {
                     self.found = None;
+                    self.owed.take_if(|_| running.is_owed);
                     cx.file.note_verified(tip.seq, cx.now);
                 }
                 slog::info!(cx.log, "scrub: the file is undamaged"; "generation" => generation.0,
@@ -122,7 +152,11 @@ impl Scrub {
         let damaged = matches!(error, JobError::Shelf(ShelfError::Corrupt { .. }));
         if damaged && cx.control.voters().len() > 1 {
             let reason = format!("{error}: the next start repairs it from the other nodes");
-            cx.exit(&reason, true);
+            if matches!(cx.setup.disk.exists(INDEX), Ok(true)) {
+                self.fatal = Some(reason);
+            } else {
+                cx.exit(&reason, true);
+            }
         }
     }
 
@@ -173,7 +207,9 @@ impl Scrub {
         self.waits = None;
         let verify = Box::new(Verify::new(cx.file.shelf().name().to_owned(), until));
         let job = jobs::start_job(JobPurpose::Scrub, Job::Verify { verify, paced }, cx);
-        self.running = Some(Running { job, generation: current, until, paced, permille: 0 });
+        let is_owed = self.can_begin_owed(cx);
+        self.running =
+            Some(Running { job, generation: current, until, paced, permille: 0, is_owed });
         self.last = Some(cx.now);
         cx.beat_soon();
     }
@@ -191,6 +227,7 @@ impl Scrub {
             && cx.file.committed().min(cx.file.durable().seq) >= cx.file.shelf().cut()
             && (self.asked
                 || self.waits.is_some()
+                || (!self.failed && self.can_begin_owed(cx))
                 || self.scrub_due_us(cx).is_some_and(|due| due <= cx.now.mono_us))
     }
 

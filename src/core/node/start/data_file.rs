@@ -29,6 +29,20 @@ pub(super) fn is_current(disk: &dyn Disk, shelf: &Shelf) -> Result<bool, StartEr
         && disk.open(name)?.len()? == shelf.tip().offset)
 }
 
+/// For a directory that was never used: makes the first file current if it is there. That needs no proof (`links`).
+pub(super) fn link_imported(disk: &dyn Disk) -> Result<(), DiskError> {
+    let is_unlinked = disk.read_link(CURRENT)?.is_none() && !disk.exists(CURRENT)?;
+    if is_unlinked && disk.exists(FIRST)? { link_first(disk) } else { Ok(()) }
+}
+
+fn link_first(disk: &dyn Disk) -> Result<(), DiskError> {
+    // The file may be from a process that was killed before it had synced the directory. So its name must be durable
+    // before the link that points to it.
+    disk.sync_dir()?;
+    disk.set_link(CURRENT, FIRST)?;
+    disk.sync_dir()
+}
+
 /// Opens and verifies the current file, and cuts off an incomplete transaction at its end. Creates a file if the
 /// directory is empty.
 pub(super) fn open_current(
@@ -61,11 +75,7 @@ pub(super) fn open_current(
                 slog::info!(log, "the data directory is empty: creating an empty database"; "file" => FIRST);
                 at(FIRST, Shelf::create(&**disk, FIRST))?;
             }
-            // The file may be from a process that was killed before it had synced the directory. So its name must be
-            // durable before the link that points to it.
-            disk.sync_dir()?;
-            disk.set_link(CURRENT, FIRST)?;
-            disk.sync_dir()?;
+            link_first(&**disk)?;
             FIRST.to_string()
         }
     };

@@ -1,6 +1,6 @@
 //! Reads the base: its objects, and the offset map after them.
 
-use super::{BASE_START, Found, PREFIX, Phase, Scan};
+use super::{BASE_START, Found, PREFIX, Phase, Scan, Summing};
 use crate::shelf::ShelfError;
 use crate::shelf::offset_map::{MAP_HEAD, MapShape, Sums};
 use crate::shelf::reader::READ;
@@ -103,7 +103,7 @@ impl Scan {
             sums.update(bytes);
             if let Some(whole) = &mut self.whole {
                 whole.update(bytes);
-                if self.vouches {
+                if self.summing != Summing::Off {
                     self.sums.push(bytes);
                 }
             }

@@ -298,6 +298,11 @@ impl DiskFile for CheckedFile {
         }
     }
 
+    fn forget_sums(&self) {
+        let _changing = self.table.change();
+        self.table.begin_anew();
+    }
+
     fn identify(&self, of: Identity, base_end: u64) {
         self.table.identify(of, base_end);
     }

@@ -39,7 +39,7 @@ struct Saving {
 }
 
 impl Table {
-    /// The file is empty now. The caller must hold `change`.
+    /// Nothing is known about the file any more. The caller must hold `change`.
     pub fn begin_anew(&self) {
         *self.write() = BlockTable::default();
         self.synced.store(0, Ordering::Release);

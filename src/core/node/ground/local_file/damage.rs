@@ -310,6 +310,16 @@ pub fn is_just_damaged(cx: &Context) -> bool {
     all.any(|(_, bad)| bad.why == Why::New && cx.now.since_ms(bad.since) < REPAIR_BEFORE_REPORT_MS)
 }
 
+/// Whether a block of the current file is known to be damaged for `ms` milliseconds, and its repair has failed or
+/// cannot begin.
+pub fn has_lasting_damage(ms: u64, cx: &Context) -> bool {
+    let generation = cx.file.shelf.generation();
+    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
+    all.any(|(_, bad)| {
+        !matches!(bad.why, Why::New | Why::Soon(_)) && cx.now.since_ms(bad.since) >= ms
+    })
+}
+
 /// Whether no peer could send one of the blocks.
 pub fn nobody_repairs(cx: &Context) -> bool {
     let generation = cx.file.shelf.generation();

@@ -75,7 +75,7 @@ pub struct LocalFile {
 
 impl LocalFile {
     /// The file must be durable, and verified at `verified_wall_us` (microseconds since 1970), or None if some blocks
-    /// are doubtful.
+    /// are doubtful or were not read.
     pub fn new(shelf: Shelf, checker: CommitChecker, verified_wall_us: Option<u64>) -> LocalFile {
         let tip = shelf.tip();
         LocalFile {

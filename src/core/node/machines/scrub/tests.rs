@@ -4,11 +4,12 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminRequest, Outcome, Verify as VerifyVerb};
 
 use super::*;
-use crate::node::ground::{Change, local_file};
-use crate::node::testing::{carry_out, elect_second, first_of, own_generation};
-use crate::node::{Core, Input};
+use crate::node::ground::{Change, Why, local_file};
+use crate::node::testing::{carry_out, elect_second, first_of, own_generation, setup_of};
+use crate::node::{Core, Input, Setup, start};
 use crate::shelf::testing::{commit, get, put};
 use crate::shelf::{Shelf, ShelfError};
+use crate::storage::checked::CheckedDisk;
 use crate::storage::mem::MemDisk;
 use crate::storage::task::{CURRENT, FIRST};
 use crate::storage::{Disk, DiskError};
@@ -161,4 +162,85 @@ fn a_scrub_waits_during_a_cut_and_is_refused_on_a_quarantined_node() {
     assert!(begun(step(&mut core, at(6), Input::Tick)).is_some());
     core.cx.voter.change(Change::Contradicted("a bad disk".into()));
     assert_eq!(outcome(&ask(&mut core, at(7))), Some(Outcome::Refused.into()));
+}
+
+/// The disk of such a node after it has saved its index.
+fn indexed() -> Arc<MemDisk> {
+    let (mut core, disk) = node(3);
+    core.cx.setup.index_bytes_min = 0;
+    for action in step(&mut core, at(2), Input::Tick) {
+        if let Action::Job { work, .. } = action {
+            work.run(&*disk).unwrap();
+        }
+    }
+    assert!(disk.exists(INDEX).unwrap());
+    disk
+}
+
+fn started_again(disk: &Arc<MemDisk>) -> Core {
+    let checked = Arc::new(CheckedDisk::new(disk.clone()));
+    let setup = Setup { index_bytes_min: 0, ..setup_of(3, checked, false) };
+    let mut core = start(setup, NOW).unwrap().0;
+    let generation = own_generation(&core);
+    elect_second(&mut core, 1, generation);
+    core
+}
+
+#[test]
+fn after_a_start_by_the_index_a_scrub_begins_when_it_can_cover_the_prefix() {
+    let mut core = started_again(&indexed());
+    core.cx.settings.scrub_every_ms = 0;
+    core.cx.file.set_committed(Seq(1));
+    assert!(begun(step(&mut core, at(2), Input::Tick)).is_none());
+    core.cx.file.set_committed(Seq(2));
+    let (job, work, paced) = begun(step(&mut core, at(3), Input::Tick)).expect("a scrub");
+    assert!(paced && core.cx.file.verified() == (Seq(0), 0));
+    let result = work.run(&*core.cx.setup.disk);
+    assert!(begun(step(&mut core, at(4), Input::JobDone { job, result })).is_none());
+    assert!(!core.scrub.is_owed() && core.cx.file.verified() == (Seq(2), 4));
+}
+
+#[test]
+fn damage_that_a_start_by_the_index_meets_leads_to_a_full_verification() {
+    let disk = indexed();
+    let mut bytes = get(&disk, FIRST);
+    let first = Shelf::open(&*disk, FIRST).unwrap().shelf.end_of(Seq(1)).unwrap();
+    bytes[first as usize - 1] ^= 4;
+    put(&disk, FIRST, &bytes);
+    let core = started_again(&disk);
+    assert!(core.cx.voter.recovering().is_some() && !disk.exists(INDEX).unwrap());
+}
+
+#[test]
+fn the_index_is_removed_before_a_node_stops_because_of_a_wrong_chain() {
+    let disk = indexed();
+    let mut core = started_again(&disk);
+    core.cx.file.set_committed(Seq(2));
+    let (job, ..) = begun(step(&mut core, at(3), Input::Tick)).expect("a scrub");
+    let wrong = ShelfError::Corrupt { name: FIRST.into(), offset: 0, seq: Seq(1), why: "x".into() };
+    step(&mut core, at(4), Input::JobDone { job, result: Err(wrong.into()) });
+    assert!(!core.cx.is_exited() && !disk.exists(INDEX).unwrap());
+    let out = step(&mut core, at(300_000), Input::Tick);
+    assert!(out.iter().any(|action| matches!(action, Action::Exit { failed: true, .. })));
+}
+
+#[test]
+fn lasting_damage_removes_the_index_and_restarts_only_a_node_that_is_not_verified() {
+    for is_verified in [false, true] {
+        let disk = indexed();
+        let mut core = started_again(&disk);
+        if is_verified {
+            core.scrub.scrubbed(&mut core.cx);
+        }
+        let generation = core.cx.file.generation();
+        local_file::doubt(generation, 0, &mut core.cx);
+        local_file::put_off(generation, &[0].into(), Why::Uncommitted(Seq(2)), &mut core.cx);
+        step(&mut core, at(2_000_000), Input::Tick);
+        assert!(disk.exists(INDEX).unwrap());
+        step(&mut core, at(3_100_000), Input::Tick);
+        assert!(!core.cx.is_exited() && !disk.exists(INDEX).unwrap());
+        let out = step(&mut core, at(3_400_000), Input::Tick);
+        let starts_again = out.iter().any(|action| matches!(action, Action::StartAgain { .. }));
+        assert_eq!(starts_again, !is_verified);
+    }
 }

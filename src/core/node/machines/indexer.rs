@@ -1,0 +1,146 @@
+//! Keeps the saved index of a large data file up to date, and withdraws it if the file is damaged.
+//!
+//! A job indexes what is committed and durable (`shelf::indexing`). The next start then reads only what follows
+//! (`start::by_index`).
+//!
+//! **A node that has started by an index votes, acknowledges and serves before its whole file is verified.** It is in
+//! the position of a node whose file rots while it runs:
+//!
+//! * Its position is true. The chain at the end of the prefix was compared, and all that follows was verified.
+//! * It serves and sends no damaged byte, since the index has the checksums of all blocks of the prefix.
+//! * Damage is found by a read, or by the scrub, which begins as soon as the prefix is known to be committed. Until then
+//!   the node can be elected. The damaged blocks are repaired from the other nodes, of which a majority had them.
+//!
+//! A start that verifies everything can do more than that repair: it fetches the file anew, or restores it from the
+//! damaged files of all nodes. So if a repair does not succeed, the index is removed. If the file was not verified since
+//! the start, the node then starts again, as if there had been no index. A node alone gains nothing by that, and
+//! continues.
+
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{INDEX_WITHDRAW_AGAIN_MS, INDEX_WITHDRAWN_AFTER_MS};
+use crate::node::ground::{Context, JobDone, JobPurpose, jobs, local_file};
+use crate::pack::{Job, JobOutcome};
+use crate::shelf::{INDEX, Indexing, SavedIndex, Shelf};
+use crate::types::Chain;
+
+/// Indexes are written no faster than this on average, in bytes per millisecond: 4 MB/s.
+const BYTES_PER_MS: u64 = 4000;
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct Indexer {
+    /// The base hash of the file to which the other fields refer.
+    of: Chain,
+    saved: Option<SavedIndex>,
+    job: Option<u64>,
+    /// No job begins before this time, in microseconds of the monotonic clock.
+    due_us: u64,
+    /// The same for a removal.
+    withdraw_us: u64,
+}
+
+/// What the scrub knows of the file.
+#[derive(Clone, Copy)]
+pub(in crate::node) struct Findings<'a> {
+    /// The start has not read a prefix of the file, and no pass has verified it since.
+    pub is_owed: bool,
+    /// Why this process must end, for a start that examines the whole file.
+    pub fatal: Option<&'a str>,
+}
+
+impl Indexer {
+    pub(in crate::node) fn new(shelf: &Shelf) -> Indexer {
+        let (of, saved) = (shelf.base_hash(), shelf.opened_by());
+        Indexer { of, saved, job: None, due_us: 0, withdraw_us: 0 }
+    }
+
+    pub(in crate::node) fn poll_index(
+        &mut self,
+        scrub: Findings<'_>,
+        is_moving: bool,
+        cx: &mut Context,
+    ) {
+        let is_large = cx.file.tip().offset >= cx.setup.index_bytes_min;
+        if self.of != cx.file.base_hash() {
+            // The index of a large file is replaced in a moment.
+            if self.cancel(cx) && !is_large {
+                local_file::remove(vec![INDEX.into()], cx);
+            }
+            *self = Indexer::new(cx.file.shelf());
+        }
+        let has_lasting_damage = || local_file::has_lasting_damage(INDEX_WITHDRAWN_AFTER_MS, cx);
+        if scrub.fatal.is_some() || ((is_large || scrub.is_owed) && has_lasting_damage()) {
+            self.withdraw(scrub, cx);
+        } else if is_large && !is_moving && self.job.is_none() && self.due_us <= cx.now.mono_us {
+            self.begin_if_grown(cx);
+        }
+    }
+
+    /// Returns whether there may be an index on the disk.
+    fn cancel(&mut self, cx: &mut Context) -> bool {
+        let (job, saved) = (self.job.take(), self.saved.take());
+        if let Some(job) = job {
+            jobs::cancel_job(job, cx);
+        }
+        job.is_some() || saved.is_some()
+    }
+
+    /// The removal is repeated, since a cancelled job may still give its index the name.
+    fn withdraw(&mut self, scrub: Findings<'_>, cx: &mut Context) {
+        if cx.now.mono_us < self.withdraw_us {
+            return;
+        }
+        self.withdraw_us = cx.now.mono_us + 1000 * INDEX_WITHDRAW_AGAIN_MS;
+        self.cancel(cx);
+        if matches!(cx.setup.disk.exists(INDEX), Ok(true)) {
+            local_file::remove(vec![INDEX.into()], cx);
+        } else if let Some(reason) = scrub.fatal {
+            cx.exit(reason, true);
+        } else if scrub.is_owed && cx.control.data_members().count() > 1 {
+            cx.start_again(
+                "damage in its file is not repaired, so the next start verifies all of it",
+            );
+        }
+    }
+
+    fn begin_if_grown(&mut self, cx: &mut Context) {
+        let (shelf, bytes_min) = (cx.file.shelf(), cx.setup.index_bytes_min);
+        let seq = cx.file.committed().min(cx.file.durable().seq);
+        // A cut can go below an index after commits were given up.
+        let saved =
+            self.saved.filter(|saved| shelf.end_of(saved.tip.seq) == Some(saved.tip.offset));
+        // A start scans a part that is shorter than the index about as fast as it reads the index.
+        let end_min =
+            saved.map_or(bytes_min, |saved| saved.tip.offset + saved.bytes.max(bytes_min / 4));
+        let is_due = shelf.end_of(seq).is_some_and(|end| end >= end_min)
+            && local_file::is_current_file(cx)
+            && cx.voter.recovering().is_none()
+            && !cx.file.cutting()
+            && !cx.stopping.is_leaving()
+            && local_file::bad_from(cx).is_none();
+        if !is_due {
+            return;
+        }
+        let Ok(Some(until)) = shelf.tip_at(seq) else { return };
+        let indexing = Box::new(Indexing::new(shelf.name().to_owned(), until));
+        self.job = Some(jobs::start_job(JobPurpose::Index, Job::Index(indexing), cx));
+    }
+
+    pub(in crate::node) fn on_job(&mut self, done: JobDone, cx: &mut Context) {
+        if self.job.take_if(|job| *job == done.job).is_none() {
+            return;
+        }
+        match done.result {
+            Ok(JobOutcome::Indexed(saved)) => {
+                slog::debug!(cx.log, "the index is saved"; "until" => %saved.tip, "bytes" => saved.bytes);
+                self.saved = Some(saved);
+            }
+            Ok(_) => {}
+            Err(error) => {
+                slog::warn!(cx.log, "cannot save the index of the data file: the next start takes longer"; "why" => %error);
+            }
+        }
+        let bytes = self.saved.map_or(0, |saved| saved.bytes);
+        self.due_us = cx.now.mono_us + 1000 * cx.setup.index_every_ms.max(bytes / BYTES_PER_MS);
+    }
+}

@@ -1,0 +1,104 @@
+//! Opens the current file by its saved index, so that a start takes no longer for a large file.
+//!
+//! This is only for the plain case: nothing was lost before, and everything after the indexed prefix verifies, except
+//! for an append that a crash has interrupted. In all other cases the index is removed, and `data_file` reads the whole
+//! file and decides. `machines::indexer` says what holds for a node that has started with an unverified prefix.
+
+use slog::Logger;
+
+use super::{StartError, at, remember};
+use crate::durus::CommitChecker;
+use crate::node::ground::Setup;
+use crate::shelf::{INDEX, INDEX_UNFINISHED, Opened, Shelf};
+use crate::storage::task::{CURRENT, RECOVERING};
+use crate::storage::{Disk, DiskError, DiskFile, kept, synced};
+use crate::types::Now;
+
+/// Bytes that are checked at a time.
+const PIECE: u64 = 1 << 20;
+
+/// The current file, and the checker that knows its newest transactions. None if the whole file must be verified. Then
+/// there is no index any more, which is durable with the next sync of the directory.
+pub(super) fn open(
+    setup: &Setup,
+    now: Now,
+    log: &Logger,
+) -> Result<Option<(Shelf, CommitChecker)>, StartError> {
+    let disk = &*setup.disk;
+    if disk.exists(INDEX_UNFINISHED)? {
+        disk.remove(INDEX_UNFINISHED)?;
+    }
+    if !disk.exists(INDEX)? {
+        return Ok(None);
+    }
+    let Some(name) = candidate(disk, setup.index_bytes_min)? else {
+        disk.remove(INDEX)?;
+        return Ok(None);
+    };
+    let (Opened { shelf, torn }, checker) = match try_open(disk, &name) {
+        Ok(opened) => opened,
+        Err(why) => {
+            slog::info!(log, "the saved index is not used: the whole data file is verified"; "why" => %why);
+            disk.open(&name)?.forget_sums();
+            disk.remove(INDEX)?;
+            return Ok(None);
+        }
+    };
+    if let Some(torn) = torn {
+        let keep_as = format!("orphans/{name}-torn-at-{}-{}", torn.offset, now.wall_us);
+        at(&name, Shelf::cut_torn(disk, &name, &torn, &keep_as))?;
+        slog::warn!(log, "the file ends inside its last transaction: cut there, the piece is kept";
+            "offset" => torn.offset, "bytes" => torn.len, "kept_as" => &keep_as);
+    }
+    let indexed = shelf.opened_by().map_or(0, |index| index.tip.offset);
+    slog::info!(log, "the data file is opened by its saved index: the scrub verifies the indexed part";
+        "indexed_bytes" => indexed, "verified_bytes" => shelf.tip().offset - indexed);
+    Ok(Some((shelf, checker)))
+}
+
+/// The name of the current file, if it is large and no earlier start has found a loss.
+fn candidate(disk: &dyn Disk, bytes_min: u64) -> Result<Option<String>, DiskError> {
+    let Some(name) = disk.read_link(CURRENT)? else { return Ok(None) };
+    let is_plain = disk.exists(&name)? && !disk.exists(RECOVERING)? && kept::read(disk)?.is_none();
+    Ok((is_plain && disk.open(&name)?.len()? >= bytes_min).then_some(name))
+}
+
+/// Why an index is not used.
+#[derive(Debug, thiserror::Error)]
+enum Unused {
+    #[error("it is damaged, or of another file")]
+    Unfit,
+    #[error("it is not known how much of the file was synced")]
+    NoNote,
+    #[error("the file lacks bytes that were synced")]
+    Short,
+    #[error(transparent)]
+    Shelf(#[from] crate::shelf::ShelfError),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+}
+
+/// Reads all that the rest of the start needs of the prefix, so that damage there cannot stop it. Writes nothing.
+fn try_open(disk: &dyn Disk, name: &str) -> Result<(Opened, CommitChecker), Unused> {
+    let opened = Shelf::open_by_index(disk, name)?.ok_or(Unused::Unfit)?;
+    let shelf = &opened.shelf;
+    let noted = synced::noted(disk, shelf.generation())?;
+    if noted == 0 {
+        return Err(Unused::NoNote);
+    }
+    if noted > shelf.tip().offset {
+        return Err(Unused::Short);
+    }
+    // These bytes will be written again, with the rest of their first block.
+    check(&*shelf.file(), noted - 1, shelf.opened_by().map_or(0, |index| index.tip.offset))?;
+    let checker = remember(shelf)?;
+    Ok((opened, checker))
+}
+
+fn check(file: &dyn DiskFile, from: u64, to: u64) -> Result<(), DiskError> {
+    let mut bytes = Vec::new();
+    (from..to).step_by(PIECE as usize).try_for_each(|at| {
+        bytes.resize(PIECE.min(to - at) as usize, 0);
+        file.read_at(at, &mut bytes)
+    })
+}

@@ -1,0 +1,222 @@
+//! The file `index`: all that a scan has found in a prefix of the current data file.
+//!
+//! It is bound to that prefix by two chain records, the seal's and the last one. A chain is a hash of everything before
+//! it, so a data file with the same records at the same places has the same prefix, or is damaged. The checksums of
+//! the blocks find such damage. An index that does not fit, is damaged, or has another format is not used.
+//!
+//! Integers are big-endian. A *list* is the number of its items (8 bytes), and then the items.
+//!
+//! | bytes | |
+//! | --- | --- |
+//! | 8 | `PMINDEX1` |
+//! | a chain record | that of the last seal, with generation and base hash, as in the data file |
+//! | list, 8 each | the offsets at which the seal and each later transaction end |
+//! | list of chain records | those of the last transactions after the seal, at most 1024, oldest first |
+//! | list, 4 each | CRC32C of each whole block of 4096 bytes |
+//! | 4 | CRC32C of the rest of the prefix |
+//! | 8, 8, 8 | the base's offset map: its offset, bytes per slot, number of slots |
+//! | list, 4 each | CRC32C of each block of its slots (`offset_map`) |
+//! | 8, 8 | number of records in the base; garbage in bytes |
+//! | 2 lists, 1 each | the oids that the base uses, and those that it does not: portable 64-bit Roaring bitmaps |
+//! | runs | objects after the base. A run is a list of entries (8 each, see `index`), and the oid of the first (8) |
+//! | 8 | 0, an empty list |
+//! | 4 | CRC32C of all of the above |
+
+mod stream;
+
+use std::sync::Arc;
+
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use self::stream::{Sink, Source};
+use super::index::Index;
+use super::offset_map::{MapShape, OffsetMap};
+use super::oid_map::OidMap;
+use super::open::Base;
+use super::store::{RECENT_MAX, Recent, Shelf};
+use super::transaction::{CHAIN_RECORD_LEN, Kind, SEAL_RECORD_LEN, TxMeta, parse_chain_record};
+use super::{Reached, ShelfError};
+use crate::mutants::{self, Mutant};
+use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
+use crate::types::{Chain, Oid, Tip};
+
+/// The name of the saved index in the data directory.
+pub const INDEX: &str = "index";
+/// Its name while it is written.
+pub(crate) const INDEX_UNFINISHED: &str = "index.new";
+/// A shorter data file gets no index: a start verifies all of it in less than 0.1 s.
+pub const INDEX_BYTES_MIN: u64 = 64 << 20;
+
+const MAGIC: &[u8; 8] = b"PMINDEX1";
+/// Greatest number of entries in a run.
+const RUN_MAX: usize = 4096;
+/// An index is not written if it would leave less space for commits, in bytes.
+const SPARED_BYTES: u64 = 64 << 20;
+
+/// Describes an index on the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SavedIndex {
+    /// The end of the prefix that it covers.
+    pub tip: Tip,
+    /// Its own length.
+    pub bytes: u64,
+}
+
+/// The contents of an index.
+pub(super) struct Prefix {
+    pub saved: SavedIndex,
+    pub reached: Reached,
+    pub seal: (TxMeta, Chain),
+    pub ends: Vec<u64>,
+    pub recent: Recent,
+    pub sums: BlockSums,
+    pub base: Base,
+    pub index: Index,
+}
+
+/// Durably replaces the index by that of a shelf which was just opened. `sums` are of the bytes that were verified.
+pub(super) fn write(
+    disk: &dyn Disk,
+    shelf: &Shelf,
+    sums: &BlockSums,
+) -> Result<SavedIndex, ShelfError> {
+    let tip = shelf.tip();
+    assert_eq!(sums.end(), tip.offset, "the checksums are of another prefix than {tip}");
+    let entries = shelf.index().map.len() + shelf.ends().len() as u64;
+    let (needed, free) = (24 * entries + tip.offset / 128 + SPARED_BYTES, disk.free_bytes()?);
+    if free < needed {
+        return Err(DiskError::NoSpace { what: format!("write {INDEX}"), needed, free }.into());
+    }
+    let written = encode(Sink::new(disk.create(INDEX_UNFINISHED)?), shelf, sums);
+    if written.is_err() {
+        // The next start removes it otherwise.
+        let _ = disk.remove(INDEX_UNFINISHED);
+    }
+    let bytes = written?;
+    disk.rename(INDEX_UNFINISHED, INDEX)?;
+    disk.sync_dir()?;
+    Ok(SavedIndex { tip, bytes })
+}
+
+fn encode(mut out: Sink, shelf: &Shelf, sums: &BlockSums) -> Result<u64, DiskError> {
+    let (file, ends, map, index) = (shelf.file(), shelf.ends(), shelf.offset_map(), shelf.index());
+    out.bytes(MAGIC)?;
+    out.bytes(&ending_at::<SEAL_RECORD_LEN>(&*file, ends[0])?)?;
+    out.list(ends, u64::to_be_bytes)?;
+    let recent = &ends[ends.len().saturating_sub(RECENT_MAX).max(1)..];
+    out.number(recent.len() as u64)?;
+    for end in recent {
+        out.bytes(&ending_at::<CHAIN_RECORD_LEN>(&*file, *end)?)?;
+    }
+    let (whole, rest) = sums.parts();
+    out.list(whole, u32::to_be_bytes)?;
+    out.bytes(&rest.to_be_bytes())?;
+    let MapShape { start, width, slots } = map.shape();
+    [start, width, slots].into_iter().try_for_each(|number| out.number(number))?;
+    out.list(map.sums(), u32::to_be_bytes)?;
+    out.number(shelf.base_records())?;
+    out.number(index.garbage)?;
+    put_set(&mut out, &index.base)?;
+    match shelf.base_unused() {
+        Some(unused) => put_set(&mut out, unused)?,
+        None => put_set(&mut out, &map.unused()?)?,
+    }
+    put_runs(&mut out, &index.map)?;
+    out.finish()
+}
+
+fn put_set(out: &mut Sink, set: &RoaringTreemap) -> Result<(), DiskError> {
+    let mut bytes = Vec::with_capacity(set.serialized_size());
+    set.serialize_into(&mut bytes).expect("a vector takes all bytes");
+    out.number(bytes.len() as u64)?;
+    out.bytes(&bytes)
+}
+
+fn put_runs(out: &mut Sink, map: &OidMap) -> Result<(), DiskError> {
+    let mut entries = map.iter().peekable();
+    let mut run = Vec::new();
+    while let Some((first, entry)) = entries.next() {
+        run.clear();
+        run.push(entry);
+        while run.len() < RUN_MAX
+            && let Some((_, entry)) =
+                entries.next_if(|(oid, _)| oid.0 - first.0 == run.len() as u64)
+        {
+            run.push(entry);
+        }
+        out.list(&run, u64::to_be_bytes)?;
+        out.number(first.0)?;
+    }
+    out.number(0)
+}
+
+/// The `N` bytes before `end`.
+fn ending_at<const N: usize>(file: &dyn DiskFile, end: u64) -> Result<[u8; N], DiskError> {
+    let mut bytes = [0; N];
+    file.read_at(end.saturating_sub(N as u64), &mut bytes)?;
+    Ok(bytes)
+}
+
+/// None unless there is an undamaged index of a prefix of `file` that ends at `end_max` or before.
+pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> Option<Prefix> {
+    let mut from = Source::new(disk.open(INDEX).ok()?)?;
+    from.array().filter(|magic| magic == MAGIC)?;
+    let seal_record: [u8; SEAL_RECORD_LEN] = from.array()?;
+    let ends = from.list(u64::from_be_bytes)?;
+    let records = from.list(|record: [u8; CHAIN_RECORD_LEN]| record)?;
+    let end = *ends.last().filter(|end| **end <= end_max)?;
+    let is_of_file = ending_at(&**file, ends[0]).ok() == Some(seal_record)
+        && records.last().is_none_or(|last| ending_at(&**file, end).ok() == Some(*last));
+    if !is_of_file && !mutants::broken(Mutant::IndexOfOtherFile) {
+        return None;
+    }
+    let whole = from.list(u32::from_be_bytes)?;
+    let sums = BlockSums::from_parts(whole, u32::from_be_bytes(from.array()?), end)?;
+    let shape = MapShape { start: from.number()?, width: from.number()?, slots: from.number()? };
+    let map = OffsetMap::with_sums(file, shape, from.list(u32::from_be_bytes)?);
+    let (base_records, garbage) = (from.number()?, from.number()?);
+    let (used, unused) = (take_set(&mut from)?, take_set(&mut from)?);
+    let index = Index::restored(take_runs(&mut from)?, used, garbage, end);
+    let bytes = from.finish()?;
+
+    let seal = parse_chain_record(&seal_record).ok()?;
+    let Kind::Seal(info) = seal.0.kind else { return None };
+    let recent = records.iter().map(|record| parse_chain_record(record).ok());
+    let recent: Recent = recent.collect::<Option<_>>()?;
+    let (last, chain) = *recent.back().unwrap_or(&seal);
+    let tip = Tip { epoch: last.epoch, seq: last.seq, offset: end, chain };
+    let sealed = Some((info, tip));
+    (tip.seq.0.checked_sub(info.cut.0) == Some(ends.len() as u64 - 1)).then(|| Prefix {
+        saved: SavedIndex { tip, bytes },
+        reached: Reached { end, sealed, time_us: last.time_us, foreign: None },
+        seal,
+        ends,
+        recent,
+        sums,
+        base: Base { map, records: base_records, unused: Some(unused) },
+        index,
+    })
+}
+
+fn take_set(from: &mut Source) -> Option<RoaringTreemap> {
+    let len = usize::try_from(from.number()?).ok()?;
+    RoaringTreemap::deserialize_from(from.bytes(len)?).ok()
+}
+
+fn take_runs(from: &mut Source) -> Option<OidMap> {
+    let mut map = OidMap::new();
+    loop {
+        let run = from.list(u64::from_be_bytes)?;
+        if run.is_empty() {
+            return Some(map);
+        }
+        let first = from.number()?;
+        if run.contains(&0) {
+            return None;
+        }
+        for (oid, entry) in (first..first.checked_add(run.len() as u64)?).zip(run) {
+            map.insert(Oid(oid), entry);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Opens a file by its saved index (`index_file`), and brings that index forward. Both scan only what follows the
+//! prefix that the index covers.
+//!
+//! An index holds nothing but the results of scans that have verified every chain. It is never made from the index
+//! of a file that is in use, so a running node shares no memory with the job, and waits for nothing.
+
+use super::ShelfError;
+use super::index_file::{self, SavedIndex};
+use super::open::Opening;
+use super::scan::Scan;
+use super::store::{Opened, Shelf};
+use crate::mutants::{self, Mutant};
+use crate::storage::{BlockSums, Disk};
+use crate::types::Tip;
+
+impl Shelf {
+    /// Like `open`, but does not read the prefix that the saved index covers. From now on, its reads are checked with
+    /// the index's checksums, also after an error: see `DiskFile::forget_sums`. None, without any effect, if no index
+    /// fits, or if the file does not check its reads.
+    pub fn open_by_index(disk: &dyn Disk, name: &str) -> Result<Option<Opened>, ShelfError> {
+        let file = disk.open(name)?;
+        let end = file.len()?;
+        let prefix = file.is_checked().then(|| index_file::read(disk, &file, end));
+        let Some(prefix) = prefix.flatten() else { return Ok(None) };
+        if !mutants::broken(Mutant::IndexedPrefixUnchecked) {
+            file.vouch_sums(&prefix.sums);
+        }
+        let scan = Scan::going_on(file, end, &prefix.reached).vouching();
+        Opening::after(name, prefix, |_| scan).finish().map(Some)
+    }
+}
+
+/// Saves the index of a file that is in use, in steps.
+pub struct Indexing {
+    name: String,
+    until: Tip,
+    /// With the offset at which its scan has begun.
+    opening: Option<(Opening, u64)>,
+}
+
+impl Indexing {
+    /// `until` is a transaction of the file `name` that is on the disk and will never be cut off.
+    pub fn new(name: String, until: Tip) -> Indexing {
+        Indexing { name, until, opening: None }
+    }
+
+    /// Bytes of the data file that were read so far.
+    pub fn moved(&self) -> u64 {
+        self.opening.as_ref().map_or(0, |(opening, from)| opening.read_bytes() - from)
+    }
+
+    /// The part of the prefix that is indexed, in thousandths.
+    pub fn permille(&self) -> u32 {
+        self.opening.as_ref().map_or(0, |(opening, _)| opening.permille())
+    }
+
+    /// Reads about `budget` bytes more. The first step also reads the previous index, and the last one writes the new
+    /// one. Must not be called again after `Some` or an error.
+    pub fn step(&mut self, disk: &dyn Disk, budget: u64) -> Result<Option<SavedIndex>, ShelfError> {
+        let (opening, _) = match &mut self.opening {
+            Some(begun) => begun,
+            None => {
+                let opening = begin(disk, &self.name, self.until.offset)?;
+                let from = opening.read_bytes();
+                self.opening.insert((opening, from))
+            }
+        };
+        let Some(Opened { shelf, .. }) = opening.step(budget)? else { return Ok(None) };
+        if shelf.tip() != self.until {
+            return Err(opening.scan().corrupt("the transaction that was there has changed"));
+        }
+        index_file::write(disk, &shelf, opening.scan().sums()).map(Some)
+    }
+}
+
+fn begin(disk: &dyn Disk, name: &str, end: u64) -> Result<Opening, ShelfError> {
+    let file = disk.open(name)?;
+    Ok(match index_file::read(disk, &file, end) {
+        Some(prefix) => {
+            let scan = Scan::going_on(file, end, &prefix.reached);
+            Opening::after(name, prefix, |sums| scan.keeping_sums(sums))
+        }
+        None => Opening::by(name, Scan::up_to(file, end).keeping_sums(BlockSums::new(0))),
+    })
+}
+
+#[cfg(test)]
+mod tests;
