@@ -234,7 +234,7 @@ impl Core {
             |core| core.restoring.poll_restore(&mut core.cx),
             |core| core.mending.poll_mend(&mut core.cx),
             |core| {
-                let scrub = Findings { is_owed: core.scrub.is_owed(), fatal: core.scrub.fatal() };
+                let scrub = Findings::new(core.scrub.is_owed(), core.scrub.fatal());
                 core.indexer.poll_index(scrub, core.generations.is_moving(), &mut core.cx);
             },
         ];

@@ -43,9 +43,15 @@ pub(in crate::node) struct Indexer {
 #[derive(Clone, Copy)]
 pub(in crate::node) struct Findings<'a> {
     /// The start has not read a prefix of the file, and no pass has verified it since.
-    pub is_owed: bool,
+    is_owed: bool,
     /// Why this process must end, for a start that examines the whole file.
-    pub fatal: Option<&'a str>,
+    fatal: Option<&'a str>,
+}
+
+impl Findings<'_> {
+    pub(in crate::node) fn new(is_owed: bool, fatal: Option<&str>) -> Findings<'_> {
+        Findings { is_owed, fatal }
+    }
 }
 
 impl Indexer {
