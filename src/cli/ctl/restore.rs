@@ -29,6 +29,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 #[derive(Debug, clap::Args)]
 #[command(
     group = clap::ArgGroup::new("state").args(["at_seq", "at_time", "from"]).multiple(true).required(true),
+    override_usage = "packmaster ctl restore [OPTIONS] <--at-seq|--at-time|--from> <STATE>",
     after_help = "\
 It shows what would change, and asks. All later commits are given up, also those that are made while it runs. Clients stay \
 connected, and their next transaction sees the restored state. Members and settings stay. The state before is kept like any older \

@@ -367,7 +367,7 @@ fn write_again(
             // A file that was put here by hand has no note, although nothing has crashed.
             if from == 0 {
                 slog::info!(log, "the data file is not known to be synced, so all of it is written again"; "bytes" => end);
-            } else {
+            } else if from < end {
                 slog::info!(log, "the last stop was not clean: what is not noted as synced is written again";
                     "from_offset" => from, "bytes" => end - from);
             }

@@ -70,7 +70,7 @@ impl Loads {
         self.unreported_pieces += 1;
         let Some(Wanted { begun, .. }) = self.sent.get_mut(&piece.id) else { return true };
         let follows = (piece.offset == 0 || piece.offset == begun.len() as u64)
-            && piece.offset < TRANSACTION_BYTES_MOST as u64;
+            && piece.offset < TRANSACTION_BYTES_MOST;
         begun.truncate(piece.offset as usize);
         begun.extend_from_slice(&piece.data);
         follows

@@ -442,6 +442,11 @@ pub fn lane(message: &PeerMessage, small_max: u64) -> Lane {
     }
 }
 
+/// Whether a master sends this because clients are at work.
+pub fn is_for_clients(message: &PeerMessage) -> bool {
+    matches!(message.kind, Some(Kind::Append(_) | Kind::Confirm(_) | Kind::ClientReply(_)))
+}
+
 #[cfg(test)]
 mod tests {
     use packmaster_proto::replication as pb;
@@ -489,9 +494,4 @@ mod tests {
         }
         assert!(LANES.iter().enumerate().all(|(number, lane)| *lane as usize == number));
     }
-}
-
-/// Whether a master sends this because clients are at work.
-pub fn is_for_clients(message: &PeerMessage) -> bool {
-    matches!(message.kind, Some(Kind::Append(_) | Kind::Confirm(_) | Kind::ClientReply(_)))
 }

@@ -20,12 +20,12 @@ const PIECE_BYTES_MAX: usize = 1 << 20;
 /// The first record of a load, as of `at`.
 #[derive(Serialize, Deserialize)]
 pub struct Long {
-    pub load: pb::Load,
-    pub generation: Generation,
-    pub at: Seq,
+    pub(super) load: pb::Load,
+    pub(super) generation: Generation,
+    pub(super) at: Seq,
     /// What is not sent yet, and how much is.
-    pub rest: Bytes,
-    pub offset: u64,
+    pub(super) rest: Bytes,
+    pub(super) offset: u64,
 }
 
 pub enum Next {
