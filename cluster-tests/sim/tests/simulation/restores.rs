@@ -4,12 +4,12 @@ use packmaster_sim::Options;
 
 use crate::seeds::{Length, short_and_long};
 
-short_and_long!(states_are_restored_under_faults, a_single_node_is_restored_under_faults);
+short_and_long!(states_are_restored_under_faults, five_nodes_are_restored_under_faults);
 
 fn states_are_restored_under_faults(length: Length) {
     length.all_happen(&Options::with_restores(), 24, &["restore", "archiver replaced"]);
 }
 
-fn a_single_node_is_restored_under_faults(length: Length) {
-    length.all_happen(&Options { nodes: 1, ..Options::with_restores() }, 8, &["restore"]);
+fn five_nodes_are_restored_under_faults(length: Length) {
+    length.all_happen(&Options { nodes: 5, ..Options::with_restores() }, 8, &["restore"]);
 }
