@@ -62,7 +62,7 @@ pub struct Args {
     /// The first of 18 ports on 127.0.0.1
     #[arg(long, default_value_t = 7972, value_parser = clap::value_parser!(u16).range(1024..=65500))]
     port_base: u16,
-    /// Format of the report on standard output
+    /// Format of the output
     #[arg(long, value_enum, default_value_t = Output::Human)]
     output: Output,
 }
