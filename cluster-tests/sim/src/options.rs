@@ -45,6 +45,8 @@ pub struct Options {
     pub rollbacks: u64,
     /// With `rollbacks`: the disks of a minority may rot, also before the snapshots.
     pub rot_in_snapshots: bool,
+    /// With `rollbacks`: several elections are among what is lost.
+    pub loses_epochs: bool,
     /// Simulated milliseconds with faults. Afterwards all faults end, and the cluster must settle.
     pub faults_ms: u64,
     /// Whether to print the trace while it grows.
@@ -114,6 +116,7 @@ impl Default for Options {
             forgets_proxies: false,
             rollbacks: 0,
             rot_in_snapshots: false,
+            loses_epochs: false,
             faults_ms: 8000,
             echo: false,
             maintenance: false,

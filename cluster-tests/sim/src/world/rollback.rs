@@ -4,7 +4,7 @@
 //! see its old cache for a while, so what it sees is not judged any more. What it commits is, and so is every later session.
 
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{Pack, PackVerb};
+use packmaster_proto::admin::{Pack, PackVerb, Promote};
 
 use super::{Event, World};
 use crate::disk::Image;
@@ -33,6 +33,13 @@ impl World {
         let known = (self.commands.clone(), self.raft_leaders.clone());
         let lost_us = [3000, 50_000, 300_000, 1_000_000, 2_000_000][self.rng.index(5)];
         self.until(self.now + lost_us, |_| false);
+        for to in (0..nodes).filter(|_| self.options.loses_epochs).collect::<Vec<_>>() {
+            self.ask(
+                to,
+                Verb::Promote(Promote { node: format!("n{}", to + 1), ..Promote::default() }),
+            );
+            self.until(self.now + 300_000, |_| false);
+        }
 
         for node in 0..nodes {
             let (power, down_us) = (self.rng.chance(300), self.rng.between(1000, 300_000));

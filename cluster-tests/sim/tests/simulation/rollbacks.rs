@@ -7,6 +7,7 @@ use crate::seeds::{Length, short_and_long};
 short_and_long!(
     disks_are_put_back_beside_a_witness,
     rotten_disks_are_put_back,
+    proxies_follow_a_cluster_that_was_put_back_to_an_earlier_epoch,
     no_proxy_carries_a_lost_history_into_a_cluster_that_was_put_back,
     no_proxy_carries_a_lost_history_into_a_single_node_that_was_put_back
 );
@@ -17,7 +18,6 @@ fn no_proxy_carries_a_lost_history_into_a_cluster_that_was_put_back(length: Leng
         "proxy's position disproved",
         "proxy's position not proved",
         "proxy ahead of the master, or with lost oids",
-        "proxy finds an earlier epoch",
     ];
     length.all_happen(&Options::with_rollbacks(), 24, &wanted);
 }
@@ -29,6 +29,11 @@ fn no_proxy_carries_a_lost_history_into_a_single_node_that_was_put_back(length: 
         16,
         &["acknowledged commit given up", "client of a forgotten proxy"],
     );
+}
+
+fn proxies_follow_a_cluster_that_was_put_back_to_an_earlier_epoch(length: Length) {
+    let options = Options { loses_epochs: true, ..Options::with_rollbacks() };
+    length.all_happen(&options, 16, &["proxy finds an earlier epoch"]);
 }
 
 fn disks_are_put_back_beside_a_witness(length: Length) {
