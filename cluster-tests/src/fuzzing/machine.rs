@@ -95,6 +95,7 @@ fn setup(id: u64, nodes: u64, boots: u64, disk: &MemDisk) -> Setup {
         follow_bytes: 64,
         record_cache_bytes: 4 << 10,
         invalidations_at_once: 256,
+        large_commit_bytes: 1 << 20,
         ..Setup::simulated(member(id), (1..=nodes).map(member).collect(), Arc::new(disk.clone()))
     }
 }

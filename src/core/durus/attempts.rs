@@ -33,7 +33,7 @@ use crate::types::{Now, Oid};
 /// reserved attempts would only lower the throughput.
 pub(super) const FAILURES_MAX: u32 = 8;
 /// A client whose last commit had this many bytes starves after one failure, since each attempt costs much.
-pub(super) const LARGE_BYTES: u64 = 1 << 20;
+pub const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 /// Applications sync more than once between two attempts. A client that syncs more often than this has given up.
 pub(super) const SYNCS_MAX: u32 = 4;
 /// A reservation is at most this many times as long as the one before. An attempt may be slow only because it has
@@ -183,8 +183,8 @@ impl Attempts {
         self.present.is_reserved = false;
     }
 
-    pub fn on_data(&mut self, bytes: u64) {
-        self.is_large = bytes >= LARGE_BYTES;
+    pub fn on_data(&mut self, is_large: bool) {
+        self.is_large = is_large;
         self.present.has_sent_data = true;
     }
 

@@ -2,7 +2,7 @@
 
 use roaring::RoaringTreemap;
 
-use super::attempts::{FAILURES_MAX, LARGE_BYTES, SYNCS_MAX};
+use super::attempts::{FAILURES_MAX, LARGE_COMMIT_BYTES, SYNCS_MAX};
 use super::testing::*;
 use super::*;
 
@@ -155,7 +155,7 @@ fn all_commits_wait_after_a_reservation_has_missed_an_object() {
 #[test]
 fn a_large_commit_is_reserved_after_one_refusal() {
     let mut node = Node::with_two();
-    let data = commit_data(&[(1, record(1, &vec![7; LARGE_BYTES as usize]))]);
+    let data = commit_data(&[(1, record(1, &vec![7; LARGE_COMMIT_BYTES as usize]))]);
     for expected_ms in [None, Some(1920), Some(2000), Some(2000)] {
         assert_eq!(served(&mut node, b"C").map(|reserved| reserved.hold_ms), expected_ms);
         node.send(A, &data);

@@ -455,7 +455,7 @@ impl Sessions {
         }
         records.iter().for_each(|(oid, _)| session.touch(*oid));
         session.pool.tried(&records);
-        session.attempts.on_data(bytes);
+        session.attempts.on_data(bytes >= self.large_commit_bytes);
         // The master ends the reservation when it gets the commit.
         let reserved = session.reservation.take().is_some();
         self.commit_bytes += bytes;

@@ -58,6 +58,7 @@ mod session_tests;
 #[cfg(test)]
 mod testing;
 
+pub use attempts::LARGE_COMMIT_BYTES;
 pub use close::CloseReason;
 pub(crate) use commit::{CommitCheck, CommitChecker, CommitRequest, Ground};
 pub(crate) use first_root::FirstRoot;

@@ -65,6 +65,7 @@ pub(super) enum Waiter {
 pub struct Sessions {
     pub(super) limits: Limits,
     pub(super) invalidations_at_once: usize,
+    pub(super) large_commit_bytes: u64,
     boot: BootId,
     pub(super) sessions: BTreeMap<ConnId, Session>,
     /// The starving session that has got a reservation last.
@@ -112,11 +113,17 @@ impl Sessions {
         Sessions { invalidations_at_once, ..self }
     }
 
+    /// Sets from which size on a commit counts as large (`attempts`).
+    pub fn with_large_from(self, large_commit_bytes: u64) -> Sessions {
+        Sessions { large_commit_bytes, ..self }
+    }
+
     /// For a node that shows its file of `generation` as of `applied`.
     pub fn new(limits: Limits, boot: BootId, applied: Seq, generation: Generation) -> Sessions {
         Sessions {
             limits,
             invalidations_at_once: super::INVALIDATIONS_AT_ONCE,
+            large_commit_bytes: super::LARGE_COMMIT_BYTES,
             boot,
             sessions: BTreeMap::new(),
             last_reserved: None,

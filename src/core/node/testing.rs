@@ -59,6 +59,7 @@ pub(super) fn setup_of(nodes: u64, disk: Arc<dyn Disk>, born: bool) -> Setup {
         sent_again_bytes_max: 64 << 10,
         follow_bytes: 64,
         invalidations_at_once: 256,
+        large_commit_bytes: 1 << 20,
         ..Setup::simulated(member(1), (1..=nodes).map(member).collect(), disk)
     }
 }

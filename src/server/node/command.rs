@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::delays::{FOUND_AFTER_MS, INDEX_EVERY_MS};
-use packmaster_core::durus::INVALIDATIONS_AT_ONCE;
+use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, LARGE_COMMIT_BYTES};
 use packmaster_core::node::io::{Input, SMALL_COMMIT_BYTES_MAX};
 use packmaster_core::node::{
     Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Setup, StartError, start_with, untouched_file,
@@ -522,6 +522,7 @@ fn setup(
         index_every_ms: INDEX_EVERY_MS,
         record_cache_bytes: config.limits.record_cache_bytes_max,
         invalidations_at_once: INVALIDATIONS_AT_ONCE,
+        large_commit_bytes: LARGE_COMMIT_BYTES,
         fetch_bytes_per_s_max: Some(config.limits.fetch_bytes_per_s_max).filter(|max| *max > 0),
         pacing: Pacing::default(),
         // `mark_born` writes this before the node runs.

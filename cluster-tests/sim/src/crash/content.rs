@@ -185,6 +185,7 @@ pub fn setup(disk: &Arc<dyn Disk>) -> Setup {
         found_after_ms: 0,
         record_cache_bytes: 0,
         invalidations_at_once: 256,
+        large_commit_bytes: 1 << 20,
         fetch_bytes_per_s_max: None,
         pacing: Pacing::default(),
         kept: Arc::new([]),

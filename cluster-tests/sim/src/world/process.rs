@@ -6,7 +6,7 @@ use std::sync::Arc;
 use packmaster_core::control::COMMAND_LEVEL;
 use packmaster_core::datadir::{identity, rescue};
 use packmaster_core::delays::FOUND_AFTER_MS;
-use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, Limits};
+use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, LARGE_COMMIT_BYTES, Limits};
 use packmaster_core::node::{Setup, Timing, start};
 use packmaster_core::pack::Rates;
 use packmaster_core::recorder::{Head, Outcome, Recorder, Recording, recorded};
@@ -107,6 +107,7 @@ impl World {
             index_every_ms: 300,
             record_cache_bytes: self.record_cache_bytes,
             invalidations_at_once: INVALIDATIONS_AT_ONCE / SCALE as usize,
+            large_commit_bytes: LARGE_COMMIT_BYTES / if self.options.starving { SCALE } else { 1 },
             fetch_bytes_per_s_max: None,
             pacing: SIM_PACING,
             kept: Arc::new([]),

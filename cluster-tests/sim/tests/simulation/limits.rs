@@ -12,7 +12,7 @@ short_and_long!(
 fn a_large_commit_gets_through_beside_fast_writers_of_the_same_object(length: Length) {
     let wanted =
         ["large commit stored after conflicts", "commits have waited for a client that hangs"];
-    length.all_happen(&Options::with_starving(), 4, &wanted);
+    length.all_happen(&Options::with_starving(), 16, &wanted);
 }
 
 fn late_heartbeats_of_ended_processes_cause_no_election(length: Length) {

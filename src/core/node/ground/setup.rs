@@ -63,6 +63,8 @@ pub struct Setup {
     pub record_cache_bytes: usize,
     /// How many changed objects a client is told of in one share of its session's work.
     pub invalidations_at_once: usize,
+    /// A client whose commit has this many bytes gets a reservation after one conflict.
+    pub large_commit_bytes: u64,
     /// Greatest rate at which a base is fetched, in bytes per second. None: no limit.
     pub fetch_bytes_per_s_max: Option<u64>,
     /// How transactions are divided and paced on their way to slaves.
@@ -102,6 +104,7 @@ impl Setup {
             index_every_ms: crate::delays::INDEX_EVERY_MS,
             record_cache_bytes: 0,
             invalidations_at_once: durus::INVALIDATIONS_AT_ONCE,
+            large_commit_bytes: durus::LARGE_COMMIT_BYTES,
             fetch_bytes_per_s_max: None,
             pacing: Pacing::default(),
             kept: Arc::new([]),

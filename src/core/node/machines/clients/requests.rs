@@ -280,7 +280,8 @@ impl Clients {
         if self.serves_first() {
             let (limits, boot) = (cx.setup.limits.clone(), cx.setup.boot);
             self.sessions = durus::Sessions::new(limits, boot, shown, generation)
-                .telling(cx.setup.invalidations_at_once);
+                .telling(cx.setup.invalidations_at_once)
+                .with_large_from(cx.setup.large_commit_bytes);
             // The new sessions begin again with the first request number, which an open request could have.
             assert!(self.requests.is_empty(), "there are requests without a session");
         } else {
