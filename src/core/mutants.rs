@@ -199,6 +199,7 @@ mutants! {
     CopyUncommitted: "a confirmed copy gets committed transactions only", "packmaster: design";
     StaleOnlyCommitted: "a stale copy gets all that the node holds", "packmaster 0.2.0: empty backups";
     // Reading.
+    IndexAheadOfReaders: "a saved index replaces the places in memory only when no earlier state is read", "design";
     IndexOfOtherFile: "a saved index counts only for a file with its chains at its places", "design";
     IndexedPrefixUnchecked: "what a start has not read is checked with the checksums of the saved index", "design";
     BadBaseServed: "in a base that fails its hash, only blocks that match their checksums are read", "ZFS, TigerBeetle";

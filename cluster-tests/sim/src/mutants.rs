@@ -248,6 +248,7 @@ impl Hunt {
                 ..usual
             },
             M::HiddenVersionSkipped => Options::with_common_rot(),
+            M::IndexAheadOfReaders => Options { indexes: true, ..Options::with_proxies() },
             // Slaves that confirm a master at once, and store its commits late.
             M::CopyLacksAlone => Options {
                 clients: 8,

@@ -26,7 +26,8 @@ fn imported(nodes: usize, byte: u8) -> Cluster {
     let dir = tempfile::tempdir().expect("make a directory");
     let (path, data) = (dir.path().join("plain.durus"), vec![byte; SIZE]);
     let objects = Vec::from_iter((0..OBJECTS).map(|oid| (oid, &data[..], &[][..])));
-    fs::write(&path, plain_file(&objects, &[])).expect("write the file");
+    let (base, later) = objects.split_at(OBJECTS as usize / 2);
+    fs::write(&path, plain_file(base, &[later])).expect("write the file");
     Builder::default().nodes(nodes).import(&path).start()
 }
 
@@ -113,5 +114,24 @@ fn a_damaged_or_stale_index_is_replaced() {
     cluster.wait_logged(0, BY_INDEX, 2);
     cluster.wait_healthy();
     assert_loads(&cluster, 0, 1);
+    cluster.finish();
+}
+
+#[test]
+fn an_index_that_is_emptied_under_a_node_only_delays_loads() {
+    let cluster = imported(1, 1);
+    let mut client = Client::connect(cluster.nodes[0].durus).expect("connect");
+    client.sync().expect("sync");
+    fs::write(index(&cluster, 0), b"").expect("empty the index");
+
+    let stored = Loaded::Record(record(OBJECTS - 1, &vec![1; SIZE], &[]));
+    // The load waits for the job, perhaps longer than this client does.
+    assert!(client.load(OBJECTS - 1).ok().is_none_or(|loaded| loaded == stored), "a wrong answer");
+    cluster.wait_logged(0, "the saved index cannot be read", 1);
+    cluster.wait_for("a new index", JOB_SECONDS, |cluster| {
+        (fs::metadata(index(cluster, 0)).ok()?.len() > 0).then_some(())
+    });
+    assert_loads(&cluster, 0, 1);
+    assert_eq!(cluster.nodes[0].log_text().matches(BY_INDEX).count(), 1, "it has started again");
     cluster.finish();
 }

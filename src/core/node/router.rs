@@ -131,6 +131,9 @@ impl Core {
             Input::Prefetched { conn, read } if self.proxies.has_asked(conn) => {
                 self.proxies.on_prefetched(conn, read, cx)
             }
+            Input::Prefetched { conn, .. } if Role::has_asked(conn) => {
+                self.role.on_prefetched(conn)
+            }
             Input::Prefetched { conn, read } => self.clients.on_prefetched(conn, read, cx),
             Input::Admin { request, message } => self.on_request(request, message),
             Input::DiskDone { task, result } => self.on_disk_done(task, result),

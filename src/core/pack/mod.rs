@@ -37,8 +37,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::shelf::{
-    Doubtful, Indexing, Opened, Opening, SavedIndex, ShelfError, Verified, Verify, blocks_of,
-    restore,
+    Doubtful, Indexing, Opened, Opening, ShelfError, Verified, Verify, Written, blocks_of, restore,
 };
 use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Oid, Seq, Tip};
@@ -122,7 +121,7 @@ pub enum JobOutcome {
     /// Of [`Job::Restore`].
     Restore(restore::Done),
     /// Of [`Job::Index`].
-    Indexed(SavedIndex),
+    Indexed(Box<Written>),
 }
 
 /// A new base, complete and durable under its temporary name.
@@ -251,7 +250,7 @@ impl Job {
             }),
             Job::Judge(judge) => judge.step(disk),
             Job::Index(indexing) => Ok(match indexing.step(disk, STEP_BYTES)? {
-                Some(saved) => Step::Done(JobOutcome::Indexed(saved)),
+                Some(saved) => Step::Done(JobOutcome::Indexed(Box::new(saved))),
                 None => Step::More { permille: indexing.permille() },
             }),
             Job::Restore(work) => Ok(match work.step(disk)? {

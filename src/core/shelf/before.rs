@@ -16,8 +16,8 @@ const FORGOTTEN_MAX: usize = 4096;
 pub(super) struct Before {
     /// The oldest state that can be read.
     since: Seq,
-    /// For each object, oldest first: the transaction that replaced it, and its place before that. None: in the base,
-    /// or no object.
+    /// For each object, oldest first: the transaction that replaced it, and its place before that. None: where the
+    /// disk says (the saved index, or else the base), or no object.
     places: BTreeMap<Oid, VecDeque<(Seq, Option<u64>)>>,
     /// The same entries in the order in which they were added.
     noted: VecDeque<(Seq, Oid)>,
@@ -53,6 +53,11 @@ impl Before {
                 self.places.remove(&oid);
             }
         }
+    }
+
+    /// Whether a state that can be read differs from the one after `seq` by being older.
+    pub fn reaches_before(&self, seq: Seq) -> bool {
+        self.noted.front().is_some_and(|(stored, _)| *stored <= seq)
     }
 
     /// Whether the state after transaction `seq` can be read.

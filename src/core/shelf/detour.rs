@@ -104,7 +104,7 @@ impl Shelf {
             base_oids: tape::read(base_oids),
             gaps,
             time_us,
-            places: tape::read(|| index.places_in(&parts)),
+            places: self.noting_lost_page(tape::read(|| index.places_in(&parts))).ok()?,
             valid_from,
         })
     }

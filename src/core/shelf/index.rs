@@ -1,19 +1,25 @@
 //! Knows where the objects after the base are, and estimates how much of the file is garbage.
 //!
+//! Memory has the places of the objects that were stored since the index was last saved. The others are read from the
+//! saved index (`saved_places`).
+//!
 //! Garbage is what a pack would drop. It is counted without reading the disk, when transactions are indexed: each
-//! record that is replaced by a later one (if it is in the base, its length is guessed from the new record), and the length field and
-//! chain record of each transaction. Epoch starts have no records and do not count; otherwise the elections of packs
+//! record that is replaced by a later one (if its place is on the disk, its length is guessed from the new record), and
+//! the length field and chain record of each transaction. Epoch starts have no records and do not count; otherwise the elections of packs
 //! alone would make enough garbage for the next pack of a small file. Objects that nothing refers to are garbage, too.
 //! Only a mark finds them; `Generations::garbage_bytes` adds the result of the last one.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
 use super::RecordAt;
 use super::oid_map::OidMap;
+use super::saved_places::SavedPlaces;
 use super::transaction::CHAIN_RECORD_LEN;
 use super::undo::Undo;
+use crate::storage::DiskError;
 use crate::types::Oid;
 use crate::work;
 
@@ -31,14 +37,21 @@ fn entry(offset: u64, len: u64) -> u64 {
     (((exponent << MANTISSA_BITS) | (len >> exponent)) << OFFSET_BITS) | offset
 }
 
+fn offset_of(entry: u64) -> u64 {
+    entry % (1 << OFFSET_BITS)
+}
+
 fn len_of(entry: u64) -> u64 {
     ((entry >> OFFSET_BITS) % (1 << MANTISSA_BITS)) << (entry >> (OFFSET_BITS + MANTISSA_BITS))
 }
 
 #[derive(Default)]
 pub(super) struct Index {
-    /// An `entry` for each object that was stored after the base.
-    pub map: OidMap,
+    /// An `entry` for each object that was stored after the base, except those whose place is in `saved`.
+    map: OidMap,
+    saved: Option<Arc<SavedPlaces>>,
+    /// While the index is being saved: the objects that were stored after its end.
+    newer: Option<RoaringTreemap>,
     /// The objects of the base.
     pub base: RoaringTreemap,
     /// Garbage in bytes.
@@ -47,9 +60,43 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// The index of the transactions before `end`, as it was saved.
-    pub fn restored(map: OidMap, base: RoaringTreemap, garbage: u64, end: u64) -> Index {
-        Index { map, base, garbage, undo: Undo::beginning_at(end) }
+    /// The index as it was saved.
+    pub fn restored(saved: SavedPlaces, base: RoaringTreemap, garbage: u64) -> Index {
+        let undo = Undo::beginning_at(saved.tip.offset);
+        Index { saved: Some(Arc::new(saved)), base, garbage, undo, ..Index::default() }
+    }
+
+    pub fn saved(&self) -> Option<&Arc<SavedPlaces>> {
+        self.saved.as_ref()
+    }
+
+    /// The index is about to be saved up to `end`. False if it is not known what was stored since.
+    pub fn expect_saved(&mut self, end: u64) -> bool {
+        self.newer = self.undo.reaches(end).then(|| self.undo.stored_since(end).collect());
+        self.newer.is_some()
+    }
+
+    pub fn expect_nothing(&mut self) {
+        self.newer = None;
+    }
+
+    /// Uses these places from now on, if they were expected or equal the present ones. Returns the map that is no longer
+    /// needed.
+    pub fn rely_on(&mut self, saved: Arc<SavedPlaces>) -> Option<OidMap> {
+        let mut map = OidMap::new();
+        if self.saved.as_ref().is_none_or(|present| present.tip != saved.tip) {
+            let newer = self.newer.take()?;
+            work::records(newer.len() as usize);
+            for oid in newer.iter().map(Oid) {
+                if let Some(entry) = self.map.get(oid) {
+                    map.insert(oid, entry);
+                }
+            }
+            std::mem::swap(&mut self.map, &mut map);
+            self.undo.forget_before(saved.tip.offset);
+        }
+        self.saved = Some(saved);
+        Some(map)
     }
 
     /// An index of the same base, without later transactions.
@@ -67,9 +114,12 @@ impl Index {
         for record in records {
             let before = self.map.insert(record.oid, entry(offset + record.offset, 8 + record.len));
             self.undo.stored(record.oid, before);
+            if let Some(newer) = &mut self.newer {
+                newer.insert(record.oid.0);
+            }
             if let Some(before) = before {
                 self.garbage += len_of(before);
-            } else if self.base.contains(record.oid.0) {
+            } else if self.base.contains(record.oid.0) || self.saved_with(record.oid).is_some() {
                 // It cannot have been longer than all that was in use.
                 self.garbage += (8 + record.len).min(offset.saturating_sub(self.garbage));
             }
@@ -88,14 +138,42 @@ impl Index {
     }
 
     /// The records that begin in these ascending ranges, and are the newest of their objects in a remembered state.
-    pub fn places_in(&self, ranges: &[Range<u64>]) -> Vec<(Oid, u64)> {
+    /// Reads all saved places.
+    pub fn places_in(&self, ranges: &[Range<u64>]) -> Result<Vec<(Oid, u64)>, DiskError> {
         let is_within = |offset: &u64| {
             let first = ranges.partition_point(|range| range.end <= *offset);
             ranges.get(first).is_some_and(|range| range.contains(offset))
         };
         let entries = self.map.iter().chain(self.undo.replaced());
-        let places = entries.map(|(oid, entry)| (oid, entry % (1 << OFFSET_BITS)));
-        places.filter(|(_, offset)| is_within(offset)).collect()
+        let places = entries.map(|(oid, entry)| (oid, offset_of(entry)));
+        let mut places: Vec<_> = places.filter(|(_, offset)| is_within(offset)).collect();
+        self.for_each_saved(|oid, offset| {
+            places.extend(is_within(&offset).then_some((oid, offset)));
+            Ok(())
+        })?;
+        Ok(places)
+    }
+
+    /// Calls `visit` with each object that was stored after the base and its place, ascending.
+    pub fn for_each(
+        &self,
+        mut visit: impl FnMut(Oid, u64) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        let mut newer = self.map.iter().map(|(oid, entry)| (oid, offset_of(entry))).peekable();
+        self.for_each_saved(|oid, offset| {
+            while let Some((lower, offset)) = newer.next_if(|(it, _)| *it < oid) {
+                visit(lower, offset)?;
+            }
+            visit(oid, newer.next_if(|(it, _)| *it == oid).map_or(offset, |(_, offset)| offset))
+        })?;
+        newer.try_for_each(|(oid, offset)| visit(oid, offset))
+    }
+
+    fn for_each_saved(
+        &self,
+        visit: impl FnMut(Oid, u64) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        self.saved.as_ref().map_or(Ok(()), |saved| saved.for_each(visit))
     }
 
     /// Removes all transactions that begin at `offset` or later.
@@ -120,17 +198,42 @@ impl Index {
 
     /// The oids of all objects.
     pub fn oids(&self) -> RoaringTreemap {
-        &self.base | self.map.oids()
+        self.oids_after_base() | &self.base
     }
 
-    /// The place of an object that was stored after the base; None for all others.
+    pub fn oids_after_base(&self) -> RoaringTreemap {
+        self.saved.iter().fold(self.map.oids(), |oids, saved| oids | &saved.oids)
+    }
+
+    /// The greatest oid that was stored after the base.
+    pub fn last(&self) -> Option<Oid> {
+        self.map.last().max(self.saved.as_ref().and_then(|saved| saved.oids.max()).map(Oid))
+    }
+
+    /// The place of an object, if that is in memory. Otherwise it is in `saved_with`, or else in the base.
     pub fn get(&self, oid: Oid) -> Option<u64> {
-        self.map.get(oid).map(|entry| entry % (1 << OFFSET_BITS))
+        self.map.get(oid).map(offset_of)
+    }
+
+    /// The saved places, if they have this object.
+    pub fn saved_with(&self, oid: Oid) -> Option<&SavedPlaces> {
+        self.saved.as_deref().filter(|saved| saved.oids.contains(oid.0))
+    }
+
+    /// Whether the object was stored after the base.
+    pub fn is_after_base(&self, oid: Oid) -> bool {
+        self.map.contains(oid) || self.saved_with(oid).is_some()
     }
 
     /// Whether the object exists, in the base or after it.
     pub fn contains(&self, oid: Oid) -> bool {
-        self.map.contains(oid) || self.base.contains(oid.0)
+        self.is_after_base(oid) || self.base.contains(oid.0)
+    }
+
+    /// The number of places in memory.
+    #[cfg(test)]
+    pub fn in_memory(&self) -> u64 {
+        self.map.len()
     }
 }
 

@@ -18,8 +18,8 @@
 //! | list, 4 each | CRC32C of each block of its slots (`offset_map`) |
 //! | 8, 8 | number of records in the base; garbage in bytes |
 //! | 2 lists, 1 each | the oids that the base uses, and those that it does not: portable 64-bit Roaring bitmaps |
-//! | runs | objects after the base. A run is a list of entries (8 each, see `index`), and the oid of the first (8) |
-//! | 8 | 0, an empty list |
+//! | list, 1 each | the oids of the objects after the base, likewise |
+//! | pages | their places: see `saved_places` |
 //! | 4 | CRC32C of all of the above |
 
 mod stream;
@@ -32,14 +32,14 @@ use serde::{Deserialize, Serialize};
 use self::stream::{Sink, Source};
 use super::index::Index;
 use super::offset_map::{MapShape, OffsetMap};
-use super::oid_map::OidMap;
 use super::open::Base;
+use super::saved_places::{Directory, PAGE, Pages, SavedPlaces};
 use super::store::{RECENT_MAX, Recent, Shelf};
 use super::transaction::{CHAIN_RECORD_LEN, Kind, SEAL_RECORD_LEN, TxMeta, parse_chain_record};
 use super::{Reached, ShelfError};
 use crate::mutants::{self, Mutant};
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
-use crate::types::{Chain, Oid, Tip};
+use crate::types::{Chain, Tip};
 
 /// The name of the saved index in the data directory.
 pub const INDEX: &str = "index";
@@ -49,8 +49,7 @@ pub(crate) const INDEX_UNFINISHED: &str = "index.new";
 pub const INDEX_BYTES_MIN: u64 = 64 << 20;
 
 const MAGIC: &[u8; 8] = b"PMINDEX1";
-/// Greatest number of entries in a run.
-const RUN_MAX: usize = 4096;
+
 /// An index is not written if it would leave less space for commits, in bytes.
 const SPARED_BYTES: u64 = 64 << 20;
 
@@ -61,6 +60,16 @@ pub struct SavedIndex {
     pub tip: Tip,
     /// Its own length.
     pub bytes: u64,
+}
+
+/// An index that was just saved.
+#[derive(Serialize, Deserialize)]
+pub struct Written {
+    /// What it covers.
+    pub saved: SavedIndex,
+    /// A recording lacks it, like the index that takes it.
+    #[serde(skip)]
+    pub(super) places: Option<Arc<SavedPlaces>>,
 }
 
 /// The contents of an index.
@@ -80,26 +89,36 @@ pub(super) fn write(
     disk: &dyn Disk,
     shelf: &Shelf,
     sums: &BlockSums,
-) -> Result<SavedIndex, ShelfError> {
+) -> Result<Written, ShelfError> {
     let tip = shelf.tip();
     assert_eq!(sums.end(), tip.offset, "the checksums are of another prefix than {tip}");
-    let entries = shelf.index().map.len() + shelf.ends().len() as u64;
+    let mut oids = shelf.index().oids_after_base();
+    oids.optimize();
+    let entries = oids.len() + shelf.ends().len() as u64;
     let (needed, free) = (24 * entries + tip.offset / 128 + SPARED_BYTES, disk.free_bytes()?);
     if free < needed {
         return Err(DiskError::NoSpace { what: format!("write {INDEX}"), needed, free }.into());
     }
-    let written = encode(Sink::new(disk.create(INDEX_UNFINISHED)?), shelf, sums);
+    let file = disk.create(INDEX_UNFINISHED)?;
+    let written = encode(Sink::new(file.clone()), shelf, sums, &oids);
     if written.is_err() {
         // The next start removes it otherwise.
         let _ = disk.remove(INDEX_UNFINISHED);
     }
-    let bytes = written?;
+    let (start, directory, bytes) = written?;
     disk.rename(INDEX_UNFINISHED, INDEX)?;
     disk.sync_dir()?;
-    Ok(SavedIndex { tip, bytes })
+    let places = SavedPlaces { tip, oids, file, start, directory };
+    Ok(Written { saved: SavedIndex { tip, bytes }, places: Some(Arc::new(places)) })
 }
 
-fn encode(mut out: Sink, shelf: &Shelf, sums: &BlockSums) -> Result<u64, DiskError> {
+/// Returns the offset of the pages, their directory, and the length of the file.
+fn encode(
+    mut out: Sink,
+    shelf: &Shelf,
+    sums: &BlockSums,
+    oids: &RoaringTreemap,
+) -> Result<(u64, Directory, u64), DiskError> {
     let (file, ends, map, index) = (shelf.file(), shelf.ends(), shelf.offset_map(), shelf.index());
     out.bytes(MAGIC)?;
     out.bytes(&ending_at::<SEAL_RECORD_LEN>(&*file, ends[0])?)?;
@@ -122,8 +141,11 @@ fn encode(mut out: Sink, shelf: &Shelf, sums: &BlockSums) -> Result<u64, DiskErr
         Some(unused) => put_set(&mut out, unused)?,
         None => put_set(&mut out, &map.unused()?)?,
     }
-    put_runs(&mut out, &index.map)?;
-    out.finish()
+    put_set(&mut out, oids)?;
+    let start = out.position();
+    let mut pages = Pages::new(|page: &[u8]| out.bytes(page));
+    index.for_each(|oid, offset| pages.push(oid, offset))?;
+    Ok((start, pages.finish()?, out.finish()?))
 }
 
 fn put_set(out: &mut Sink, set: &RoaringTreemap) -> Result<(), DiskError> {
@@ -131,24 +153,6 @@ fn put_set(out: &mut Sink, set: &RoaringTreemap) -> Result<(), DiskError> {
     set.serialize_into(&mut bytes).expect("a vector takes all bytes");
     out.number(bytes.len() as u64)?;
     out.bytes(&bytes)
-}
-
-fn put_runs(out: &mut Sink, map: &OidMap) -> Result<(), DiskError> {
-    let mut entries = map.iter().peekable();
-    let mut run = Vec::new();
-    while let Some((first, entry)) = entries.next() {
-        run.clear();
-        run.push(entry);
-        while run.len() < RUN_MAX
-            && let Some((_, entry)) =
-                entries.next_if(|(oid, _)| oid.0 - first.0 == run.len() as u64)
-        {
-            run.push(entry);
-        }
-        out.list(&run, u64::to_be_bytes)?;
-        out.number(first.0)?;
-    }
-    out.number(0)
 }
 
 /// The `N` bytes before `end`.
@@ -160,7 +164,8 @@ fn ending_at<const N: usize>(file: &dyn DiskFile, end: u64) -> Result<[u8; N], D
 
 /// None unless there is an undamaged index of a prefix of `file` that ends at `end_max` or before.
 pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> Option<Prefix> {
-    let mut from = Source::new(disk.open(INDEX).ok()?)?;
+    let index_file = disk.open(INDEX).ok()?;
+    let mut from = Source::new(index_file.clone())?;
     from.array().filter(|magic| magic == MAGIC)?;
     let seal_record: [u8; SEAL_RECORD_LEN] = from.array()?;
     let ends = from.list(u64::from_be_bytes)?;
@@ -177,7 +182,11 @@ pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> O
     let map = OffsetMap::with_sums(file, shape, from.list(u32::from_be_bytes)?);
     let (base_records, garbage) = (from.number()?, from.number()?);
     let (used, unused) = (take_set(&mut from)?, take_set(&mut from)?);
-    let index = Index::restored(take_runs(&mut from)?, used, garbage, end);
+    let oids = take_set(&mut from)?;
+    let (start, mut directory) = (from.position(), Directory::default());
+    while let Some(page) = from.bytes(PAGE) {
+        directory.add(page.try_into().ok()?);
+    }
     let bytes = from.finish()?;
 
     let seal = parse_chain_record(&seal_record).ok()?;
@@ -187,6 +196,8 @@ pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> O
     let (last, chain) = *recent.back().unwrap_or(&seal);
     let tip = Tip { epoch: last.epoch, seq: last.seq, offset: end, chain };
     let sealed = Some((info, tip));
+    let places = SavedPlaces { tip, oids, file: index_file, start, directory };
+    let index = Index::restored(places, used, garbage);
     (tip.seq.0.checked_sub(info.cut.0) == Some(ends.len() as u64 - 1)).then(|| Prefix {
         saved: SavedIndex { tip, bytes },
         reached: Reached { end, sealed, time_us: last.time_us, foreign: None },
@@ -202,21 +213,4 @@ pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> O
 fn take_set(from: &mut Source) -> Option<RoaringTreemap> {
     let len = usize::try_from(from.number()?).ok()?;
     RoaringTreemap::deserialize_from(from.bytes(len)?).ok()
-}
-
-fn take_runs(from: &mut Source) -> Option<OidMap> {
-    let mut map = OidMap::new();
-    loop {
-        let run = from.list(u64::from_be_bytes)?;
-        if run.is_empty() {
-            return Some(map);
-        }
-        let first = from.number()?;
-        if run.contains(&0) {
-            return None;
-        }
-        for (oid, entry) in (first..first.checked_add(run.len() as u64)?).zip(run) {
-            map.insert(Oid(oid), entry);
-        }
-    }
 }

@@ -5,7 +5,7 @@
 //! of a file that is in use, so a running node shares no memory with the job, and waits for nothing.
 
 use super::ShelfError;
-use super::index_file::{self, SavedIndex};
+use super::index_file::{self, Written};
 use super::open::Opening;
 use super::scan::Scan;
 use super::store::{Opened, Shelf};
@@ -56,7 +56,7 @@ impl Indexing {
 
     /// Reads about `budget` bytes more. The first step also reads the previous index, and the last one writes the new
     /// one. Must not be called again after `Some` or an error.
-    pub fn step(&mut self, disk: &dyn Disk, budget: u64) -> Result<Option<SavedIndex>, ShelfError> {
+    pub fn step(&mut self, disk: &dyn Disk, budget: u64) -> Result<Option<Written>, ShelfError> {
         let (opening, _) = match &mut self.opening {
             Some(begun) => begun,
             None => {

@@ -17,7 +17,8 @@
 //! * `restore`: puts a damaged file together again from copies that may be damaged too
 //! * `offset_map`, `oid_map`, `index`: where the objects are, on disk and in memory, and how much of the file is
 //!   garbage
-//! * `index_file`, `indexing`: save what a scan has found, and open a file without reading that part again
+//! * `index_file`, `indexing`: save what a scan has found, and open a file without reading that part again;
+//!   `saved_places`: the part of that which is not read into memory
 //! * `undo`, `before`: take back the newest changes of the index; find earlier versions of objects
 //!
 //! Nothing here knows of clients, nodes or time. Only `create`, `cut_torn`, `adopt` and `repair` write to a data file.
@@ -41,6 +42,7 @@ mod reader;
 mod record_cache;
 mod repair;
 pub mod restore;
+mod saved_places;
 mod scan;
 mod step_reads;
 mod store;
@@ -57,7 +59,7 @@ pub(crate) use doubts::blocks_of;
 pub use doubts::{Doubtful, Span};
 pub use end_tip::end_tip;
 pub(crate) use index_file::INDEX_UNFINISHED;
-pub use index_file::{INDEX, INDEX_BYTES_MIN, SavedIndex};
+pub use index_file::{INDEX, INDEX_BYTES_MIN, SavedIndex, Written};
 pub use indexing::Indexing;
 pub use moment::Moment;
 pub use offset_map::{MAP_HEAD, MapShape, OffsetMap, Stitch};
@@ -68,6 +70,7 @@ pub use reader::Reader;
 pub(crate) use reader::hash_before;
 pub use record_cache::RECORD_CACHE_BYTES;
 pub use repair::{Repaired, repair, repair_uncut, turned_bit};
+pub(crate) use saved_places::is_lost_page;
 pub use scan::{End, Found, Hashing, PREFIX, Progress, Reached, Scan, Torn, trailing_zeros};
 use serde::{Deserialize, Serialize};
 pub use store::{Opened, Shelf};

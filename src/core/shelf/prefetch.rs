@@ -10,6 +10,7 @@
 //! A failed read is passed on as its error, so that the loading client gets it even if the data are in memory by then.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ShelfError;
 use super::offset_map::OffsetMap;
+use super::saved_places::SavedPlaces;
 use super::step_reads::{StepReads, Wait};
 use super::store::corrupt;
 use super::transaction::u64_at;
@@ -33,11 +35,14 @@ pub struct Prefetch {
     pub(super) name: String,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) map: OffsetMap,
+    pub(super) saved: Option<Arc<SavedPlaces>>,
+    /// Bytes that are only brought into the page cache.
+    pub(super) range: Range<u64>,
     pub(super) lineage: Arc<()>,
     /// The file contains all bytes before this offset.
     pub(super) limit: u64,
     pub(super) indexed: Seq,
-    /// The objects and their places. None: only the base's offset map can tell.
+    /// The objects and their places. None: only the saved index or the base's offset map can tell.
     pub(super) wanted: Vec<(Oid, Option<u64>)>,
 }
 
@@ -45,7 +50,7 @@ pub struct Prefetch {
 #[derive(Default, Serialize, Deserialize)]
 pub struct Prefetched {
     pub(super) lineage: Arc<()>,
-    /// The places of objects according to the base's offset map.
+    /// The places of objects according to the saved index, or else the base's offset map.
     pub(super) places: BTreeMap<Oid, Result<Option<u64>, DiskError>>,
     /// Records by offset and oid.
     pub(super) records: BTreeMap<(u64, Oid), Result<Bytes, ShelfError>>,
@@ -56,11 +61,26 @@ impl Prefetch {
     /// reads the disk may have at a time. More reads at a time finish sooner, but delay the sync of a commit.
     pub fn run(self, turn: impl Fn() -> usize) -> Prefetched {
         let mut read = Prefetched { lineage: self.lineage.clone(), ..Prefetched::default() };
-        let in_base = self.wanted.iter().filter(|(_, place)| place.is_none());
-        let in_base: Vec<Oid> = in_base.map(|(oid, _)| *oid).collect();
-        let will_get = |oid: &Oid| self.map.will_get(*oid);
-        read.places =
-            in_turn(&in_base, &turn, &will_get, |oid| (*oid, self.map.get(*oid))).collect();
+        if !self.range.is_empty() {
+            turn();
+            // The read that needs the bytes meets the same error.
+            let _ = self.file.read_unchecked(
+                self.range.start,
+                &mut vec![0; (self.range.end - self.range.start) as usize],
+            );
+        }
+        let unknown = self.wanted.iter().filter(|(_, place)| place.is_none());
+        let unknown: Vec<Oid> = unknown.map(|(oid, _)| *oid).collect();
+        let saved = |oid: Oid| self.saved.as_deref().filter(|saved| saved.oids.contains(oid.0));
+        let will_get = |oid: &Oid| match saved(*oid) {
+            Some(saved) => saved.will_get(*oid),
+            None => self.map.will_get(*oid),
+        };
+        let get = |oid: Oid| match saved(oid) {
+            Some(saved) => saved.get(oid, Wait::Yes).map(Some),
+            None => self.map.get(oid),
+        };
+        read.places = in_turn(&unknown, &turn, &will_get, |oid| (*oid, get(*oid))).collect();
         let place = |(oid, place): &(Oid, Option<u64>)| {
             let found = || read.places.get(oid)?.as_ref().ok().copied().flatten();
             Some((place.or_else(found)?, *oid))

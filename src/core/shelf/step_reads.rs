@@ -61,7 +61,7 @@ impl StepReads {
         }
     }
 
-    /// The place of an object according to the base's offset map, if it was prefetched. Can be taken once.
+    /// The place of an object according to the disk, if it was prefetched. Can be taken once.
     pub fn place(&self, oid: Oid) -> Option<Result<Option<u64>, DiskError>> {
         self.lock().as_mut()?.prefetched.as_mut()?.places.remove(&oid)
     }

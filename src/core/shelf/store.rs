@@ -4,11 +4,11 @@
 //! committed. `indexed` is the newest one that loads see. The caller appends at the tip and writes the bytes itself. It
 //! calls `written_to` when the file has them, and `index_to` when clients may see them.
 //!
-//! Objects of the base are found through the offset map on disk, as in stock Durus; later ones through an `OidMap` in
-//! memory. For each chained transaction, only the offset of its end is kept (8 bytes). The rest is read from the file
+//! Objects of the base are found through the offset map on disk, as in stock Durus; later ones through the `index`.
+//! For each chained transaction, only the offset of its end is kept (8 bytes). The rest is read from the file
 //! when it is needed. Bytes that are not written yet are read from memory.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -35,6 +35,7 @@ use crate::tape;
 use crate::types::{Chain, Epoch, Generation, Oid, Seq, Tip};
 
 mod load;
+mod saved;
 
 /// Bytes read at a time to build the index again.
 const REINDEX_READ: u64 = 1 << 20;
@@ -97,8 +98,10 @@ pub struct Shelf {
     step_reads: StepReads,
     #[serde(skip)]
     records: RefCell<RecordCache>,
-    /// Replaced at each cut. While it is the same, the bytes at an offset have not changed.
+    /// Replaced at each cut, and with the saved places. While it is the same, what the disk has said still holds.
     lineage: Arc<()>,
+    /// A page of the saved places could not be read.
+    has_lost_page: Cell<bool>,
     opened_by: Option<SavedIndex>,
 }
 
@@ -182,6 +185,7 @@ impl Shelf {
             step_reads: StepReads::default(),
             records: RefCell::default(),
             lineage: Arc::default(),
+            has_lost_page: Cell::new(false),
             opened_by: parts.opened_by,
         }
     }
@@ -263,7 +267,7 @@ impl Shelf {
     /// Whether the file contains no object at all, visible or not.
     pub fn is_blank(&self) -> bool {
         self.base_records == 0
-            && tape::read(|| self.index.map.is_empty())
+            && tape::read(|| self.index.last().is_none())
             && self.unindexed.iter().all(|tx| tx.records.is_empty())
     }
 
@@ -508,7 +512,7 @@ impl Shelf {
         }
         if shown {
             match index {
-                Some(index) => self.index = index,
+                Some(index) => (self.index, self.has_lost_page) = (index, Cell::new(false)),
                 None => tape::read(|| self.index.take_back(tip.offset)),
             }
             self.indexed = seq;
@@ -565,7 +569,7 @@ impl Shelf {
     pub fn next_free(&self) -> Oid {
         let not_indexed = self.unindexed.iter().flat_map(|tx| &tx.records);
         let used =
-            not_indexed.map(|record| record.oid).chain(tape::read(|| self.index.map.last())).max();
+            not_indexed.map(|record| record.oid).chain(tape::read(|| self.index.last())).max();
         let above = used.map_or(0, |oid| oid.0.saturating_add(1));
         Oid(above.max(self.map.len()))
     }
@@ -589,7 +593,7 @@ impl Shelf {
         for record in self.unindexed.iter().flat_map(|tx| &tx.records) {
             used.insert(record.oid, 1);
         }
-        holes.retain(|oid| !tape::read(|| self.index.map.contains(*oid)) && !used.contains(*oid));
+        holes.retain(|oid| !tape::read(|| self.index.is_after_base(*oid)) && !used.contains(*oid));
         Ok(holes)
     }
 

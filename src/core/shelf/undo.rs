@@ -16,7 +16,7 @@ const NOTED_MAX: usize = 1 << 16;
 pub(super) struct Undo {
     /// The newest transactions, oldest first.
     transactions: VecDeque<Indexed>,
-    /// The stored objects and their places before, in the order of the records. None: not stored after the base.
+    /// The stored objects and their places before, in the order of the records. None: not in memory.
     places: VecDeque<(Oid, Option<u64>)>,
     /// All transactions are remembered that begin at this offset or later.
     from: u64,
@@ -56,6 +56,20 @@ impl Undo {
             self.places.drain(..oldest.records);
             self.from = self.transactions[0].offset;
         }
+    }
+
+    /// Forgets the transactions that begin before `offset`.
+    pub fn forget_before(&mut self, offset: u64) {
+        while let Some(oldest) = self.transactions.pop_front_if(|oldest| oldest.offset < offset) {
+            self.places.drain(..oldest.records);
+        }
+        self.from = self.from.max(offset);
+    }
+
+    /// The oids that the remembered transactions from `offset` on have stored.
+    pub fn stored_since(&self, offset: u64) -> impl Iterator<Item = u64> + '_ {
+        let since = self.transactions.iter().rev().take_while(|it| it.offset >= offset);
+        self.places.iter().rev().take(since.map(|it| it.records).sum()).map(|(oid, _)| oid.0)
     }
 
     /// Whether all transactions from `offset` on are remembered.

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use packmaster_core::shelf::INDEX;
+
 use super::{Entry, Inode, Platter, SECTOR};
 use crate::parse;
 use crate::rng::Rng;
@@ -160,6 +162,14 @@ impl Platter {
         };
         inode.rotten.insert(at, 1 << rng.below(8));
         Some(format!("a bit of {name} at byte {at}"))
+    }
+
+    /// Flips such a bit near the end of the saved index, where the places of objects are.
+    pub fn rot_index(&mut self, rng: &mut Rng) {
+        let Some(Entry::File(number)) = self.durable_names().get(INDEX).cloned() else { return };
+        if let Some(inode) = self.inodes.get_mut(&number) {
+            inode.rotten.insert(inode.written.len().saturating_sub(1 + rng.index(2000)), 1);
+        }
     }
 
     /// Flips such a bit at this offset of the current file, or flips it back.

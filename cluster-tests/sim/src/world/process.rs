@@ -198,6 +198,9 @@ impl World {
         self.ledger.has_started(node);
         if self.trace.said(BY_INDEX) > by_index {
             self.count("start by the saved index");
+            if self.options.faults && self.rng.chance(300) {
+                self.hosts[node].medium.lock().rot_index(&mut self.rng);
+            }
         } else {
             self.hosts[node].damage_unseen = false;
         }

@@ -6,7 +6,7 @@ use super::World;
 use crate::{Counts, Report};
 
 /// Rare branches of the nodes, each with the beginning of the message that a node logs when it takes that branch.
-const SAID: [(&str, &str); 48] = [
+const SAID: [(&str, &str); 49] = [
     ("gap in a proxy's feed", "the node does not remember all changes"),
     (
         "proxy's position disproved",
@@ -15,6 +15,7 @@ const SAID: [(&str, &str); 48] = [
     ("proxy's position not proved", "a proxy cannot prove its position"),
     ("proxy ahead of the master, or with lost oids", "forgetting a proxy of another history"),
     ("proxy finds an earlier epoch", "the cluster was put back to an earlier epoch"),
+    ("saved index made again", "the saved index cannot be read"),
     ("torn tail cut", "the file ends inside its last transaction"),
     ("orphan made", "cut back to the common point"),
     ("local rebuild", "rebasing: building the generation from our own file"),

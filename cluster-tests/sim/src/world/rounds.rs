@@ -173,7 +173,10 @@ impl World {
                 self.at(after, Event::ToClient { client, conn: conn.0, bytes: None });
             }
             Action::Prefetch { conn, read } => {
-                self.count("load that waited for the disk");
+                self.count(match conn.0 >> 62 {
+                    1 => "missed commits read beside the core",
+                    _ => "load that waited for the disk",
+                });
                 let after = self.rng.delay(50, 20_000);
                 self.at(after, Event::Prefetch { node, life, conn, read });
             }

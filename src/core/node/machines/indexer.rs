@@ -1,7 +1,8 @@
 //! Keeps the saved index of a large data file up to date, and withdraws it if the file is damaged.
 //!
 //! A job indexes what is committed and durable (`shelf::indexing`). The next start then reads only what follows
-//! (`start::by_index`).
+//! (`start::by_index`), and the open file drops those places from memory. If it cannot read them later, loads wait while
+//! the same index is saved again. If that fails, the node starts again.
 //!
 //! **A node that has started by an index votes, acknowledges and serves before its whole file is verified.** It is in
 //! the position of a node whose file rots while it runs:
@@ -19,10 +20,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{INDEX_WITHDRAW_AGAIN_MS, INDEX_WITHDRAWN_AFTER_MS};
-use crate::node::ground::{Context, JobDone, JobPurpose, jobs, local_file};
+use crate::node::ground::{Context, Event, JobDone, JobPurpose, jobs, local_file};
 use crate::pack::{Job, JobOutcome};
-use crate::shelf::{INDEX, Indexing, SavedIndex, Shelf};
-use crate::types::Chain;
+use crate::shelf::{INDEX, Indexing, SavedIndex, Shelf, Written};
+use crate::types::{Chain, Tip};
 
 /// Indexes are written no faster than this on average, in bytes per millisecond: 4 MB/s.
 const BYTES_PER_MS: u64 = 4000;
@@ -33,6 +34,10 @@ pub(in crate::node) struct Indexer {
     of: Chain,
     saved: Option<SavedIndex>,
     job: Option<u64>,
+    /// The job replaces an index that cannot be read.
+    is_replacing: bool,
+    /// The result of the last job, until the open file can use it.
+    written: Option<Box<Written>>,
     /// No job begins before this time, in microseconds of the monotonic clock.
     due_us: u64,
     /// The same for a removal.
@@ -57,7 +62,15 @@ impl Findings<'_> {
 impl Indexer {
     pub(in crate::node) fn new(shelf: &Shelf) -> Indexer {
         let (of, saved) = (shelf.base_hash(), shelf.opened_by());
-        Indexer { of, saved, job: None, due_us: 0, withdraw_us: 0 }
+        Indexer {
+            of,
+            saved,
+            job: None,
+            is_replacing: false,
+            written: None,
+            due_us: 0,
+            withdraw_us: 0,
+        }
     }
 
     pub(in crate::node) fn poll_index(
@@ -75,16 +88,42 @@ impl Indexer {
             *self = Indexer::new(cx.file.shelf());
         }
         let has_lasting_damage = || local_file::has_lasting_damage(INDEX_WITHDRAWN_AFTER_MS, cx);
-        if scrub.fatal.is_some() || ((is_large || scrub.is_owed) && has_lasting_damage()) {
-            self.withdraw(scrub, cx);
-        } else if is_large && !is_moving && self.job.is_none() && self.due_us <= cx.now.mono_us {
-            self.begin_if_grown(cx);
+        let is_withdrawn =
+            scrub.fatal.is_some() || ((is_large || scrub.is_owed) && has_lasting_damage());
+        match cx.file.shelf().lost_index() {
+            Some(until) if scrub.fatal.is_none() => self.replace(until, cx),
+            _ if is_withdrawn => self.withdraw(scrub, cx),
+            _ if self.job.is_some() => {}
+            _ if self.written.is_some() => self.hand_over(cx),
+            _ if is_large && !is_moving && self.due_us <= cx.now.mono_us => self.begin_if_grown(cx),
+            _ => {}
+        }
+    }
+
+    fn hand_over(&mut self, cx: &mut Context) {
+        if let Some(written) = self.written.take_if(|it| cx.file.shelf().may_rely_on(it)) {
+            let freed = cx.file.shelf_mut().rely_on(*written);
+            cx.free(freed);
+        }
+    }
+
+    fn replace(&mut self, until: Tip, cx: &mut Context) {
+        if !self.is_replacing {
+            slog::warn!(
+                cx.log,
+                "the saved index cannot be read: it is made again, and loads that need it wait"
+            );
+            self.cancel(cx);
+            self.begin(until, cx);
+            self.is_replacing = true;
         }
     }
 
     /// Returns whether there may be an index on the disk.
     fn cancel(&mut self, cx: &mut Context) -> bool {
         let (job, saved) = (self.job.take(), self.saved.take());
+        (self.is_replacing, self.written) = (false, None);
+        cx.file.shelf_mut().expect_no_index();
         if let Some(job) = job {
             jobs::cancel_job(job, cx);
         }
@@ -128,22 +167,37 @@ impl Indexer {
             return;
         }
         let Ok(Some(until)) = shelf.tip_at(seq) else { return };
-        let indexing = Box::new(Indexing::new(shelf.name().to_owned(), until));
+        if cx.file.shelf_mut().expect_index(&until) {
+            self.begin(until, cx);
+        }
+    }
+
+    fn begin(&mut self, until: Tip, cx: &mut Context) {
+        let indexing = Box::new(Indexing::new(cx.file.shelf().name().to_owned(), until));
         self.job = Some(jobs::start_job(JobPurpose::Index, Job::Index(indexing), cx));
     }
 
     pub(in crate::node) fn on_job(&mut self, done: JobDone, cx: &mut Context) {
-        if self.job.take_if(|job| *job == done.job).is_none() {
+        if self.job.take_if(|job| *job == done.job).is_none() || self.of != cx.file.base_hash() {
             return;
         }
         match done.result {
-            Ok(JobOutcome::Indexed(saved)) => {
+            Ok(JobOutcome::Indexed(written)) => {
+                let saved = written.saved;
                 slog::debug!(cx.log, "the index is saved"; "until" => %saved.tip, "bytes" => saved.bytes);
-                self.saved = Some(saved);
+                (self.saved, self.written) = (Some(saved), Some(written));
             }
             Ok(_) => {}
             Err(error) => {
                 slog::warn!(cx.log, "cannot save the index of the data file: the next start takes longer"; "why" => %error);
+                cx.file.shelf_mut().expect_no_index();
+            }
+        }
+        if std::mem::take(&mut self.is_replacing) {
+            self.hand_over(cx);
+            match cx.file.shelf().lost_index() {
+                None => cx.tell(Event::Repaired),
+                Some(_) => cx.start_again("its saved index can neither be read nor made again"),
             }
         }
         let bytes = self.saved.map_or(0, |saved| saved.bytes);

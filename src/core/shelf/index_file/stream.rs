@@ -24,6 +24,10 @@ impl Sink {
         if self.buf.len() >= PIECE { self.flush() } else { Ok(()) }
     }
 
+    pub fn position(&self) -> u64 {
+        self.written + self.buf.len() as u64
+    }
+
     pub fn number(&mut self, number: u64) -> Result<(), DiskError> {
         self.bytes(&number.to_be_bytes())
     }
@@ -78,6 +82,10 @@ impl Source {
         Some(Source { file, end, read: 0, buf: Vec::new(), taken: 0, sum: 0 })
     }
 
+    pub fn position(&self) -> u64 {
+        self.end - self.left()
+    }
+
     fn left(&self) -> u64 {
         self.end - self.read + (self.buf.len() - self.taken) as u64
     }
@@ -92,7 +100,10 @@ impl Source {
             self.buf.copy_within(self.taken.., 0);
             self.buf.resize(have + more, 0);
             self.taken = 0;
-            self.file.read_at(self.read, &mut self.buf[have..]).ok()?;
+            if self.file.read_at(self.read, &mut self.buf[have..]).is_err() {
+                self.buf.truncate(have);
+                return None;
+            }
             self.sum = crc::append(self.sum, &self.buf[have..]);
             self.read += more as u64;
         }

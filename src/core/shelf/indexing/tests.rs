@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::shelf::testing::{commit, get, plain_file, plain_transaction, put};
-use crate::shelf::{Doubtful, INDEX, adopt};
+use crate::shelf::{Doubtful, INDEX, SavedIndex, adopt};
 use crate::storage::checked::CheckedDisk;
 use crate::storage::mem::MemDisk;
 use crate::types::{Oid, Seq};
@@ -31,12 +31,19 @@ fn file(commits: u64, salt: u8) -> (MemDisk, Shelf) {
 
 /// Returns the number of scanned bytes.
 fn save(mem: &MemDisk, shelf: &Shelf, seq: u64) -> u64 {
+    run(mem, shelf, seq).1
+}
+
+fn run(mem: &MemDisk, shelf: &Shelf, seq: u64) -> (Written, u64) {
     let until = shelf.tip_at(Seq(seq)).unwrap().unwrap();
     let mut indexing = Indexing::new(NAME.into(), until);
     loop {
-        if let Some(saved) = indexing.step(mem, 1000).unwrap() {
-            assert_eq!(saved, SavedIndex { tip: until, bytes: get(mem, INDEX).len() as u64 });
-            return indexing.moved();
+        if let Some(written) = indexing.step(mem, 1000).unwrap() {
+            assert_eq!(
+                written.saved,
+                SavedIndex { tip: until, bytes: get(mem, INDEX).len() as u64 }
+            );
+            return (written, indexing.moved());
         }
     }
 }
@@ -49,9 +56,11 @@ fn assert_same(ours: &Shelf, theirs: &Shelf) {
     let facts = |shelf: &Shelf| {
         let base = (shelf.seal(), shelf.base_hash(), shelf.base_unused().cloned());
         let oids = (shelf.oids(), shelf.holes().unwrap(), shelf.next_free(), shelf.base_records());
-        (base, oids, shelf.tip(), shelf.last_time_us(), shelf.garbage_bytes())
+        (base, oids, shelf.tip(), shelf.last_time_us(), shelf.is_blank())
     };
     assert_eq!(facts(ours), facts(theirs));
+    let garbage = theirs.garbage_bytes();
+    assert!(ours.garbage_bytes().abs_diff(garbage) <= garbage / 100);
     for oid in ours.oids().iter().map(Oid) {
         assert_eq!(ours.load(oid).unwrap(), theirs.load(oid).unwrap());
     }
@@ -62,16 +71,16 @@ fn assert_same(ours: &Shelf, theirs: &Shelf) {
 }
 
 #[test]
-fn an_index_that_is_brought_forward_equals_a_new_one_and_opens_the_same_file() {
+fn an_index_that_is_brought_forward_opens_the_same_file_as_a_new_one() {
     let (mem, whole) = file(1100, 1);
     let mut before = 0;
     for seq in [0, 1, 60, 1090, 1100] {
         let end = whole.end_of(Seq(seq)).unwrap();
         assert_eq!(save(&mem, &whole, seq), end - before, "only the new part is scanned");
-        let forward = get(&mem, INDEX);
+        assert_same(&by_index(&mem).unwrap(), &whole);
         mem.remove(INDEX).unwrap();
         assert_eq!(save(&mem, &whole, seq), end);
-        assert!(get(&mem, INDEX) == forward);
+
         assert_same(&by_index(&mem).unwrap(), &whole);
         before = end;
     }
@@ -142,4 +151,103 @@ fn damage_in_the_prefix_is_found_by_the_first_read() {
     let shelf = by_index(&mem).unwrap();
     assert_eq!(shelf.load(Oid(0)).unwrap_err().blocks(), [0]);
     assert_eq!(shelf.load(Oid(20)).unwrap(), whole.load(Oid(20)).unwrap());
+}
+
+/// Stores every `step`th of these objects.
+fn store(shelf: &mut Shelf, oids: std::ops::Range<u64>, step: usize, byte: u8) {
+    let data = [byte; 9];
+    commit(shelf, &Vec::from_iter(oids.step_by(step).map(|oid| (oid, &data[..], &[][..]))));
+}
+
+/// Its places fill several pages, with long and short runs.
+fn large() -> (MemDisk, Shelf) {
+    let (mem, mut shelf) = file(0, 1);
+    store(&mut shelf, 5..1000, 1, 1);
+    store(&mut shelf, 900..3000, 7, 2);
+    store(&mut shelf, 1 << 40..(1 << 40) + 300, 1, 3);
+    (mem, shelf)
+}
+
+fn whole(mem: &MemDisk) -> Shelf {
+    Shelf::open(mem, NAME).unwrap().shelf
+}
+
+#[test]
+fn an_open_file_keeps_only_the_places_that_its_saved_index_lacks() {
+    let (mem, mut shelf) = large();
+    for round in 0..3 {
+        let until = shelf.tip();
+        store(&mut shelf, round..round + 10, 1, 4);
+        assert!(shelf.expect_index(&until));
+        let (written, _) = run(&mem, &shelf, until.seq.0);
+        store(&mut shelf, 2990..3010, 1, 5 + round as u8);
+        assert!(shelf.may_rely_on(&written) && shelf.rely_on(written).is_some());
+        assert_eq!(shelf.index().in_memory(), 30);
+        assert_same(&shelf, &whole(&mem));
+        assert_eq!(by_index(&mem).unwrap().index().in_memory(), 30);
+    }
+    let everywhere = [0..u64::MAX / 2, u64::MAX / 2..u64::MAX];
+    let places = shelf.index().places_in(&everywhere).unwrap();
+    whole(&mem)
+        .index()
+        .for_each(|oid, at| {
+            assert!(places.contains(&(oid, at)));
+            Ok(())
+        })
+        .unwrap();
+    for seq in (0..shelf.tip().seq.0).rev().map(Seq) {
+        let mut theirs = whole(&mem);
+        theirs.cut_to(seq).unwrap();
+        shelf.cut_to(seq).unwrap();
+        assert_same(&shelf, &theirs);
+    }
+}
+
+#[test]
+fn an_index_is_not_relied_on_after_a_cut_or_while_an_earlier_state_is_read() {
+    let (mem, mut shelf) = large();
+    shelf.keep_before(Some(Seq(3)));
+    store(&mut shelf, 0..10, 1, 4);
+    assert!(shelf.expect_index(&shelf.tip()));
+    let (written, _) = run(&mem, &shelf, 4);
+    assert!(!shelf.may_rely_on(&written));
+    shelf.keep_before(Some(Seq(4)));
+    assert!(shelf.may_rely_on(&written));
+    shelf.cut_to(Seq(3)).unwrap();
+    store(&mut shelf, 10..20, 1, 4);
+    assert!(shelf.rely_on(written).is_none());
+    assert_same(&shelf, &whole(&mem));
+}
+
+#[test]
+fn a_place_that_was_fetched_from_an_earlier_index_is_not_used() {
+    let (mem, first) = large();
+    save(&mem, &first, 3);
+    let mut shelf = by_index(&mem).unwrap();
+    mem.evict(true);
+    assert!(shelf.load_cached(Oid(500)).is_err());
+    let fetch = |shelf: &Shelf| shelf.prefetch(&[Oid(500)], shelf.indexed()).run(|| 1);
+    let early = fetch(&shelf);
+    store(&mut shelf, 500..501, 1, 9);
+    assert!(shelf.expect_index(&shelf.tip()));
+    assert!(shelf.rely_on(run(&mem, &shelf, 4).0).is_some());
+    shelf.keep_reads(true);
+    shelf.give(early);
+    assert!(shelf.load_cached(Oid(500)).is_err());
+    shelf.give(fetch(&shelf));
+    assert_eq!(shelf.load_cached(Oid(500)).unwrap(), whole(&mem).load(Oid(500)).unwrap());
+}
+
+#[test]
+fn a_page_that_is_damaged_later_is_no_damage_of_the_file_and_is_made_again() {
+    let (mem, first) = large();
+    save(&mem, &first, 3);
+    let mut shelf = by_index(&mem).unwrap();
+    let (index, last) = (mem.open(INDEX).unwrap(), Oid((1 << 40) + 299));
+    index.write_at(index.len().unwrap() - 100, b"rot").unwrap();
+    assert!(shelf.load(Oid(5)).is_ok() && shelf.lost_index().is_none());
+    assert!(shelf.load(last).is_err() && !shelf.has_doubts());
+    assert_eq!(shelf.lost_index(), Some(first.tip()));
+    assert!(shelf.rely_on(run(&mem, &shelf, 3).0).is_some() && shelf.lost_index().is_none());
+    assert_same(&shelf, &first);
 }

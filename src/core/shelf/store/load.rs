@@ -1,5 +1,6 @@
 //! Loads objects, from the file, from memory, or from what another thread has read for this step.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,8 +10,12 @@ use crate::shelf::ShelfError;
 use crate::shelf::prefetch::{Place, Prefetch, Prefetched};
 use crate::shelf::record_cache::RecordCache;
 use crate::shelf::step_reads::Wait;
+use crate::storage::DiskError;
 use crate::tape;
 use crate::types::{Oid, Seq};
+
+/// Distance of the samples of `is_cached`. Linux reads ahead by as much.
+const SAMPLE_BYTES: usize = 128 << 10;
 
 impl Shelf {
     /// The record of `oid` as of `indexed`, which begins with its own oid; None if there is no such object.
@@ -56,7 +61,7 @@ impl Shelf {
         };
         let offset = match before.place(oid, seq) {
             Some(Some(offset)) => Some(offset),
-            Some(None) => self.base_offset_of(oid, Wait::No)?,
+            Some(None) => self.offset_on_disk(oid, Wait::No)?,
             None => self.offset_of(oid, Wait::No)?,
         };
         Ok(Some(offset.map(|offset| self.load_at(oid, offset, Wait::No)).transpose()?))
@@ -116,11 +121,30 @@ impl Shelf {
             name: self.name.clone(),
             file: self.file.clone(),
             map: self.map.clone(),
+            saved: self.index.saved().cloned(),
+            range: 0..0,
             lineage: self.lineage.clone(),
             limit,
             indexed: self.indexed,
             wanted: wanted.filter(|(_, at)| at.is_none_or(|at| at < limit)).collect(),
         }
+    }
+
+    /// Brings these bytes into the page cache, as far as they are in the file. Another thread reads them.
+    pub fn prefetch_range(&self, range: Range<u64>) -> Prefetch {
+        Prefetch {
+            range: range.start..range.end.min(self.written()),
+            ..self.prefetch(&[], self.indexed)
+        }
+    }
+
+    /// Whether a read of these bytes would not wait for the disk, as far as samples show.
+    pub fn is_cached(&self, range: Range<u64>) -> bool {
+        let range = range.start..range.end.min(self.written());
+        let mut samples = range.clone().step_by(SAMPLE_BYTES).chain(range.last());
+        !samples.any(|at| {
+            matches!(self.file.read_cached(at, &mut [0]), Err(DiskError::NotCached { .. }))
+        })
     }
 
     /// Provides prefetched data for the loads of this step. Ignored if it belongs to another file, or if this one was
@@ -144,16 +168,18 @@ impl Shelf {
     fn offset_of(&self, oid: Oid, wait: Wait) -> Result<Option<u64>, ShelfError> {
         match tape::read(|| self.index.get(oid)) {
             Some(offset) => Ok(Some(offset)),
-            None => self.base_offset_of(oid, wait),
+            None => self.offset_on_disk(oid, wait),
         }
     }
 
-    fn base_offset_of(&self, oid: Oid, wait: Wait) -> Result<Option<u64>, ShelfError> {
+    /// The place according to the saved index, or else the base's offset map.
+    fn offset_on_disk(&self, oid: Oid, wait: Wait) -> Result<Option<u64>, ShelfError> {
         let prefetched = self.step_reads.place(oid);
-        let place = prefetched.unwrap_or_else(|| match wait {
+        let saved = || tape::read(|| Some(self.index.saved_with(oid)?.get(oid, wait).map(Some)));
+        let place = prefetched.or_else(saved).unwrap_or_else(|| match wait {
             Wait::Yes => self.map.get(oid),
             Wait::No => self.map.get_cached(oid),
         });
-        Ok(self.doubts.noted(place)?)
+        Ok(self.doubts.noted(self.noting_lost_page(place))?)
     }
 }

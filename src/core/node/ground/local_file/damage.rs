@@ -13,7 +13,7 @@ use crate::delays::{
 };
 use crate::durus::Unread;
 use crate::node::ground::{Context, Event, Examination, local_file};
-use crate::shelf::{Doubtful, Shelf, ShelfError, blocks_of};
+use crate::shelf::{Doubtful, Shelf, ShelfError, blocks_of, is_lost_page};
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
 
@@ -103,6 +103,7 @@ impl Damage {
     pub fn unread(&self, generation: Generation, error: &ShelfError) -> Unread {
         match error.doubted() {
             _ if matches!(error, ShelfError::Io(DiskError::NotCached { .. })) => Unread::NotCached,
+            _ if matches!(error, ShelfError::Io(error) if is_lost_page(error)) => Unread::Damaged,
             Some(_) if !self.hopeless(generation, &error.blocks()) => Unread::Damaged,
             Some(_) => Unread::Failed(format!(
                 "{error}: this node is alone, and nothing can repair it: restore its data directory from a backup, or \

@@ -1,6 +1,7 @@
 //! The master's part of replication: opens the epoch, streams transactions to the slaves, counts their
 //! acknowledgements, and commits.
 
+mod missed;
 mod stream;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -57,6 +58,7 @@ pub struct Master {
     pub(super) moved: Moved,
     pub(super) quorum: Quorum,
     pub(super) followers: BTreeMap<NodeId, Follower>,
+    pub(super) missed: missed::Missed,
     /// Reads that wait until a majority has confirmed this mastership.
     pub(super) confirm: Confirm<Asker>,
     pub(super) confirm_sent: Retry,
@@ -107,6 +109,7 @@ impl Master {
             moved: Moved::default(),
             quorum: Quorum::new(voters.iter().copied(), Seq(u64::MAX)),
             followers: BTreeMap::new(),
+            missed: missed::Missed::default(),
             confirm: Confirm::new(me, voters.iter().copied()),
             voters,
             confirm_sent: Retry::since(now),

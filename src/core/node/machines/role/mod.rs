@@ -109,8 +109,9 @@ impl Role {
     pub fn followers_due_us(&self, cx: &Context) -> Option<u64> {
         let Role::Master(master) = self else { return None };
         let due = master.followers.values().filter_map(|follower| follower.deadline_us()).min()?;
-        // Data that must be repaired before it can be sent is tried again after 20 ms, not at once.
-        let soonest = if local_file::bad_from(cx).is_some() { cx.now.mono_us + 20_000 } else { 0 };
+        // Data that must be repaired or fetched before it can be sent is tried again after 20 ms, not at once.
+        let waits = local_file::bad_from(cx).is_some() || master.missed.is_reading();
+        let soonest = if waits { cx.now.mono_us + 20_000 } else { 0 };
         Some(due.max(soonest))
     }
 }

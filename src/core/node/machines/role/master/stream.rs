@@ -51,6 +51,17 @@ impl Role {
             .is_some_and(|it| it.is_streaming() && it.has_update(cx.file.committed()))
     }
 
+    /// Whether the data of this append can be read without waiting for the disk.
+    fn may_read(&mut self, id: NodeId, prev: &Tip, brings: Brings, cx: &mut Context) -> bool {
+        let (from, bytes) = match brings {
+            Brings::Nothing => return true,
+            Brings::Whole { bytes_max, .. } => (prev.offset, bytes_max),
+            Brings::Piece { offset, bytes } => (prev.offset + offset, bytes),
+        };
+        let range = from..from.saturating_add(bytes);
+        self.master().is_some_and(|master| master.missed.is_ready(id, range, cx))
+    }
+
     /// Returns how many bytes of transactions were sent.
     fn send_append(&mut self, id: NodeId, plan: Plan, cx: &mut Context) -> u64 {
         // A slave is never ahead of this node. But a guessed position may belong to a file that this node has replaced.
@@ -62,8 +73,10 @@ impl Role {
             Brings::Nothing | Brings::Piece { bytes: 0, .. } => 0,
             _ => cx.file.shelf().end_of(prev.seq.next()).map_or(0, |end| end - prev.offset),
         };
-        let brings = if needed > sound { Brings::Nothing } else { plan.brings };
-        if needed > sound && !self.must_announce_to(id, cx) {
+        let must_wait =
+            needed > sound || (needed > 0 && !self.may_read(id, &prev, plan.brings, cx));
+        let brings = if must_wait { Brings::Nothing } else { plan.brings };
+        if must_wait && !self.must_announce_to(id, cx) {
             return 0;
         }
         let read = match brings {

@@ -1,0 +1,62 @@
+//! Lets a saved index take the place of what the open file has in memory.
+
+use std::sync::Arc;
+
+use super::Shelf;
+use crate::mutants::{self, Mutant};
+use crate::shelf::{OidMap, Written, is_lost_page};
+use crate::storage::DiskError;
+use crate::tape;
+use crate::types::Tip;
+
+impl Shelf {
+    /// A job is about to save the index up to `until`. False if `rely_on` could not use the result.
+    pub fn expect_index(&mut self, until: &Tip) -> bool {
+        tape::read(|| self.index.expect_saved(until.offset))
+    }
+
+    /// The job has ended without a result.
+    pub fn expect_no_index(&mut self) {
+        tape::read(|| self.index.expect_nothing());
+    }
+
+    /// Whether nobody reads a state any more that is older than this index, whose places it lacks.
+    pub fn may_rely_on(&self, index: &Written) -> bool {
+        let seq = index.saved.tip.seq;
+        let is_needed = self.before.as_ref().is_some_and(|before| before.reaches_before(seq));
+        self.indexed >= seq && (!is_needed || mutants::broken(Mutant::IndexAheadOfReaders))
+    }
+
+    /// Reads the places that this index has from the disk from now on. Returns the memory that this frees. Nothing changes
+    /// if the file was cut below the end of the index.
+    pub fn rely_on(&mut self, index: Written) -> Option<OidMap> {
+        let mut freed = None;
+        let is_used = self.find(&index.saved.tip).unwrap_or(false)
+            && tape::read(|| {
+                freed = index.places.and_then(|places| self.index.rely_on(places));
+                freed.is_some()
+            });
+        self.expect_no_index();
+        is_used.then(|| {
+            self.lineage = Arc::default();
+            self.has_lost_page.set(false);
+            freed.unwrap_or_default()
+        })
+    }
+
+    /// The end of the saved index in use, if a part of it could not be read. Some loads fail until it is saved again.
+    pub fn lost_index(&self) -> Option<Tip> {
+        let end = || tape::read(|| self.index.saved().map(|saved| saved.tip));
+        self.has_lost_page.get().then(end).flatten()
+    }
+
+    pub(in crate::shelf) fn noting_lost_page<T>(
+        &self,
+        read: Result<T, DiskError>,
+    ) -> Result<T, DiskError> {
+        if read.as_ref().is_err_and(is_lost_page) {
+            self.has_lost_page.set(true);
+        }
+        read
+    }
+}
