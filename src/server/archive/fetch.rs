@@ -51,6 +51,12 @@ struct State {
     has_failed: bool,
 }
 
+impl Shared {
+    fn fetch(&self, piece: &Piece) -> Result<Option<Bytes>, ObjectError> {
+        Ok(get_piece(&*self.store, &self.folder, piece)?.1)
+    }
+}
+
 impl Fetcher {
     /// The pieces cover a file from its first byte on, and may overlap.
     pub fn new(store: Arc<dyn Store>, folder: FolderName, row: Arc<[Piece]>) -> Fetcher {
@@ -108,9 +114,16 @@ impl Fetcher {
         if nth != state.next {
             *state = State { next: nth, sound: state.sound, ..State::default() };
         }
-        self.fetch_ahead(&mut state);
-        let fetching = state.ahead.pop_front().expect("the piece is in the row");
-        let bytes = match fetching.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+        if self.0.store.is_read_ahead() {
+            self.fetch_ahead(&mut state);
+        }
+        let fetched = match state.ahead.pop_front() {
+            Some(fetching) => {
+                fetching.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            }
+            None => self.0.fetch(&self.0.row[nth]),
+        };
+        let bytes = match fetched {
             Ok(bytes) => bytes,
             Err(error) => {
                 *state = State { sound: state.sound, has_failed: true, ..State::default() };
@@ -145,8 +158,7 @@ impl Fetcher {
             }
             if nth == state.ahead.len() {
                 let shared = self.0.clone();
-                let fetch = move || Ok(get_piece(&*shared.store, &shared.folder, &piece)?.1);
-                state.ahead.push_back(spawn(fetch));
+                state.ahead.push_back(spawn(move || shared.fetch(&piece)));
             }
         }
     }

@@ -30,6 +30,11 @@ pub trait Store: Send + Sync {
 
     /// For the payloads of its objects.
     fn keys(&self) -> &Keys;
+
+    /// Whether a reader should fetch objects before it needs them, which takes threads and memory.
+    fn is_read_ahead(&self) -> bool {
+        true
+    }
 }
 
 /// Opens the place that a user has named. This checks the name and the settings, and sends no request.

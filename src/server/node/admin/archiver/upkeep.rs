@@ -120,7 +120,6 @@ impl Store for Paced {
     }
 
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError> {
-        // One at a time, which also bounds the memory.
         let mut due = lock(&self.due);
         self.wait(*due)?;
         let (began, rate) = (Instant::now(), self.term.settings.scrub_rate);
@@ -141,5 +140,9 @@ impl Store for Paced {
 
     fn keys(&self) -> &Keys {
         self.store.keys()
+    }
+
+    fn is_read_ahead(&self) -> bool {
+        false
     }
 }
