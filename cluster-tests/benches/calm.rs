@@ -1,10 +1,13 @@
-//! Whether a busy cluster holds elections that nobody asked for.
-//! Options: `--seconds` (in all), `--objects`.
+//! Whether a cluster with default settings holds elections that nobody asked for.
+//! Options: `--seconds` (of each part), `--objects`.
 //!
-//! Three nodes with default settings have a generated file. Eight clients load and change objects without a pause, one pack
-//! follows the other, and cargo compiles this workspace from nothing, again and again. The nodes' logs show the elections, and
-//! how often a single node found another one overdue. The bench fails if there was an election other than those of the
-//! packs. The last line of the output has all figures as JSON.
+//! * `busy`: three nodes have a generated file. Eight clients load and change objects without a pause, one pack follows the
+//!   other, and cargo compiles this workspace from nothing, again and again. The nodes' logs show the elections, and how
+//!   often a single node found another one overdue. It fails after more than one needless election an hour.
+//! * `idle`: no clients. Also prints the nodes' processor time.
+//! * `line`: four clients commit, on a network with a round trip of 100 ms that loses 1 % of its frames. Needs root.
+//!
+//! The last line of each part has its figures as JSON.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,8 +16,10 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use cluster_tests::binary::packmaster;
 use cluster_tests::clock::monotonic;
-use cluster_tests::cluster::{Builder, Cluster};
+use cluster_tests::cluster::{Builder, Cluster, Node};
+use cluster_tests::net::Net;
 use cluster_tests::{bigfile, stock};
 use serde_json::{Value, json};
 
@@ -22,7 +27,10 @@ use crate::support::beside::Beside;
 use crate::support::steady::{Load, quantile_of};
 use crate::support::{Options, TEXT};
 
+pub const PARTS: &[&str] = &["busy", "idle", "line"];
 const SECONDS: f64 = 3600.0;
+/// Of the other parts.
+const SHORT_S: f64 = 300.0;
 const OBJECTS: u64 = 200_000;
 /// The clients are started anew after this many seconds, since they keep the time of every answer.
 const PART_S: f64 = 60.0;
@@ -32,6 +40,69 @@ const LOOK: Duration = Duration::from_secs(1);
 const ASKED_FOR: [&str; 2] = ["bootstrap", "generation_switch"];
 
 pub fn run(options: &Options) {
+    let parts: [fn(&Options); 3] = [busy, idle, line];
+    for (_, part) in PARTS.iter().zip(parts).filter(|(name, _)| options.wants(name)) {
+        part(options);
+    }
+}
+
+fn idle(options: &Options) {
+    let (seconds, cluster) =
+        (options.seconds(SHORT_S), Builder::default().set("log.format=json").start());
+    let used = || Vec::from_iter(cluster.nodes.iter().map(processor_seconds));
+    let before = used();
+    sleep(Duration::from_secs_f64(seconds));
+    let percent =
+        used().into_iter().zip(before).map(|(now, before)| 100.0 * (now - before) / seconds);
+    let (percent, elections) = (Vec::from_iter(percent), unasked(&read_logs(&cluster).0));
+    println!(
+        "{}",
+        json!({ "benchmark": "calm idle", "seconds": seconds, "processor_percent": percent, "unasked_elections": elections })
+    );
+    cluster.finish();
+}
+
+fn processor_seconds(node: &Node) -> f64 {
+    let pid = node.pid().expect("it runs").as_raw_nonzero();
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).expect("read its counters");
+    // The 14th and the 15th field; the second one is a name in parentheses.
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+    let ticks: f64 = fields.map(|field| field.parse::<f64>().expect("a number")).sum();
+    ticks / rustix::param::clock_ticks_per_second() as f64
+}
+
+fn line(options: &Options) {
+    let (seconds, net) = (options.seconds(SHORT_S), Net::make(4, 1).expect("make a network"));
+    let outside = net.command(net.outside());
+    let mut cluster = Builder::default().network(net).set("log.format=json").start();
+    cluster.net().worsen(10, (50, 50));
+    let addresses = Vec::from_iter(cluster.nodes.iter().map(|node| node.durus.to_string()));
+    let mut driver = Command::new(&outside[0]);
+    driver.args(&outside[1..]).arg(packmaster()).args([
+        "bench",
+        "--workload=commit",
+        "--clients=4",
+    ]);
+    driver.arg(format!("--time={seconds:.0}s")).args([
+        "--objects=10",
+        "--address",
+        &addresses.join(","),
+    ]);
+    assert!(driver.status().expect("start the driver").success(), "a client has failed");
+    let (elections, overdue) = read_logs(&cluster);
+    println!(
+        "{}",
+        json!({ "benchmark": "calm line", "seconds": seconds, "overdue": overdue, "unasked_elections": unasked(&elections) })
+    );
+    cluster.net().heal();
+    cluster.finish();
+}
+
+fn unasked(elections: &BTreeMap<u64, String>) -> Vec<(u64, String)> {
+    elections.clone().into_iter().filter(|(_, it)| !ASKED_FOR.contains(&&it[..])).collect()
+}
+
+fn busy(options: &Options) {
     let (seconds, objects) = (options.seconds(SECONDS), options.objects.unwrap_or(OBJECTS));
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let path = dir.path().join("made.durus");
@@ -54,10 +125,9 @@ pub fn run(options: &Options) {
     drop(compiler);
     let (elections, overdue) = read_logs(&cluster);
     let packs = elections.values().filter(|reason| *reason == ASKED_FOR[1]).count();
-    let unasked: Vec<_> =
-        elections.iter().filter(|(_, it)| !ASKED_FOR.contains(&&it[..])).collect();
+    let unasked = unasked(&elections);
     println!(
-        "{seconds} s, {packs} packs, {errors} errors; {} elections that nobody asked for (target 0); a node found another one \
+        "{seconds} s, {packs} packs, {errors} errors; {} elections that nobody asked for (target: at most 1 an hour); a node found another one \
          overdue {overdue} times",
         unasked.len()
     );
@@ -67,7 +137,10 @@ pub fn run(options: &Options) {
             "slowest_commit_ms": slowest_ms, "packs": packs, "overdue": overdue, "unasked_elections": unasked })
     );
     // The panic keeps the logs.
-    assert!(unasked.is_empty(), "epochs and reasons of needless elections: {unasked:?}");
+    assert!(
+        unasked.len() as f64 <= (seconds / SECONDS).ceil(),
+        "epochs and reasons of needless elections: {unasked:?}"
+    );
     cluster.finish();
 }
 

@@ -39,10 +39,14 @@ pub const PARTS: &[&str] = &[
     "promote",
     "stop",
     "stop-with-leader",
+    "stop-again",
     "writer",
     "writer-with-leader",
     "etcd",
 ];
+/// This part measures a SIGSTOP so long after an earlier one.
+const STOP_AGAIN: &str = "stop-again";
+const AFTER_STALL: Duration = Duration::from_secs(10);
 const ETCD_ROUNDS: usize = 5;
 /// Time between two syncs of the thread that measures the disk.
 const SYNC_EVERY: Duration = Duration::from_millis(2);
@@ -56,12 +60,13 @@ struct Case {
     target: &'static str,
 }
 
-const CASES: [Case; 7] = [
+const CASES: [Case; 8] = [
     Case { mode: Mode::Kill, name: "kill", rounds: 100, target: "6, 20" },
     Case { mode: Mode::KillWithLeader, name: "kill-with-leader", rounds: 100, target: "6, 20" },
     Case { mode: Mode::Promote, name: "promote", rounds: 100, target: "3, 10" },
-    Case { mode: Mode::Stop, name: "stop", rounds: 5, target: "250" },
-    Case { mode: Mode::StopWithLeader, name: "stop-with-leader", rounds: 5, target: "250" },
+    Case { mode: Mode::Stop, name: "stop", rounds: 5, target: "80" },
+    Case { mode: Mode::StopWithLeader, name: "stop-with-leader", rounds: 5, target: "80" },
+    Case { mode: Mode::Stop, name: STOP_AGAIN, rounds: 5, target: "80" },
     Case { mode: Mode::Kill, name: "writer", rounds: 20, target: "4 syncs" },
     Case { mode: Mode::KillWithLeader, name: "writer-with-leader", rounds: 20, target: "4 syncs" },
 ];
@@ -75,7 +80,7 @@ pub fn run(options: &Options) {
     println!("{:<32} {:>8} {:>8} {:>8} {:>7}  target", "ms", "median", "max", "usual", "errors");
     let mut rows = Vec::new();
     for case in CASES.iter().filter(|case| options.wants(case.name)) {
-        let measure = || rounds_of(&builds, case.mode, options.rounds(case.rounds));
+        let measure = || rounds_of(&builds, case, options.rounds(case.rounds));
         let (seen, syncs) = if case.name.starts_with("writer") {
             beside_writer(measure)
         } else {
@@ -103,13 +108,20 @@ pub fn run(options: &Options) {
 }
 
 /// Returns the rounds of each build.
-fn rounds_of(builds: &[(&str, PathBuf)], mode: Mode, rounds: usize) -> Vec<Vec<Seen>> {
-    // Nodes that have seen a stall wait longer for minutes. So each SIGSTOP gets a new cluster.
+fn rounds_of(builds: &[(&str, PathBuf)], case: &Case, rounds: usize) -> Vec<Vec<Seen>> {
+    let mode = case.mode;
+    // Nodes remember stalls. So each SIGSTOP gets a new cluster.
     let per_cluster = if matches!(mode, Mode::Stop | Mode::StopWithLeader) { 1 } else { rounds };
     let mut seen: Vec<Vec<Seen>> = builds.iter().map(|_| Vec::new()).collect();
     for _ in 0..rounds / per_cluster {
         let mut clusters: Vec<_> = builds.iter().map(|(_, binary)| start(binary)).collect();
-        let done = in_turns(per_cluster, builds.len(), |which| round(&mut clusters[which], mode));
+        let done = in_turns(per_cluster, builds.len(), |which| {
+            if case.name == STOP_AGAIN {
+                round(&mut clusters[which], mode);
+                thread::sleep(AFTER_STALL);
+            }
+            round(&mut clusters[which], mode)
+        });
         for ((cluster, done), seen) in clusters.into_iter().zip(done).zip(&mut seen) {
             let marks = Marks::read(&cluster);
             cluster.finish();

@@ -34,7 +34,7 @@ const BENCHES: [Bench; 20] = [
     ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
-    ("calm", "needless elections in a busy cluster", &[], calm::run),
+    ("calm", "needless elections", calm::PARTS, calm::run),
     ("clients", "loads and commits, beside ceilings and stock Durus", clients::PARTS, clients::run),
     ("cold", "commits beside loads from the disk", &[], cold::run),
     ("contention", "conflicts of stock clients", &[], contention::run),
