@@ -91,6 +91,17 @@ impl Node {
         self.child.as_ref().map(Pid::from_child)
     }
 
+    /// Whether the process has a handler for SIGTERM. Until then that signal ends it, with no orderly stop.
+    fn handles_sigterm(&self) -> bool {
+        let caught = || {
+            let status = format!("/proc/{}/status", self.pid()?.as_raw_nonzero());
+            let status = fs::read_to_string(status).ok()?;
+            let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
+            u64::from_str_radix(mask.trim(), 16).ok()
+        };
+        caught().is_some_and(|mask| mask >> (Signal::TERM.as_raw() - 1) & 1 == 1)
+    }
+
     fn signal(&self, signal: Signal) {
         let pid = self.pid().unwrap_or_else(|| panic!("{} is not running", self.name));
         kill_process(pid, signal).unwrap_or_else(|e| panic!("signal {}: {e}", self.name));
@@ -340,6 +351,9 @@ impl Cluster {
 
     /// Does the same, and calls `keep` before the directories are removed.
     pub fn finish_keeping(mut self, keep: impl FnOnce()) {
+        self.wait_for("the nodes to have started", STOP_S, |cluster| {
+            cluster.running().into_iter().all(|i| cluster.nodes[i].handles_sigterm()).then_some(())
+        });
         for i in self.running() {
             let status = self.terminate(i);
             assert!(status.success(), "{} ended with {status}", self.nodes[i].name);
