@@ -1,0 +1,116 @@
+//! Chooses the advice for one node.
+
+use packmaster_proto::control::{Member, OddityKind, QuarantineCause};
+
+use super::lost::{self, has_successor, is_first_start, others_suffice};
+use super::{Advice, At, signs};
+use crate::admin::certificate::expiry_text;
+use crate::admin::model::{CertificateStatus, NodeStatus};
+use crate::admin::view::ClusterView;
+use crate::policy::disk_space;
+use crate::types::NodeId;
+
+/// The most urgent advice for this node.
+pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Advice> {
+    let at = At::new(view, member);
+    if let Some(why) = node.stopped.clone() {
+        return Some(Advice::FreeSpaceToStart { at, why });
+    }
+    match view.other_disks.get(&NodeId(member.id)) {
+        // Without a Raft leader, or without another copy of the data, the command would be refused.
+        Some(true) if view.raft_leader.is_none() || view.voters() == [NodeId(member.id)] => {
+            return None;
+        }
+        Some(true) => return Some(Advice::ReplaceDisk { at }),
+        Some(false) => return Some(Advice::Watch { at }),
+        None => {}
+    }
+    if view.is_starting(NodeId(member.id)) {
+        return Some(Advice::AskHowFar { at });
+    }
+    if !node.answering {
+        // The others refuse it.
+        if let Some(expired) = node.certificate.as_ref().filter(|it| it.days_left < 0) {
+            return Some(certificate_advice(at, expired));
+        }
+        if let Some(peer) = view.moved.get(&NodeId(member.id)).cloned() {
+            return Some(Advice::SetAddress { at, peer });
+        }
+        let refused = view.refused.iter().any(|id| view.name(*id) == node.name);
+        let odd = node.disbelieved.iter().find(|it| it.is(OddityKind::TurnsAway));
+        if let Some(it) = odd.filter(|_| !refused && at.process.is_some()) {
+            let why = format!("{} cannot connect to it: {}", it.seen_by, it.what);
+            return Some(Advice::CheckConfiguration { at, why });
+        }
+        return Some(match at.process {
+            None => Advice::AskIt { at },
+            Some(_) if refused => Advice::Start { at },
+            Some(_) if signs::is_only_cut_off(view, NodeId(member.id)) => Advice::AskIt { at },
+            Some(_) => Advice::Restart { at },
+        });
+    }
+    let beat = view.beat(NodeId(member.id));
+    if let Some(it) = beat.and_then(|beat| beat.quarantined.as_ref()) {
+        return Some(match it.cause() {
+            QuarantineCause::Recovering => return lost::recovering(view, member),
+            QuarantineCause::AwaitsEpoch => Advice::Watch { at },
+            // The others let it come back, if they can go on without it.
+            QuarantineCause::Forgotten if others_suffice(view, member) => Advice::Watch { at },
+            QuarantineCause::Forgotten => Advice::PutDirectoryBack { at },
+            QuarantineCause::Contradicted | QuarantineCause::NoCause => {
+                Advice::VerifyFile { at, why: format!("is quarantined: {}", it.why) }
+            }
+        });
+    }
+    let is_strange = member.id == view.own.0 && view.own_disk_is_strange;
+    if beat.is_some_and(|beat| beat.rejoins) && (is_strange || has_successor(view)) {
+        return Some(Advice::ReplaceDisk { at });
+    }
+    if beat.is_some_and(|beat| beat.rejoins) {
+        // It has lost nothing, and only waits for the others.
+        if is_first_start(view) {
+            return None;
+        }
+        return Some(match others_suffice(view, member) {
+            true => Advice::Watch { at },
+            false => Advice::PutDirectoryBack { at },
+        });
+    }
+    // Stopping the process would close the last handle of the file.
+    if let Some(why) = node.files.nameless.clone() {
+        return Some(Advice::KeepRunning { at, why });
+    }
+    if let Some(why) = node.files.failed.clone() {
+        return Some(Advice::LookAtDirectory { at, why });
+    }
+    // A node only reports `failing` about its disk.
+    if let Some(why) = node.failing.clone() {
+        return Some(Advice::LookAtDisk { at, why });
+    }
+    if let Some(why) = node.odd_build.clone() {
+        return Some(Advice::VerifyFile { at, why });
+    }
+    if let Some(bad) = node.rot.unrepaired.first() {
+        // Nodes that the repair waits for have their own advice if they do not answer.
+        return Some(Advice::LookAtKernelLog { at, why: bad.text() });
+    }
+    if let Some(it) = node.certificate.as_ref().filter(|it| it.wrong.is_some() || it.expires_soon())
+    {
+        return Some(certificate_advice(at, it));
+    }
+    let disk = &node.disk;
+    // Both are 0 if the node has not reported them.
+    let told = (disk.free_bytes, disk.file_bytes) != (0, 0);
+    let short = disk_space::enough(disk.free_bytes, disk.pack_needs_bytes).err().filter(|_| told);
+    short.map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
+}
+
+fn certificate_advice(at: At, it: &CertificateStatus) -> Advice {
+    let why =
+        it.wrong.clone().unwrap_or_else(|| expiry_text(it.days_left, it.limited_by.as_deref()));
+    match it.unused {
+        None if it.limited_by.is_some() && it.expires_soon() => Advice::RenewAuthority { at, why },
+        None => Advice::RenewCertificate { at, directory: it.directory().to_owned(), why },
+        Some(_) => Advice::CheckConfiguration { at, why: format!("its certificate {why}") },
+    }
+}
