@@ -244,6 +244,9 @@ impl OidPool {
                     OidUse::Own => {}
                     OidUse::Free | OidUse::Surprise if self.used.contains(oid.0) => {}
                     OidUse::Free | OidUse::Surprise => self.own(key, *oid),
+                    // A commit that has claimed it has overtaken this copy of the registration.
+                    OidUse::Foreign
+                        if *session == BLOCK_SESSION && self.owners[oid].holder == node => {}
                     OidUse::Foreign => others.push(*oid),
                 }
             }

@@ -164,6 +164,20 @@ fn a_registration_adds_to_that_of_the_same_process_and_replaces_another() {
 }
 
 #[test]
+fn a_late_registration_of_a_proxy_revokes_nothing_that_its_own_session_has_claimed() {
+    let mut pool = pool(&[], (100, 200));
+    let (proxy, other) = (Holder::Proxy(BOOT), Holder::Proxy(BootId(78)));
+    let block = [(BLOCK_SESSION, vec![Oid(50), Oid(51)])];
+    assert_eq!(pool.register(proxy, BOOT, &block, &rooted), []);
+    pool.claim(key(proxy, 4), &[Oid(50)]);
+    assert_eq!(pool.register(proxy, BOOT, &block, &rooted), []);
+    assert_eq!(pool.owner(Oid(50)), Some(key(proxy, 4)));
+    assert_eq!(pool.register(other, BootId(78), &block, &rooted), block);
+    let session = [(5, vec![Oid(50)])];
+    assert_eq!(pool.register(proxy, BOOT, &session, &rooted), session);
+}
+
+#[test]
 fn oids_of_objects_that_a_client_still_has_are_left_out_until_it_has_synced() {
     // The pack has removed the objects 3 to 5, and 7 to 4999, which were above the greatest one that is left.
     let (unused, map_end) = (Some([3, 4, 5].into()), Oid(7));
