@@ -51,6 +51,9 @@ fn a_frozen_master_acknowledges_nothing() {
         // no second one.
         assert!(load.acknowledged(&stale, since) <= 1, "a frozen process has answered");
         cluster.cont(master);
+        let woken = cluster.try_status_of(master).unwrap();
+        let knows = woken.epoch >= elected.epoch || woken.verdict == "unavailable";
+        assert!(knows, "the old master says that it serves: {woken:?}");
         let status = cluster.wait_healthy();
         // `verify.py` and the check of the chain show at the end that nothing of the old epoch was added. Here the node
         // must follow the new epoch.

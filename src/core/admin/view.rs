@@ -229,13 +229,14 @@ impl ClusterView {
     }
 
     /// Whether the node counts for commits: it is the open master, or a clean slave that follows it. A process that was
-    /// suspended reports its old epoch until it hears of the new one. One that has just started, or whose disk lacks what
-    /// it has said, acknowledges nothing. A witness is in step if it votes.
+    /// suspended reports its old epoch until it hears of the new one; a node in a later epoch follows another master.
+    /// One that has just started, or whose disk lacks what it has said, acknowledges nothing. A witness is in step if
+    /// it votes.
     pub fn in_step(&self, id: NodeId) -> bool {
         let open = self.open_master();
         self.fresh_beat(id).is_some_and(|beat| {
             let clean = beat.quarantined.is_none() && beat.failing.is_empty() && beat.takes_part;
-            let present = beat.promised >= self.state.epoch;
+            let present = beat.promised == self.state.epoch;
             clean
                 && present
                 && open.is_some()

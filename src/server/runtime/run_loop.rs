@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use packmaster_core::node::io::{Action, Input, Poll};
 use packmaster_core::types::Now;
 use packmaster_core::work::Work;
+use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::peer_message::Kind;
 use slog::{Logger, debug, warn};
 
@@ -109,6 +110,13 @@ pub fn run<M: Machine, E>(
             reactor.poll_inputs(Duration::ZERO, &mut inputs);
             now = clock.now();
         }
+        // A status must know what has reached this node before the request. Otherwise a master that wakes from a stop
+        // calls itself healthy, while the news of its successor is unread.
+        if inputs.iter().any(asks_for_status) {
+            reactor.poll_inputs(Duration::ZERO, &mut inputs);
+            inputs.sort_by_key(asks_for_status);
+            now = clock.now();
+        }
         // Each step begins when the one before has ended.
         let mut step = |machine: &mut M, now, input: Input, poll| {
             let kind = kind(&input);
@@ -136,6 +144,10 @@ pub fn run<M: Machine, E>(
         machine.on_flushed();
         watchdog.on_round(now.mono_us);
     }
+}
+
+fn asks_for_status(input: &Input) -> bool {
+    matches!(input, Input::Admin { message, .. } if matches!(message.verb, Some(Verb::Status(_))))
 }
 
 fn log_if_long(machine: &impl Machine, kind: &str, took: Duration, log: &Logger) {
@@ -188,6 +200,7 @@ fn kind(input: &Input) -> &'static str {
 #[cfg(test)]
 mod tests {
     use packmaster_core::types::{ConnId, NodeId};
+    use packmaster_proto::admin::{AdminRequest, Status};
 
     use super::super::reactor::InputSender;
     use super::*;
@@ -263,6 +276,18 @@ mod tests {
         let mut machine = Notes { tick_at: Some(0), ..Notes::default() };
         until_exit(&mut machine, &mut inputs);
         assert_eq!(machine.seen, ["peer up", "peer up", "tick"]);
+    }
+
+    #[test]
+    fn a_request_for_the_status_is_the_last_input_of_its_round() {
+        let (to_core, mut inputs) = InputSender::channel().unwrap();
+        let message = AdminRequest { verb: Some(Verb::Status(Status {})), ..Default::default() };
+        to_core.put(Input::Admin { request: 1, message });
+        to_core.put(Input::PeerUp { peer: NodeId(2) });
+        to_core.put(Input::ClientClosed { conn: ConnId(1) });
+        let mut machine = Notes { tick_at: Some(0), ..Notes::default() };
+        until_exit(&mut machine, &mut inputs);
+        assert_eq!(machine.seen, ["peer up", "client closed", "admin request", "tick"]);
     }
 
     #[test]

@@ -662,6 +662,19 @@ fn a_node_in_an_older_epoch_is_not_in_step() {
     assert!(!status.nodes[2].in_step && status.nodes[1].in_step);
 }
 
+/// After a stop, the others' heartbeats arrive sooner than Raft's decisions.
+#[test]
+fn a_master_whose_slaves_are_in_a_later_epoch_is_unavailable() {
+    let mut view = cluster(3);
+    view.own = NodeId(1);
+    for id in [2, 3] {
+        edit(&mut view, id).promised = 8;
+    }
+    let status = status(&view);
+    assert_eq!(status.verdict, Verdict::Unavailable);
+    assert!(!status.nodes[1].in_step && !status.nodes[2].in_step);
+}
+
 #[test]
 fn without_a_raft_leader_no_failure_is_survived() {
     let mut view = cluster(3);
