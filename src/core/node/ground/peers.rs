@@ -27,8 +27,8 @@ pub struct Peers {
     early_registers: BTreeMap<Holder, (NodeId, Register)>,
     /// For each node that this one has answered as master: the newest transaction for which the answered clients may wait.
     awaited: BTreeMap<NodeId, Seq>,
-    /// When this process began.
-    begun: Now,
+    /// The time of the first step. Opening the files comes before it, and nobody can connect meanwhile.
+    listens_since: Option<Now>,
     /// What the others are told of this node's certificate. None without TLS.
     certificate: Option<CertificateReport>,
     /// None unless `serve` or `join` has begun this node.
@@ -44,15 +44,19 @@ impl Peers {
             disbelieved: Memory::default(),
             early_registers: BTreeMap::new(),
             awaited: BTreeMap::new(),
-            begun: now,
+            listens_since: None,
             certificate: None,
             enrolment: None,
         }
     }
 
+    /// For how long other nodes have been able to connect. To be called from the first step on.
+    pub(super) fn listened_ms(&mut self, now: Now) -> u64 {
+        now.since_ms(*self.listens_since.get_or_insert(now))
+    }
+
     getters!(as_ref certificate: CertificateReport);
     getters!(as_ref enrolment: EnrolmentReport);
-    getters!(copy begun: Now);
     getters!(ref health: Health, claims: Claims, disbelieved: Memory);
     getters!(ref awaited: BTreeMap<NodeId, Seq>);
 

@@ -31,7 +31,7 @@ pub fn poll_new_disk(cx: &mut Context) {
     if !cx.voter.is_new() || cx.tasks.has(|purpose| matches!(purpose, Purpose::Founded)) {
         return;
     }
-    let is_early = cx.now.since_ms(cx.peers.begun()) < cx.setup.found_after_ms;
+    let is_early = cx.peers.listened_ms(cx.now) < cx.setup.found_after_ms;
     if is_early || cx.voter.raft_log == RaftMemory::Newcomer {
         return;
     }

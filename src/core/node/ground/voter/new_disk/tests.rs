@@ -6,7 +6,7 @@ use packmaster_proto::control::{Beat, RaftMessage};
 use crate::node::ground::voter;
 use crate::node::machines::status::beats;
 use crate::node::testing::{carry_out, says, setup_of};
-use crate::node::{Action, Core, Input, start};
+use crate::node::{Action, Core, Input, Setup, start};
 use crate::storage::mem::MemDisk;
 use crate::storage::promise;
 use crate::types::{Epoch, NodeId, Now};
@@ -62,6 +62,20 @@ fn new_nodes_form_a_cluster_when_all_of_them_are_new() {
     assert!(votes(&mut core));
     assert_eq!(promise::read(&*disk).unwrap(), Some(Epoch(0)));
     assert!(!node(&disk, true).cx.voter.is_new(), "the next process remembers it");
+}
+
+/// Members cannot connect while the node imports or opens its file.
+#[test]
+fn the_time_of_a_slow_start_does_not_count_as_listening() {
+    let setup = Setup { found_after_ms: 400, ..setup_of(1, Arc::new(MemDisk::default()), false) };
+    let mut core = start(setup, NOW).expect("a good disk").0;
+    let is_new = [1000, 1399, 1400].map(|ms| {
+        let (now, mut out) = (Now { mono_us: 1 + ms * 1000, wall_us: 1 }, Vec::new());
+        core.step(now, Input::Tick, &mut out);
+        carry_out(&mut core, now, out);
+        core.cx.voter.is_new()
+    });
+    assert_eq!(is_new, [true, true, false]);
 }
 
 /// Two nodes of three had lost their disks. They elected each other, and clients found an empty database.
