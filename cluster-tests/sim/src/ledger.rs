@@ -179,12 +179,12 @@ impl Ledger {
         Ledger { disks, started, voters, members_change, ..Ledger::default() }
     }
 
-    /// A ledger for the disks as they are now, which knows only the voters, and which disks were damaged.
+    /// A ledger for the disks as they are now, which knows only the voters, and which disks were damaged, and where.
     pub fn of_snapshots(&self) -> Ledger {
         let mut ledger = Ledger::new(self.disks.len(), 0, self.members_change);
         ledger.voters = self.voters.clone();
         for (view, now) in ledger.disks.iter_mut().zip(&self.disks) {
-            view.fate = now.fate;
+            (view.fate, view.ended) = (now.fate, now.ended);
         }
         ledger
     }

@@ -90,7 +90,7 @@ const REMEMBERED: [(u64, &str); 16] = [
 ];
 
 /// The same for the soak, whose seeds include the scenarios.
-const SOAKED: [(u64, &str); 10] = [
+const SOAKED: [(u64, &str); 11] = [
     (1519, "a late registration of a proxy revoked oids that its own client had claimed"),
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
@@ -107,6 +107,7 @@ const SOAKED: [(u64, &str); 10] = [
         30059,
         "marks of 0.2.0 on most data voters needed a rescue, since the others had a Raft leader",
     ),
+    (9231, "when all disks were put back, the checker forgot where a damaged file had ended"),
 ];
 
 /// In the long run. Before a change of the protocol is taken, `every_fault_and_rare_branch_occurs` runs more of them.
