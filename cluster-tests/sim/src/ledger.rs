@@ -179,7 +179,7 @@ impl Ledger {
         Ledger { disks, started, voters, members_change, ..Ledger::default() }
     }
 
-    /// A ledger for the disks as they are now, which knows only the voters, and which disks were damaged, and where.
+    /// A ledger for the disks as they are now, with only the voters, the damaged disks and the ends of their files.
     pub fn of_snapshots(&self) -> Ledger {
         let mut ledger = Ledger::new(self.disks.len(), 0, self.members_change);
         ledger.voters = self.voters.clone();

@@ -110,7 +110,7 @@ pub fn run<M: Machine, E>(
             reactor.poll_inputs(Duration::ZERO, &mut inputs);
             now = clock.now();
         }
-        // A status must know what has reached this node before the request. Otherwise a master that wakes from a stop
+        // A status must know what has reached this node before the request. Otherwise a master that was suspended
         // calls itself healthy, while the news of its successor is unread.
         if inputs.iter().any(asks_for_status) {
             reactor.poll_inputs(Duration::ZERO, &mut inputs);

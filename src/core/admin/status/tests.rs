@@ -662,7 +662,7 @@ fn a_node_in_an_older_epoch_is_not_in_step() {
     assert!(!status.nodes[2].in_step && status.nodes[1].in_step);
 }
 
-/// After a stop, the others' heartbeats arrive sooner than Raft's decisions.
+/// A master that was suspended reads the others' heartbeats before it has applied Raft's decisions.
 #[test]
 fn a_master_whose_slaves_are_in_a_later_epoch_is_unavailable() {
     let mut view = cluster(3);
