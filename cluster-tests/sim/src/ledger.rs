@@ -147,6 +147,8 @@ pub struct Ledger {
     /// The objects of each base, by the chain of its seal.
     pub bases: BTreeMap<Hash, BTreeMap<u64, Object>>,
     masters: BTreeMap<u64, (u64, u64)>,
+    /// The generation of each epoch, as the appends of its master show.
+    generations: BTreeMap<u64, u64>,
     /// The chain of each epoch's start, where that first became durable.
     starts: BTreeMap<u64, Hash>,
     /// What the master of each epoch has sent of its file.
@@ -160,6 +162,8 @@ pub struct Ledger {
     pub tags: BTreeMap<[u8; 16], BTreeSet<(u64, Hash)>>,
     /// The data hash of what was written at each epoch and seq, in any generation.
     placed: BTreeMap<(u64, u64), Hash>,
+    /// Transactions in the file of a restore whose objects no disk has had yet.
+    only_emptied: BTreeSet<Hash>,
     pub sometimes: BTreeMap<&'static str, u64>,
 }
 
@@ -195,7 +199,7 @@ impl Ledger {
         let old = std::mem::replace(self, snapshots);
         (self.txs, self.bases, self.tags, self.sometimes) =
             (old.txs, old.bases, old.tags, old.sometimes);
-        self.forged = old.forged;
+        (self.forged, self.only_emptied) = (old.forged, old.only_emptied);
         for (view, before) in self.disks.iter_mut().zip(old.disks) {
             view.deceived = before.deceived;
         }
@@ -306,7 +310,11 @@ impl Ledger {
                 );
             }
             for (mut tx, base) in found {
-                if file.gives_up == Some(tx.epoch) && !matches!(tx.kind, Kind::Seal { .. }) {
+                // A node may hear of a later epoch of the old generation before it hears that the restore is cancelled.
+                let is_old =
+                    self.generations.get(&tx.epoch).is_some_and(|it| *it < file.generation);
+                let is_given_up = file.gives_up.is_some_and(|epoch| epoch == tx.epoch || is_old);
+                if is_given_up && !matches!(tx.kind, Kind::Seal { .. }) {
                     assert!(
                         tx.objects.is_empty(),
                         "violated GivenUpStaysGone: node {} has re-chained seq {} onto a restore",
@@ -318,11 +326,16 @@ impl Ledger {
                         (whole.epoch, whole.seq, whole.commit_id)
                             == (tx.epoch, tx.seq, tx.commit_id)
                             && whole.kind == tx.kind
+                            && !self.only_emptied.contains(&whole.chain)
                     }) else {
+                        self.only_emptied.insert(tx.chain);
                         self.txs.entry(tx.chain).or_insert(tx);
                         continue;
                     };
                     (tx.objects, tx.data_hash) = (whole.objects.clone(), whole.data_hash);
+                    if self.only_emptied.remove(&tx.chain) {
+                        self.txs.remove(&tx.chain);
+                    }
                 }
                 if let (Kind::Seal { .. }, Some(base)) = (tx.kind, base) {
                     self.bases.entry(tx.chain).or_insert(base);

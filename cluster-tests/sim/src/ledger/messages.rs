@@ -267,6 +267,7 @@ impl Ledger {
             "violated EpochUnique: two masters (node, boot) in epoch {}",
             append.epoch
         );
+        self.generations.entry(append.epoch).or_insert(append.generation);
         self.note_sent(append);
         let commit = append.commit.as_ref().expect("an append has a commit position");
         if commit.chain.len() == 20 && commit.seq > 0 {

@@ -90,7 +90,7 @@ const REMEMBERED: [(u64, &str); 16] = [
 ];
 
 /// The same for the soak, whose seeds include the scenarios.
-const SOAKED: [(u64, &str); 11] = [
+const SOAKED: [(u64, &str); 12] = [
     (1519, "a late registration of a proxy revoked oids that its own client had claimed"),
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
@@ -101,6 +101,7 @@ const SOAKED: [(u64, &str); 11] = [
     (3019, "nobody ended a pause that had begun late"),
     (3179, "a member that had returned withdrew the claims that the simulator made in its name"),
     (3644, "a disk was reset although only a forged acknowledgement said that it had more"),
+    (13181, "the checker took a transaction that a restore had emptied for the whole one"),
     (15767, "a commit with an impossible session claimed the oids of a proxy's client"),
     (17139, "a client that had hung up with the root's oid was judged by its next connection"),
     (
