@@ -275,6 +275,7 @@ mutants! {
     DamagedWaitForSound: "damaged files are restored from each other, without an undamaged one", "CTRL paper";
     NoteOutlivesCut: "nothing above a cut is recorded as synced", "PostgreSQL 2018";
     RestoreRechainsCommits: "commits that a restore gives up lose their objects in the new file", "design";
+    RestoreBuiltOnce: "the base of a restore is built twice, since other nodes may fetch it without a build of their own", "design";
     RestoreNotTold: "after a restore, clients are told that everything in their caches is invalid", "design";
     RestoreNotToldToProxy: "after a restore, a proxy's feed has a gap", "design";
     CommitOverRestore: "a commit that is based on a state before a restore is in conflict", "design";

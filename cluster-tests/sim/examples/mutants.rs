@@ -45,6 +45,10 @@ fn main() -> ExitCode {
         let verdict = hunt(mutant, seeds, Duration::from_secs(seconds));
         println!("{verdict}");
         let Some(kill) = verdict.kill else { return false };
+        // Whoever pins a seed should see that the broken rule is the cause.
+        if Some(kill.seed) != pinned || !names.is_empty() {
+            println!("    {}", kill.violation.lines().next().unwrap_or_default());
+        }
         // After each one, so that an interrupted run loses nothing.
         let mut pins = pins();
         pins.insert(mutant.name().to_owned(), Pin { seed: kill.seed, property: kill.property });

@@ -355,8 +355,11 @@ impl Client {
                 if inner != oid {
                     return Err(format!("asked for oid {oid}, got {inner}"));
                 }
-                let tag = super::ledger::tag_of(&object.data)
-                    .ok_or_else(|| format!("oid {oid} has data that no client has written"))?;
+                let tag = super::ledger::tag_of(&object.data).ok_or_else(|| {
+                    format!(
+                        "violated RotNeverLeaves: oid {oid} has data that no client has written"
+                    )
+                })?;
                 if book.records.get(&(tag, oid)).is_some_and(|sent| *sent != object) {
                     return Err(format!(
                         "violated RotNeverLeaves: oid {oid} differs from what {} has stored",

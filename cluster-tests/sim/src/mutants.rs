@@ -59,6 +59,7 @@ impl Hunt {
             | M::RevivedOidOverwritten
             | M::ArchiverNotReplaced
             | M::UnarchivedRemoved => Options::with_restores(),
+            M::RestoreBuiltOnce => Options::with_wrong_restores(),
             M::ProxyFedUncommitted => Options {
                 durability: Some("local"),
                 favour: vec![(weight::SETTING, 30), (weight::CUT, 40)],

@@ -177,6 +177,12 @@ impl Options {
         Options { restores: true, favour: vec![(weight::PACK, 20)], ..Options::with_proxies() }
     }
 
+    /// The same, while one node often builds wrong bases, and others lose the files with the earlier states.
+    pub fn with_wrong_restores() -> Options {
+        let favour = vec![(weight::PACK, 20), (weight::WRONG_BUILD, 60), (weight::LOSE, 20)];
+        Options { favour, ..Options::with_restores() }
+    }
+
     /// Two proxies, under which all disks are put back twice. Packs are rare, since they remove what proves a position, and
     /// elections frequent, so that epochs are taken back too.
     pub fn with_rollbacks() -> Options {

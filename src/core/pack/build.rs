@@ -3,6 +3,10 @@
 //! The records are written in one sequential pass, followed by the offset map. The length of the transaction is written
 //! last, when it is known. Then the whole file is read and hashed for the seal. So the seal covers the bytes that can
 //! be read, not those that should have been written.
+//!
+//! In a pack, the nodes find wrong bytes by comparing their bases. But the state of a restore may be on one node only,
+//! whose base the others then fetch. So a restore makes a second pass over the records, which hashes them and writes
+//! nothing. It fails unless the file has that hash.
 
 use std::sync::Arc;
 
@@ -10,19 +14,16 @@ use roaring::RoaringTreemap;
 use sha1::{Digest, Sha1};
 
 use super::blocks::Lister;
+use super::output::Output;
 use super::walk::{History, Records, Walk};
 use super::{Built, JobError, JobOutcome, Mark, Marked, STEP_BYTES, STEP_OBJECTS, Step, between};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{
     self, Detour, Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, Stitch, TxMeta,
 };
-use crate::storage::{Disk, DiskError, DiskFile};
+use crate::storage::Disk;
 use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
 
-/// Bytes collected before they are written.
-const WRITE_BYTES: u64 = 1 << 20;
-/// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for so many.
-const SYNC_EVERY: u64 = 256 << 10;
 /// Greatest number of slots in an offset map: 16 to 32 GiB.
 const MAP_SLOTS_MAX: u64 = 1 << 32;
 /// Offsets of the base transaction's length and of its first record.
@@ -82,6 +83,8 @@ enum BuildStage {
 struct Hashes {
     whole: Sha1,
     blocks: Option<Lister>,
+    /// What `whole` must be, by the second pass of a restore.
+    wanted: Option<Chain>,
 }
 
 /// The part of the base that is written.
@@ -181,7 +184,22 @@ impl Build {
             }
             BuildStage::Over => panic!("a build that is over was stepped again"),
         };
-        Ok(Step::More { permille })
+        Ok(Step::More { permille: self.of_all_passes(permille) })
+    }
+
+    /// The progress of a pass runs from 500 to 900 permille. The two passes of a restore get half of that each.
+    fn of_all_passes(&self, permille: u32) -> u32 {
+        match &self.stage {
+            BuildStage::Walk(base, _)
+            | BuildStage::Rest(base, _)
+            | BuildStage::Map { base, .. }
+                if self.past.is_some() =>
+            {
+                let from = if base.out.is_repeating() { 700 } else { 500 };
+                from + (permille - 500) / 2
+            }
+            _ => permille,
+        }
     }
 
     fn read(&mut self, mut history: Box<History>, disk: &dyn Disk) -> Result<u32, JobError> {
@@ -306,9 +324,18 @@ impl Build {
         base.out.flush()?;
         assert_eq!(base.out.end(), shape.end(), "the offset map is not as long as it says");
         let length = shape.start - RECORDS_AT;
-        base.out.file.write_at(LENGTH_AT, &length.to_be_bytes())?;
-        let reader = Reader::new(base.out.file.clone(), shape.end());
-        let hash = Hashes { whole: Sha1::new(), blocks: self.block_bytes.map(Lister::new) };
+        let wanted = base.out.end_repeat();
+        if wanted.is_none() {
+            base.out.file.write_at(LENGTH_AT, &length.to_be_bytes())?;
+            if self.past.is_some() && !mutants::broken(Mutant::RestoreBuiltOnce) {
+                self.read += base.records.read;
+                base.begin_repeat(length)?;
+                self.begin_walk(*base);
+                return Ok(500);
+            }
+        }
+        let reader = Reader::new(base.out.file.clone(), base.out.end());
+        let hash = Hashes { whole: Sha1::new(), blocks: self.block_bytes.map(Lister::new), wanted };
         self.stage = BuildStage::Hash { base, hash, reader, at: 0 };
         Ok(900)
     }
@@ -335,6 +362,9 @@ impl Build {
             return Ok(Err(permille));
         }
         let before = Chain(hash.whole.finalize().into());
+        if hash.wanted.is_some_and(|wanted| wanted != before) {
+            return Err(JobError::BuildsDiffer);
+        }
         let generation = Some(self.generation).filter(|_| self.has_seal);
         Ok(Ok(base.finish(before, hash.blocks, generation, self.past, disk)?))
     }
@@ -348,17 +378,19 @@ impl Base {
         disk: &dyn Disk,
         to: &str,
     ) -> Result<Base, JobError> {
-        let mut out = Output {
-            file: disk.create(to)?,
-            at: 0,
-            buf: Vec::new(),
-            unsynced: 0,
-            sync_every: SYNC_EVERY,
-        };
+        let mut out = Output::new(disk.create(to)?);
         out.push(PREFIX)?;
         out.push(&[0; 8])?;
         let records = history.records();
         Ok(Base { history, records, kept, removed, out, index: OidMap::new() })
+    }
+
+    /// Begins the second pass. It shares the source's index with the first, but each read checks the record's oid.
+    fn begin_repeat(&mut self, length: u64) -> Result<(), JobError> {
+        (self.records, self.index) = (self.history.records(), OidMap::new());
+        self.out.begin_repeat();
+        self.out.push(PREFIX)?;
+        Ok(self.out.push(&length.to_be_bytes())?)
     }
 
     /// The objects to write after those that the walk has `seen`.
@@ -376,7 +408,7 @@ impl Base {
     }
 
     fn moved(&self) -> u64 {
-        self.records.read + self.out.end()
+        self.records.read + self.out.written()
     }
 
     fn progress(&self) -> u32 {
@@ -426,51 +458,5 @@ impl Base {
             tip: Tip { epoch: cut.epoch, seq: cut.seq, offset, chain },
             removed: self.removed,
         })
-    }
-}
-
-/// A file that is written from its beginning to its end.
-struct Output {
-    file: Arc<dyn DiskFile>,
-    /// Offset of the first byte in `buf`.
-    at: u64,
-    buf: Vec<u8>,
-    /// Bytes written since the last sync.
-    unsynced: u64,
-    /// Sync after this many bytes, not only at the end.
-    sync_every: u64,
-}
-
-impl Output {
-    fn end(&self) -> u64 {
-        self.at + self.buf.len() as u64
-    }
-
-    fn push(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
-        self.room()?.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    /// The buffer, with space for a little more.
-    fn room(&mut self) -> Result<&mut Vec<u8>, DiskError> {
-        if self.buf.len() as u64 >= WRITE_BYTES.min(self.sync_every) {
-            self.flush()?;
-        }
-        Ok(&mut self.buf)
-    }
-
-    /// The records were checked when they were read, and the checksums for reading them back are made from the written
-    /// bytes. So the hash covers both.
-    fn flush(&mut self) -> Result<(), DiskError> {
-        self.file.write_at(self.at, &self.buf)?;
-        self.unsynced += self.buf.len() as u64;
-        self.at = self.end();
-        self.buf.clear();
-        // A single sync at the end would occupy the disk for seconds, and delay the syncs of commits.
-        if self.unsynced >= self.sync_every {
-            self.file.sync()?;
-            self.unsynced = 0;
-        }
-        Ok(())
     }
 }

@@ -22,6 +22,7 @@ mod detour;
 mod judge;
 pub mod layout;
 mod mark;
+mod output;
 mod pace;
 mod walk;
 
@@ -225,6 +226,11 @@ pub enum JobError {
     /// Reading or writing has failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
+    /// The two passes of a restore have made different bytes of the same records.
+    #[error(
+        "two builds of the same state differ, so the disk or memory of this node is probably faulty: check or replace it"
+    )]
+    BuildsDiffer,
 }
 
 impl Job {

@@ -366,3 +366,39 @@ fn records_larger_than_all_buffers_are_copied() {
     assert_eq!(base[1].1, record(1, &large, &[3]));
     assert_eq!(base[3].1, record(3, &large[..40_000], &[]));
 }
+
+/// A job that restores the end of a file, which takes several steps in each pass.
+fn restore_of_many(disk: &MemDisk) -> Job {
+    let mut shelf = Shelf::create(disk, "f").unwrap();
+    let large = vec![7; 400_000];
+    commit(&mut shelf, &[(0, b"", &[1, 2]), (1, &large, &[3]), (2, &large, &[]), (3, &large, &[])]);
+    let cut = shelf.tip();
+    let past = Past { state: Some((cut.seq, cut.chain)), cut, time_us: 1 };
+    Job::Build(Build::restore("f".into(), Generation(2), past, "g".into()))
+}
+
+#[test]
+fn a_restore_refuses_a_base_that_has_other_bytes_than_its_second_pass() {
+    // In the prefix, the length, the first record and a later one.
+    for offset in [0, 15, 30, 200_000] {
+        let disk = MemDisk::new();
+        let mut job = restore_of_many(&disk);
+        // Until the first pass has written all.
+        while matches!(job.step(&disk).unwrap(), Step::More { permille } if permille < 700) {}
+        let file = disk.open("g").unwrap();
+        file.write_at(offset, &[get(&disk, "g")[offset as usize] ^ 4]).unwrap();
+        assert!(matches!(job.run(&disk), Err(JobError::BuildsDiffer)), "at {offset}");
+    }
+}
+
+#[test]
+fn the_two_passes_of_a_restore_write_one_base_and_never_lose_progress() {
+    let disk = MemDisk::new();
+    let (mut job, mut before) = (restore_of_many(&disk), (0, 0));
+    while let Step::More { permille } = job.step(&disk).unwrap() {
+        assert!(permille >= before.0 && job.moved() >= before.1, "after {before:?}");
+        before = (permille, job.moved());
+    }
+    assert_eq!(oids(&base_of(&get(&disk, "g"))), [0, 1, 2, 3]);
+    assert_eq!(Shelf::open(&disk, "g").unwrap().torn, None);
+}

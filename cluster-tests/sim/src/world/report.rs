@@ -6,7 +6,7 @@ use super::World;
 use crate::{Counts, Report};
 
 /// Rare branches of the nodes, each with the beginning of the message that a node logs when it takes that branch.
-const SAID: [(&str, &str); 49] = [
+const SAID: [(&str, &str); 50] = [
     ("gap in a proxy's feed", "the node does not remember all changes"),
     (
         "proxy's position disproved",
@@ -37,6 +37,7 @@ const SAID: [(&str, &str); 49] = [
     ("pack could not be built", "pack: this node can't build"),
     ("another base than agreed noticed", "pack: this node built another base"),
     ("wrong base outvoted", "pack: two equal bases have outvoted the first"),
+    ("restore's wrong base dropped", "restore: this node has built a wrong base"),
     ("node's base outvoted", "pack: this node's base was outvoted"),
     ("another base noticed by a rebase", "rebase: our build differs"),
     ("pack due and waiting", "a pack is due and can't begin"),

@@ -4,7 +4,11 @@ use packmaster_sim::Options;
 
 use crate::seeds::{Length, short_and_long};
 
-short_and_long!(states_are_restored_under_faults, five_nodes_are_restored_under_faults);
+short_and_long!(
+    states_are_restored_under_faults,
+    five_nodes_are_restored_under_faults,
+    no_restore_spreads_a_wrong_base
+);
 
 fn states_are_restored_under_faults(length: Length) {
     length.all_happen(&Options::with_restores(), 24, &["restore", "archiver replaced"]);
@@ -12,4 +16,9 @@ fn states_are_restored_under_faults(length: Length) {
 
 fn five_nodes_are_restored_under_faults(length: Length) {
     length.all_happen(&Options { nodes: 5, ..Options::with_restores() }, 8, &["restore"]);
+}
+
+fn no_restore_spreads_a_wrong_base(length: Length) {
+    let wanted = ["restore", "restore's wrong base dropped"];
+    length.all_happen(&Options::with_wrong_restores(), 8, &wanted);
 }

@@ -22,8 +22,8 @@ use crate::node::ground::{
     Context, Event, Handled, MasterOf, Next, consensus, jobs, local_file, members,
 };
 use crate::node::machines::generations::Generations;
-use crate::node::machines::generations::new_base::{Advanced, NewBase};
-use crate::pack::Built;
+use crate::node::machines::generations::new_base::{Advanced, NewBase, Useless};
+use crate::pack::{Built, JobError};
 use crate::policy::disk_space::{self, TooLittle};
 use crate::replication::wire;
 use crate::types::{Chain, Generation, NodeId, Now, PackId, Seq};
@@ -193,7 +193,11 @@ impl Generations {
                 Building::Waiting
             }
             Advanced::Failed { why, .. } if cx.control.restoring().is_some() && was_building => {
-                slog::warn!(cx.log, "restore: this node can't build the base"; "why" => why.explained());
+                if matches!(why, Useless::Job(JobError::BuildsDiffer)) {
+                    slog::crit!(cx.log, "restore: this node has built a wrong base, and drops it"; "why" => %why);
+                } else {
+                    slog::warn!(cx.log, "restore: this node can't build the base"; "why" => why.explained());
+                }
                 self.pack.lacks_source = Some(why.explained());
                 Building::Waiting
             }

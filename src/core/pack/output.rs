@@ -1,0 +1,91 @@
+//! Where the bytes of a new base go: into its file, or only into a hash.
+
+use std::sync::Arc;
+
+use sha1::{Digest, Sha1};
+
+use crate::storage::{DiskError, DiskFile};
+use crate::types::Chain;
+
+/// Bytes collected before they are written.
+const WRITE_BYTES: u64 = 1 << 20;
+/// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for so many.
+const SYNC_EVERY: u64 = 256 << 10;
+
+/// A file that is written from its beginning to its end.
+pub(super) struct Output {
+    pub file: Arc<dyn DiskFile>,
+    /// Offset of the first byte in `buf`.
+    at: u64,
+    buf: Vec<u8>,
+    /// Bytes written since the last sync.
+    unsynced: u64,
+    /// Sync after this many bytes, not only at the end.
+    pub sync_every: u64,
+    /// During the second pass of a restore: the hash of its bytes, and the end of the file.
+    repeated: Option<(Sha1, u64)>,
+}
+
+impl Output {
+    pub fn new(file: Arc<dyn DiskFile>) -> Output {
+        Output { file, at: 0, buf: Vec::new(), unsynced: 0, sync_every: SYNC_EVERY, repeated: None }
+    }
+
+    pub fn end(&self) -> u64 {
+        self.at + self.buf.len() as u64
+    }
+
+    /// Bytes that go into the file.
+    pub fn written(&self) -> u64 {
+        self.repeated.as_ref().map_or(self.end(), |(_, end)| *end)
+    }
+
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
+        self.room()?.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// The buffer, with space for a little more.
+    pub fn room(&mut self) -> Result<&mut Vec<u8>, DiskError> {
+        if self.buf.len() as u64 >= WRITE_BYTES.min(self.sync_every) {
+            self.flush()?;
+        }
+        Ok(&mut self.buf)
+    }
+
+    /// The records were checked when they were read, and the checksums for reading them back are made from the written
+    /// bytes. A change in between is found by another node's build, or by the second pass of a restore.
+    pub fn flush(&mut self) -> Result<(), DiskError> {
+        match &mut self.repeated {
+            Some((hash, _)) => hash.update(&self.buf),
+            None => {
+                self.file.write_at(self.at, &self.buf)?;
+                self.unsynced += self.buf.len() as u64;
+            }
+        }
+        self.at = self.end();
+        self.buf.clear();
+        // A single sync at the end would occupy the disk for seconds, and delay the syncs of commits.
+        if self.unsynced >= self.sync_every {
+            self.file.sync()?;
+            self.unsynced = 0;
+        }
+        Ok(())
+    }
+
+    /// After a flush: begins again at offset 0, and only hashes what follows.
+    pub fn begin_repeat(&mut self) {
+        self.repeated = Some((Sha1::new(), std::mem::take(&mut self.at)));
+    }
+
+    pub fn is_repeating(&self) -> bool {
+        self.repeated.is_some()
+    }
+
+    /// After a flush: the hash of what was repeated, if anything was. Writing goes on at the end of the file.
+    pub fn end_repeat(&mut self) -> Option<Chain> {
+        let (hash, end) = self.repeated.take()?;
+        self.at = end;
+        Some(Chain(hash.finalize().into()))
+    }
+}
