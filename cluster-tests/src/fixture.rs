@@ -140,7 +140,12 @@ impl Fixture {
 
     /// Sleeps for a random time between `least` and `most` milliseconds, then checks that all clients still run.
     pub fn pause(&mut self, least: u64, most: u64) {
-        sleep(Duration::from_millis(self.rng.between(least, most)));
+        let time = Duration::from_millis(self.rng.between(least, most));
+        self.watch_clients_after(time);
+    }
+
+    fn watch_clients_after(&mut self, time: Duration) {
+        sleep(time);
         for client in &mut self.clients {
             client.check_running();
         }
@@ -180,7 +185,8 @@ impl Fixture {
             if fresh >= count {
                 return;
             }
-            self.pause(50, 51);
+            // Draws no number: what a seed does next must not depend on how long this took.
+            self.watch_clients_after(Duration::from_millis(50));
             assert!(Instant::now() < deadline, "{}: timed out waiting for {what}", self.name);
         }
     }

@@ -2,10 +2,11 @@
 //! truncated files. Stock Durus clients with cached objects work meanwhile. None may get a wrong answer or lose its
 //! connection, and the nodes must repair every block and report it in metrics and status.
 //!
-//! ROT_SEED changes the places.
+//! REAL_FAULTS_SEED changes the places.
 
 use std::fs;
 use std::io::Read;
+use std::iter;
 use std::path::{Path, PathBuf};
 
 use cluster_tests::client::{Client, Committed, Loaded, record};
@@ -55,17 +56,28 @@ struct Damaged {
 /// Applies these kinds of damage to the base, the offset map and the tail of node `i`'s file, in turn.
 fn damage(fixture: &mut Fixture, i: usize, what: &[Damage], damaged: &mut Vec<Damaged>) {
     let file = fs::canonicalize(fixture.cluster.nodes[i].file()).expect("follow the link");
+    // Read before any damage, which may hit the length fields that these offsets come from.
+    let (map, base) = (offset_map(&file), tail(&file));
     // Spare the last block: not all nodes may know yet that its transactions are committed.
-    let base = tail(&file);
-    let end = fs::metadata(&file).expect("the length of the file").len() - BLOCK;
+    let end = fixture.cluster.wait_for("a tail of more than two blocks", 30, |_| {
+        let len = fs::metadata(&file).expect("the length of the file").len();
+        (len > base + 2 * BLOCK).then(|| len - BLOCK)
+    });
+    let mut offsets = Vec::new();
     for (nth, what) in what.iter().enumerate() {
         let (from, to) = match nth % 4 {
             _ if *what == Damage::Cut => (end, end + BLOCK),
+            // Once the length field of the base, which chance would rarely hit.
+            0 if damaged.is_empty() => (8, 16),
             0 => (8, base),
-            1 => (offset_map(&file), base),
-            _ => (base, end.max(base + 1)),
+            1 => (map, base),
+            _ => (base, end),
         };
-        let blocks = what.perform(&file, fixture.rng.between(from, to));
+        // A second flip at one offset would undo the first.
+        let mut drawn = iter::repeat_with(|| fixture.rng.between(from, to));
+        let offset = drawn.find(|it| !offsets.contains(it)).expect("the draws never end");
+        offsets.push(offset);
+        let blocks = what.perform(&file, offset);
         let of = |block| Damaged { node: i, file: file.clone(), block };
         damaged.extend(blocks.into_iter().map(of));
     }
