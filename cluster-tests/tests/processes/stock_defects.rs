@@ -140,7 +140,8 @@ fn d1_a_pack_of_a_broken_database_ends_no_node() {
     let cluster = one_node();
     let mut ours = client(&cluster);
     pack(&mut ours);
-    cluster.wait_level();
+    // The answer comes before the pack begins. One that began after the next commit would find a root.
+    cluster.wait_logged(0, "decision: pack cancel", 1);
     fill(&mut ours, 3);
     goes_on(&mut ours);
     // A reference to an object that never existed.
