@@ -40,6 +40,16 @@ pub struct Peer {
     overdue: bool,
 }
 
+impl Peer {
+    /// Its port accepts a connection. If it was closed before, this is a new process, and what the old one reported need
+    /// not be true of it.
+    fn forget_ended_process(&mut self) {
+        if let Some(refused) = self.refused {
+            self.beat.take_if(|(_, at)| at.mono_us <= refused.mono_us);
+        }
+    }
+}
+
 /// What this node has seen of all other members.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Health {
@@ -214,16 +224,13 @@ impl Health {
         }
     }
 
-    /// A connection to the peer is open. If its port was closed before, heartbeats from before that do not count any
-    /// more.
+    /// A connection to the peer is open.
     pub fn on_up(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id) {
+            peer.forget_ended_process();
             peer.connected = true;
             peer.unreachable = false;
-            if let Some(refused) = peer.refused.take() {
-                // This is a new process. What the old one reported need not be true of it.
-                peer.beat.take_if(|(_, at)| at.mono_us <= refused.mono_us);
-            }
+            peer.refused = None;
         }
     }
 
@@ -242,11 +249,14 @@ impl Health {
         }
     }
 
-    /// The peer's port has accepted a connection that could not be used.
-    pub fn on_accepted(&mut self, id: NodeId) {
+    /// The peer's port has accepted a connection that could not be used. Returns true if this changes anything.
+    pub fn on_unusable(&mut self, id: NodeId, now: Now) -> bool {
+        self.peers.get_mut(&id).into_iter().for_each(Peer::forget_ended_process);
+        let news = self.on_down(id, false, now);
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.unreachable = false;
         }
+        news
     }
 
     /// How the peer looks to this node.

@@ -105,10 +105,13 @@ impl Core {
             }
             Input::Peer { from, from_disk, message } => self.on_peer(from, from_disk, message),
             Input::PeerUp { peer } => self.on_peer_up(peer),
-            Input::PeerDown { peer, refused } => self.on_peer_down(peer, refused),
+            Input::PeerDown { peer, refused } => {
+                let is_news = cx.peers.health_mut().on_down(peer, refused, cx.now);
+                self.on_peer_down(peer, refused, is_news);
+            }
             Input::PeerUnusable { peer } => {
-                self.on_peer_down(peer, false);
-                self.cx.peers.health_mut().on_accepted(peer);
+                let is_news = cx.peers.health_mut().on_unusable(peer, cx.now);
+                self.on_peer_down(peer, false, is_news);
             }
             Input::PeerOdd { peer, kind, what } => consensus::on_peer_odd(peer, kind, &what, cx),
             Input::Certificate(report) => peers::on_certificate(report, cx),
@@ -484,11 +487,11 @@ impl Core {
         self.role.on_peer_up(peer, &self.cx);
     }
 
-    fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
+    fn on_peer_down(&mut self, peer: NodeId, refused: bool, is_news: bool) {
         self.beats.on_peer_down(peer, refused);
         self.generations.fetch_connection(peer, false);
         self.mending.mend_connection(peer, false, &mut self.cx);
-        if self.cx.peers.health_mut().on_down(peer, refused, self.cx.now) {
+        if is_news {
             self.cx.raft.driver_mut().report_unreachable(peer);
             self.cx.beat_soon();
         }

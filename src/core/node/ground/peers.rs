@@ -176,3 +176,31 @@ pub fn on_certificate(report: CertificateReport, cx: &mut Context) {
 pub fn is_heard(peer: NodeId, cx: &Context) -> bool {
     cx.peers.health.peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Alive
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use packmaster_proto::control::Beat;
+
+    use crate::node::{Input, testing};
+    use crate::storage::mem::MemDisk;
+    use crate::types::{NodeId, Now};
+
+    /// A starting process accepts connections before it can say hello.
+    #[test]
+    fn a_closed_port_that_accepts_again_has_another_process() {
+        let at = |ms: u64| Now { mono_us: ms * 1000, wall_us: ms * 1000 };
+        let peer = NodeId(2);
+        for refused in [true, false] {
+            let mut core = testing::first_of_three(Arc::new(MemDisk::default()), at(1));
+            core.cx.peers.health_mut().on_beat(peer, Beat::default(), at(1));
+            core.step(at(2), Input::PeerDown { peer, refused }, &mut Vec::new());
+            for input in [Input::PeerUnusable { peer }, Input::PeerUp { peer }] {
+                core.step(at(3), input, &mut Vec::new());
+                let is_believed = core.cx.peers.health().beat(peer).is_some();
+                assert_eq!(is_believed, !refused, "the earlier heartbeat, refused: {refused}");
+            }
+        }
+    }
+}
