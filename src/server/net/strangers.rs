@@ -33,12 +33,14 @@ impl Places {
     }
 
     /// A place for a new connection, and whether an old one must close for it.
-    pub fn take(&mut self) -> (Place, bool) {
+    pub async fn take(&mut self) -> (Place, bool) {
         self.held.retain(|held| !held.is_closed());
         let full = self.held.len() >= self.max;
         if full && let Some(oldest) = self.held.pop_front() {
             // Fails only if it has just closed.
             let _ = oldest.send(());
+            // Its task closes it. A port with a long queue would else accept many more before that task has a turn.
+            tokio::task::yield_now().await;
         }
         let (wanted, place) = oneshot::channel();
         self.held.push_back(wanted);
@@ -48,21 +50,43 @@ impl Places {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
-    #[test]
-    fn the_oldest_connection_closes_when_all_places_are_taken() {
+    #[tokio::test]
+    async fn the_oldest_connection_closes_when_all_places_are_taken() {
         let mut places = Places::default();
-        let mut held: Vec<Place> = (0..PLACES).map(|_| places.take().0).collect();
+        let mut held: Vec<Place> = Vec::new();
+        for _ in 0..PLACES {
+            held.push(places.take().await.0);
+        }
         assert!(held.iter_mut().all(|place| place.try_recv().is_err()));
         // A closed connection frees its place.
         drop(held.remove(5));
-        let (new, full) = places.take();
+        let (new, full) = places.take().await;
         assert!(!full);
         held.push(new);
         assert_eq!(held[0].try_recv(), Err(oneshot::error::TryRecvError::Empty));
-        assert!(places.take().1);
+        assert!(places.take().await.1);
         assert_eq!(held[0].try_recv(), Ok(()));
         assert_eq!(held[1].try_recv(), Err(oneshot::error::TryRecvError::Empty));
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_connections_does_not_outrun_the_closing_of_old_ones() {
+        let (mut places, open) = (Places::default(), Arc::new(()));
+        let accepting = tokio::spawn(async move {
+            for _ in 0..4 * PLACES {
+                let (connection, (place, _)) = (open.clone(), places.take().await);
+                tokio::spawn(async move {
+                    _ = place.await;
+                    drop(connection);
+                });
+                let count = Arc::strong_count(&open) - 1;
+                assert!(count <= PLACES + 1, "{count} connections are open");
+            }
+        });
+        accepting.await.expect("the limit holds");
     }
 }

@@ -141,7 +141,8 @@ async fn accept(port: TcpListener, admission: Arc<Admission>, guard: Guard, clus
     loop {
         match port.accept().await {
             Ok((stream, from)) if admission.admits(Port::Peer, from.ip()) => {
-                let (place, guard, cluster) = (places.take().0, guard.clone(), cluster.clone());
+                let (place, guard, cluster) =
+                    (places.take().await.0, guard.clone(), cluster.clone());
                 tokio::spawn(async move {
                     tokio::select! {
                         _ = timeout(HELLO_WITHIN, greet(stream, &guard, &cluster)) => {}

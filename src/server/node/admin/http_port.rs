@@ -74,8 +74,8 @@ impl HttpPort {
     }
 
     /// None if a handshake comes first.
-    fn begin(&mut self, stream: TcpStream, from: SocketAddr) -> Option<HttpStream> {
-        let (mut place, full) = self.places.take();
+    async fn begin(&mut self, stream: TcpStream, from: SocketAddr) -> Option<HttpStream> {
+        let (mut place, full) = self.places.take().await;
         if full {
             debug!(self.log, "closing the oldest HTTP connection for a new one"; "new" => from, "places" => PLACES);
         }
@@ -119,7 +119,7 @@ impl axum::serve::Listener for HttpPort {
             match accepted {
                 Ok((_, from)) if !self.admission.admits(Port::Http, from.ip()) => {}
                 Ok((stream, from)) => {
-                    if let Some(stream) = self.begin(stream, from) {
+                    if let Some(stream) = self.begin(stream, from).await {
                         return (stream, from);
                     }
                 }

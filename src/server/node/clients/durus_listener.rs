@@ -131,7 +131,12 @@ pub async fn accept(
         match (accepted, gate.rules.tls.clone()) {
             (Ok((_, Some(from), _)), _) if !gate.admits(from) => {}
             (Ok((Accepted::Tcp(stream), _, from)), Some(tls)) => {
-                connections.spawn(gate.clone().serve_tls(tls, stream, handshakes.take().0, from));
+                connections.spawn(gate.clone().serve_tls(
+                    tls,
+                    stream,
+                    handshakes.take().await.0,
+                    from,
+                ));
             }
             (Ok((accepted, _, from)), _) => {
                 if let Some(counted) = gate.count(&from) {

@@ -104,7 +104,7 @@ pub async fn accept(port: Arc<PeerPort>, listener: HostListener) {
         };
         match accepted {
             Ok(stream) => {
-                let (port, rules, place) = (port.clone(), rules.clone(), places.take().0);
+                let (port, rules, place) = (port.clone(), rules.clone(), places.take().await.0);
                 connections.spawn(async move {
                     let ended = tokio::select! {
                         ended = converse(&port, stream, &rules, place) => ended,

@@ -180,7 +180,7 @@ pub async fn accept(port: Arc<PeerPort>, mut listener: TcpListener) {
         match accepted {
             Ok((_, from)) if !port.admission.admits(Port::Peer, from.ip()) => {}
             Ok((stream, from)) => {
-                connections.spawn(serve(port.clone(), stream, from, places.take().0));
+                connections.spawn(serve(port.clone(), stream, from, places.take().await.0));
             }
             Err(error) => {
                 warn!(port.log, "cannot accept on the peer port"; "why" => %error);
