@@ -23,6 +23,9 @@ fn node_of(cluster: &Cluster, asked: usize, node: usize) -> Value {
 fn the_clients_of_a_proxy_are_counted_once() {
     let cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
+    // A proxy that begins at the master leaves it a second later, and the node of the commits is asked below.
+    let master = cluster.master();
+    cluster.wait_for("a slave", SOON_S, |it| (proxy.followed(it) != master).then_some(()));
     let mut client = Client::connect(proxy.address).unwrap();
     client.load(0).unwrap();
     client.new_oids(1).unwrap();
