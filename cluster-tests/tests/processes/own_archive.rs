@@ -132,6 +132,33 @@ fn the_commits_that_a_restore_gives_up_are_all_in_the_archive() {
     cluster.finish();
 }
 
+/// On slow lines the master is nearly always a transaction ahead. The others get that one without its objects.
+#[test]
+fn a_commit_that_only_the_master_has_at_a_restore_is_in_the_archive() {
+    let (cluster, standby) = (Builder::default().lines().start(), Standby::new(None));
+    set(&cluster, "archive.every", "1s");
+    set(&cluster, "archive.url", standby.path("archive").to_str().unwrap());
+    set(&cluster, "keep.generations", "5");
+    let (good, _) = archived(&cluster, 1);
+    cluster.lines().rate_everywhere(Some(200_000));
+    let mut client = StockClient::connect(cluster.nodes[cluster.master()].durus);
+    let large = "import os; c.abort(); root['n'] = os.urandom(100_000); c.commit()";
+    let busy = Busy::start([move || _ = client.run(large)]);
+    for _ in 0..2 {
+        cluster.wait_for_commits(1);
+        restore(&cluster, &["--at-seq", &good.to_string()]);
+        let seq = cluster.committed_seq();
+        wait_archive(&cluster, "the restore in the archive", |archive| {
+            archive["seq"].as_u64() >= Some(seq)
+        });
+    }
+    busy.finish();
+    let listed = standby.run("packmaster archive list archive").done();
+    assert!(!listed.contains("gap"), "{listed}");
+    cluster.wait_level();
+    cluster.finish();
+}
+
 #[test]
 fn a_store_that_fails_stops_no_pack_and_gets_everything_later() {
     let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
@@ -158,21 +185,52 @@ fn a_store_that_fails_stops_no_pack_and_gets_everything_later() {
     cluster.finish();
 }
 
-#[test]
-fn a_node_that_lacks_an_older_file_leaves_the_archive_to_another() {
-    let (mut cluster, standby) = (Builder::default().start(), Standby::new(None));
-    set(&cluster, "archive.every", "1h");
+/// Leaves the state with `n` = 1 only in the files from before a pack. Returns the archiver, and the seq of that state.
+fn pack_before_the_second_update(cluster: &Cluster, standby: &Standby) -> (usize, String) {
+    set(cluster, "archive.every", "1h");
     put(cluster.nodes[0].durus, 0);
-    set(&cluster, "archive.url", standby.path("archive").to_str().unwrap());
+    set(cluster, "archive.url", standby.path("archive").to_str().unwrap());
     let archive =
-        wait_archive(&cluster, "the first update", |archive| archive["seq"].as_u64() > Some(0));
+        wait_archive(cluster, "the first update", |archive| archive["seq"].as_u64() > Some(0));
     let (archiver, master) = (cluster.index(archive["node"].as_str().unwrap()), cluster.master());
     put(cluster.nodes[master].durus, 1);
-    let only_in_the_old_file = seq(&cluster);
+    let only_in_the_old_file = seq(cluster);
     put(cluster.nodes[master].durus, 2);
     cluster.ctl(&["pack", "--wait"]).done();
     cluster.wait_level();
-    let next = 3 - archiver - master;
+    (archiver, only_in_the_old_file)
+}
+
+#[test]
+fn a_short_silence_of_the_only_node_with_an_older_file_leaves_no_gap() {
+    let (mut cluster, standby) = (Builder::default().start(), Standby::new(None));
+    let (holder, only_in_the_old_file) = pack_before_the_second_update(&cluster, &standby);
+    let others = [(holder + 1) % 3, (holder + 2) % 3];
+    for other in others {
+        fs::remove_file(cluster.nodes[other].data.join("g00000001.durus")).unwrap();
+    }
+    cluster.wait_for("the others to miss their files", 30, |cluster| {
+        let told = cluster.ctl(&["generations"]).json();
+        others.iter().all(|i| told["nodes"][i]["generations"][0]["number"] == 2).then_some(())
+    });
+    cluster.stop(holder);
+    cluster.wait_for("another archiver that lacks the states", 30, |cluster| {
+        others.iter().any(|i| cluster.nodes[*i].log_text().contains(" lacks ")).then_some(())
+    });
+    cluster.cont(holder);
+    cluster.wait_healthy();
+    set(&cluster, "archive.every", "1s");
+    archived(&cluster, 3);
+    assert_eq!(standby.restored("archive", &format!("--at-seq {only_in_the_old_file}")), 1);
+    cluster.wait_level();
+    cluster.finish();
+}
+
+#[test]
+fn a_node_that_lacks_an_older_file_leaves_the_archive_to_another() {
+    let (mut cluster, standby) = (Builder::default().start(), Standby::new(None));
+    let (archiver, only_in_the_old_file) = pack_before_the_second_update(&cluster, &standby);
+    let next = 3 - archiver - cluster.master();
     cluster.terminate(next);
     fs::remove_file(cluster.nodes[next].data.join("g00000001.durus")).unwrap();
     cluster.launch(next);

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 use packmaster_core::admin::generations::Generations;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::control::{ARCHIVE_URL, Settings};
@@ -44,6 +44,8 @@ const CURRENT_EVERY_US: u64 = 60_000_000;
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
 /// After this time a gap is better than no update. A node that could not write is named again by then.
 const HOLDER_PATIENCE: Duration = Duration::from_millis(ARCHIVE_FAILED_MS + 60_000);
+/// So long the search goes on for a node with an older file. A busy node may be silent for a moment, and a gap is final.
+const SEARCH_FOR: Duration = Duration::from_secs(10);
 /// A longer error is cut, since every report carries it.
 const ERROR_CHARS_MAX: usize = 400;
 
@@ -252,6 +254,7 @@ impl Uploads {
         let Some((first, seq)) = self.writer.end_of(files.provenance.origin)? else {
             return Ok(());
         };
+        let mut search_ends = None;
         for generation in (first..files.all[0].generation.0).map(Generation) {
             let needed = files.last_needed(generation)?;
             if generation.0 == first && needed.0 <= seq {
@@ -267,7 +270,7 @@ impl Uploads {
             };
             // The failure makes the leader name another node. If none of them has the file, there is a gap.
             if !is_whole
-                && holders(term, generation)? > usize::from(old.is_some())
+                && find_other_holder(term, generation, old.is_some(), &mut search_ends)?
                 && self.lacks_since.get_or_insert_with(Instant::now).elapsed() < HOLDER_PATIENCE
             {
                 bail!("this node lacks states of generation {generation}, which another one has");
@@ -331,6 +334,30 @@ impl Uploads {
         }
         written
     }
+}
+
+/// Whether another node has a file of that generation. `ends` is the end of the first search that had to wait.
+fn find_other_holder(
+    term: &Term,
+    generation: Generation,
+    is_here: bool,
+    ends: &mut Option<Instant>,
+) -> Result<bool> {
+    while holders(term, generation)? <= usize::from(is_here) {
+        let ends = *ends.get_or_insert_with(|| {
+            info!(term.log, "the archive lacks states of an older generation: looking for a node that has them";
+                "generation" => generation.0);
+            Instant::now() + SEARCH_FOR
+        });
+        if Instant::now() >= ends {
+            return Ok(false);
+        }
+        ensure!(
+            term.rest_until(Instant::now() + TURN_EVERY),
+            "this node's term as archiver has ended"
+        );
+    }
+    Ok(true)
 }
 
 /// How many nodes answer and have a file of that generation.
