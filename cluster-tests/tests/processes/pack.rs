@@ -251,13 +251,16 @@ fn long_run_a_client_can_start_a_pack() {
 /// anywhere, so the share is an estimate, which needs the result of a first pack.
 #[test]
 fn a_pack_starts_by_itself_when_there_is_enough_garbage() {
+    // The automatic pack begins amid the commits and keeps most of them. Beside other tests its low priority gives it
+    // a hundredth of a processor.
+    const SMALL: &[&str] = &["--objects", "50", "--size", "1000", "--rounds", "9"];
     let cluster = Cluster::start();
     cluster.ctl(&["config", "set", "pack.min_distance", "0s"]).done();
     cluster.ctl(&["config", "set", "pack.garbage_share", "50"]).done();
-    garbage(&cluster, 0, GARBAGE);
+    garbage(&cluster, 0, SMALL);
     cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
     wait_generation(&cluster, 2);
-    let made = garbage(&cluster, 0, GARBAGE);
+    let made = garbage(&cluster, 0, SMALL);
     cluster.wait_for("a generation without a command", PACK_S, |cluster| {
         (generation(&cluster.try_status().ok()?) > 2).then_some(())
     });
