@@ -11,6 +11,7 @@ pub mod run_loop;
 pub(crate) mod startup;
 pub mod systemd;
 pub mod threads;
+mod turn;
 pub mod whereabouts;
 
 use std::time::Duration;

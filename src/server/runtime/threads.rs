@@ -23,6 +23,7 @@ use slog::{Logger, info, warn};
 
 use super::reactor::InputSender;
 use super::readers::Syncs;
+use super::turn::Turn;
 
 /// The Raft log as its thread uses it.
 pub trait RaftStore: Send {
@@ -243,6 +244,7 @@ fn run_job(
     let mut told = Instant::now();
     let mut pace = Pace::default();
     let began = Instant::now();
+    let mut turn = Turn::after(Duration::ZERO, began);
     let result = loop {
         if cancelled.load(Ordering::Relaxed) {
             return job.abandon(disk);
@@ -257,8 +259,7 @@ fn run_job(
         }
         match job.step(disk) {
             Ok(Step::More { permille }) => {
-                // Even a thread of low priority keeps its processor for milliseconds once it has it.
-                std::thread::yield_now();
+                turn.yield_if_over();
                 if told.elapsed() >= PROGRESS_EVERY {
                     told = Instant::now();
                     let moved = job.moved();

@@ -1,0 +1,63 @@
+//! Decides when a job's thread yields its processor.
+//!
+//! Even a thread of low priority keeps its processor for milliseconds once it has it, so a job yields between its steps.
+//! But Linux may charge a whole time slice for each yield, of which a step uses a small part. Where all processors are
+//! busy, the job would lose most of the little that its priority leaves it. So a long wait earns several steps.
+
+use std::time::{Duration, Instant};
+
+/// A turn lasts the wait before it, divided by this.
+const WAIT_PER_TURN: u32 = 16;
+/// A commit may have to wait this long, and one step.
+const TURN_MAX: Duration = Duration::from_millis(1);
+
+/// The time for which a job works without yielding.
+pub struct Turn {
+    ends: Instant,
+}
+
+impl Turn {
+    /// A turn that begins `now`, after other threads have had the processor for `waited`.
+    pub fn after(waited: Duration, now: Instant) -> Turn {
+        Turn { ends: now + (waited / WAIT_PER_TURN).min(TURN_MAX) }
+    }
+
+    fn is_over(&self, now: Instant) -> bool {
+        now >= self.ends
+    }
+
+    /// To be called after each step.
+    pub fn yield_if_over(&mut self) {
+        let before = Instant::now();
+        if self.is_over(before) {
+            std::thread::yield_now();
+            let now = Instant::now();
+            *self = Turn::after(now - before, now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Steps of 0.1 ms in the turn after a wait.
+    fn steps_after(waited: Duration) -> u32 {
+        let (began, step) = (Instant::now(), Duration::from_micros(100));
+        let turn = Turn::after(waited, began);
+        (1..).find(|steps| turn.is_over(began + step * *steps)).unwrap()
+    }
+
+    #[test]
+    fn beside_short_work_a_job_yields_after_each_step() {
+        assert_eq!(steps_after(Duration::ZERO), 1);
+        assert_eq!(steps_after(Duration::from_millis(1)), 1);
+    }
+
+    #[test]
+    fn a_long_wait_earns_more_steps_up_to_a_limit() {
+        assert_eq!(steps_after(Duration::from_millis(8)), 5);
+        assert_eq!(steps_after(Duration::from_millis(100)), 10);
+        assert_eq!(steps_after(Duration::from_secs(60)), 10);
+    }
+}
