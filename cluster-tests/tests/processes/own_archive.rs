@@ -105,21 +105,31 @@ fn long_run_s3_gets_every_state_through_a_kill_packs_and_restores() {
     every_state_is_archived(&Standby::new(Some(S3::start())), "s3://bucket/site");
 }
 
+/// Returns the seq of that state.
+fn archive_a_state_to_restore(cluster: &Cluster, standby: &Standby) -> u64 {
+    set(cluster, "archive.every", "1s");
+    set(cluster, "archive.url", standby.path("archive").to_str().unwrap());
+    set(cluster, "keep.generations", "5");
+    archived(cluster, 1).0
+}
+
+#[track_caller]
+fn restore_and_archive(cluster: &Cluster, good: u64) {
+    restore(cluster, &["--at-seq", &good.to_string()]);
+    let seq = cluster.committed_seq();
+    wait_archive(cluster, "the restore in the archive", |archive| {
+        archive["seq"].as_u64() >= Some(seq)
+    });
+}
+
 #[test]
 fn the_commits_that_a_restore_gives_up_are_all_in_the_archive() {
     let (cluster, standby) = (Builder::default().start(), Standby::new(None));
-    set(&cluster, "archive.every", "1s");
-    set(&cluster, "archive.url", standby.path("archive").to_str().unwrap());
-    set(&cluster, "keep.generations", "5");
-    let (good, _) = archived(&cluster, 1);
+    let good = archive_a_state_to_restore(&cluster, &standby);
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     let busy = Busy::start([move || _ = client.run("c.abort(); root['n'] += 1; c.commit()")]);
     for _ in 0..3 {
-        restore(&cluster, &["--at-seq", &good.to_string()]);
-        let seq = cluster.committed_seq();
-        wait_archive(&cluster, "the restore in the archive", |archive| {
-            archive["seq"].as_u64() >= Some(seq)
-        });
+        restore_and_archive(&cluster, good);
     }
     busy.finish();
     let listed = standby.run("packmaster archive list archive").done();
@@ -136,21 +146,14 @@ fn the_commits_that_a_restore_gives_up_are_all_in_the_archive() {
 #[test]
 fn a_commit_that_only_the_master_has_at_a_restore_is_in_the_archive() {
     let (cluster, standby) = (Builder::default().lines().start(), Standby::new(None));
-    set(&cluster, "archive.every", "1s");
-    set(&cluster, "archive.url", standby.path("archive").to_str().unwrap());
-    set(&cluster, "keep.generations", "5");
-    let (good, _) = archived(&cluster, 1);
+    let good = archive_a_state_to_restore(&cluster, &standby);
     cluster.lines().rate_everywhere(Some(200_000));
     let mut client = StockClient::connect(cluster.nodes[cluster.master()].durus);
     let large = "import os; c.abort(); root['n'] = os.urandom(100_000); c.commit()";
     let busy = Busy::start([move || _ = client.run(large)]);
     for _ in 0..2 {
         cluster.wait_for_commits(1);
-        restore(&cluster, &["--at-seq", &good.to_string()]);
-        let seq = cluster.committed_seq();
-        wait_archive(&cluster, "the restore in the archive", |archive| {
-            archive["seq"].as_u64() >= Some(seq)
-        });
+        restore_and_archive(&cluster, good);
     }
     busy.finish();
     let listed = standby.run("packmaster archive list archive").done();

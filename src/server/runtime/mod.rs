@@ -5,13 +5,13 @@
 pub mod backoff;
 pub(crate) mod first_process;
 pub(crate) mod last_signals;
+mod quantum;
 pub mod reactor;
 pub(crate) mod readers;
 pub mod run_loop;
 pub(crate) mod startup;
 pub mod systemd;
 pub mod threads;
-mod turn;
 pub mod whereabouts;
 
 use std::time::Duration;

@@ -21,9 +21,9 @@ use packmaster_core::storage::{Disk, DiskError};
 use packmaster_proto::control::RaftRecord;
 use slog::{Logger, info, warn};
 
+use super::quantum::Quantum;
 use super::reactor::InputSender;
 use super::readers::Syncs;
-use super::turn::Turn;
 
 /// The Raft log as its thread uses it.
 pub trait RaftStore: Send {
@@ -244,7 +244,7 @@ fn run_job(
     let mut told = Instant::now();
     let mut pace = Pace::default();
     let began = Instant::now();
-    let mut turn = Turn::after(Duration::ZERO, began);
+    let mut quantum = Quantum::after(Duration::ZERO, began);
     let result = loop {
         if cancelled.load(Ordering::Relaxed) {
             return job.abandon(disk);
@@ -259,7 +259,7 @@ fn run_job(
         }
         match job.step(disk) {
             Ok(Step::More { permille }) => {
-                turn.yield_if_over();
+                quantum.yield_if_over();
                 if told.elapsed() >= PROGRESS_EVERY {
                     told = Instant::now();
                     let moved = job.moved();

@@ -44,7 +44,7 @@ const CURRENT_EVERY_US: u64 = 60_000_000;
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
 /// After this time a gap is better than no update. A node that could not write is named again by then.
 const HOLDER_PATIENCE: Duration = Duration::from_millis(ARCHIVE_FAILED_MS + 60_000);
-/// So long the search goes on for a node with an older file. A busy node may be silent for a moment, and a gap is final.
+/// How long to look for a node with an older file. A busy node may be silent for a moment, and a gap is final.
 const SEARCH_FOR: Duration = Duration::from_secs(10);
 /// A longer error is cut, since every report carries it.
 const ERROR_CHARS_MAX: usize = 400;
@@ -336,7 +336,7 @@ impl Uploads {
     }
 }
 
-/// Whether another node has a file of that generation. `ends` is the end of the first search that had to wait.
+/// Whether another node has a file of that generation. All searches of one update share the deadline `ends`.
 fn find_other_holder(
     term: &Term,
     generation: Generation,
@@ -354,7 +354,7 @@ fn find_other_holder(
         }
         ensure!(
             term.rest_until(Instant::now() + TURN_EVERY),
-            "this node's term as archiver has ended"
+            "the archiver or its settings have changed"
         );
     }
     Ok(true)

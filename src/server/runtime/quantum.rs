@@ -6,20 +6,20 @@
 
 use std::time::{Duration, Instant};
 
-/// A turn lasts the wait before it, divided by this.
-const WAIT_PER_TURN: u32 = 16;
+/// A quantum lasts the wait before it, divided by this.
+const WAIT_PER_QUANTUM: u32 = 16;
 /// A commit may have to wait this long, and one step.
-const TURN_MAX: Duration = Duration::from_millis(1);
+const QUANTUM_MAX: Duration = Duration::from_millis(1);
 
 /// The time for which a job works without yielding.
-pub struct Turn {
+pub struct Quantum {
     ends: Instant,
 }
 
-impl Turn {
-    /// A turn that begins `now`, after other threads have had the processor for `waited`.
-    pub fn after(waited: Duration, now: Instant) -> Turn {
-        Turn { ends: now + (waited / WAIT_PER_TURN).min(TURN_MAX) }
+impl Quantum {
+    /// A quantum that begins `now`, after other threads have had the processor for `waited`.
+    pub fn after(waited: Duration, now: Instant) -> Quantum {
+        Quantum { ends: now + (waited / WAIT_PER_QUANTUM).min(QUANTUM_MAX) }
     }
 
     fn is_over(&self, now: Instant) -> bool {
@@ -32,7 +32,7 @@ impl Turn {
         if self.is_over(before) {
             std::thread::yield_now();
             let now = Instant::now();
-            *self = Turn::after(now - before, now);
+            *self = Quantum::after(now - before, now);
         }
     }
 }
@@ -41,11 +41,11 @@ impl Turn {
 mod tests {
     use super::*;
 
-    /// Steps of 0.1 ms in the turn after a wait.
+    /// Steps of 0.1 ms in the quantum after a wait.
     fn steps_after(waited: Duration) -> u32 {
         let (began, step) = (Instant::now(), Duration::from_micros(100));
-        let turn = Turn::after(waited, began);
-        (1..).find(|steps| turn.is_over(began + step * *steps)).unwrap()
+        let quantum = Quantum::after(waited, began);
+        (1..).find(|steps| quantum.is_over(began + step * *steps)).unwrap()
     }
 
     #[test]
