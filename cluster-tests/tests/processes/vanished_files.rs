@@ -4,6 +4,7 @@
 //! killed afterwards must start with all data, even if all nodes were hit and their open files were the only copies.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -53,8 +54,8 @@ impl Do {
             }
             RemoveLink => return remove(&["current.durus"]),
             LeadLinkElsewhere => {
-                fs::remove_file(data.join("current.durus")).unwrap();
-                std::os::unix::fs::symlink("nowhere", data.join("current.durus")).unwrap();
+                std::os::unix::fs::symlink("nowhere", data.join("other")).unwrap();
+                fs::rename(data.join("other"), data.join("current.durus")).unwrap();
                 return vec![data.join("current.durus")];
             }
             RemoveRaftLog => return remove(&["raft-a.log", "raft-b.log"]),
@@ -62,21 +63,19 @@ impl Do {
             RemoveIdentity => return remove(&["identity.toml"]),
             RemoveSynced => return remove(&["synced"]),
             RemoveEverything | RemoveDirectory => {
-                for entry in fs::read_dir(data).unwrap() {
-                    let path = entry.unwrap().path();
-                    if path.is_dir() {
-                        fs::remove_dir_all(path).unwrap();
-                    } else if path != file && is_generation(&path) {
+                let entries = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path());
+                for path in Vec::from_iter(entries) {
+                    if path != file && is_generation(&path) {
                         // Keep older generations outside for the checks at the end.
                         fs::create_dir_all(data.with_extension("old")).unwrap();
                         let kept = data.with_extension("old").join(path.file_name().unwrap());
                         fs::rename(path, kept).unwrap();
                     } else if !path.ends_with("lock") {
-                        fs::remove_file(path).unwrap();
+                        remove_at_once(&path, data);
                     }
                 }
                 if self == RemoveDirectory {
-                    fs::remove_dir_all(data).unwrap();
+                    remove_at_once(data, data);
                 }
                 let names =
                     ["current.durus", "promise", "raft-a.log", "raft-b.log", "identity.toml"];
@@ -86,6 +85,16 @@ impl Do {
             }
         }
         vec![file]
+    }
+}
+
+/// Removes a file or directory of the running node in `data`. The node may be adding files to such a directory, so it
+/// is moved out of its reach first. And a temporary file may be gone already.
+fn remove_at_once(path: &Path, data: &Path) {
+    let bin = tempfile::tempdir_in(data.parent().unwrap()).unwrap();
+    match fs::rename(path, bin.path().join("removed")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        moved => moved.unwrap(),
     }
 }
 
