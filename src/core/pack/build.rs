@@ -195,7 +195,7 @@ impl Build {
             | BuildStage::Map { base, .. }
                 if self.past.is_some() =>
             {
-                let from = if base.out.is_repeating() { 700 } else { 500 };
+                let from = if base.out.is_second_pass() { 700 } else { 500 };
                 from + (permille - 500) / 2
             }
             _ => permille,
@@ -324,12 +324,12 @@ impl Build {
         base.out.flush()?;
         assert_eq!(base.out.end(), shape.end(), "the offset map is not as long as it says");
         let length = shape.start - RECORDS_AT;
-        let wanted = base.out.end_repeat();
+        let wanted = base.out.end_second_pass();
         if wanted.is_none() {
             base.out.file.write_at(LENGTH_AT, &length.to_be_bytes())?;
             if self.past.is_some() && !mutants::broken(Mutant::RestoreBuiltOnce) {
                 self.read += base.records.read;
-                base.begin_repeat(length)?;
+                base.begin_second_pass(length)?;
                 self.begin_walk(*base);
                 return Ok(500);
             }
@@ -386,9 +386,9 @@ impl Base {
     }
 
     /// Begins the second pass. It shares the source's index with the first, but each read checks the record's oid.
-    fn begin_repeat(&mut self, length: u64) -> Result<(), JobError> {
+    fn begin_second_pass(&mut self, length: u64) -> Result<(), JobError> {
         (self.records, self.index) = (self.history.records(), OidMap::new());
-        self.out.begin_repeat();
+        self.out.begin_second_pass();
         self.out.push(PREFIX)?;
         Ok(self.out.push(&length.to_be_bytes())?)
     }

@@ -23,12 +23,19 @@ pub(super) struct Output {
     /// Sync after this many bytes, not only at the end.
     pub sync_every: u64,
     /// During the second pass of a restore: the hash of its bytes, and the end of the file.
-    repeated: Option<(Sha1, u64)>,
+    second_pass: Option<(Sha1, u64)>,
 }
 
 impl Output {
     pub fn new(file: Arc<dyn DiskFile>) -> Output {
-        Output { file, at: 0, buf: Vec::new(), unsynced: 0, sync_every: SYNC_EVERY, repeated: None }
+        Output {
+            file,
+            at: 0,
+            buf: Vec::new(),
+            unsynced: 0,
+            sync_every: SYNC_EVERY,
+            second_pass: None,
+        }
     }
 
     pub fn end(&self) -> u64 {
@@ -37,7 +44,7 @@ impl Output {
 
     /// Bytes that go into the file.
     pub fn written(&self) -> u64 {
-        self.repeated.as_ref().map_or(self.end(), |(_, end)| *end)
+        self.second_pass.as_ref().map_or(self.end(), |(_, end)| *end)
     }
 
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
@@ -56,7 +63,7 @@ impl Output {
     /// The records were checked when they were read, and the checksums for reading them back are made from the written
     /// bytes. A change in between is found by another node's build, or by the second pass of a restore.
     pub fn flush(&mut self) -> Result<(), DiskError> {
-        match &mut self.repeated {
+        match &mut self.second_pass {
             Some((hash, _)) => hash.update(&self.buf),
             None => {
                 self.file.write_at(self.at, &self.buf)?;
@@ -74,17 +81,17 @@ impl Output {
     }
 
     /// After a flush: begins again at offset 0, and only hashes what follows.
-    pub fn begin_repeat(&mut self) {
-        self.repeated = Some((Sha1::new(), std::mem::take(&mut self.at)));
+    pub fn begin_second_pass(&mut self) {
+        self.second_pass = Some((Sha1::new(), std::mem::take(&mut self.at)));
     }
 
-    pub fn is_repeating(&self) -> bool {
-        self.repeated.is_some()
+    pub fn is_second_pass(&self) -> bool {
+        self.second_pass.is_some()
     }
 
-    /// After a flush: the hash of what was repeated, if anything was. Writing goes on at the end of the file.
-    pub fn end_repeat(&mut self) -> Option<Chain> {
-        let (hash, end) = self.repeated.take()?;
+    /// After a flush: the hash of the second pass, if there was one. Writing goes on at the end of the file.
+    pub fn end_second_pass(&mut self) -> Option<Chain> {
+        let (hash, end) = self.second_pass.take()?;
         self.at = end;
         Some(Chain(hash.finalize().into()))
     }
