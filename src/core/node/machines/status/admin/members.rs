@@ -284,15 +284,20 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
     let stays = |id: &NodeId| {
         !state.is_leaving(*id) && state.member(*id).is_some_and(|it| it.role != Role::Learner)
     };
-    let survives = |without: Option<NodeId>| {
+    let survives = |without: Option<NodeId>, has_data: &dyn Fn(&NodeId) -> bool| {
         let [raft, data] = [state.raft_voters(), state.voters()].map(|mut voters| {
             voters.retain(|id| stays(id) && Some(*id) != without);
             voters
         });
         let may_shrink = state.may_shrink() && raft.iter().any(|id| state.is_witness(*id));
-        quorums::survives(Voters::count(&raft, votes), Voters::count(&data, in_step), may_shrink)
+        quorums::survives(Voters::count(&raft, votes), Voters::count(&data, has_data), may_shrink)
     };
-    let (now, then) = (survives(None), survives(Some(id)));
+    // No voter is in step during an election, nor until its next heartbeat. Those that take part soon will be.
+    let (when, has_data): (_, &dyn Fn(&NodeId) -> bool) = match survives(None, &in_step) {
+        Some(_) if state.is_open() => ("now", &in_step),
+        _ => ("once its voters are in step,", &votes),
+    };
+    let (now, then) = (survives(None, has_data), survives(Some(id), has_data));
     // After the last failure that it survives, the cluster would take no commits.
     if then < now && then < Some(1) {
         let told = |failures: Option<usize>| match failures {
@@ -302,7 +307,7 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
             Some(more) => format!("survives {more} failures"),
         };
         let why = format!(
-            "now the cluster {}; without {name} it {}. Add another node first, or use --force --reason TEXT",
+            "{when} the cluster {}; without {name} it {}. Add another node first, or use --force --reason TEXT",
             told(now),
             told(then)
         );

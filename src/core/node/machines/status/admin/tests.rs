@@ -1,8 +1,13 @@
 use std::sync::Arc;
 
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, SetPause};
+use packmaster_proto::admin::{
+    AdminReply, AdminRequest, Outcome, RemoveMember, SetPause, TryAgain,
+};
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Beat, Seen};
 
+use super::{declined, members};
 use crate::node::{Action, Input, testing};
 use crate::storage::mem::MemDisk;
 use crate::types::Now;
@@ -37,4 +42,36 @@ fn without_a_leader_a_request_waits_and_is_then_refused() {
     assert_eq!(told.len(), 1);
     assert_eq!((told[0].id, told[0].outcome()), (7, Outcome::Refused));
     assert!(told[0].message.contains("no Raft leader"), "{}", told[0].message);
+}
+
+/// Asks node 1 to remove `name` during an election, when no voter is in step. Only it and `running` are heard.
+fn remove_during_an_election(name: &str, running: &[u64]) -> AdminReply {
+    let mut node = testing::first_of_three(Arc::new(MemDisk::default()), at(0));
+    let generation = testing::own_generation(&node);
+    testing::elect_second(&mut node, 1, generation);
+    let beat = Beat { takes_part: true, ..Beat::default() };
+    for from in running {
+        testing::says(&mut node, at(1), *from, Kind::Beat(Box::new(beat.clone())));
+    }
+    let remove = RemoveMember { node: name.into(), ..Default::default() };
+    let asks =
+        members::ask_remove_member(&remove, String::new(), &Seen::default(), &beat, &node.cx);
+    let request = AdminRequest { verb: Some(Verb::RemoveMember(remove)), ..Default::default() };
+    declined::answer(&request, asks.map(|_| "accepted".to_owned()))
+}
+
+#[test]
+fn a_needed_voter_is_not_removed_during_an_election() {
+    for (name, running, says) in
+        [("n3", &[2, 3][..], "survives no failure"), ("n2", &[2], "would take no commits")]
+    {
+        let reply = remove_during_an_election(name, running);
+        assert!(reply.message.contains(&format!("without {name} it {says}")), "{}", reply.message);
+        assert_eq!((reply.outcome(), reply.try_again()), (Outcome::Refused, TryAgain::Soon));
+    }
+}
+
+#[test]
+fn a_lost_voter_can_be_removed_during_an_election() {
+    assert_eq!(remove_during_an_election("n3", &[2]).message, "accepted");
 }
