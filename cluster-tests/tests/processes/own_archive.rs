@@ -230,6 +230,21 @@ fn a_short_silence_of_the_only_node_with_an_older_file_leaves_no_gap() {
 }
 
 #[test]
+fn an_older_file_that_no_node_has_leaves_a_gap_and_later_states_are_archived() {
+    let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));
+    let (_, only_in_the_old_file) = pack_before_the_second_update(&cluster, &standby);
+    fs::remove_file(cluster.nodes[0].data.join("g00000001.durus")).unwrap();
+    set(&cluster, "archive.every", "1s");
+    let (later, _) = archived(&cluster, 3);
+    cluster.wait_logged(0, "looking for a node that has them", 1);
+    wait_archive(&cluster, "the gap in the status", |archive| archive["gap"].is_string());
+    let listed = standby.run("packmaster archive list archive").done();
+    assert!(listed.contains(&format!("gap: seq {only_in_the_old_file} to")), "{listed}");
+    assert_eq!(standby.restored("archive", &format!("--at-seq {later}")), 3);
+    cluster.finish();
+}
+
+#[test]
 fn a_node_that_lacks_an_older_file_leaves_the_archive_to_another() {
     let (mut cluster, standby) = (Builder::default().start(), Standby::new(None));
     let (archiver, only_in_the_old_file) = pack_before_the_second_update(&cluster, &standby);
