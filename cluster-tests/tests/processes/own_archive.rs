@@ -6,6 +6,7 @@ use std::process::Command;
 use cluster_tests::binary::packmaster;
 use cluster_tests::client::Busy;
 use cluster_tests::cluster::{Builder, Cluster};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 
 use crate::archive_encrypted::{PUBLIC, SECRET};
@@ -169,8 +170,10 @@ fn a_store_that_fails_stops_no_pack_and_gets_everything_later() {
     set(&cluster, "archive.every", "1s");
     set(&cluster, "archive.url", archive.to_str().unwrap());
     archived(&cluster, 0);
-    fs::rename(&archive, &aside).unwrap();
-    fs::write(&archive, "not a directory").unwrap();
+    fs::write(&aside, "not a directory").unwrap();
+    // In one step, since the archiver creates a directory that is missing.
+    let swap = || renameat_with(CWD, &archive, CWD, &aside, RenameFlags::EXCHANGE).unwrap();
+    swap();
     let seqs = [1, 2, 3].map(|n| {
         put(cluster.nodes[0].durus, n);
         let seq = seq(&cluster);
@@ -179,8 +182,7 @@ fn a_store_that_fails_stops_no_pack_and_gets_everything_later() {
     });
     wait_archive(&cluster, "the error", |archive| archive["error"].is_string());
     assert_eq!(cluster.metric(0, "packmaster_archive_failing"), Some(1));
-    fs::remove_file(&archive).unwrap();
-    fs::rename(&aside, &archive).unwrap();
+    swap();
     archived(&cluster, 4);
     for (n, seq) in seqs {
         assert_eq!(standby.restored("archive", &format!("--at-seq {seq}")), n);

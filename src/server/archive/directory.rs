@@ -62,9 +62,7 @@ impl Directory {
 /// The names in a directory; none if it is missing.
 fn names_in(dir: &Path) -> Result<Vec<String>, SourceError> {
     let entries = match fs::read_dir(dir) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            return Ok(Vec::new());
-        }
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(failed("list", dir))?,
     };
     let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
@@ -93,6 +91,10 @@ impl Store for Directory {
         folders.retain(|name| FolderName::is_ours(name));
         for folder in folders {
             let dir = self.root.join(&folder);
+            // A stray file with the name of a folder.
+            if dir.is_file() {
+                continue;
+            }
             for name in names_in(&dir)? {
                 if name.starts_with('.') && name.ends_with(UNFINISHED) {
                     self.tidy(&dir.join(name));
@@ -133,5 +135,22 @@ impl Store for Directory {
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError> {
         let folder = self.root.join(folder);
         self.write(&folder, name, &bytes).map_err(failed("write to", &folder))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A writer would begin an empty archive again, and skip the states that the real one lacks.
+    #[test]
+    fn a_file_in_the_place_of_the_archive_is_not_an_empty_archive() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("archive");
+        let store = Directory::new(root.clone(), true, Keys::default());
+        store.list(None, &mut |_, name| panic!("a missing archive has {name}")).unwrap();
+        fs::write(&root, "text").unwrap();
+        let why = store.list(None, &mut |_, _| {}).unwrap_err().to_string();
+        assert!(why.contains(root.to_str().unwrap()) && why.contains("Not a directory"), "{why}");
     }
 }
