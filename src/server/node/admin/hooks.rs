@@ -45,7 +45,10 @@ pub(in crate::node) fn start(
         return;
     }
     let (stop, log) = (stop.clone(), log.clone());
-    let watching = watch(hooks.to_vec(), gateway.clone(), log.clone());
+    // Earlier decisions cause no events, so the time must not depend on when the thread begins.
+    let clock = Clock::start();
+    let events = Events::new(clock.now());
+    let watching = watch(hooks.to_vec(), events, clock, gateway.clone(), log.clone());
     // Starting a program blocks, so this must not share the sockets' threads.
     tasks.spawn_blocking(move || {
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -59,7 +62,13 @@ pub(in crate::node) fn start(
     });
 }
 
-async fn watch(hooks: Vec<Hook>, gateway: AdminGateway, log: Logger) {
+async fn watch(
+    hooks: Vec<Hook>,
+    mut events: Events,
+    clock: Clock,
+    gateway: AdminGateway,
+    log: Logger,
+) {
     let (note, notes) = mpsc::channel(NOTES_MAX);
     tokio::spawn(record(notes, gateway.clone()));
     let mut queues = Vec::new();
@@ -69,8 +78,6 @@ async fn watch(hooks: Vec<Hook>, gateway: AdminGateway, log: Logger) {
         let log = log.new(o!("hook" => hook.name.clone()));
         tokio::spawn(serve(hook, queued, note.clone(), log));
     }
-    let clock = Clock::start();
-    let mut events = Events::new(clock.now());
     loop {
         sleep(LOOK_EVERY).await;
         let Some(status) = read::<Status>(&gateway, Verb::Status(Default::default())).await else {
