@@ -194,8 +194,8 @@ fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(Done, f64
                 })
             })
             .collect();
-        all.wait();
         let began = Instant::now();
+        all.wait();
         while began.elapsed() < args.time && !workers.iter().any(|worker| worker.is_finished()) {
             std::thread::sleep(Duration::from_millis(50).min(args.time));
             bar.set_position(began.elapsed().as_millis() as u64);
@@ -203,11 +203,12 @@ fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(Done, f64
             bar.set_message(format!("{rate:.0} requests/s"));
         }
         stop.store(true, Ordering::Relaxed);
-        seconds = began.elapsed().as_secs_f64();
         for worker in workers {
             let done = worker.join().expect("the bench's own client has a bug");
             total.add(&done.context("a client failed")?)?;
         }
+        // The last requests are counted, so their time is, too.
+        seconds = began.elapsed().as_secs_f64();
         Ok(())
     })?;
     bar.finish_and_clear();
