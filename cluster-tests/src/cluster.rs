@@ -4,6 +4,7 @@
 //! keeps the directories; otherwise it removes them.
 
 mod builder;
+mod files;
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};

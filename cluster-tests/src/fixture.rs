@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use packmaster_sim::chaincheck::{assert_same_bytes, check_file};
 use packmaster_sim::history;
 use packmaster_sim::history::{
     Files, History, Judged, Outcome, Recorded, Session, Step, Tag, Time, What,
@@ -291,12 +290,7 @@ fn files_in(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 
 /// Checks that all running nodes have the same file, and compares the clients' sessions with it.
 fn judge(cluster: &Cluster, sessions: Vec<Session>) -> Judged {
-    let running = cluster.running().into_iter().map(|i| &cluster.nodes[i]);
-    let current: Vec<PathBuf> =
-        running.filter(|node| !node.is_witness).map(|node| node.file()).collect();
-    let paths: Vec<&Path> = current.iter().map(PathBuf::as_path).collect();
-    assert_same_bytes(&paths);
-    let tip = check_file(paths[0]).tip().chain;
+    let tip = cluster.check_files().tip().chain;
     let mut files = Files::default();
     // Nodes that are no members any more may have the only copy of an early generation.
     for node in cluster.nodes.iter().filter(|node| node.data.exists() && !node.is_witness) {

@@ -1,9 +1,7 @@
 //! Stock clients that write without pauses while a test disturbs their cluster. Afterwards, every answer that they
 //! received is compared with the data of every node.
 
-use std::path::{Path, PathBuf};
-
-use packmaster_sim::chaincheck::{assert_same_bytes, check_file};
+use std::path::PathBuf;
 
 use crate::cluster::Cluster;
 use crate::journal::{Entry, Told, acknowledged_since, read};
@@ -88,13 +86,9 @@ impl Load {
 
 /// Checks that all nodes have the same bytes with a valid chain, and that stock Durus finds everything in the file.
 fn check_files(cluster: &Cluster, journal: &str) {
-    let files: Vec<PathBuf> = cluster.nodes.iter().map(|node| node.file()).collect();
-    let paths: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
-    assert_same_bytes(&paths);
-    let checked = check_file(paths[0]);
-    let status = cluster.wait_level();
-    assert_eq!(checked.tip().seq, status.nodes[0].seq, "status and file disagree");
-    let file = paths[0].to_str().expect("a path in UTF-8");
+    cluster.check_files();
+    let file = cluster.nodes[0].file();
+    let file = file.to_str().expect("a path in UTF-8");
     let found = python::run("verify.py", &["--file", file, "--journal", journal], 120);
     assert_eq!(found["problems"], serde_json::json!([]), "read by stock Durus: {found}");
 }

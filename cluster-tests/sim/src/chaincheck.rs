@@ -19,27 +19,6 @@ pub fn check_file(path: &Path) -> Checked {
     check(&bytes).unwrap_or_else(|why| panic!("{}: {why}", path.display()))
 }
 
-/// Fails unless all files have the same bytes. The message says where they differ.
-#[track_caller]
-pub fn assert_same_bytes(paths: &[&Path]) {
-    let read = |path: &Path| {
-        std::fs::read(path).unwrap_or_else(|e| panic!("read {}: {e}", path.display()))
-    };
-    let first = read(paths[0]);
-    for path in &paths[1..] {
-        let other = read(path);
-        let common = first.iter().zip(&other).take_while(|(a, b)| a == b).count();
-        assert!(
-            common == first.len() && common == other.len(),
-            "{} has {} bytes, {} has {}; they differ from offset {common}",
-            paths[0].display(),
-            first.len(),
-            path.display(),
-            other.len()
-        );
-    }
-}
-
 /// Checks the bytes of a complete file.
 pub fn check(bytes: &[u8]) -> Result<Checked, String> {
     let whole = format::whole(bytes)?;

@@ -3,7 +3,6 @@
 use cluster_tests::cluster::Cluster;
 use cluster_tests::permit;
 use cluster_tests::python::Workload;
-use packmaster_sim::chaincheck;
 
 /// The clients work in rounds of a fixed time, until the test has seen enough.
 const SECONDS: &str = "3";
@@ -48,10 +47,6 @@ fn long_run_promotes_lose_no_update_of_contending_clients() {
         least += count("least");
         conflicts += count("told") + count("read") + count("refused");
     }
-    cluster.wait_level();
-    let files: Vec<_> = cluster.nodes.iter().map(|node| node.file()).collect();
-    let files: Vec<_> = files.iter().map(|file| file.as_path()).collect();
-    chaincheck::assert_same_bytes(&files);
-    chaincheck::check_file(files[0]);
+    cluster.check_files();
     cluster.finish();
 }

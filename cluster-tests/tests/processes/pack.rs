@@ -2,14 +2,13 @@
 //! writes.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::load::Load;
 use cluster_tests::python;
 use cluster_tests::status::Status;
-use packmaster_sim::chaincheck::{Kind, assert_same_bytes, check_file};
+use packmaster_sim::chaincheck::{Kind, check_file};
 use serde_json::Value;
 
 /// Makes files of about 14 MB, of which a pack keeps 1 MB.
@@ -42,12 +41,6 @@ fn wait_generation(cluster: &Cluster, number: u64) -> Status {
     })
 }
 
-#[track_caller]
-fn assert_files_same(cluster: &Cluster) {
-    let files: Vec<PathBuf> = cluster.nodes.iter().map(|node| node.file()).collect();
-    assert_same_bytes(&files.iter().map(PathBuf::as_path).collect::<Vec<&Path>>());
-}
-
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -64,7 +57,7 @@ fn a_pack_writes_the_same_base_as_stock_durus() {
 
     cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
     let status = wait_generation(&cluster, 2);
-    assert_files_same(&cluster);
+    cluster.check_files();
 
     let file = cluster.nodes[0].file();
     let new = check_file(&file);
@@ -92,7 +85,7 @@ fn a_pack_writes_the_same_base_as_stock_durus() {
     // Commits continue in the new generation, and stock Durus reads the file.
     garbage(&cluster, 2, &["--rounds", "1", "--objects", "50", "--size", "100"]);
     cluster.wait_level();
-    assert_files_same(&cluster);
+    cluster.check_files();
     let name = file.to_str().expect("a path in UTF-8");
     let all = python::run("dump.py", &["--file", name, "--all"], 60);
     assert!(all["count"].as_u64() > Some(50), "stock Durus reads {} objects", all["count"]);
@@ -153,7 +146,7 @@ fn long_run_a_master_that_hands_over_builds_afterwards() {
         assert_eq!(said[error], 0, "a client lost its connection ({error}): {said}");
     }
     wait_generation(&cluster, 3);
-    assert_files_same(&cluster);
+    cluster.check_files();
     assert_eq!(garbage(&cluster, 1, &["--check"]), made);
     cluster.finish();
 }
@@ -190,7 +183,7 @@ fn long_run_a_node_that_was_down_builds_the_new_generation_itself() {
         } else {
             assert_eq!(node.fetched_bytes, 0, "it had all data for the base");
         }
-        assert_files_same(&cluster);
+        cluster.check_files();
         assert_eq!(check_file(&cluster.nodes[late].file()).generation(), number);
         assert!(status.epoch > before.epoch, "a generation is switched by an election");
         before = status;
@@ -240,7 +233,7 @@ fn long_run_a_client_can_start_a_pack() {
     client.send(b"P").expect("ask for a pack");
     assert_eq!(client.receive::<1>().expect("an answer"), *b"O");
     wait_generation(&cluster, 2);
-    assert_files_same(&cluster);
+    cluster.check_files();
     let removed = client.sync().expect("sync");
     assert!(removed.len() >= 400, "only {} removed objects were announced", removed.len());
     assert_eq!(garbage(&cluster, slave, &["--check"]), made);

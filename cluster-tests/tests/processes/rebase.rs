@@ -3,7 +3,6 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 
 use cluster_tests::bigfile;
 use cluster_tests::client::{self, Client, Committed};
@@ -11,7 +10,6 @@ use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::tail;
 use cluster_tests::permit;
 use cluster_tests::status::Status;
-use packmaster_sim::chaincheck::{assert_same_bytes, check_file};
 
 const FIRST: &str = "g00000001.durus";
 const BLOCK: u64 = 1 << 20;
@@ -65,11 +63,6 @@ fn wait_together(cluster: &Cluster, generation: u64) -> Status {
         let flipped = status.nodes.iter().all(|node| node.generation == generation);
         (flipped && status.is_healthy() && status.is_level()).then_some(status)
     })
-}
-
-fn assert_files_same(cluster: &Cluster) {
-    let files: Vec<PathBuf> = cluster.nodes.iter().map(|node| node.file()).collect();
-    assert_same_bytes(&files.iter().map(PathBuf::as_path).collect::<Vec<&Path>>());
 }
 
 /// A slave that was down while the others packed. The others have lost their old generation, so it must fetch the new
@@ -178,7 +171,7 @@ fn a_node_that_missed_a_pack_fetches_only_missing_commits() {
     let status = wait_together(&cluster, 4);
     let last = status.nodes[late].rebases.last.clone().expect("a rebase");
     assert_eq!((last.method.as_str(), last.generation), ("tail", 4), "{last:?}");
-    assert_files_same(&cluster);
+    cluster.check_files();
     cluster.finish();
 }
 
@@ -210,7 +203,7 @@ fn long_run_a_node_killed_during_a_fetch_then_fetches_only_the_rest() {
     assert_eq!(wires(&fixture.cluster, late), [0, 0, rest]);
     let log = fixture.cluster.nodes[late].log_text();
     assert!(log.contains("fetch: goes on where an earlier process was"));
-    assert_files_same(&fixture.cluster);
+    fixture.cluster.check_files();
     fixture.cluster.finish();
 }
 
@@ -236,7 +229,7 @@ fn a_source_dies(fixture: &mut Late, dies: usize) {
         "{fetched} bytes of {}",
         fixture.base_len
     );
-    assert_files_same(&fixture.cluster);
+    fixture.cluster.check_files();
 }
 
 #[test]
@@ -287,10 +280,6 @@ fn long_run_a_source_with_a_damaged_block_repairs_and_never_sends_it() {
     let name = fixture.cluster.nodes[slave].name.clone();
     let proved = fixture.cluster.ctl_on(slave, &["verify", &name, "--wait"]);
     assert_eq!(proved.code, Some(0), "{}", proved.stdout);
-    let log = fixture.cluster.nodes[slave].log_text();
-    assert!(log.contains("damaged blocks are repaired"), "{log}");
-    let files = [master, late, slave].map(|i| fixture.cluster.nodes[i].file());
-    assert_same_bytes(&[&files[0], &files[1]]);
-    assert_same_bytes(&[&files[0], &files[2]]);
-    check_file(&files[1]);
+    fixture.cluster.wait_logged(slave, "damaged blocks are repaired", 1);
+    fixture.cluster.check_files();
 }

@@ -7,7 +7,7 @@
 use std::fs::Permissions;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use cluster_tests::disks::SlowDisk;
 use cluster_tests::permit;
 use cluster_tests::ports::{Ports, allow_connections};
 use cluster_tests::{python, stock};
-use packmaster_sim::chaincheck::{assert_same_bytes, check_file};
+use packmaster_sim::chaincheck::check_file;
 
 use tempfile::TempDir;
 
@@ -79,11 +79,7 @@ fn goes_on(client: &mut Client) {
 
 /// Checks that all nodes have the same valid file.
 fn unharmed(cluster: Cluster) {
-    cluster.wait_level();
-    let files: Vec<PathBuf> = cluster.nodes.iter().map(|node| node.file()).collect();
-    let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
-    assert_same_bytes(&files);
-    check_file(files[0]);
+    cluster.check_files();
     cluster.finish();
 }
 

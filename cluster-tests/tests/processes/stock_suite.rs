@@ -2,7 +2,6 @@
 //! with a single node, and at a slave while the master is killed. Its stress test too, also while masters are killed.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cluster_tests::cluster::{Builder, Cluster};
@@ -205,11 +204,7 @@ fn long_run_stock_stress_test_while_masters_are_killed() {
         assert!(said["loops"].as_u64() > Some(5), "{said}");
         println!("stress: {said}");
     }
-    cluster.wait_level();
-    let files: Vec<_> = cluster.nodes.iter().map(|node| node.file()).collect();
-    let files: Vec<&Path> = files.iter().map(|file| file.as_path()).collect();
-    packmaster_sim::chaincheck::assert_same_bytes(&files);
-    packmaster_sim::chaincheck::check_file(files[0]);
+    cluster.check_files();
     cluster.finish();
 }
 
@@ -244,11 +239,7 @@ fn long_run_stock_stress_test_through_master_and_slave() {
     for workload in both {
         workload.finish(120);
     }
-    cluster.wait_level();
-    let files: Vec<_> = cluster.nodes.iter().map(|node| node.file()).collect();
-    let files: Vec<&Path> = files.iter().map(|file| file.as_path()).collect();
-    packmaster_sim::chaincheck::assert_same_bytes(&files);
-    packmaster_sim::chaincheck::check_file(files[0]);
+    cluster.check_files();
     cluster.finish();
 }
 
