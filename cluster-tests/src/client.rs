@@ -2,7 +2,7 @@
 //! what no stock client sends.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
@@ -62,6 +62,12 @@ impl Client {
     /// The client's own address.
     pub fn address(&self) -> SocketAddr {
         self.stream.local_addr().expect("a connected socket has an address")
+    }
+
+    /// Closes the connection at once. A drop does not, while another test starts a process: that has a copy of every
+    /// socket until its exec.
+    pub fn close(self) {
+        self.stream.shutdown(Shutdown::Both).expect("shut a connection down");
     }
 
     /// Closes the connection with a reset, as if the client had crashed. Data on its way to the client is answered with

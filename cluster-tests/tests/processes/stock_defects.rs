@@ -249,7 +249,7 @@ fn d4_a_commit_of_a_lost_client_is_announced_to_others() {
     // While a stock server waits for the rest of this request, it notices nothing else.
     holding.send(b"L\0").expect("send");
     offender.send(&[b"C", &data[..]].concat()).expect("send");
-    drop(offender);
+    offender.close();
     holding.send(&[0; 7]).expect("send");
     let Loaded::Record(stored) = theirs.client().load(1).expect("load") else { panic!("lost") };
     assert!(stored.ends_with(b"changed"), "stock Durus has not stored it");
@@ -258,7 +258,7 @@ fn d4_a_commit_of_a_lost_client_is_announced_to_others() {
     let cluster = Cluster::start();
     let mut witness = client(&cluster);
     fill(&mut witness, 3);
-    let mut stored = 0;
+    let (mut stored, mut known) = (0, witness.load(1).expect("load"));
     for attempt in 0..20 {
         let text = format!("changed {attempt}");
         let mut offender = client(&cluster);
@@ -277,13 +277,14 @@ fn d4_a_commit_of_a_lost_client_is_announced_to_others() {
         while told.is_empty() && Instant::now() < deadline {
             told = witness.sync().expect("sync");
         }
-        let Loaded::Record(now) = client(&cluster).load(1).expect("load") else { panic!("lost") };
-        let is_stored = now.ends_with(text.as_bytes());
-        // It may have been stored after the last sync.
-        if is_stored && told.is_empty() {
+        // A slow commit may still be stored now, or in the next attempt. Then the load conflicts, or shows it there.
+        let mut now = witness.load(1).expect("load");
+        if now == Loaded::Invalid {
             told = witness.sync().expect("sync");
+            now = witness.load(1).expect("load");
         }
-        assert_eq!(told, if is_stored { vec![1] } else { vec![] }, "stored: {is_stored}");
+        let is_stored = std::mem::replace(&mut known, now) != known;
+        assert_eq!(told, if is_stored { vec![1] } else { vec![] }, "the object is {known:?}");
         stored += u32::from(is_stored);
     }
     assert!(stored > 0, "no commit was stored, so the test shows nothing");
