@@ -81,11 +81,11 @@ impl Node {
         self.data.join("current.durus")
     }
 
-    /// The log of all processes that this node has had.
+    /// The log of all processes that this node has had, without a last line that is still being written.
     pub fn log_text(&self) -> String {
-        fs::read(&self.log)
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .unwrap_or_default()
+        let bytes = fs::read(&self.log).unwrap_or_default();
+        let end = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        String::from_utf8_lossy(&bytes[..end]).into_owned()
     }
 
     pub fn pid(&self) -> Option<Pid> {
@@ -579,6 +579,24 @@ impl Cluster {
         self.wait_for("a healthy cluster", 30, |cluster| {
             cluster.try_status().ok().filter(Status::is_healthy)
         })
+    }
+
+    /// The same for the status of node `i`. After its restart, the others may still report its former process.
+    #[track_caller]
+    pub fn wait_healthy_at(&self, i: usize) -> Status {
+        self.wait_for("a healthy cluster", 30, |cluster| {
+            cluster.try_status_of(i).ok().filter(Status::is_healthy)
+        })
+    }
+
+    /// Waits until all running nodes report that node `lost` does not answer.
+    #[track_caller]
+    pub fn wait_missed(&self, lost: usize) {
+        let name = &self.nodes[lost].name;
+        self.wait_for("the others to miss a node", 20, |cluster| {
+            let misses = |i| cluster.try_status_of(i).is_ok_and(|it| !it.node(name).answering);
+            cluster.running().into_iter().all(misses).then_some(())
+        });
     }
 
     /// Waits until the cluster is healthy and all nodes have the same position. Only useful while no client writes.

@@ -112,6 +112,7 @@ fn each_exceeded_limit_disconnects_the_client_and_is_logged_and_counted() {
         assert!(refused.is_closed_within(SOON), "a fifth client was accepted");
     }
     assert_eq!(metric(&cluster, "packmaster_limit_hits_total", "clients_max"), 40.0);
+    cluster.wait_logged(0, "limits.clients_max,", 1);
     let log = cluster.nodes[0].log_text();
     let lines = log.lines().filter(|line| line.contains("limits.clients_max,")).count();
     assert!((1..10).contains(&lines), "{lines} lines about 40 refused clients");
@@ -247,13 +248,18 @@ fn thousands_of_pack_requests_start_only_a_few_packs() {
     println!("a load and a commit during {ASKED} pack requests took {:?}", since.elapsed());
     let answers = asks.receive::<ASKED>().expect("read the answers");
     assert!(answers.iter().all(|answer| *answer == b'O'));
+    let started = |cluster: &Cluster| {
+        let history = cluster.ctl(&["history"]).json();
+        let decisions = history["decisions"].as_array().expect("the history has decisions");
+        decisions.iter().filter(|told| told["what"] == "pack start").count()
+    };
+    // `P` is answered before the pack begins.
+    cluster.wait_for("a pack to begin", 30, |cluster| (started(cluster) > 0).then_some(()));
     cluster.wait_for("the packs to end", 30, |cluster| {
         let status = cluster.try_status().ok()?;
         status.is_level().then_some(())
     });
-    let history = cluster.ctl(&["history"]).json();
-    let decisions = history["decisions"].as_array().expect("the history has decisions");
-    let packs = decisions.iter().filter(|told| told["what"] == "pack start").count();
+    let packs = started(&cluster);
     assert!((1..=5).contains(&packs), "{packs} packs");
     for node in &cluster.nodes {
         let refused = node.log_text().matches("command refused").count();
@@ -376,9 +382,10 @@ fn log_says_if_clients_max_exceeds_the_open_files_limit() {
     few_files.args(["--nofile=300:600", "--"]).arg(cluster_tests::binary::packmaster());
     cluster.launch_by(0, few_files);
     cluster.wait_healthy();
-    let log = cluster.nodes[0].log_text();
-    let line = log.lines().find(|line| line.contains("limits.clients_max cannot be met"));
-    let line = line.unwrap_or_else(|| panic!("the log does not mention it: {log}"));
+    let line = cluster.wait_for("the warning in the log", 30, |cluster| {
+        let log = cluster.nodes[0].log_text();
+        log.lines().find(|line| line.contains("limits.clients_max cannot be met")).map(String::from)
+    });
     assert!(line.contains("LimitNOFILE=") && line.contains("clients_let_in: 88"), "{line}");
     assert_eq!(metric(&cluster, "packmaster_limit", "clients_max"), 88.0);
     cluster.finish();

@@ -35,8 +35,8 @@ fn a_frozen_master_acknowledges_nothing() {
     let mut cluster = Cluster::start();
     let mut load = Load::start(&cluster, true);
     for round in 0..6 {
-        let master = cluster.master();
-        let epoch = cluster.wait_healthy().epoch;
+        let Status { epoch, master, .. } = cluster.wait_healthy();
+        let master = cluster.index(&master.expect("a healthy cluster has a master"));
         let stale = format!("w{master}");
         println!("round {round}: freeze n{}", master + 1);
         cluster.stop(master);

@@ -135,6 +135,7 @@ fn a_node_that_missed_a_pack_fetches_only_missing_commits() {
     let late = (cluster.master() + 1) % 3;
     let at_work = (late + 1) % 3;
     // The node misses nothing before the cut: it builds from its own file and fetches nothing.
+    cluster.wait_level();
     cluster.kill(late);
     pack(&cluster, 2);
     commit_some(&cluster, at_work);

@@ -114,6 +114,16 @@ pub fn wait_same(source: &Path, replica: &Path, log: &Path) {
     }
 }
 
+#[track_caller]
+fn wait_told(log: &Path, text: &str) {
+    let until = Instant::now() + PATIENCE;
+    let told = || fs::read_to_string(log).expect("read the log");
+    while !told().contains(text) {
+        assert!(Instant::now() < until, "{text:?} is not in the log:\n{}", told());
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 /// Waits until the file has more bytes than it has now.
 #[track_caller]
 fn wait_grown(file: &Path) {
@@ -175,10 +185,8 @@ fn a_replica_follows_a_stock_server_through_kills_and_a_pack() {
     wait_grown(&site);
     writers.finish();
     wait_same(&site, &copy, &log);
-    let told = fs::read_to_string(&log).expect("read the log");
-    assert!(told.contains("was packed, and the replica has followed"), "{told}");
+    wait_told(&log, "was packed, and the replica has followed");
     assert_eq!(entries(&copy), 2000);
-    println!("log of replicate --follow:\n{told}");
 }
 
 #[test]

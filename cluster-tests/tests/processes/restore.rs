@@ -9,8 +9,12 @@ use crate::stock_client::StockClient;
 
 /// The number of the last commit.
 pub fn seq(cluster: &Cluster) -> String {
-    cluster.wait_level();
-    cluster.committed_seq().to_string()
+    // Only the master is sure to know of a commit that was just acknowledged.
+    let master = cluster.master();
+    let level = cluster.wait_for("all nodes to have the last commit", 30, |cluster| {
+        cluster.try_status_of(master).ok().filter(|status| status.is_healthy() && status.is_level())
+    });
+    level.node(&cluster.nodes[master].name).committed_seq.to_string()
 }
 
 #[track_caller]

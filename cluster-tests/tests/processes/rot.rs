@@ -220,8 +220,7 @@ fn two_damaged_bases_are_repaired_with_an_outdated_third_file() {
     (0..3).for_each(|i| cluster.launch(i));
     let status = cluster.wait_healthy();
     for i in [master, slave] {
-        let log = cluster.nodes[i].log_text();
-        assert!(log.contains("the damaged blocks are repaired from the other nodes"), "{log}");
+        cluster.wait_logged(i, "the damaged blocks are repaired from the other nodes", 1);
         assert_eq!(status.nodes[i].rot.repaired_blocks, 1, "{:#?}", status.nodes[i].rot);
     }
     cluster.wait_level();

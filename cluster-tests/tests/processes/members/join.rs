@@ -113,7 +113,7 @@ fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {
     cluster.wait_for("the copy to stop", 20, |cluster| {
         cluster.try_status_of(0).ok()?.node("n1").state.find("quarantined")
     });
-    assert!(cluster.nodes[0].log_text().contains("start the node with an empty one"));
+    cluster.wait_logged(0, "start the node with an empty one", 1);
     cluster.kill(0);
     put_aside(&cluster, 0, "copy");
     cluster.wait_for("a master", 20, |cluster| cluster.try_status().ok()?.master);
@@ -139,7 +139,7 @@ fn a_renamed_member_keeps_its_old_certificate_until_it_starts_with_the_new_name(
             cluster.protect(2, &Certificates::open(&cluster.dir().join("certs")), "required");
         }
         cluster.launch(2);
-        cluster.wait_healthy();
+        cluster.wait_healthy_at(2);
         wait_members(&cluster, &["n1", "n2", "db3"]);
         commit(&cluster, 2, b"renamed");
     }

@@ -71,6 +71,7 @@ fn a_new_disk_takes_the_place_of_a_lost_one() {
     cluster.kill(slave);
     let old = put_aside(&cluster, slave, "old");
     commit(&cluster, master, b"without it");
+    cluster.wait_missed(slave);
 
     let early = cluster.ctl(&["member", "replace", &name]);
     assert!(early.code == Some(1) && early.stderr.contains("does not answer"), "{early:?}");
@@ -138,14 +139,10 @@ fn the_command_for_a_new_disk_waits_for_its_first_heartbeat() {
     let mut cluster = Cluster::start();
     commit(&cluster, 0, b"before");
     let master = cluster.master();
-    let (lost, other) = ((master + 1) % 3, (master + 2) % 3);
+    let lost = (master + 1) % 3;
     cluster.kill(lost);
     put_aside(&cluster, lost, "old");
-    cluster.wait_for("the others to miss it", 20, |cluster| {
-        let is_missed =
-            |i| cluster.try_status_of(i).is_ok_and(|status| !status.nodes[lost].answering);
-        [master, other].into_iter().all(is_missed).then_some(())
-    });
+    cluster.wait_missed(lost);
     let (name, asked) = (&cluster.nodes[lost].name, cluster.nodes[master].peer);
     let line =
         format!("exec packmaster ctl member replace {name} --wait --timeout 90s --node {asked}");
@@ -397,7 +394,7 @@ fn a_certificate_proves_who_has_moved() {
     cluster.terminate(moved);
     cluster.move_ports(moved, &[moved]);
     cluster.launch(moved);
-    cluster.wait_healthy();
+    cluster.wait_healthy_at(moved);
     commit(&cluster, moved, b"moved");
     cluster.finish();
 }

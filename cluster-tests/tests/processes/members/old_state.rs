@@ -16,6 +16,7 @@ fn with_learner() -> Cluster {
 fn replace_disk(cluster: &mut Cluster, i: usize) -> PathBuf {
     let name = cluster.nodes[i].name.clone();
     cluster.kill(i);
+    cluster.wait_missed(i);
     let old = put_aside(cluster, i, &format!("old-{name}"));
     cluster.launch(i);
     cluster.ctl_on(2, &["member", "replace", &name, "--wait", "--timeout", "60s"]).done();

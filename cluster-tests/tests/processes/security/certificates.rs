@@ -139,7 +139,7 @@ fn proxies_and_administrators_are_warned() {
     let web = authority.issue_for(Role::Proxy, "web", DAY * 5 / 2);
     let proxy = Proxy::start(&cluster, &["--tls", web.to_str().unwrap()]);
     let renew = line(&cluster, 0, "cert renew web");
-    assert!(proxy.log_text().contains("expires in 2 days"));
+    cluster.wait_for("the proxy's warning", 30, |_| proxy.log_text().find("expires in 2 days"));
     assert!(
         cluster.metric(0, "packmaster_peer_certificate_expires_seconds{proxy=\"web\"}").is_some()
     );

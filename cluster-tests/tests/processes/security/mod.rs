@@ -160,8 +160,7 @@ fn a_cluster_with_tls_works_and_refuses_everybody_else() {
         println!("{}: {heard}", attack.what);
         assert!(heard.contains(attack.refusal), "{}: {heard}", attack.what);
     }
-    let log = cluster.nodes[0].log_text();
-    assert!(log.contains("its certificate is that of node n3"), "refusals are in the log: {log}");
+    cluster.wait_logged(0, "its certificate is that of node n3", 1);
 
     roles(&mut cluster, &certs);
     load.finish(&cluster);
