@@ -91,7 +91,7 @@ impl Store for Directory {
         folders.retain(|name| FolderName::is_ours(name));
         for folder in folders {
             let dir = self.root.join(&folder);
-            // A stray file with the name of a folder.
+            // Only the root must be a directory. A file that is named like a folder is ignored.
             if dir.is_file() {
                 continue;
             }

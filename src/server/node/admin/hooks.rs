@@ -45,7 +45,7 @@ pub(in crate::node) fn start(
         return;
     }
     let (stop, log) = (stop.clone(), log.clone());
-    // Earlier decisions cause no events, so the time must not depend on when the thread begins.
+    // Decisions from before this moment cause no events. It is taken here, because the thread may begin late.
     let clock = Clock::start();
     let events = Events::new(clock.now());
     let watching = watch(hooks.to_vec(), events, clock, gateway.clone(), log.clone());

@@ -284,20 +284,20 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
     let stays = |id: &NodeId| {
         !state.is_leaving(*id) && state.member(*id).is_some_and(|it| it.role != Role::Learner)
     };
-    let survives = |without: Option<NodeId>, has_data: &dyn Fn(&NodeId) -> bool| {
+    let survives = |without: Option<NodeId>, works: &dyn Fn(&NodeId) -> bool| {
         let [raft, data] = [state.raft_voters(), state.voters()].map(|mut voters| {
             voters.retain(|id| stays(id) && Some(*id) != without);
             voters
         });
         let may_shrink = state.may_shrink() && raft.iter().any(|id| state.is_witness(*id));
-        quorums::survives(Voters::count(&raft, votes), Voters::count(&data, has_data), may_shrink)
+        quorums::survives(Voters::count(&raft, votes), Voters::count(&data, works), may_shrink)
     };
-    // No voter is in step during an election, nor until its next heartbeat. Those that take part soon will be.
-    let (when, has_data): (_, &dyn Fn(&NodeId) -> bool) = match survives(None, &in_step) {
+    // During an election, and until the next heartbeats, no voter is in step. So those that vote are counted instead.
+    let (when, works): (_, &dyn Fn(&NodeId) -> bool) = match survives(None, &in_step) {
         Some(_) if state.is_open() => ("now", &in_step),
         _ => ("once its voters are in step,", &votes),
     };
-    let (now, then) = (survives(None, has_data), survives(Some(id), has_data));
+    let (now, then) = (survives(None, works), survives(Some(id), works));
     // After the last failure that it survives, the cluster would take no commits.
     if then < now && then < Some(1) {
         let told = |failures: Option<usize>| match failures {
