@@ -64,8 +64,8 @@ impl Client {
         self.stream.local_addr().expect("a connected socket has an address")
     }
 
-    /// Closes the connection at once. A drop does not, while another test starts a process: that has a copy of every
-    /// socket until its exec.
+    /// Closes the connection at once. Dropping it may not: a process that another test is starting holds a copy of
+    /// every socket until its exec.
     pub fn close(self) {
         self.stream.shutdown(Shutdown::Both).expect("shut a connection down");
     }

@@ -31,7 +31,7 @@ impl Cluster {
         checked
     }
 
-    /// An election may append to the files at any time. So they count only with the same status before and after.
+    /// An election may append to the files at any time. So they are read between two equal statuses.
     #[track_caller]
     fn read_files_at_rest(&self, nodes: &[&Node]) -> (u64, Vec<Vec<u8>>) {
         let level = || {

@@ -62,7 +62,7 @@ fn check(said: &Value, workload: &str, each: f64, bytes: f64) {
     let latency = ["p50", "p90", "p99", "p999", "max"].map(|key| number(&said["latency_ms"], key));
     assert!(latency[0] > 0.0 && latency.is_sorted(), "{said}");
     // Three clients that send one request at a time cannot wait longer in total than three times the duration.
-    // The histogram keeps three digits.
+    // The margin is for the histogram, which rounds to three digits.
     let waited = number(&said["latency_ms"], "mean") / 1000.0 * requests;
     assert!(waited <= 3.0 * seconds * 1.001 && waited > 0.5 * seconds, "{waited} s: {said}");
 }

@@ -84,7 +84,6 @@ fn a_pack_writes_the_same_base_as_stock_durus() {
     }
     // Commits continue in the new generation, and stock Durus reads the file.
     garbage(&cluster, 2, &["--rounds", "1", "--objects", "50", "--size", "100"]);
-    cluster.wait_level();
     cluster.check_files();
     let name = file.to_str().expect("a path in UTF-8");
     let all = python::run("dump.py", &["--file", name, "--all"], 60);

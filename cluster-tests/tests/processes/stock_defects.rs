@@ -277,7 +277,7 @@ fn d4_a_commit_of_a_lost_client_is_announced_to_others() {
         while told.is_empty() && Instant::now() < deadline {
             told = witness.sync().expect("sync");
         }
-        // A slow commit may still be stored now, or in the next attempt. Then the load conflicts, or shows it there.
+        // A slow commit may be stored after the last sync. Then this load conflicts, or a later attempt sees it.
         let mut now = witness.load(1).expect("load");
         if now == Loaded::Invalid {
             told = witness.sync().expect("sync");
