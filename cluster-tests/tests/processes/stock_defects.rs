@@ -285,6 +285,8 @@ fn d4_a_commit_of_a_lost_client_is_announced_to_others() {
         }
         let is_stored = std::mem::replace(&mut known, now) != known;
         assert_eq!(told, if is_stored { vec![1] } else { vec![] }, "the object is {known:?}");
+        let was_sent = |n| matches!(&known, Loaded::Record(it) if it.ends_with(format!("changed {n}").as_bytes()));
+        assert!(!is_stored || (0..=attempt).any(was_sent), "nobody has stored {known:?}");
         stored += u32::from(is_stored);
     }
     assert!(stored > 0, "no commit was stored, so the test shows nothing");
