@@ -1,4 +1,4 @@
-//! Builds the packmaster binary under test, in the same profile as the tests, and that of the release before it.
+//! Builds the packmaster binary under test, in the same profile as the tests, and those of earlier releases.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,7 +11,9 @@ use serde_json::Value;
 use crate::stock;
 
 /// The version and the commit of the last release before this one. To be changed after each release.
-pub const PREVIOUS: (&str, &str) = ("0.2.0", "eb7b4ef0cc3b2af6c7a22448081ea2ee4034f270");
+pub const PREVIOUS: (&str, &str) = ("0.3.0", "7ee180ee9cdcc7fac3265f7993b6dabb1ee660f1");
+/// The release that wrote archives of format 1 and the first notes of replicas.
+pub const RELEASE_0_2: (&str, &str) = ("0.2.0", "eb7b4ef0cc3b2af6c7a22448081ea2ee4034f270");
 
 /// The path of the binary: `PACKMASTER_BIN`, or the result of a cargo build that runs once in each test process.
 ///
@@ -27,12 +29,11 @@ pub fn packmaster() -> PathBuf {
     path.clone()
 }
 
-/// The binary of the release `PREVIOUS`, built from git once for each target directory. None if this checkout lacks that commit.
+/// The binary of a release, built from git once for each target directory. None if this checkout lacks that commit.
 ///
 /// # Panics
 /// If the build fails.
-pub fn previous_release() -> Option<PathBuf> {
-    let (version, commit) = PREVIOUS;
+pub fn release((version, commit): (&str, &str)) -> Option<PathBuf> {
     let git = || {
         let mut git = Command::new("git");
         git.current_dir(stock::workspace());
@@ -52,7 +53,7 @@ pub fn previous_release() -> Option<PathBuf> {
             command.env("CARGO_BUILD_BUILD_DIR", stock::target_dir());
             command.env("CARGO_TARGET_DIR", source.join("target")).env("CARGO_INCREMENTAL", "0");
             // Optimizing would take longer than the tests with this binary.
-            for package in ["packmaster", "packmaster-pure"] {
+            for package in ["packmaster", "packmaster-pure", "packmaster-core"] {
                 for setting in ["opt-level=0", "debug=false"] {
                     command.arg(format!("--config=profile.dev.package.{package}.{setting}"));
                 }
@@ -66,7 +67,7 @@ pub fn previous_release() -> Option<PathBuf> {
     Some(dir.join("packmaster"))
 }
 
-/// Gives the sources of the previous release the versions, features and profiles that libraries have in this workspace.
+/// Gives the sources of a release the versions, features and profiles that libraries have in this workspace.
 /// Cargo uses a built library again only if all three are the same.
 fn share_libraries(source: &Path) -> Result<()> {
     let workspace = stock::workspace();
@@ -77,9 +78,11 @@ fn share_libraries(source: &Path) -> Result<()> {
     let tables = theirs.split("\n[").filter(|table| !is_profile(table));
     let tables = Vec::from_iter(tables.chain(ours.split("\n[").filter(is_profile)));
     // Its tests would bring libraries and features of their own.
-    let manifest = tables.join("\n[").replacen("\"cluster-tests\", ", "", 1);
-    let features = workspace.join("src/features");
-    let manifest = format!("{manifest}\n[dependencies.packmaster-features]\npath = {features:?}\n");
+    let mut manifest = tables.join("\n[").replacen("\"cluster-tests\", ", "", 1);
+    if !source.join("src/features").exists() {
+        let features = workspace.join("src/features");
+        manifest += &format!("\n[dependencies.packmaster-features]\npath = {features:?}\n");
+    }
     Ok(fs::write(source.join("Cargo.toml"), manifest)?)
 }
 

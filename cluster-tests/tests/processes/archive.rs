@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-use cluster_tests::binary::previous_release;
+use cluster_tests::binary::{RELEASE_0_2, release};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::stock;
@@ -377,8 +377,8 @@ fn places_that_were_not_meant_are_refused() {
 
 #[test]
 #[ignore = "the long run"]
-fn long_run_replica_and_archive_of_the_previous_release_are_continued() {
-    let Some(old) = previous_release() else {
+fn long_run_replica_and_archive_of_release_0_2_are_continued() {
+    let Some(old) = release(RELEASE_0_2) else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };
     let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use cluster_tests::binary::{packmaster, previous_release};
+use cluster_tests::binary::{RELEASE_0_2, packmaster, release};
 use cluster_tests::client::{Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster, Ctl};
 use cluster_tests::fixture::print;
@@ -117,8 +117,8 @@ fn a_witness_and_a_frozen_node_are_passed_over() {
 
 #[test]
 #[ignore = "the long run"]
-fn long_run_nodes_of_the_previous_release_give_a_backup_only_with_a_majority() {
-    let Some(previous) = previous_release() else {
+fn long_run_nodes_of_release_0_2_give_a_backup_only_with_a_majority() {
+    let Some(previous) = release(RELEASE_0_2) else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };
     let mut cluster = Builder::default().binary(&previous).start();

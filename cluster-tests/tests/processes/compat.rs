@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use cluster_tests::binary::{PREVIOUS, packmaster, previous_release};
+use cluster_tests::binary::{PREVIOUS, RELEASE_0_2, packmaster, release};
 use cluster_tests::client::Client;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
@@ -132,38 +132,48 @@ fn surface(program: &Path) -> BTreeSet<String> {
 #[test]
 #[ignore = "the long run"]
 fn long_run_all_that_scripts_of_the_previous_release_use_is_there() {
-    let Some(old) = previous_release() else { return print(SKIPPED) };
+    let Some(old) = release(PREVIOUS) else { return print(SKIPPED) };
     let (old, new) = (surface(&old), surface(&packmaster()));
     assert!(old.len() > 800, "{}", old.len());
     assert_eq!(Vec::from_iter(old.difference(&new)), [""; 0]);
 
     const NAMES: &str = "import inspect, sys
 sys.dont_write_bytecode = True; sys.path.insert(0, 'deploy/python')
-module = {'__name__': 'packmaster'}; exec(sys.stdin.read(), module)
-for name, it in module.items():
+import packmaster, packmaster.testing
+for name, it in [*vars(packmaster).items(), *vars(packmaster.testing).items()]:
     if name[0] != '_' and callable(it) and it.__module__.startswith('packmaster'):
         for member, value in [('', it), *inspect.getmembers(it, inspect.isfunction)]:
             if member[:1] != '_' and (inspect.isfunction(value) or inspect.isfunction(value.__init__)):
                 for parameter in ['', *inspect.signature(value).parameters]: print(name, member, parameter)";
-    let names = |source: &str| {
-        let mut shell = Command::new("sh");
-        shell
-            .args(["-c", &format!("{source} | \"$0\" -c \"$1\"")])
-            .arg(stock::python())
-            .arg(NAMES)
-            .current_dir(stock::workspace());
-        BTreeSet::from_iter(
-            String::from_utf8(shell.output().unwrap().stdout).unwrap().lines().map(str::to_owned),
-        )
+    let names = |checkout: &Path| {
+        let listed =
+            Command::new(stock::python()).args(["-c", NAMES]).current_dir(checkout).output();
+        let listed = String::from_utf8(listed.unwrap().stdout).unwrap();
+        BTreeSet::from_iter(listed.lines().map(str::to_owned))
     };
-    let old = names(&format!("git show {}:deploy/python/packmaster.py", PREVIOUS.1));
-    assert!(old.len() > 10 && old.is_subset(&names("echo 'from packmaster import *'")), "{old:?}");
+    let checkout = tempfile::tempdir().unwrap();
+    let mut extract = Command::new("sh");
+    extract.args(["-c", "git archive \"$0\" deploy/python | tar -xC \"$1\"", PREVIOUS.1]);
+    stock::run(extract.arg(checkout.path()).current_dir(stock::workspace())).unwrap();
+    let (old, new) = (names(checkout.path()), names(&stock::workspace()));
+    assert!(old.len() > 10, "{old:?}");
+    assert_eq!(Vec::from_iter(old.difference(&new)), [""; 0]);
 }
 
 #[test]
 #[ignore = "the long run"]
 fn long_run_what_the_previous_release_has_stored_opens_whole() {
-    let Some(old) = previous_release() else { return print(SKIPPED) };
+    opens_whole(PREVIOUS);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_what_release_0_2_has_stored_opens_whole() {
+    opens_whole(RELEASE_0_2);
+}
+
+fn opens_whole(stored_by: (&str, &str)) {
+    let Some(old) = release(stored_by) else { return print(SKIPPED) };
     let new = packmaster();
     let mut cluster = Builder::default().binary(&old).start();
     let replicate =

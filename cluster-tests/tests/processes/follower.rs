@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_tests::binary::previous_release;
+use cluster_tests::binary::{RELEASE_0_2, release};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use cluster_tests::stock;
@@ -177,8 +177,8 @@ fn a_link_to_the_replica_stays_one() {
 /// Its note does not name the cluster, and all clusters that began empty have the same first base.
 #[test]
 #[ignore = "the long run"]
-fn long_run_a_replica_of_the_previous_release_follows_only_its_own_cluster_through_missed_packs() {
-    let Some(old) = previous_release() else {
+fn long_run_a_replica_of_release_0_2_follows_only_its_own_cluster_through_missed_packs() {
+    let Some(old) = release(RELEASE_0_2) else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };
     let (cluster, standby) = (Builder::default().nodes(1).start(), Standby::new(None));

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use cluster_tests::binary::{PREVIOUS, packmaster, previous_release};
+use cluster_tests::binary::{PREVIOUS, packmaster, release};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::{Fixture, Place, print};
 use cluster_tests::proxy::Proxy;
@@ -67,7 +67,7 @@ fn work_under(fixture: &mut Fixture, i: usize, program: &Path) {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_cluster_under_load_is_upgraded_and_downgraded() {
-    let Some(old) = previous_release() else {
+    let Some(old) = release(PREVIOUS) else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
     };
     let new = packmaster();
