@@ -226,6 +226,10 @@ mutants! {
         "ZEO #142";
     AgainIsTold: "a commit with a known id is answered only when the first one may be", "ZEO #142";
     ReadsNotChecked: "a commit whose client has read changed objects is a conflict", "packmaster: design";
+    StatelessNotChecked: "a commit conflicts with changes of stateless objects, which clients use without a load",
+        "packmaster: write skew on a ComputedAttribute";
+    ReferencedNotTold: "a client is told of changes of the objects that its records refer to",
+        "packmaster: a stale ComputedAttribute";
     DeadReferredTo: "from F on, no commit may refer to an object that the pack will remove", "packmaster: design";
     OwnedOidGiven: "an oid that a session holds is given to no other session", "packmaster: design";
     UsedOidGiven: "an oid that is committed but not visible yet is not given out", "packmaster: design";

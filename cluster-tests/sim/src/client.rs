@@ -11,8 +11,10 @@ use super::parse::{Object, be32, be64, object};
 use super::rng::Rng;
 use crate::history::{Session, Time, What};
 
+mod computed;
 mod plans;
 
+use computed::NO_STATE;
 use plans::{Need, Plan};
 
 pub const COUNTERS: usize = 5;
@@ -83,6 +85,14 @@ pub struct Client {
     /// Set for clients that only test whether commits work on this node.
     pub probing: Option<usize>,
     pub packs: bool,
+    /// It uses a stateless object (`computed`), and creates one with the root.
+    pub computes: bool,
+    /// The oid of that object, once the client has seen a reference to it.
+    stateless: Option<u64>,
+    /// The version of it that the client has just begun to use. The book does not have this yet.
+    computed: Option<(u64, Tag)>,
+    /// How often it has used the computed value while it did not have the source.
+    pub uses_without_source: u64,
     pub commits_here: u64,
     /// Number of bytes by which each object of its next commit is longer.
     pub large: usize,
@@ -142,6 +152,10 @@ impl Client {
             missing: 0,
             probing: None,
             packs: false,
+            computes: false,
+            stateless: None,
+            computed: None,
+            uses_without_source: 0,
             commits_here: 0,
             large: 0,
             large_commit: 0,
@@ -171,6 +185,7 @@ impl Client {
 
         self.plan = None;
         self.hand = None;
+        self.stateless = None;
         self.todo = None;
         self.bulk.clear();
         self.missing = 0;
@@ -474,7 +489,9 @@ impl Client {
         self.tag[8..].copy_from_slice(&self.count.to_be_bytes());
         for (_, object) in &mut self.writes {
             object.data = [&MAGIC[..], &self.tag, &object.data].concat();
-            object.data.resize(object.data.len() + filler, 0x55);
+            if !object.data.ends_with(NO_STATE) {
+                object.data.resize(object.data.len() + filler, 0x55);
+            }
         }
         self.wait = Wait::CommitStart;
         Next::Say(b"C".to_vec())
@@ -530,7 +547,11 @@ impl Client {
                 return Next::Say(b"S".to_vec());
             }
         }
-        self.go_on(rng)
+        let next = self.go_on(rng);
+        if let Some(((oid, tag), connection)) = self.computed.take().zip(self.connection.as_ref()) {
+            book.note(connection.session, self.asked, What::Computed { oid, tag });
+        }
+        next
     }
 
     /// For scripts: adds an entry to a journal, then unlinks the last entry of that journal and keeps it in hand.

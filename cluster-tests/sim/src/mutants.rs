@@ -59,6 +59,7 @@ impl Hunt {
             | M::RevivedOidOverwritten
             | M::ArchiverNotReplaced
             | M::UnarchivedRemoved => Options::with_restores(),
+            M::StatelessNotChecked | M::ReferencedNotTold => Options::with_computed_values(),
             M::RestoreBuiltOnce => Options::with_wrong_restores(),
             M::ProxyFedUncommitted => Options {
                 durability: Some("local"),

@@ -37,6 +37,8 @@ pub struct Options {
     /// The second node runs a version that knows only the first level of commands.
     pub older_version: bool,
     pub clients: usize,
+    /// Clients also use a stateless object, which they do not load.
+    pub computed_values: bool,
     /// Number of proxies. Most connections of clients go to them.
     pub proxies: usize,
     /// Silent proxies are forgotten sooner than some faults last.
@@ -112,6 +114,7 @@ impl Default for Options {
             cuts: false,
             older_version: false,
             clients: 4,
+            computed_values: false,
             proxies: 0,
             forgets_proxies: false,
             rollbacks: 0,
@@ -177,7 +180,12 @@ impl Options {
         Options { restores: true, favour: vec![(weight::PACK, 20)], ..Options::with_proxies() }
     }
 
-    /// The same, while one node often builds wrong bases, and others lose the files with the earlier states.
+    /// The same, and clients use a stateless object.
+    pub fn with_computed_values() -> Options {
+        Options { computed_values: true, ..Options::with_restores() }
+    }
+
+    /// Restores while one node often builds wrong bases, and others lose the files with the earlier states.
     pub fn with_wrong_restores() -> Options {
         let favour = vec![(weight::PACK, 20), (weight::WRONG_BUILD, 60), (weight::LOSE, 20)];
         Options { favour, ..Options::with_restores() }
@@ -315,7 +323,8 @@ impl Options {
         };
         // Otherwise as in 0.2.0.
         let is_new = !seed.is_multiple_of(3);
-        Options { asks_master: is_new, fetches_ahead: is_new, ..options }
+        let computed_values = seed % 5 < 2;
+        Options { asks_master: is_new, fetches_ahead: is_new, computed_values, ..options }
     }
 
     /// The options that a seed determines, so that the number of a failing seed is all one needs to repeat it.

@@ -16,6 +16,7 @@ mod bench_tool;
 mod client_limits;
 mod cold_reads;
 mod compat;
+mod computed;
 mod contention;
 mod crashed_tools;
 mod damaged_everywhere;

@@ -11,6 +11,8 @@ import sys
 from durus.client_storage import ClientStorage
 from durus.connection import Connection
 from durus.persistent_dict import PersistentDict as Dict
+from durus.persistent import ComputedAttribute
+class Total(ComputedAttribute): __slots__ = []
 c = Connection(ClientStorage(address=('127.0.0.1', int(sys.argv[1]))))
 root = c.get_root()
 for line in sys.stdin:

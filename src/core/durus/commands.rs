@@ -453,7 +453,10 @@ impl Sessions {
                 ),
             });
         }
-        records.iter().for_each(|(oid, _)| session.touch(*oid));
+        for (oid, record) in records.iter() {
+            session.note_references(*oid, record);
+            session.touch(*oid);
+        }
         session.pool.tried(&records);
         session.attempts.on_data(bytes >= self.large_commit_bytes);
         // The master ends the reservation when it gets the commit.

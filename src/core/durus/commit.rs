@@ -5,6 +5,9 @@
 //! only if no later transaction changed an object that it writes or that its client may have read. Transactions count
 //! as soon as they are appended, committed or not, because they precede this commit in the file.
 //!
+//! No node knows which stateless objects a client has used (`stateless`), so a change of any of them is a conflict. The
+//! creation of one is not, because no client can have used it before.
+//!
 //! A commit may be requested more than once, and from different masters. Its id is in the file, so a node knows whether
 //! its chain contains a commit, if the commit's base is recent enough. Otherwise the answer is that the outcome is
 //! unknown. Every node records the recent transactions of its own chain, master or slave, so that it can decide when it
@@ -22,9 +25,10 @@ use serde::{Deserialize, Serialize};
 
 use super::close::Malformed;
 use super::oids::{Exists, OidPool, OidUse, SessionKey};
+use super::stateless::is_stateless;
 use crate::milestones::{self, Conflict};
 use crate::mutants::{self, Mutant};
-use crate::shelf::{self, RecordError, ShelfError};
+use crate::shelf::{self, ParsedTx, RecordError, ShelfError};
 use crate::types::{CommitId, Oid, Seq};
 use crate::{tape, work};
 
@@ -72,7 +76,7 @@ pub struct Ground<'a> {
 /// What to do with a commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommitCheck {
-    /// Append it now, then call [`CommitChecker::noted`] and [`OidPool::used`].
+    /// Append it now, then call [`CommitChecker::appended`] and [`OidPool::used`].
     Accept,
     /// It is stored as this transaction, and its client may be told.
     AlreadyCommitted(Seq),
@@ -107,6 +111,12 @@ pub struct CommitChecker {
     oids: usize,
     /// All changes after this seq are in `changes`.
     changes_after: Seq,
+    /// The transactions in `changes` that change a stateless object, each with one such object.
+    #[serde(skip)]
+    stateless_changes: VecDeque<(Seq, Oid)>,
+    /// Stateless objects that the chain has created. The file's index lacks them until they are visible.
+    #[serde(skip)]
+    stateless_created: RoaringTreemap,
     #[serde(skip)]
     ids: BTreeMap<CommitId, Seq>,
     #[serde(skip)]
@@ -121,12 +131,14 @@ pub struct CommitChecker {
 }
 
 impl CommitChecker {
-    /// Knows nothing up to `last`, and expects the following transactions in [`CommitChecker::noted`].
+    /// Knows nothing up to `last`, and expects the following transactions in [`CommitChecker::appended`].
     pub fn new(last: Seq) -> CommitChecker {
         CommitChecker {
             changes: VecDeque::new(),
             oids: 0,
             changes_after: last,
+            stateless_changes: VecDeque::new(),
+            stateless_created: RoaringTreemap::new(),
             ids: BTreeMap::new(),
             ids_in_order: VecDeque::new(),
             ids_after: last,
@@ -136,8 +148,25 @@ impl CommitChecker {
         }
     }
 
-    /// The next transaction of the chain was appended, committed or not.
-    pub fn noted(&mut self, seq: Seq, commit_id: CommitId, oids: &[Oid]) {
+    /// The next transaction of the chain was appended, committed or not. `exists` need not count earlier transactions
+    /// that this checker was given.
+    pub fn appended(&mut self, tx: &ParsedTx, bytes: &[u8], exists: Exists<'_>) {
+        let oids = Vec::from_iter(tx.records.iter().map(|record| record.oid));
+        self.noted(tx.meta.seq, tx.meta.commit_id, &oids);
+        for record in tx.records.iter().filter(|record| is_stateless(record.record(bytes))) {
+            self.note_stateless(record.oid, exists(record.oid));
+        }
+    }
+
+    /// The newest transaction stores this stateless object.
+    pub(super) fn note_stateless(&mut self, oid: Oid, exists: bool) {
+        let is_new = !exists && self.stateless_created.insert(oid.0);
+        if !is_new && self.stateless_changes.back().is_none_or(|(seq, _)| *seq < self.last) {
+            self.stateless_changes.push_back((self.last, oid));
+        }
+    }
+
+    pub(super) fn noted(&mut self, seq: Seq, commit_id: CommitId, oids: &[Oid]) {
         let last = self.last;
         assert!(seq == last.next(), "transaction {seq} appended after {last}");
         self.last = seq;
@@ -161,6 +190,7 @@ impl CommitChecker {
         {
             self.oids -= oids.len();
             self.changes_after = dropped;
+            self.stateless_changes.pop_front_if(|(seq, _)| *seq == dropped);
         }
         while self.ids_in_order.len() > IDS_MAX
             && let Some((dropped, id)) = self.ids_in_order.pop_front()
@@ -175,6 +205,7 @@ impl CommitChecker {
         while let Some((_, oids)) = self.changes.pop_back_if(|(above, _)| *above > seq) {
             self.oids -= oids.len();
         }
+        while self.stateless_changes.pop_back_if(|(above, _)| *above > seq).is_some() {}
         while let Some((_, id)) = self.ids_in_order.pop_back_if(|(above, _)| *above > seq) {
             if !mutants::broken(Mutant::CutIdsKept) {
                 self.ids.remove(&id);
@@ -337,6 +368,13 @@ impl CommitChecker {
             let after = self.changes_after;
             let why = format!("based on {base}, changes are remembered after {after}");
             return Some(conflict(&why, Seq(0)));
+        }
+        if let Some((seq, oid)) = self.stateless_changes.back().filter(|(seq, _)| *seq > base)
+            && !mutants::broken(Mutant::StatelessNotChecked)
+        {
+            milestones::conflict(request.commit_id, Conflict::Read);
+            let why = format!("may have used stateless oid {oid}, changed by {seq}, after {base}");
+            return Some(conflict(&why, *seq));
         }
         let from = self.first_after(base);
         let from =

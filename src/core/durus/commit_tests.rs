@@ -135,6 +135,31 @@ fn a_repeated_commit_is_recognised_by_its_id() {
 }
 
 #[test]
+fn a_change_of_a_stateless_object_conflicts_with_every_commit_but_its_creation_does_not() {
+    let mut checker = checker();
+    let store = |checker: &mut CommitChecker, seq, oid| {
+        checker.noted(Seq(seq), id(seq), &[Oid(oid)]);
+        checker.note_stateless(Oid(oid), exists(Oid(oid)));
+    };
+    let unrelated =
+        |base, count| Asked { commit_id: id(count), touched: Some(set(&[5])), ..ask(base, &[5]) };
+    store(&mut checker, 104, 50);
+    assert_eq!(judge(&mut checker, &unrelated(103, 900)), CommitCheck::Accept);
+    // Another node may show the new object already, although this one does not.
+    store(&mut checker, 105, 50);
+    assert!(is_conflict(&judge(&mut checker, &unrelated(104, 901))));
+    assert_eq!(judge(&mut checker, &unrelated(105, 902)), CommitCheck::Accept);
+    checker.truncated(Seq(104));
+    assert_eq!(judge(&mut checker, &unrelated(104, 903)), CommitCheck::Accept);
+    store(&mut checker, 105, 7);
+    assert!(is_conflict(&judge(&mut checker, &unrelated(104, 904))));
+    assert_eq!(
+        judge(&mut checker, &Asked { ahead: Some(105), ..unrelated(104, 905) }),
+        CommitCheck::Accept
+    );
+}
+
+#[test]
 fn a_conflict_is_final() {
     let mut checker = checker();
     let asked = ask(102, &[3]);

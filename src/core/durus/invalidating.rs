@@ -125,6 +125,8 @@ impl Sessions {
         let at_once = self.invalidations_at_once();
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         let before = session.invalid.generation();
+        let unloaded =
+            session.invalid.tell_referenced(&self.log, &session.touched, &mut session.referenced);
         let mut told = match session.invalid.missed_all() {
             false => session.invalid.tell(conn, &self.log, &session.touched),
             // The client's own unused oids are left out. Nobody else can have changed them, but a refused commit has
@@ -134,6 +136,9 @@ impl Sessions {
                 session.invalid.tell(conn, &self.log, &read)
             }
         };
+        if !unloaded.is_empty() {
+            told |= unloaded - session.pool.oids();
+        }
         if let Some(ahead) = ahead {
             session.ahead_touches = !ahead.oids.is_disjoint(&session.touched);
             told |= &ahead.oids;
@@ -144,14 +149,7 @@ impl Sessions {
             activity.on_told(conn, &told, &session.touched);
         }
         session.attempts.on_told(&told, &session.touched, session.commit_base.is_some());
-        // The client drops these objects from its cache, or aborts its transaction if it has used one of them in it. So
-        // they count as read only when it loads them again.
-        if !told.is_empty() {
-            session.touched -= &told;
-            if session.touched_bytes > 0 {
-                session.touched_bytes = session.touched.serialized_size() as u64;
-            }
-        }
+        session.on_told(&told);
         let after = session.invalid.generation();
         let first = wire::invalid_oids(&mut told, at_once);
         session.send(conn, first, out);

@@ -6,11 +6,12 @@
 //! forward to its present end, a few at each commit, so that no step takes long. Then this part of the log is dropped.
 //!
 //! **Packs.** The objects that a pack removed are one set, which all sessions share that have not reported it. It may
-//! contain millions of oids; a client is told only of those that it may have in its cache.
+//! contain millions of oids; a client is told only of those that it has loaded, or to which its records refer.
 //!
 //! **Idle clients.** Any number of objects may change while a client is idle. Beyond a limit, its session keeps only
-//! those that the client may have in its cache. The others go into one set for all sessions. The client need not be
-//! told of them, but a load of one is answered as invalid until its next sync.
+//! those that the client has loaded. The others go into one set for all sessions, and a load of one is answered as
+//! invalid until the next sync. That sync reports those of them to which the client's records refer, because it may use
+//! them without a load (`stateless`).
 //!
 //! **Own commits** are not reported to the session that made them.
 //!
@@ -331,12 +332,12 @@ impl Invalidations {
         }
     }
 
-    /// Those of `touched` that a pack may have removed since the client was last told.
-    pub fn removed_among(&self, touched: &RoaringTreemap, log: &ChangeLog) -> RoaringTreemap {
+    /// Those of `oids` that a pack may have removed since the client was last told.
+    pub fn removed_among(&self, oids: &RoaringTreemap, log: &ChangeLog) -> RoaringTreemap {
         if self.all && self.generation < log.generation {
-            return touched.clone();
+            return oids.clone();
         }
-        let add = |found, removal: &Removal| found | (touched & &removal.oids);
+        let add = |found, removal: &Removal| found | (oids & &removal.oids);
         self.removals(log).fold(RoaringTreemap::new(), add)
     }
 
@@ -402,6 +403,29 @@ impl Invalidations {
     fn removals<'a>(&self, log: &'a ChangeLog) -> impl Iterator<Item = &'a Removal> + use<'a> {
         let told = self.generation;
         log.removals.iter().filter(move |removal| removal.generation > told)
+    }
+
+    /// To be called before `tell`, which leaves out objects that the client has not `touched` after a gap, a pack or a long
+    /// idle time. Returns those among `referenced` that may have changed, and removes from it what packs have removed.
+    pub fn tell_referenced(
+        &self,
+        log: &ChangeLog,
+        touched: &RoaringTreemap,
+        referenced: &mut RoaringTreemap,
+    ) -> RoaringTreemap {
+        let mut told = if self.all {
+            referenced.clone()
+        } else if self.dropped {
+            (&log.dropped & &*referenced) - touched
+        } else {
+            RoaringTreemap::new()
+        };
+        for removal in self.removals(log) {
+            let removed = &removal.oids & &*referenced;
+            *referenced -= &removed;
+            told |= removed;
+        }
+        told
     }
 
     /// Takes the oids that the client must be told of now, up to the end of the log. `touched`: all that it may have in

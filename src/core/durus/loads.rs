@@ -5,12 +5,11 @@ use std::borrow::Cow;
 use bytes::{Bytes, BytesMut};
 
 use super::close::CloseReason;
-use super::invalidations::ChangeLog;
 use super::limits::Limits;
 use super::node::{SessionAction, Unread, View};
 use super::session::{Bulk, OIDS_AT_ONCE, Reading, Session, Unanswered, Waiting};
 use super::sessions::Sessions;
-use super::wire;
+use super::{read_ahead, wire};
 use crate::milestones::{self, Conflict};
 use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Now, Oid};
@@ -37,7 +36,18 @@ impl Sessions {
             let Session { invalid, touched, .. } = session;
             activity.on_load(conn, &oids, |oid| invalid.contains(conn, *oid, touched, &self.log));
         }
-        let loaded = load(session, &self.log, conn, &oids, &self.limits, view)?;
+        let mut optional_bytes = read_ahead::limit_of(&oids);
+        let log = &self.log;
+        let mut find = |session: &mut Session, oid: Oid, answers: &mut Answers| {
+            let Session { invalid, touched, .. } = session;
+            if invalid.contains(conn, oid, touched, log)
+                && !mutants::broken(Mutant::ChangedIsLoaded)
+            {
+                return Ok(Err(wire::INVALID));
+            }
+            answers.load(session, oid, view)
+        };
+        let loaded = load_share(session, &oids, 0, &mut optional_bytes, &self.limits, &mut find)?;
         let (done, waits_for_disk) = match loaded {
             Loaded::Answers(answers, done) => {
                 self.outcomes.at(now).conflicts += u64::from(answers.has_conflict);
@@ -56,7 +66,8 @@ impl Sessions {
             let changed = |oid: &Oid| invalid.contains(conn, *oid, touched, &self.log);
             let invalid = rest.filter(changed).map(|oid| oid.0).collect();
             let (as_of, generation) = (view.applied(), self.log.generation());
-            let bulk = Bulk { oids: oids.into_owned(), done, as_of, generation, invalid };
+            let bulk =
+                Bulk { oids: oids.into_owned(), done, as_of, generation, invalid, optional_bytes };
             match waits_for_disk {
                 true => self.wait_prefetch(conn, bulk, now, out),
                 false => self.wait(conn, Waiting::Bulk(bulk), now),
@@ -67,9 +78,12 @@ impl Sessions {
 
     /// The next object is not in memory: asks for all objects that the next share may answer.
     fn wait_prefetch(&mut self, conn: ConnId, bulk: Bulk, now: Now, out: &mut Vec<SessionAction>) {
-        let next = bulk.oids[bulk.done..].iter().take(OIDS_AT_ONCE);
+        let has_marker = bulk.optional_bytes.is_some();
+        let end = bulk.oids.len() - usize::from(has_marker);
+        let next = bulk.oids[bulk.done..end].iter().take(OIDS_AT_ONCE);
         let oids = next.copied().filter(|oid| !bulk.invalid.contains(oid.0)).collect();
-        out.push(SessionAction::Prefetch { conn, oids, as_of: bulk.as_of });
+        let are_optional = has_marker && bulk.done > 0;
+        out.push(SessionAction::Prefetch { conn, oids, as_of: bulk.as_of, are_optional });
         self.wait(conn, Waiting::Prefetch(bulk), now);
     }
 
@@ -96,17 +110,17 @@ impl Sessions {
             let Session { invalid, touched, .. } = session;
             let is_changed = invalid.contains(conn, oid, touched, log);
             if !is_changed || mutants::broken(Mutant::LoadedAsOfLater) {
-                return answers.load(oid, view);
+                return answers.load(session, oid, view);
             }
             let before = if same_file { view.load_before(oid, as_of)? } else { None };
-            Ok(before.map_or(Err(wire::INVALID), |found| answers.found(found)))
+            Ok(before.map_or(Err(wire::INVALID), |found| answers.found(session, oid, found)))
         };
-        let rest = &bulk.oids[bulk.done..];
         self.in_bulk.remove(&(as_of, conn));
-        match load_with(session, rest, &self.limits, &mut find)? {
+        let optional_bytes = &mut bulk.optional_bytes;
+        match load_share(session, &bulk.oids, bulk.done, optional_bytes, &self.limits, &mut find)? {
             Loaded::Answers(answers, done) => {
                 answers.send(conn, out);
-                bulk.done += done;
+                bulk.done = done;
                 if bulk.done < bulk.oids.len() {
                     self.wait(conn, Waiting::Bulk(bulk), now);
                 }
@@ -127,22 +141,41 @@ struct Answers {
     has_conflict: bool,
     /// How many answers this share may still have, including the next one.
     left: usize,
+    /// The next record is optional, and is skipped if it is longer than this.
+    record_bytes_max: Option<usize>,
 }
 
 impl Answers {
     /// Adds the visible record of an object.
-    fn load(&mut self, oid: Oid, view: &dyn View) -> Found {
+    fn load(&mut self, session: &mut Session, oid: Oid, view: &dyn View) -> Found {
         let mut kept = None;
-        view.with_kept(oid, &mut |record| kept = Some(self.copy(record)));
+        view.with_kept(oid, &mut |record| {
+            kept = Some(self.admit(session, oid, record).map(|()| self.copy(record)));
+        });
         match kept {
-            Some(len) => Ok(Ok(len)),
-            None => Ok(self.found(view.load(oid)?)),
+            Some(found) => Ok(found),
+            None => Ok(self.found(session, oid, view.load(oid)?)),
         }
     }
 
+    /// Refuses an optional record that is too long. The client gets any other one, with its references.
+    fn admit(&self, session: &mut Session, oid: Oid, record: &[u8]) -> Result<(), u8> {
+        if self.record_bytes_max.is_some_and(|max| record.len() > max) {
+            return Err(wire::SKIPPED);
+        }
+        session.note_references(oid, record);
+        Ok(())
+    }
+
     /// Adds the record if there is one, and returns its length.
-    fn found(&mut self, record: Option<Bytes>) -> Result<usize, u8> {
+    fn found(
+        &mut self,
+        session: &mut Session,
+        oid: Oid,
+        record: Option<Bytes>,
+    ) -> Result<usize, u8> {
         let record = record.ok_or(wire::KEY_ERROR)?;
+        self.admit(session, oid, &record)?;
         let len = record.len();
         if len <= COPY_BYTES_MAX {
             return Ok(self.copy(&record));
@@ -165,7 +198,8 @@ impl Answers {
         record.len()
     }
 
-    fn miss(&mut self, status: u8) {
+    fn miss(&mut self, session: &mut Session, status: u8) {
+        session.answered(1);
         if status == wire::INVALID {
             milestones::conflict(CommitId::NONE, Conflict::StaleLoad);
             self.has_conflict = true;
@@ -194,7 +228,7 @@ impl Answers {
 
 /// The result of one share of a load.
 enum Loaded {
-    /// The answers, and how many objects are done.
+    /// The answers, and how many objects of the whole load are done.
     Answers(Answers, usize),
     /// The first object is damaged on the disk.
     Damaged,
@@ -202,70 +236,67 @@ enum Loaded {
     NotCached,
 }
 
-/// Loads objects up to the limits of a share. Objects that are not sent do not count as read.
-fn load(
-    session: &mut Session,
-    log: &ChangeLog,
-    conn: ConnId,
-    oids: &[Oid],
-    limits: &Limits,
-    view: &dyn View,
-) -> Result<Loaded, CloseReason> {
-    let mut find = |session: &mut Session, oid: Oid, answers: &mut Answers| {
-        let Session { invalid, touched, .. } = session;
-        if invalid.contains(conn, oid, touched, log) && !mutants::broken(Mutant::ChangedIsLoaded) {
-            return Ok(Err(wire::INVALID));
-        }
-        answers.load(oid, view)
-    };
-    load_with(session, oids, limits, &mut find)
-}
-
 /// The length of the record that was added to the answers, or the status to answer instead.
 type Found = Result<Result<usize, u8>, Unread>;
 
-fn load_with(
+/// Loads the objects from the index `first` on, up to the limits of a share. Objects that are not sent do not count as
+/// read. `optional_bytes` is as in `Bulk`.
+fn load_share(
     session: &mut Session,
     oids: &[Oid],
+    first: usize,
+    optional_bytes: &mut Option<usize>,
     limits: &Limits,
     find: &mut impl FnMut(&mut Session, Oid, &mut Answers) -> Found,
 ) -> Result<Loaded, CloseReason> {
     let mut answers = Answers::default();
-    for (done, oid) in oids.iter().enumerate() {
+    for (done, oid) in oids.iter().enumerate().skip(first) {
+        let is_optional = optional_bytes.is_some() && done > 0;
+        if is_optional && done + 1 == oids.len() {
+            // This is the limit marker.
+            answers.miss(session, wire::KEY_ERROR);
+            break;
+        }
         let over = session.spent.is_all() || session.must_drain(limits);
-        if done > 0 && over {
+        if done > first && over {
             return Ok(Loaded::Answers(answers, done));
         }
         session.spent.oids += 1;
         answers.left = (oids.len() - done).min(OIDS_AT_ONCE);
+        answers.record_bytes_max = optional_bytes.filter(|_| is_optional);
         let found = match find(session, *oid, &mut answers) {
             Ok(found) => found,
+            Err(Unread::Damaged | Unread::Failed(_)) if is_optional => Err(wire::SKIPPED),
             // The objects before this one are answered. This one is loaded again in the next share.
-            Err(Unread::Damaged | Unread::NotCached) if done > 0 => {
+            Err(Unread::Damaged | Unread::NotCached) if done > first => {
                 return Ok(Loaded::Answers(answers, done));
             }
             Err(Unread::Damaged) => return Ok(Loaded::Damaged),
             Err(Unread::NotCached) => return Ok(Loaded::NotCached),
             Err(Unread::Failed(why)) => return Err(CloseReason::Read(why)),
         };
-        if found == Err(wire::INVALID) {
-            session.attempts.on_invalid_load(*oid, limits, session.last_input);
-        } else {
-            session.touch(*oid);
+        match found {
+            Err(wire::SKIPPED) => {}
+            Err(wire::INVALID) => {
+                session.attempts.on_invalid_load(*oid, limits, session.last_input)
+            }
+            _ => session.touch(*oid),
         }
-        let len = match found {
-            Ok(len) => len,
+        match found {
+            Ok(len) => {
+                if let Some(left) = optional_bytes.as_mut().filter(|_| is_optional) {
+                    *left -= len;
+                }
+                session.answered(wire::RECORD_HEADER_BYTES + len);
+                session.check_held(session.unsent, limits)?;
+            }
             Err(status) => {
-                session.answered(1);
-                answers.miss(status);
-                if session.stops_reading() {
+                answers.miss(session, status);
+                if status == wire::SKIPPED || session.stops_reading() {
                     break;
                 }
-                continue;
             }
-        };
-        session.answered(wire::RECORD_HEADER_BYTES + len);
-        session.check_held(session.unsent, limits)?;
+        }
     }
     Ok(Loaded::Answers(answers, oids.len()))
 }

@@ -8,7 +8,7 @@
 //! Clients get the same guarantee as from stock Durus: between two syncs a client sees one state, or a conflict. To
 //! keep it, a session remembers the seq up to which its client was told of changes, and answers "invalid" for objects
 //! that have changed since. A commit carries this seq. The master compares all later changes with the objects that the
-//! client writes and with all that it may have read.
+//! client writes and with all that it may have read, which includes objects that it uses without a load (`stateless`).
 //!
 //! Three things prevent needless conflicts. A client that begins a commit is also told of transactions that this node
 //! has in its file but that are not committed yet. After a conflict, a session reserves its next commits
@@ -31,6 +31,7 @@ mod limits;
 mod loads;
 mod node;
 mod oids;
+pub(crate) mod read_ahead;
 mod requests;
 mod reservations;
 mod reserving;
@@ -38,6 +39,7 @@ mod saved;
 mod saved_waits;
 mod session;
 mod sessions;
+mod stateless;
 mod still_cached;
 mod unused;
 mod unused_ranges;
@@ -51,6 +53,10 @@ mod close_tests;
 mod commit_tests;
 #[cfg(test)]
 mod pace_tests;
+#[cfg(test)]
+mod read_ahead_tests;
+#[cfg(test)]
+mod referenced_tests;
 #[cfg(test)]
 mod reserving_tests;
 #[cfg(test)]
@@ -69,7 +75,7 @@ pub use oids::BLOCK_OIDS_MAX;
 pub(crate) use oids::{Allocation, BLOCK_SESSION, BaseOids, Holder, OidPool, OidUse, SessionKey};
 pub(crate) use requests::{Answer, Ask, CommitAsk};
 pub(crate) use reservations::{Requested, Reservation, Reservations};
-pub(crate) use saved::SavedSessions;
+pub(crate) use saved::{SavedReferences, SavedSessions};
 pub(crate) use saved_waits::SavedWaits;
 pub(crate) use session::OIDS_AT_ONCE;
 pub(crate) use sessions::Sessions;

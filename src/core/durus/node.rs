@@ -77,6 +77,8 @@ pub enum SessionAction {
         conn: ConnId,
         oids: Vec<Oid>,
         as_of: Seq,
+        /// The client only reads them ahead, so the load can do without them.
+        are_optional: bool,
     },
     /// A client asked the server to stop, and the configuration allows it.
     Quit {

@@ -16,10 +16,12 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::oids::SessionKey;
+use super::oids::{Exists, SessionKey};
+use super::stateless::is_stateless;
 use crate::types::{Now, Oid};
 
 /// Greatest number of sessions that wait for a reservation. Further ones get none, and commit without it.
@@ -115,17 +117,22 @@ impl<A: Copy> Reservations<A> {
         self.current.as_ref().map(|(reservation, _)| reservation.asker)
     }
 
-    /// Whether a commit of `session` that stores these oids must wait for another session's reservation to end.
+    /// Whether a commit of `session` with these records must wait for another session's reservation to end.
     pub fn holds_back(
         &self,
         session: SessionKey,
-        mut stores: impl Iterator<Item = Oid>,
+        records: &[(Oid, Bytes)],
+        exists: Exists<'_>,
         now: Now,
     ) -> bool {
         let Some(reservation) = self.holder(now) else { return false };
-        let touched = reservation.touched.as_ref();
-        reservation.session != session
-            && touched.is_none_or(|touched| stores.any(|oid| touched.contains(oid.0)))
+        let would_conflict = |touched: &RoaringTreemap| {
+            let mut records = records.iter();
+            records.any(|(oid, record)| {
+                touched.contains(oid.0) || is_stateless(record) && exists(*oid)
+            })
+        };
+        reservation.session != session && reservation.touched.as_ref().is_none_or(would_conflict)
     }
 
     /// When the present reservation ends, in microseconds of the monotonic clock.
@@ -142,6 +149,7 @@ impl<A: Copy> Reservations<A> {
 mod tests {
     use super::*;
     use crate::delays::RESERVATION_MS;
+    use crate::durus::testing::{record, stateless};
     use crate::types::NodeId;
 
     fn session(session: u64) -> SessionKey {
@@ -164,7 +172,8 @@ mod tests {
     }
 
     fn held(turns: &Reservations<u64>, of: u64, stores: &[u64], ms: u64) -> bool {
-        turns.holds_back(session(of), stores.iter().copied().map(Oid), at(ms))
+        let records = Vec::from_iter(stores.iter().map(|oid| (Oid(*oid), record(*oid, b"state"))));
+        turns.holds_back(session(of), &records, &|_| true, at(ms))
     }
 
     #[test]
@@ -189,6 +198,16 @@ mod tests {
         turns.ask(turn(5, None), at(0));
         turns.retain(|turn| turn.asker == 5);
         assert_eq!(turns.begin(at(5)), Some(5));
+    }
+
+    #[test]
+    fn a_change_of_a_stateless_object_waits_but_its_creation_does_not() {
+        let mut turns = Reservations::default();
+        turns.ask(turn(1, Some(&[5])), at(0));
+        turns.begin(at(0));
+        let records = [(Oid(9), stateless(9))];
+        assert!(turns.holds_back(session(2), &records, &|_| true, at(0)));
+        assert!(!turns.holds_back(session(2), &records, &|_| false, at(0)));
     }
 
     #[test]

@@ -23,6 +23,10 @@ pub struct SavedSessions {
     sessions: Vec<SavedSession>,
 }
 
+/// `Session::referenced` of each session. Version 0.3.0 neither writes nor reads it.
+#[derive(Default, Serialize, Deserialize)]
+pub struct SavedReferences(Vec<(ConnId, RoaringTreemap)>);
+
 /// The fields of `ChangeLog`, when every session has read it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SavedLog {
@@ -84,6 +88,21 @@ impl Sessions {
         };
         let sessions = self.sessions.iter_mut().map(saved).collect();
         SavedSessions { last_id: self.last_id, log: self.log.save(), sessions }
+    }
+
+    /// What [`Sessions::save`] leaves out of the clients' caches.
+    pub fn save_references(&self) -> SavedReferences {
+        let sessions = self.sessions.iter();
+        SavedReferences(
+            sessions.map(|(conn, session)| (*conn, session.referenced.clone())).collect(),
+        )
+    }
+
+    /// Follows [`Sessions::restore`].
+    pub fn restore_references(&mut self, saved: SavedReferences) {
+        for (conn, referenced) in saved.0 {
+            self.sessions.entry(conn).and_modify(|session| session.referenced = referenced);
+        }
     }
 
     /// For sessions that were just created, with the same boot id. Each one continues with [`Sessions::reopened`].

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::node::SessionAction;
+use super::read_ahead;
 use super::requests::Ask;
 use super::session::{Bulk, Commit, Reading, Waiting};
 use super::sessions::Sessions;
@@ -109,7 +110,8 @@ impl Sessions {
         for (conn, wait) in saved.0 {
             match wait {
                 SavedWait::Load { oids, done, as_of, generation, invalid } => {
-                    let bulk = Bulk { oids, done: done as usize, as_of, generation, invalid };
+                    let (done, optional_bytes) = (done as usize, read_ahead::limit_of(&oids));
+                    let bulk = Bulk { oids, done, as_of, generation, invalid, optional_bytes };
                     self.wait(conn, Waiting::Bulk(bulk), now);
                 }
                 SavedWait::NewOids { id, count } => {

@@ -11,10 +11,11 @@ use super::close::CloseReason;
 use super::invalidations::{ChangeLog, Invalidations};
 use super::limits::{Access, Limits};
 use super::node::SessionAction;
+use super::stateless::is_stateless;
 use super::unused::UnusedOids;
-use crate::milestones;
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
+use crate::{milestones, shelf};
 
 /// What a session does when this node's state is new enough.
 #[derive(Debug, Serialize, Deserialize)]
@@ -112,6 +113,8 @@ pub(super) struct Bulk {
     pub generation: Generation,
     /// Those of `oids` that were invalid for the client at that time.
     pub invalid: RoaringTreemap,
+    /// If the load has a limit marker: how many bytes the remaining optional records may have (`read_ahead`).
+    pub optional_bytes: Option<usize>,
 }
 
 /// The work done for a session in its present share.
@@ -175,12 +178,14 @@ pub(super) struct Session {
     /// The first sync is done.
     pub fresh: bool,
     pub invalid: Invalidations,
-    /// All objects that the client may have in its cache: those it loaded, looked for or stored, without those that it
-    /// was later told to be invalid.
+    /// The objects that the client loaded, looked for or stored, without those that it was later told to be invalid.
     pub touched: RoaringTreemap,
-    /// Memory of `touched` when it was last measured.
-    pub touched_bytes: u64,
-    touched_noted: u64,
+    /// The objects that the client may use without a load, also after it was told that they are invalid: those to which
+    /// its records have referred, and the stateless ones among its records. They stay until a pack removes them.
+    pub referenced: RoaringTreemap,
+    /// Memory of `touched` and `referenced` when it was last measured, and how many oids were added since.
+    sets_bytes: u64,
+    oids_added: u64,
     /// Bytes that were sent to the client, and that it may not have taken yet.
     pub unsent: u64,
     /// The value of `unsent` when the shell was asked to report that the client has taken everything.
@@ -213,8 +218,8 @@ pub(super) struct Session {
 /// refused. Each reservation costs a request to the master, so there should not be more than are useful.
 const RESERVATIONS_MIN: u32 = 2;
 const RESERVATIONS_MAX: u32 = 64;
-/// How many oids are added to `touched` before its memory is measured again.
-const TOUCHED_NOTED_MAX: u64 = 1 << 16;
+/// How many oids are added to `touched` and `referenced` before their memory is measured again.
+const OIDS_ADDED_MAX: u64 = 1 << 16;
 
 impl Session {
     pub fn new(access: Access, now: Now, log: &ChangeLog) -> Session {
@@ -241,8 +246,9 @@ impl Session {
             fresh: false,
             invalid: Invalidations::new(log),
             touched: RoaringTreemap::new(),
-            touched_bytes: 0,
-            touched_noted: 0,
+            referenced: RoaringTreemap::new(),
+            sets_bytes: 0,
+            oids_added: 0,
             unsent: 0,
             draining: None,
             spent: Spent::default(),
@@ -261,11 +267,38 @@ impl Session {
 
     /// The client may have this object in its cache from now on.
     pub fn touch(&mut self, oid: Oid) {
-        self.touched_noted += u64::from(self.touched.insert(oid.0));
-        if self.touched_noted >= TOUCHED_NOTED_MAX {
-            self.touched_noted = 0;
-            self.touched_bytes = self.touched.serialized_size() as u64;
+        self.oids_added += u64::from(self.touched.insert(oid.0));
+        if self.oids_added >= OIDS_ADDED_MAX {
+            self.measure_sets();
         }
+    }
+
+    /// The client loads or stores this record. `touch` must follow.
+    pub fn note_references(&mut self, oid: Oid, record: &[u8]) {
+        if mutants::broken(Mutant::ReferencedNotTold) {
+            return;
+        }
+        let own = is_stateless(record).then_some(oid);
+        for oid in shelf::refs(record).into_iter().flatten().chain(own) {
+            self.oids_added += u64::from(self.referenced.insert(oid.0));
+        }
+    }
+
+    /// The client was told that these objects are invalid. It drops them from its cache, or aborts its transaction if it
+    /// has used one of them in it. So they count as read only when it loads them again.
+    pub fn on_told(&mut self, told: &RoaringTreemap) {
+        if !told.is_empty() {
+            self.touched -= told;
+            if self.sets_bytes > 0 {
+                self.measure_sets();
+            }
+        }
+    }
+
+    fn measure_sets(&mut self) {
+        self.oids_added = 0;
+        self.sets_bytes =
+            (self.touched.serialized_size() + self.referenced.serialized_size()) as u64;
     }
 
     /// A commit was refused because others had changed something.
@@ -330,7 +363,7 @@ impl Session {
 
     /// Memory for the objects that the client may have read, and for the changes that it has not been told of.
     fn known(&self) -> u64 {
-        self.touched_bytes + self.invalid.bytes()
+        self.sets_bytes + self.invalid.bytes()
     }
 
     /// Whether the session must pause until the client has taken its answers. `session_bytes_max` must leave space for

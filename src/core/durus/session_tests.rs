@@ -892,7 +892,7 @@ fn damage_that_is_not_repaired_closes_the_session_with_its_own_reason() {
 
 fn wants(conn: ConnId, oids: &[u64], as_of: u64) -> SessionAction {
     let oids = oids.iter().copied().map(Oid).collect();
-    SessionAction::Prefetch { conn, oids, as_of: Seq(as_of) }
+    SessionAction::Prefetch { conn, oids, as_of: Seq(as_of), are_optional: false }
 }
 
 #[test]

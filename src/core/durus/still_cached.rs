@@ -54,7 +54,9 @@ impl Sessions {
         let mut rest = self.sessions.range((from, Bound::Unbounded));
         for (conn, session) in rest.by_ref().take(SESSIONS_AT_ONCE) {
             survey.after = Some(*conn);
-            survey.oids |= session.invalid.removed_among(&session.touched, &self.log);
+            for cached in [&session.touched, &session.referenced] {
+                survey.oids |= session.invalid.removed_among(cached, &self.log);
+            }
         }
         if rest.next().is_some() {
             self.survey = Some(survey);

@@ -88,6 +88,17 @@ pub fn record(oid: u64, data: &[u8]) -> Bytes {
     bytes.into()
 }
 
+/// A record with a state and these references.
+pub fn referring(oid: u64, references: &[u64]) -> Bytes {
+    let references = references.iter().flat_map(|oid| oid.to_be_bytes());
+    record(oid, b"state").into_iter().chain(references).collect()
+}
+
+/// A record whose state is `None`.
+pub fn stateless(oid: u64) -> Bytes {
+    record(oid, b"\x80\x02cshop\nTotal\nq\x00.\x80\x02N.")
+}
+
 pub fn found(record: &[u8]) -> Vec<u8> {
     [b"O", &(record.len() as u32).to_be_bytes()[..], record].concat()
 }

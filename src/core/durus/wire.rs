@@ -26,6 +26,8 @@ pub const OKAY: u8 = b'O';
 pub const KEY_ERROR: u8 = b'K';
 /// Status of a load: changed since the client's last sync. Status of a commit: conflict, nothing is stored.
 pub const INVALID: u8 = b'I';
+/// Status in a bulk load with a limit marker: this object and all later ones are left out.
+pub(super) const SKIPPED: u8 = b'S';
 
 /// One complete command of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

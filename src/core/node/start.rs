@@ -530,8 +530,8 @@ fn remember(shelf: &Shelf) -> Result<CommitChecker, ShelfError> {
             let tx = tx.map_err(|why| corrupt(why.to_string()))?;
             let parsed = shelf::parse(tx).map_err(|why| corrupt(why.to_string()))?;
             from = parsed.meta.seq;
-            let oids: Vec<_> = parsed.records.iter().map(|record| record.oid).collect();
-            checker.noted(parsed.meta.seq, parsed.meta.commit_id, &oids);
+            // The index does not say whether an object existed before this transaction.
+            checker.appended(&parsed, tx, &|_| true);
             offset += tx.len() as u64;
         }
     }

@@ -8,16 +8,18 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use roaring::RoaringTreemap;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::cache::Position;
 use super::{Proxy, Setup, Stage};
 use crate::delays::HANDOVER_PATIENCE_MS;
-use crate::durus::{Access, Ask, SavedSessions, SavedWaits};
+use crate::durus::{Access, Ask, SavedReferences, SavedSessions, SavedWaits};
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
-/// The version of what [`Proxy::save`] returns: `Saved` and `Appendix` in the encoding of postcard 1. Only processes with the same one hand over.
+/// The version of what [`Proxy::save`] returns: `Saved`, `Appendix` and `SavedReferences` in the encoding of postcard 1.
+/// Only processes with the same one hand over.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait ends early if clients send this much meanwhile.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -75,6 +77,14 @@ struct Appendix {
     notices: Vec<(u64, Option<u64>)>,
 }
 
+/// Reads a part that older versions do not write, and returns the bytes after it.
+fn take_optional<T: Default + DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), HandoverError> {
+    if bytes.is_empty() {
+        return Ok((T::default(), bytes));
+    }
+    postcard::take_from_bytes(bytes).map_err(|_| HandoverError::Invalid)
+}
+
 impl Proxy {
     /// The state for [`Proxy::restore`], and the connections that belong to it. For the moment after `Action::StartAgain`.
     pub fn save(&mut self) -> Result<(Vec<u8>, Vec<ConnId>), HandoverError> {
@@ -97,6 +107,7 @@ impl Proxy {
             (self.nodes.learned(), own.sessions.save_waits(), notices.collect());
         let appendix = Appendix { chain, commit_id, proved_from, learned, waits, notices };
         let ((free, lent), (origin, epoch)) = (own.block.save(), self.nodes.cluster());
+        let references = own.sessions.save_references();
         let (id, enrolled, incarnation, sessions) =
             (own.id, own.index, self.incarnation, own.sessions.save());
         let saved = Saved {
@@ -114,7 +125,8 @@ impl Proxy {
             sent,
         };
         Ok((
-            postcard::to_extend(&(&saved, appendix), Vec::new()).expect("writing to memory"),
+            postcard::to_extend(&(&saved, appendix, references), Vec::new())
+                .expect("writing to memory"),
             saved.sent.into_keys().collect(),
         ))
     }
@@ -147,10 +159,9 @@ impl Proxy {
     pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
         let (saved, rest): (Saved, _) =
             postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
-        let appendix =
-            if rest.is_empty() { Ok(Appendix::default()) } else { postcard::from_bytes(rest) };
-        let Appendix { chain, commit_id, proved_from, learned, waits, notices } =
-            appendix.map_err(|_| HandoverError::Invalid)?;
+        let (Appendix { chain, commit_id, proved_from, learned, waits, notices }, rest) =
+            take_optional(rest)?;
+        let (references, _): (SavedReferences, _) = take_optional(rest)?;
         let Saved { id, seq, generation, has_root, .. } = saved;
         let mut proxy = Proxy::new(Setup { id, ..setup });
         (proxy.incarnation, proxy.inherited) = (saved.incarnation, saved.sent);
@@ -166,6 +177,7 @@ impl Proxy {
             (saved.enrolled, (generation > Generation(0)).then_some(position));
         own.block.restore(saved.free, saved.lent);
         own.sessions.restore(saved.sessions);
+        own.sessions.restore_references(references);
         for (id, ended) in notices {
             own.requests.add(id, ended.map_or(Ask::Pack, |session| Ask::FreeSession { session }));
         }

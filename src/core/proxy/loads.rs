@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use packmaster_proto::proxy as pb;
 
 use super::cache::Arrived;
-use crate::durus::{Sessions, TRANSACTION_BYTES_MOST};
+use crate::durus::read_ahead::MARKER;
+use crate::durus::{OIDS_AT_ONCE, Sessions, TRANSACTION_BYTES_MOST};
 use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::types::{ConnId, Oid, Seq};
 
@@ -22,8 +23,24 @@ struct Wanted {
     failures: u32,
     /// No session waits for the oids after the first.
     is_ahead: bool,
+    /// The session can do without all of them. The first oid is `MARKER`.
+    is_optional: bool,
     /// What has come of the first record in pieces.
     begun: Vec<u8>,
+}
+
+impl Wanted {
+    fn new(conn: ConnId, oids: Vec<Oid>, as_of: Seq) -> Wanted {
+        Wanted {
+            conn,
+            oids,
+            as_of,
+            failures: 0,
+            is_ahead: false,
+            is_optional: false,
+            begun: Vec::new(),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -41,11 +58,20 @@ pub struct Loads {
 
 impl Loads {
     pub fn add(&mut self, conn: ConnId, oids: Vec<Oid>, as_of: Seq, is_ahead: bool) {
+        self.push(Wanted { is_ahead, ..Wanted::new(conn, oids, as_of) });
+    }
+
+    /// Asks for objects that a client only reads ahead. A node sends a long record only if it is the first of a load, so
+    /// an oid without an object goes first.
+    pub fn add_optional(&mut self, conn: ConnId, mut oids: Vec<Oid>, as_of: Seq) {
+        oids.insert(0, MARKER);
+        oids.truncate(OIDS_AT_ONCE);
+        self.push(Wanted { is_optional: true, ..Wanted::new(conn, oids, as_of) });
+    }
+
+    fn push(&mut self, wanted: Wanted) {
         self.last_id += 1;
-        self.unsent.insert(
-            self.last_id,
-            Wanted { conn, oids, as_of, failures: 0, is_ahead, begun: Vec::new() },
-        );
+        self.unsent.insert(self.last_id, wanted);
     }
 
     pub fn take_due(&mut self, sessions: &Sessions) -> Option<pb::Load> {
@@ -98,11 +124,13 @@ impl Loads {
             self.put_off.insert(loaded.id, wanted);
             return None;
         }
-        let failed = wanted
-            .oids
-            .first()
-            .filter(|_| loaded.objects.is_empty())
-            .map(|oid| (*oid, loaded.failed));
+        let failed = match (&wanted.oids[..], loaded.objects.len()) {
+            ([first, ..], 0) if !wanted.is_optional => Some((*first, loaded.failed)),
+            ([_, first, ..], 0 | 1) if wanted.is_optional => {
+                Some((*first, "it is not read ahead".into()))
+            }
+            _ => None,
+        };
         let only = wanted.oids.first().copied().filter(|_| wanted.is_ahead);
         let objects = wanted.oids.into_iter().zip(loaded.objects).collect();
         Some((wanted.conn, Arrived { as_of: Seq(loaded.seq), objects, failed, only }))

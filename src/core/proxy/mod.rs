@@ -303,13 +303,17 @@ impl Proxy {
             let Enrollment { requests, loads, block, position, .. } = &mut self.enrollment;
             match Action::for_client(action) {
                 Ok(action) => self.out.push(action),
-                Err(SessionAction::Prefetch { conn, mut oids, as_of }) => {
+                Err(SessionAction::Prefetch { conn, mut oids, as_of, are_optional }) => {
                     // The session needs the first one even if it is cached: in an earlier state.
                     let first = oids.first().copied();
                     let only = first.filter(|_| oids.len() == 1);
                     oids.retain(|oid| Some(*oid) == first || !self.cache.contains(*oid));
-                    oids.extend(only.into_iter().flat_map(|oid| self.cache.siblings(oid)));
-                    loads.add(conn, oids, as_of, only.is_some());
+                    if are_optional {
+                        loads.add_optional(conn, oids, as_of);
+                    } else {
+                        oids.extend(only.into_iter().flat_map(|oid| self.cache.siblings(oid)));
+                        loads.add(conn, oids, as_of, only.is_some());
+                    }
                 }
                 Err(SessionAction::Ask { id, ask }) => {
                     if let Some(ask) = block.on_ask(id, ask, position.is_some_and(|it| it.has_root))

@@ -79,7 +79,7 @@ pub use transaction::{
     SEAL_RECORD_LEN, SealInfo, TxMeta, announced_len, build, check_chain, check_record, parse,
     parse_chain_record, rechain, refs, split_transactions, verify,
 };
-pub(crate) use transaction::{RecordError, u64_at, verify_made};
+pub(crate) use transaction::{RecordError, data, u64_at, verify_made};
 pub(crate) use verify::Verified;
 pub use verify::Verify;
 

@@ -410,6 +410,12 @@ pub fn check_record(oid: Oid, record: &[u8]) -> Result<(), RecordError> {
     Ok(())
 }
 
+/// The data of a pack-record: the pickles of its class and state. None if the record is too short.
+pub fn data(record: &[u8]) -> Option<&[u8]> {
+    let (len, rest) = record.get(8..)?.split_first_chunk()?;
+    rest.get(..u32::from_be_bytes(*len) as usize)
+}
+
 /// The references of a pack-record, in order.
 pub fn refs(record: &[u8]) -> Result<impl Iterator<Item = Oid> + use<'_>, RecordError> {
     let data_len = record.get(8..12).ok_or(RecordError::Short)?;

@@ -6,6 +6,8 @@ use crate::rng::Rng;
 
 const HEADS: usize = 2;
 const HOLDERS: usize = 2;
+/// The index of the source of the computed value among the root's references, if there is one.
+pub(super) const SOURCE: usize = COUNTERS + HEADS + HOLDERS;
 /// Maximum number of entries in a journal.
 const ENTRIES: usize = 4;
 
@@ -18,6 +20,9 @@ pub(super) enum Plan {
     // A stock client can store a reference to an object without loading that.
     Link { entry: u64, to: usize },
     Look,
+    // Changes a counter, depending on the computed value.
+    UseComputed { counter: usize },
+    ChangeSource { invalidates: bool },
 }
 
 pub(super) enum Need {
@@ -34,6 +39,12 @@ impl Client {
         if self.probing.is_some() {
             return Plan::Count { a: rng.index(COUNTERS), b: None, read: rng.index(COUNTERS) };
         }
+        if self.computes && rng.chance(700) {
+            return match rng.below(8) {
+                0..=4 => Plan::UseComputed { counter: rng.index(COUNTERS) },
+                nth => Plan::ChangeSource { invalidates: nth == 5 },
+            };
+        }
         match rng.below(12) {
             0..=3 => {
                 let b = rng.chance(400).then(|| rng.index(COUNTERS));
@@ -46,7 +57,7 @@ impl Client {
         }
     }
 
-    fn get(&mut self, oid: u64) -> Result<Object, Need> {
+    pub(super) fn get(&mut self, oid: u64) -> Result<Object, Need> {
         let (tag, object) = self.cache.get(&oid).ok_or(Need::Load(oid))?;
         self.reads.insert(oid, *tag);
         Ok(object.clone())
@@ -135,6 +146,12 @@ impl Client {
                 let before = self.get(oid)?;
                 self.put(oid, value_of(&before) + 1, vec![entry]);
             }
+            Plan::UseComputed { counter } => {
+                self.use_computed(&root)?;
+                let before = self.get(root.refs[counter])?;
+                self.put(root.refs[counter], value_of(&before) + 1, Vec::new());
+            }
+            Plan::ChangeSource { invalidates } => self.change_source(&root, invalidates)?,
             Plan::Look => {
                 let unknown: Vec<u64> =
                     root.refs.iter().filter(|oid| !self.cache.contains_key(oid)).copied().collect();
@@ -154,7 +171,7 @@ impl Client {
 
     /// Creates the graph, since there is no root. Other clients may try the same.
     pub(super) fn begin_root(&mut self) {
-        let wanted = COUNTERS + HEADS + HOLDERS;
+        let wanted = if self.computes { SOURCE + 2 } else { SOURCE };
         if self.pool.len() < wanted {
             self.todo = Some(Todo::Oids);
             return;
@@ -163,9 +180,12 @@ impl Client {
         self.reads.clear();
         let oids: Vec<u64> =
             self.pool.iter().copied().filter(|oid| *oid != 0).take(wanted).collect();
-        self.put(0, 0, oids.clone());
-        for oid in oids {
-            self.put(oid, 0, Vec::new());
+        self.put(0, 0, oids.iter().copied().take(SOURCE + 1).collect());
+        for oid in &oids[..SOURCE] {
+            self.put(*oid, 0, Vec::new());
+        }
+        if let [source, stateless] = oids[SOURCE..] {
+            self.put_source(source, 0, stateless, None);
         }
         self.todo = Some(Todo::Root);
     }

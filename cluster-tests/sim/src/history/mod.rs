@@ -108,6 +108,11 @@ pub enum What {
         oid: Oid,
         tag: Option<Tag>,
     },
+    /// The client has begun to use a stateless object without a load. Its value belongs to the version with this tag.
+    Computed {
+        oid: Oid,
+        tag: Tag,
+    },
     /// The answer I to a load: the object has changed since the session's last sync.
     Invalid {
         oid: Oid,
@@ -123,7 +128,7 @@ pub enum What {
 #[derive(Clone, Debug)]
 pub struct Commit {
     pub tag: Tag,
-    /// The objects that it had read, from the cache or by loads, with the tags that they had.
+    /// The objects that it had read, from the cache, by loads or by computing them, with the tags that they had.
     pub reads: Vec<(Oid, Tag)>,
     pub writes: Vec<Oid>,
     pub outcome: Outcome,

@@ -1,7 +1,7 @@
 //! Rules about what one session saw: only committed states, never an older one, one state between two syncs, and a
 //! notice of every change.
 //!
-//! A client keeps what it has loaded or stored until it is told of a change. At every sync, all that it keeps counts as
+//! A client keeps what it has loaded, computed or stored until it is told of a change. At every sync, all that it keeps counts as
 //! if it were loaded again. So at any time the session must see a single state of the order. That state includes the
 //! newest transaction of which the client has something. It precedes the first change to anything that the client has.
 //! And it is not before the session's **floor**, which is raised by what the session has already seen, and by what any
@@ -89,6 +89,7 @@ pub(super) fn judge(
                 judged.loads += 1;
                 view.loaded(*oid, *tag, event, sent)?;
             }
+            What::Computed { oid, tag } => view.loaded(*oid, Some(*tag), event, sent)?,
             What::Invalid { .. } => judged.invalid_loads += 1,
             What::Missing { oid } => {
                 judged.missing_loads += 1;

@@ -81,6 +81,10 @@ impl World {
             ("commit given up by its client", book.aborted),
             ("load of an invalid object", book.invalid_loads),
             ("load of a missing object", book.missing_loads),
+            (
+                "computed value used without its source",
+                self.clients.iter().map(|client| client.uses_without_source).sum(),
+            ),
         ];
         self.sometimes.extend(clients);
         self.sometimes.retain(|_, count| *count > 0);

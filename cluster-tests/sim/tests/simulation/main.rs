@@ -36,6 +36,7 @@
 mod away;
 mod branches;
 mod common_rot;
+mod computed;
 mod damaged_everywhere;
 mod indexes;
 mod limits;

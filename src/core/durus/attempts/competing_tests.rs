@@ -94,7 +94,12 @@ impl Contest {
                 self.next(thread, Awaits::Changes, Awaits::Sync);
             }
             Awaits::Master { .. }
-                if self.turns.holds_back(key(conn.0), [Oid(1)].into_iter(), self.node.now) =>
+                if self.turns.holds_back(
+                    key(conn.0),
+                    &[(Oid(1), record(1, b""))],
+                    &|_| true,
+                    self.node.now,
+                ) =>
             {
                 return false;
             }

@@ -152,8 +152,7 @@ impl Tasks {
 impl LocalFile {
     /// Appends a verified transaction to the current file in memory. `write_appended` then sends the bytes to the disk.
     pub fn extend(&mut self, tx: &ParsedTx, bytes: Bytes) {
-        let oids: Vec<_> = tx.records.iter().map(|record| record.oid).collect();
-        self.checker.noted(tx.meta.seq, tx.meta.commit_id, &oids);
+        self.checker.appended(tx, &bytes, &|oid| self.shelf.contains(oid));
         self.shelf.append(tx, bytes);
         milestones::reach(Milestone::Appended(tx.meta.commit_id, tx.meta.seq));
     }

@@ -137,7 +137,7 @@ impl Clients {
         for action in actions {
             match Action::for_client(action) {
                 Ok(action) => cx.out.push(action),
-                Err(SessionAction::Prefetch { conn, oids, as_of }) => {
+                Err(SessionAction::Prefetch { conn, oids, as_of, .. }) => {
                     let read = cx.file.shelf().prefetch(&oids, as_of);
                     cx.out.push(Action::Prefetch { conn, read });
                 }

@@ -52,9 +52,9 @@ impl Role {
         let (now, handing_over) = (cx.now, self.holds_for(cx).is_some());
         let Some(master) = self.master() else { return Some(commit) };
         let session = asker.session(commit.session);
-        let stores = commit.records.iter().map(|(oid, _)| *oid);
+        let exists = |oid| cx.file.shelf().contains(oid);
         let is_free = !handing_over && master.preparing.is_none();
-        if is_free && !master.reservations.holds_back(session, stores, now) {
+        if is_free && !master.reservations.holds_back(session, &commit.records, &exists, now) {
             return Some(commit);
         }
         master.held_for_other_reason |= !is_free;
