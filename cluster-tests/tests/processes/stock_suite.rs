@@ -23,6 +23,13 @@ enum How {
 
 use How::{Fresh, Left, Shared, Unix};
 
+/// The programs that run the checks: with stock Durus's storage, and with that of the Python module.
+const STOCK: &str = "stock_suite.py";
+const MODULE: &str = "module_suite.py";
+/// These checks replace the socket inside stock Durus's storage with a fake one, so they cannot test another storage.
+const REPLACE_THE_SOCKET: [&str; 4] =
+    ["check_write_conflict", "end_protocol_error", "load_protocol_error", "pack_protocol_error"];
+
 const IN_MEMORY: &str = "uses neither a storage nor a server";
 const OWN_FILES: &str = "tests how stock Durus reads and writes files";
 
@@ -118,13 +125,13 @@ fn the_plan_has_every_stock_test() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_stock_suite_through_the_master() {
-    suite(Through::Master);
+    suite(STOCK, Through::Master);
 }
 
 #[test]
 #[ignore = "the long run"]
 fn long_run_stock_suite_through_a_slave() {
-    suite(Through::Slave);
+    suite(STOCK, Through::Slave);
 }
 
 /// Creates the object graph with one client. If several stock clients find an empty database at once, all but one fail.
@@ -135,7 +142,29 @@ fn make_graph(port: &str) {
 /// A single node in place of `durus -s --file`.
 #[test]
 fn stock_suite_through_a_single_node() {
-    suite(Through::Single);
+    suite(STOCK, Through::Single);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_stock_suite_through_the_python_module() {
+    suite(MODULE, Through::Single);
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_stock_stress_test_through_the_python_module_at_a_node_and_at_a_proxy() {
+    permit::take();
+    let cluster = Cluster::start();
+    let proxy = Proxy::start(&cluster, &[]);
+    let ports = [Through::Slave.port(&cluster), proxy.address.port().to_string()];
+    make_graph(&ports[0]);
+    let both = ports.map(|port| python::Workload::start(MODULE, &["stress", &port, STRESS_LOOPS]));
+    for workload in both {
+        workload.finish(120);
+    }
+    cluster.check_files();
+    cluster.finish();
 }
 
 #[test]
@@ -243,7 +272,7 @@ fn long_run_stock_stress_test_through_master_and_slave() {
     cluster.finish();
 }
 
-fn suite(through: Through) {
+fn suite(program: &str, through: Through) {
     permit::take();
     let listed = python::run("stock_suite.py", &["list"], 60);
     let shared = through.cluster().start();
@@ -252,16 +281,27 @@ fn suite(through: Through) {
     for (module, class, how) in PLAN {
         let checks = listed[module][class].as_array().expect("checks");
         for check in checks.iter().map(|check| check.as_str().expect("a name")) {
+            // Runs the check, and returns its failure if there is one.
+            let run = |address: &str| {
+                let result = python::run(program, &["run", module, class, check, address], 60);
+                result["failure"].as_str().map(str::to_string)
+            };
             let failure = match how {
                 Left(_) => continue,
-                Shared => run(&shared, through, module, class, check),
-                Fresh => run(&through.cluster().start(), through, module, class, check),
+                _ if program == MODULE && REPLACE_THE_SOCKET.contains(&check) => continue,
+                Shared => run(&through.port(&shared)),
+                Fresh => {
+                    let cluster = through.cluster().start();
+                    run(&through.port(&cluster))
+                }
                 Unix => {
                     let dir = tempfile::tempdir().expect("create a directory");
                     let path = dir.path().join("durus_server");
                     let path = path.to_str().expect("a path in UTF-8");
                     let node = Builder::default().nodes(1).set(&format!("listen.durus={path}"));
-                    run_at(path, node.start(), module, class, check)
+                    let (node, failure) = (node.start(), run(path));
+                    node.finish();
+                    failure
                 }
             };
             count += 1;
@@ -269,7 +309,7 @@ fn suite(through: Through) {
         }
     }
     assert!(failures.is_empty(), "{} of {count} failed:\n{}", failures.len(), failures.join("\n"));
-    assert_eq!(count, RUN);
+    assert_eq!(count, RUN - if program == MODULE { 2 * REPLACE_THE_SOCKET.len() } else { 0 });
     shared.finish();
 }
 
@@ -407,30 +447,4 @@ fn long_run_stock_stress_test_through_a_proxy_whose_node_is_killed_again_and_aga
         assert!(said["failure"].is_null() && said["loops"].as_u64() > Some(5), "{said}");
     }
     cluster.finish();
-}
-
-/// Runs one check at the address of a Unix socket.
-fn run_at(
-    address: &str,
-    cluster: Cluster,
-    module: &str,
-    class: &str,
-    check: &str,
-) -> Option<String> {
-    let result = python::run("stock_suite.py", &["run", module, class, check, address], 60);
-    cluster.finish();
-    result["failure"].as_str().map(str::to_string)
-}
-
-/// Runs one check, and returns its failure if there is one.
-fn run(
-    cluster: &Cluster,
-    through: Through,
-    module: &str,
-    class: &str,
-    check: &str,
-) -> Option<String> {
-    let port = through.port(cluster);
-    let result = python::run("stock_suite.py", &["run", module, class, check, &port], 60);
-    result["failure"].as_str().map(str::to_string)
 }
