@@ -7,6 +7,7 @@ import packmaster
 import pytest
 from durus.connection import Connection
 from durus.persistent_dict import PersistentDict
+from durus.persistent_list import PersistentList
 
 
 def test_a_stock_client_goes_through_everything(packmaster_cluster):
@@ -23,6 +24,12 @@ def test_a_stock_client_goes_through_everything(packmaster_cluster):
     assert cluster.status()["generation"]["number"] == 2
     with pytest.raises(RuntimeError, match="n9"):
         cluster.promote("n9")
+
+
+def test_pack_leaves_an_empty_database_empty(packmaster_cluster):
+    packmaster_cluster.pack()
+    storage = packmaster.ClientStorage(packmaster_cluster.addresses)
+    assert type(Connection(storage, root_class=PersistentList).root) is PersistentList
 
 
 class TestWithData:

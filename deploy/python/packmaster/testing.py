@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from durus.client_storage import ClientStorage
-from durus.connection import Connection
+from durus.connection import ROOT_OID, Connection
+from durus.error import DurusKeyError, ReadConflictError
 
 from .program import find_program
 
@@ -90,8 +91,9 @@ class Cluster:
         return node
 
     def pack(self) -> None:
-        """Removes the garbage, and returns when all nodes have the packed file."""
-        self.ctl("pack", "--wait")
+        """Removes the garbage, and returns when all nodes have the packed file. An empty database stays as it is."""
+        if self._has_root():
+            self.ctl("pack", "--wait")
         self._wait_until_healthy()
 
     def status(self) -> dict[str, Any]:
@@ -143,6 +145,18 @@ class Cluster:
     def _end(self, name: str) -> None:
         with self._processes.pop(name) as process:
             process.kill()
+
+    def _has_root(self) -> bool:
+        storage = ClientStorage(address=self.address)
+        with storage.s:
+            storage.sync()
+            try:
+                storage.load(ROOT_OID)
+            except DurusKeyError:
+                return False
+            except ReadConflictError:
+                pass  # Another client has just stored it.
+        return True
 
     def _proxy_serves(self) -> bool:
         with socket.create_connection(self.address, _PATIENCE_S) as client:
