@@ -5,6 +5,7 @@ They count requests and bytes, never time.
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import logging
 import os
@@ -23,7 +24,7 @@ from durus.btree import BTree
 from durus.client_storage import ClientStorage as StockStorage
 from durus.connection import Connection
 from durus.error import DurusKeyError, ReadConflictError, WriteConflictError
-from durus.persistent import Persistent
+from durus.persistent import ComputedAttribute, Persistent
 from durus.persistent_dict import PersistentDict
 from durus.persistent_list import PersistentList
 from durus.utils import int8_to_str
@@ -37,6 +38,10 @@ CELLS = 20
 class Cell(Persistent):
     def __init__(self, value: Any) -> None:
         self.value = value
+
+
+class Total(ComputedAttribute):
+    pass
 
 
 class Traffic:
@@ -61,7 +66,7 @@ class Traffic:
         else:
             self.requests[data[:1]] += 1
         if data[:1] == b"B":
-            self.fetched_ahead += int.from_bytes(data[1:5], "big") - 1
+            self.fetched_ahead += int.from_bytes(data[1:5], "big") - 2  # The missed oid and the limit marker.
         self._send(data)
 
     def read(self, count: int) -> bytes:
@@ -185,6 +190,16 @@ class AnyServer(Base):
             self.assertEqual(list(storage.bulk_load([oid, oid])), [storage.load(oid)] * 2)
         self.assertEqual((list(storage.bulk_load([])), storage.sync()), ([], []))
 
+    def test_change_of_a_fetched_computed_attribute_is_seen(self) -> None:
+        self.store(mixed=PersistentList([Cell(0), Cell(0), Total()]))
+        client, traffic = self.connect()
+        first, second, total = client.root["mixed"]
+        self.assertEqual((total.get(lambda: first.value + second.value), traffic.fetched_ahead), (0, 1))
+        self.other.root["mixed"][2].invalidate()
+        self.other.commit()
+        client.abort()
+        self.assertEqual(total.get(lambda: 1), 1)
+
     def test_lost_connection_drops_the_records(self) -> None:
         relay, addresses = self.relayed()
         client, _, cells = self.warm(addresses)
@@ -220,6 +235,55 @@ class AnyCluster(AnyServer):
                 cells[0].value = Cell(cells[1].value)
                 client.commit()
                 self.assertEqual(self.stored(0).value, 1)
+
+    def test_race_with_a_change_of_a_computed_attribute_is_a_conflict_only_if_it_was_used(self) -> None:
+        self.store(total=Total())
+        for is_used in [False, True]:
+            client, traffic = self.connect(read_ahead=0)
+            client.root["cells"][0].value += client.root["total"].get(lambda: 1) if is_used else 1
+
+            def race(traffic: Traffic = traffic) -> None:
+                traffic.before_data = lambda: None
+                self.other.root["total"].invalidate()
+                self.other.commit()
+
+            traffic.before_data = race
+            with self.assertRaises(WriteConflictError) if is_used else contextlib.nullcontext():
+                client.commit()
+            self.assertEqual(self.stored(0), 1)
+
+    def test_race_with_a_change_of_an_object_of_an_earlier_transaction_is_no_conflict(self) -> None:
+        client, traffic = self.connect(read_ahead=0)
+        cells, left = list(client.root["cells"]), [5]
+        self.assertEqual(cells[5].value, 0)
+        client.abort()
+        cells[0].value = 1
+        traffic.before_data = lambda: left and self.change(left.pop())
+        client.commit()
+        self.assertEqual((traffic.requests[b"data"], self.stored(0), cells[5].value), (2, 1, 1))
+
+    def test_large_siblings_of_small_records_do_not_travel(self) -> None:
+        sizes = [1, 1] + [200_000] * 8
+        self.store(mixed=PersistentList(Cell(os.urandom(size)) for size in sizes))
+        client, traffic = self.connect()
+        cells = list(client.root["mixed"])
+        self.assertEqual([len(cell.value) for cell in cells[:2]], [1, 1])
+        self.assertLess(traffic.received_bytes, 2000)
+        self.assertEqual([len(cell.value) for cell in cells], sizes)
+        self.assertEqual(traffic.requests[b"B"], 2)
+
+    def test_batch_stays_within_the_bound(self) -> None:
+        self.store(mixed=PersistentList(Cell(os.urandom(size)) for size in [1, 1] + [3000] * 20))
+        client, traffic = self.connect(read_ahead=20_000)
+        self.assertEqual([len(cell.value) for cell in client.root["mixed"][:2]], [1, 1])
+        self.assertIn(traffic.received_bytes, range(3000, 10_000))
+
+    def test_walk_stays_batched_after_a_skipped_record(self) -> None:
+        for sizes in [[1, 1, 200_000] + [1] * 300, [1, 1] + [10_000] * 300]:
+            self.store(mixed=PersistentList(Cell(os.urandom(size)) for size in sizes))
+            client, traffic = self.connect()
+            self.assertEqual([len(cell.value) for cell in client.root["mixed"]], sizes)
+            self.assertLess(traffic.loads, 25)
 
     def test_races_end_after_a_few_tries(self) -> None:
         client, traffic, _ = self.racing(*([index] for index in range(5, 15)))
@@ -288,6 +352,19 @@ class StockServer(AnyServer):
         cls.addClassCleanup(server.kill)
         ClientStorage(cls.address).close()
 
+    def test_large_records_beyond_the_limit_are_not_kept_and_stop_the_fetching(self) -> None:
+        sizes = [1, 1, 3_000_000] + [100_000] * 20
+        self.store(mixed=PersistentList(Cell(os.urandom(size)) for size in sizes))
+        client, traffic = self.connect(read_ahead=500_000)
+        cells = list(client.root["mixed"])
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        self.assertEqual([len(cell.value) for cell in cells[:2]], [1, 1])
+        self.assertGreater(traffic.received_bytes, sum(sizes))
+        self.assertLess(tracemalloc.get_traced_memory()[1], 500_000)
+        self.assertEqual([len(cell.value) for cell in cells], sizes)
+        self.assertEqual(([cell.value for cell in client.root["cells"]], traffic.requests[b"B"]), ([0] * CELLS, 1))
+
 
 class Policy(Base):
     """What is fetched does not depend on the server."""
@@ -334,19 +411,6 @@ class Policy(Base):
         client, traffic = self.connect()
         self.assertEqual([len(cell.value) for cell in client.root["large"][:5]], [40_000] * 5)
         self.assertLess(traffic.received_bytes, 8 * 40_000)
-
-    def test_unexpected_large_records_stay_within_the_bound_and_stop_the_fetching(self) -> None:
-        sizes = [1, 1, 3_000_000] + [100_000] * 20
-        self.store(mixed=PersistentList(Cell(os.urandom(size)) for size in sizes))
-        client, traffic = self.connect(read_ahead=500_000)
-        cells = list(client.root["mixed"])
-        tracemalloc.start()
-        self.addCleanup(tracemalloc.stop)
-        self.assertEqual([len(cell.value) for cell in cells[:2]], [1, 1])
-        self.assertGreater(traffic.received_bytes, sum(sizes))
-        self.assertLess(tracemalloc.get_traced_memory()[1], 500_000)
-        self.assertEqual([len(cell.value) for cell in cells], sizes)
-        self.assertEqual(([cell.value for cell in client.root["cells"]], traffic.requests[b"B"]), ([0] * CELLS, 1))
 
     def test_unused_records_are_evicted(self) -> None:
         self.store(wide=PersistentList(Cell(os.urandom(500)) for _ in range(1000)))

@@ -46,10 +46,11 @@ def main(scratch):
         if python:
             pip(python, "install", "--target", scratch / name, wheel, *([] if options.all_pythons else ["--no-deps"]))
             cluster = {"PACKMASTER_BIN": options.binary, "FIRST_PORT": options.first_port}
+            pip(python, "install", "--prefer-binary", "--target", scratch / f"pytest-{name}", "pytest", "gevent")
+            paths = f"{scratch / name}:{scratch}/pytest-{name}"
             for tests in ["tests.py", "read_ahead_tests.py"]:
                 run(python, "-B", HERE / tests, PYTHONPATH=scratch / name, **cluster)
-            pip(python, "install", "--target", scratch / f"pytest-{name}", "pytest")
-            paths = f"{scratch / name}:{scratch}/pytest-{name}"
+            run(python, "-B", HERE / "interrupt_tests.py", PYTHONPATH=paths, **cluster)
             run(python, "-B", "-m", "pytest", "-q", "-p", "no:cacheprovider", HERE / "test_plugin.py", PYTHONPATH=paths, **cluster)
     print(json.dumps({name: "passed" if python else "skipped: no Python that can run Durus" for name, python in pythons.items()}))
 

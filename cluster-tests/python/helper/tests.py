@@ -7,6 +7,7 @@ import os
 import random
 import shutil
 import signal
+import socket
 import sys
 import threading
 import tracemalloc
@@ -18,7 +19,8 @@ from durus.connection import Connection
 from durus.error import ConflictError, ReadConflictError, WriteConflictError
 from durus.persistent import ComputedAttribute, Persistent
 from durus.persistent_dict import PersistentDict
-from fixtures import Cluster, Relay, wait_for
+from durus.storage_server import HostPortAddress, SocketAddress
+from fixtures import HOST, Cluster, Relay, wait_for
 from packmaster import ClientStorage, CommitOutcomeUnknown, ConnectionLost, Unavailable, transact
 
 # Bytes of the first commit with a new object: M and its count, 32 oids; C, an empty list of changes; the data, the status.
@@ -28,6 +30,10 @@ M, OIDS, C, CHANGES = 2, 256, 1, 4
 class Cell(Persistent):
     def __init__(self, value):
         self.value = value
+
+
+class Total(ComputedAttribute):
+    pass
 
 
 class Tests(unittest.TestCase):
@@ -262,11 +268,11 @@ class Tests(unittest.TestCase):
             old.pop(cell._p_oid, None)
         self.assertRaises(ReadConflictError, lambda: old.popitem()[1].value)
 
-    def lose_cells(self) -> "tuple[Connection, dict[bytes, Cell]]":
+    def lose_cells(self, make=Cell) -> "tuple[Connection, dict[bytes, Cell]]":
         """A client changes a and creates cells. Then all disks are put back, while it is in a transaction on that."""
         cluster.copy_disks("", ".snapshot")
         client = self.connect()
-        cells = client.root["a"].value = [Cell("lost") for _ in range(200)]
+        cells = client.root["a"].value = [make("lost") for _ in range(200)]
         client.commit()
         client.root["b"].value = len(client.root["a"].value)
         cluster.copy_disks(".snapshot", "")
@@ -298,6 +304,31 @@ class Tests(unittest.TestCase):
         client, lost = self.lose_cells()
         cell = self.reuse(client, lost, Cell)
         self.assertRaises(ReadConflictError, setattr, cell, "value", 1)
+
+    def test_computed_attribute_of_a_lost_history_overwrites_nothing(self) -> None:
+        client, lost = self.lose_cells(lambda _: Total())
+        total = self.reuse(self.connect(), lost, PersistentDict)
+        for _ in range(2):
+            client.abort()
+            total.invalidate()
+            self.assertRaises(WriteConflictError, client.commit)
+        client.abort()
+        self.assertEqual({len(new) for new in client.root["made"]}, {0})
+
+    def test_computed_attribute_is_invalidated_after_a_reconnect(self) -> None:
+        self.change(a=Total())
+        relay, client = self.relayed()
+        total = client.root["a"].value
+        relay.cut_after(sent=0)
+        client.abort()
+        self.assertEqual((total.get(lambda: 1), self.stored("a").get(lambda: 1)), (1, 1))
+        self.stored("a").invalidate()
+        self.other.commit()
+        client.abort()
+        self.assertEqual((total.get(lambda: 2), self.stored("a").get(lambda: 2)), (2, 2))
+        total.invalidate()
+        client.commit()
+        self.assertEqual(self.stored("a").get(lambda: 3), 3)
 
     def test_memory_does_not_grow_with_loads(self):
         self.change(a=[Cell(n) for n in range(2000)])
@@ -331,12 +362,27 @@ class Tests(unittest.TestCase):
             self.assertRaises(ValueError, ClientStorage, addresses)
 
     def test_the_arguments_of_the_stock_class(self):
-        host, port = cluster.plain[1]
+        class OwnAddress(SocketAddress):
+            def get_connected_socket(self):
+                return socket.create_connection((host, port))
+
+        (host, port), own = cluster.plain[1], OwnAddress()
         for address, words, keywords in [
             ((host, port), [], {"address": (host, port)}),
             ((host, port), [], {"host": host, "port": port}),
             ((host, port), [], {"port": str(port)}),
             ((host, port), [host, port], {}),
+            ((host, port), [], {"address": ("", port)}),
+            ((host, port), [], {"address": HostPortAddress("", port)}),
+            ((host, port), ["", port], {}),
+            ((host, port), [host, port, None], {}),
+            ((host, port), [host, port, ""], {}),
+            ((host, port), ["ignored", 1, (host, port)], {}),
+            ((host, port), [None, None, HostPortAddress(host, port)], {}),
+            ((host, port), ["ignored", 1], {"address": (host, port)}),
+            ((host, port), ["ignored"], {"port": 1, "address": (host, port)}),
+            (f"{cluster.dir}/n0.sock", [host, port, f"{cluster.dir}/n0.sock"], {}),
+            (own, [], {"address": own}),
             ((host, port), [(host, port)], {}),
             ((host, port), [f"{host}:{port}"], {}),
             ((host, port), [], {"address": self.other.storage.address.new((host, port))}),
@@ -348,6 +394,16 @@ class Tests(unittest.TestCase):
             self.assertEqual((storage.address, Connection(storage).root["a"].value), (address, 0))
             storage.close()
         self.assertRaises(ValueError, ClientStorage, cluster.plain, host=host)
+        self.assertRaises(ValueError, ClientStorage, cluster.plain, address=(host, port))
+
+    def test_a_number_in_the_third_place_is_the_timeout(self):
+        with socket.create_server((HOST, 0)) as silent:
+            self.assertRaisesRegex(Unavailable, "timed out", ClientStorage, *silent.getsockname(), 0.01, 0)
+
+    def test_abstract_name_as_a_stock_server_binds_it(self):
+        name = f"@{cluster.dir.name}@stock"
+        with SocketAddress.new(name).get_listening_socket():
+            self.assertRaisesRegex(Unavailable, "timed out", ClientStorage, address=name, timeout=0.01, retry_for=0)
 
     def test_transact_repeats_conflicts_and_nothing_else(self):
         client, seen = self.connect(), []

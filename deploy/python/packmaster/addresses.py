@@ -8,16 +8,19 @@ from typing import Union
 
 from durus.storage_server import DEFAULT_HOST, DEFAULT_PORT, HostPortAddress, SocketAddress
 
-#: (host, port), or the name of a Unix socket.
-Endpoint = Union[tuple[str, int], str]
-Address = Union[Endpoint, "os.PathLike[str]", SocketAddress]
+#: (host, port), the name of a Unix socket, or an object of the application's own subclass, which makes the socket.
+Endpoint = Union[tuple[str, int], str, SocketAddress]
+Address = Union[Endpoint, "os.PathLike[str]"]
 Addresses = Union[Address, Iterable[Address]]
 
 
 def endpoints(addresses: Addresses | None, address: Address | None, host: str | None, port: int | None) -> list[Endpoint]:
     """As in Durus, `address` overrides `host` and `port`, a text there is a path, and a text in the first place a host."""
-    if addresses is not None and (address is not None or host is not None):
+    if addresses is not None and (host is not None or (address is not None and not isinstance(addresses, str))):
         raise ValueError("give either a list of addresses, or address=, or host= and port=")
+    if isinstance(address, str) and address.startswith("@") and "@" in address[1:]:
+        # Durus replaces every @ by a zero byte, and a node only the first.
+        return [address, "@" + address[1:].replace("@", "\0")]
     if address:
         is_path = isinstance(address, str) and (os.path.exists(address) or not _has_port(address))
         return [str(address) if is_path else _endpoint(address)]
@@ -50,13 +53,16 @@ def _endpoint(address: object) -> Endpoint:
     if isinstance(address, HostPortAddress):
         address = (address.host, address.port)
     elif isinstance(address, SocketAddress):
-        return str(address.filename).replace("\0", "@", 1)
+        return str(address.filename).replace("\0", "@", 1) if hasattr(address, "filename") else address
     elif isinstance(address, os.PathLike):
         return str(os.fspath(address))
     elif isinstance(address, str):
         if _is_path(address):
             return address
         address = address.strip().rpartition(":")[::2] if ":" in address else address
+    if isinstance(address, (tuple, list)) and len(address) == 2 and isinstance(address[0], str) and not address[0]:
+        # For a socket, the empty name is this host.
+        address = (DEFAULT_HOST, address[1])
     if isinstance(address, (tuple, list)) and len(address) == 2 and address[0] and str(address[1]).isdigit():
         if not 0 < int(address[1]) < 2**16:
             raise ValueError(f"{address[1]} is not a port from 1 to 65535")

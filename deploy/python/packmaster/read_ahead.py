@@ -12,6 +12,9 @@ fetched.
 *Credit* limits the waste. Each fetched record costs credit, each one that is used earns more, and while it is used up,
 each load earns a little. So a walk soon fetches whole batches, and random lookups fetch almost nothing.
 
+The length of a record is unknown until it arrives. So each batch has a *limit* in bytes, which follows the credit. The
+node skips the first record that exceeds it, and all after that one.
+
 Nothing here uses the socket, or knows when a record becomes stale. The storage calls `discard`.
 """
 
@@ -30,6 +33,8 @@ _CREDIT_PER_HIT = 4
 _CREDIT_PER_MISS = 1 / 16
 # Looking in vain costs this, so that random lookups do it for one load in five.
 _CREDIT_PER_SEARCH = 1 / 4
+# A batch that the node cuts short costs this. The records that it skips cost nothing.
+_CREDIT_PER_SKIP = 4
 _CREDIT_AT_START = 64
 # With less, nothing is fetched: a smaller batch says too little about whether fetching pays.
 _CREDIT_TO_FETCH = 8
@@ -80,7 +85,7 @@ class Credit:
 class _Parent:
     """The references of a loaded record."""
 
-    __slots__ = ("asked", "child_bytes", "references")
+    __slots__ = ("asked", "child_bytes", "references", "skipped")
 
     def __init__(self, references: bytes) -> None:
         self.references = references
@@ -88,6 +93,8 @@ class _Parent:
         self.asked = bytearray(len(references) // 8)
         #: The length of the longest record that was seen among them, or None before the first.
         self.child_bytes: int | None = None
+        #: The first of them that the node has skipped. It may be the only long one, so its length does not count.
+        self.skipped: bytes | None = None
 
     def index(self, oid: bytes) -> int | None:
         references = self.references
@@ -108,6 +115,17 @@ class _Parent:
         chosen += [at for at in reversed(range(start, index)) if not asked[at]]
         asked[start:end] = b"\1" * (end - start)
         return [references[8 * at : 8 * at + 8] for at in chosen]
+
+    def on_skipped(self, oids: list[bytes], room_bytes: int) -> None:
+        """The first of these records did not fit into `room_bytes`. A later batch may have the others."""
+        for oid in oids[1:]:
+            if (index := self.index(oid)) is not None:
+                self.asked[index] = 0
+        if self.index(oids[0]) is not None:
+            if self.skipped is None:
+                self.skipped = oids[0]
+            else:
+                self.child_bytes = max(self.child_bytes or 0, room_bytes + 1)
 
 
 class _Trail:
@@ -148,13 +166,17 @@ class _Trail:
         oids: list[bytes] = split_oids(bytes(references[start : self._fetched_until]))
         return oids
 
+    def give_back(self, count: int) -> None:
+        """So many oids at the end of the last batch were not fetched."""
+        self._fetched_until = max(self._fetched_until - 8 * count, 0)
+
 
 class ReadAhead:
     """The records that one link has fetched ahead. With the lists of references, they take at most `bytes_max`."""
 
     def __init__(self, bytes_max: int, credit: Credit) -> None:
-        #: Whether the node may count objects as read that the `Connection` has never loaded.
-        self.has_fetched = False
+        #: How many bytes of records the present batch may still have.
+        self.limit_bytes = 0
         self._credit = credit
         self._records_bytes_max = bytes_max // 2
         self._trail = _Trail(bytes_max // 4)
@@ -191,14 +213,15 @@ class ReadAhead:
                 self._records_bytes -= len(self._records.pop(oid)) + _OVERHEAD_BYTES
 
     def on_miss(self, oid: bytes) -> list[bytes]:
-        """Returns the oids to fetch with `oid`. `on_loaded` follows, then `admit` and `put` for their records."""
+        """Returns the oids to fetch with `oid`. `on_loaded` follows, then `admit` and `put`, or `on_skipped`."""
         credit = self._credit
         self._parent = None
         oids = self._choose(oid) if credit.balance >= _CREDIT_TO_FETCH else []
         if oids:
             oids = [other for other in dict.fromkeys(oids) if other not in self._records and other != oid]
         if oids:
-            self.has_fetched = True
+            room_bytes = max(self._records_bytes_max - len(oids) * _OVERHEAD_BYTES, 0)
+            self.limit_bytes = min(int(min(credit.balance, _CREDIT_MAX) * _BYTES_PER_CREDIT), room_bytes)
             self._batch, self._batch_room_bytes, self._batch_record_bytes_max = [], self._records_bytes_max, 0
             credit.balance -= len(oids)
         elif credit.balance >= _CREDIT_TO_FETCH:
@@ -210,7 +233,7 @@ class ReadAhead:
     def on_loaded(self, record: bytes) -> None:
         """The record of the last miss has arrived."""
         self._missed_record_bytes = len(record)
-        if self._parent:
+        if self._parent and record[:8] != self._parent.skipped:
             self._parent.child_bytes = max(self._parent.child_bytes or 0, len(record))
         if len(record) >= _PARENT_BYTES_MIN + int.from_bytes(record[8:12], "big"):
             self._remember(record)
@@ -219,6 +242,7 @@ class ReadAhead:
         """A record of this length is arriving. Makes room for it, or returns False if it must be dropped."""
         credit, parent = self._credit, self._parent
         credit.balance = max(credit.balance - length / _BYTES_PER_CREDIT, -_DEBT_MAX)
+        self.limit_bytes -= length
         if length > self._batch_record_bytes_max:
             self._batch_record_bytes_max = length
             if parent:
@@ -237,6 +261,14 @@ class ReadAhead:
         self._records_bytes += len(record) + _OVERHEAD_BYTES
         if len(record) >= _PARENT_BYTES_MIN + int.from_bytes(record[8:12], "big"):
             self._batch.append(oid)
+
+    def on_skipped(self, oids: list[bytes]) -> None:
+        """The node has not sent these last records of the batch. The first one is too long, or unreadable."""
+        self._credit.balance += len(oids) - _CREDIT_PER_SKIP
+        if self._parent:
+            self._parent.on_skipped(oids, self.limit_bytes)
+        else:
+            self._trail.give_back(len(oids) - 1)
 
     def _remember(self, record: bytes) -> None:
         references = _references(record)

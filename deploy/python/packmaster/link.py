@@ -1,0 +1,212 @@
+"""A socket to one node, and the Durus protocol on it.
+
+A failure of the node or the network is a `LinkError`. Any other exception is the application's and passes unchanged.
+`socket.create_connection` and `socket.makefile` are not used, because they swallow some of these.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+import time
+from collections.abc import Callable
+from encodings import idna
+from io import BytesIO
+from typing import Any, TypeVar
+
+from durus.serialize import split_oids
+from durus.storage_server import SocketAddress
+
+from .addresses import Endpoint
+from .read_ahead import ReadAhead
+from .socket_errors import is_socket_error
+
+_Result = TypeVar("_Result")
+#: A status, and the record if the status is O.
+Answer = tuple[bytes, "bytes | None"]
+
+_VERSION = (1).to_bytes(4, "big")
+_CHUNK_BYTES_MAX = 1 << 16
+# With a number of bytes (4, big-endian), this is the last oid of a bulk load whose oids after the first are optional.
+_LIMIT_MARKER = b"\x7f\xff\xff\xfe"
+
+
+class LinkError(Exception):
+    """The node cannot be reached, has gone, or breaks the protocol."""
+
+
+class Link:
+    """The socket, and what is valid only as long as it lasts.
+
+    When it ends, the cluster gives its unused oids to other clients, and nobody reports changes of its fetched records.
+    """
+
+    def __init__(self, address: Endpoint, tls: ssl.SSLContext | None, timeout: float | None, ahead: ReadAhead) -> None:
+        #: False from before a command until its answer has had all its effects. The storage sets it.
+        self.is_idle = True
+        self.unused_oids: list[bytes] = []
+        self.ahead = ahead
+        self._timeout = timeout
+        self._received = BytesIO()
+        self.socket: Any = None
+        try:
+            self._connect(address, tls)
+            self.send(b"V" + _VERSION)
+            if self.read(4) != _VERSION:
+                raise LinkError("the server does not speak version 1 of the Durus protocol")
+            # A node answers a sync only when it has every acknowledged commit. One without a master does not answer.
+            self.ask_changes(b"S")
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        if self.socket is not None:
+            with contextlib.suppress(LinkError):
+                self._call(type(self.socket).close, self.socket)
+
+    def send(self, data: bytes) -> None:
+        # With `sendall`, the timeout would limit the whole transfer instead of the silence.
+        sent = 0
+        while sent < len(data):
+            sent += self._call(self.socket.send, data[sent : sent + _CHUNK_BYTES_MAX])
+
+    def read(self, count: int) -> bytes:
+        data = self._received.read(count)
+        while len(data) < count:
+            chunk = self._call(self.socket.recv, _CHUNK_BYTES_MAX)
+            if not chunk:
+                raise LinkError("the node has closed the connection")
+            self._received = BytesIO(chunk)
+            data += self._received.read(count - len(data))
+        return data
+
+    def read_status(self, allowed: bytes) -> bytes:
+        status = self.read(1)
+        if status not in allowed:
+            raise LinkError(f"unexpected status {status!r}")
+        return status
+
+    def ask_changes(self, command: bytes) -> list[bytes]:
+        """Sends S or C, and returns the oids that have changed."""
+        self.send(command)
+        changed: list[bytes] = split_oids(self._read_long(8 * int.from_bytes(self.read(4), "big")))
+        self.ahead.discard(changed)
+        return changed
+
+    def load(self, oid: bytes) -> Answer:
+        self.send(b"L" + oid)
+        return self._read_answer(self.read_status(b"OIK"))
+
+    def bulk_load(self, oids: list[bytes]) -> list[Answer]:
+        """Returns the answers in order, at least up to the first failure."""
+        self._send_bulk(oids)
+        answers, status = [], b"O"
+        for _ in oids:
+            status = self.read_status(b"OIK" if status == b"O" else b"OIK\0")
+            if status == b"\0":
+                break
+            answers.append(self._read_answer(status))
+        self._end_bulk(status)
+        return answers
+
+    def load_with(self, oid: bytes, siblings: list[bytes]) -> Answer:
+        """Returns the answer for `oid`. Keeps the records of the siblings, and ignores their failures.
+
+        The node answers S, and nothing more, at the first sibling that exceeds the limit. A server that does not know
+        the limit marker sends all siblings, and takes the marker for a missing object.
+        """
+        ahead = self.ahead
+        self._send_bulk([oid, *siblings, _LIMIT_MARKER + ahead.limit_bytes.to_bytes(4, "big")])
+        status, record = self._read_answer(self.read_status(b"OIK"))
+        answer = status, record
+        if record is not None:
+            ahead.on_loaded(record)
+        for index, sibling in enumerate(siblings):
+            status = self.read_status(b"OIKS" if status == b"O" else b"OIKS\0")
+            if status == b"O":
+                self._read_sibling(sibling)
+            elif status == b"S":
+                ahead.on_skipped(siblings[index:])
+                break
+            elif status == b"\0":
+                break
+        else:
+            status = self.read_status(b"IK" if status == b"O" else b"IK\0")
+        self._end_bulk(status)
+        return answer
+
+    def _send_bulk(self, oids: list[bytes]) -> None:
+        """A stock server answers every oid. A node may stop after the first failure, as stock clients expect.
+
+        So a V follows the request, and its answer marks the end: it begins with a zero byte, which is no status.
+        """
+        self.send(b"".join([b"B", len(oids).to_bytes(4, "big"), *oids, b"V", _VERSION]))
+
+    def _end_bulk(self, last_status: bytes) -> None:
+        end = _VERSION[1:] if last_status == b"\0" else _VERSION
+        if self.read(len(end)) != end:
+            raise LinkError("unexpected data after the answers to a bulk load")
+
+    def _read_answer(self, status: bytes) -> Answer:
+        return status, self._read_long(int.from_bytes(self.read(4), "big")) if status == b"O" else None
+
+    def _read_sibling(self, oid: bytes) -> None:
+        length = int.from_bytes(self.read(4), "big")
+        if self.ahead.admit(length):
+            self.ahead.put(oid, self._read_long(length))
+        else:
+            for offset in range(0, length, _CHUNK_BYTES_MAX):
+                self.read(min(length - offset, _CHUNK_BYTES_MAX))
+
+    def _read_long(self, count: int) -> bytes:
+        """The same as `read`, which would copy long data again for each chunk."""
+        if count <= _CHUNK_BYTES_MAX:
+            return self.read(count)
+        data = BytesIO()
+        while data.tell() < count:
+            data.write(self.read(min(count - data.tell(), _CHUNK_BYTES_MAX)))
+        return data.getvalue()
+
+    def _connect(self, address: Endpoint, tls: ssl.SSLContext | None) -> None:
+        if isinstance(address, SocketAddress):
+            self.socket = address.get_connected_socket()
+            if self.socket is None:
+                raise LinkError("the connection was refused")
+            self.socket.settimeout(self._timeout)
+        elif isinstance(address, str):
+            self._open(socket.AF_UNIX, "\0" + address[1:] if address.startswith("@") else address)
+        else:
+            # `socket` and `ssl` would use `str.encode`, which before Python 3.12 replaces exceptions in the codec.
+            host = idna.Codec().encode(address[0])[0]
+            self._open_tcp(host, address[1])
+            self._call(lambda on: self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, on), 1)
+            if tls is not None:
+                # The TLS of gevent takes no bytes.
+                name = host if type(self.socket).__module__ == "socket" else host.decode()
+                self.socket = self._call(lambda plain: tls.wrap_socket(plain, server_hostname=name), self.socket)
+
+    def _open_tcp(self, host: bytes, port: int) -> None:
+        *first, last = self._call(lambda name: socket.getaddrinfo(name, port, 0, socket.SOCK_STREAM), host)
+        for family, *_, target in first:
+            try:
+                return self._open(family, target)
+            except LinkError:
+                self.close()
+        return self._open(last[0], last[-1])
+
+    def _open(self, family: int, target: object) -> None:
+        self.socket = self._call(socket.socket, family)
+        self.socket.settimeout(self._timeout)
+        self._call(self.socket.connect, target)
+
+    def _call(self, function: Callable[[Any], _Result], argument: object) -> _Result:
+        """Makes a socket call, and turns its failure into a `LinkError`."""
+        start = time.monotonic()
+        try:
+            return function(argument)
+        except OSError as error:
+            if is_socket_error(error, time.monotonic() - start, self._timeout):
+                raise LinkError(repr(error)) from error
+            raise
