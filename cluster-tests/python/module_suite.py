@@ -5,10 +5,10 @@ from pathlib import Path
 import durus.client_storage
 
 sys.path.insert(0, str(Path(__file__).parents[2] / "deploy/python"))
-import packmaster  # noqa: E402
+import packmaster
 
 durus.client_storage.ClientStorage = packmaster.ClientStorage
 
-import stock_suite  # noqa: E402
+import stock_suite
 
 stock_suite.main()

@@ -74,7 +74,7 @@ fn of_two_transactions_that_exclude_each_other_only_one_is_stored() {
         // The buyer is told of this change when it begins its commit, and then waits for a line.
         seller.commit("root['price']['currency'] = 'USD'");
         cluster.wait_for("the proxy to have the change", 30, |cluster| {
-            (proxy.status()["seq"].to_string() == seq(cluster)).then_some(())
+            (proxy.status()["seq"].as_u64() == seq(cluster).parse().ok()).then_some(())
         });
         let commit = "handle = c._handle_invalidations; \
             c._handle_invalidations = lambda oids: (handle(oids), print('begun', flush=True), sys.stdin.readline()); \
