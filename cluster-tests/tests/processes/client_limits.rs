@@ -386,7 +386,7 @@ fn log_says_if_clients_max_exceeds_the_open_files_limit() {
         let log = cluster.nodes[0].log_text();
         log.lines().find(|line| line.contains("limits.clients_max cannot be met")).map(String::from)
     });
-    assert!(line.contains("LimitNOFILE=") && line.contains("clients_let_in: 88"), "{line}");
-    assert_eq!(metric(&cluster, "packmaster_limit", "clients_max"), 88.0);
+    assert!(line.contains("LimitNOFILE=") && line.contains("clients_let_in: 258"), "{line}");
+    assert_eq!(metric(&cluster, "packmaster_limit", "clients_max"), 258.0);
     cluster.finish();
 }

@@ -6,11 +6,20 @@
 //! data and members need.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::oneshot;
 
 /// Number of places on one port.
 pub const PLACES: usize = 128;
+
+/// The share of its places that each port may use, in thousandths. It belongs to the process, like the limit for open files.
+static SHARE_PERMILLE: AtomicUsize = AtomicUsize::new(1000);
+
+/// Gives all ports fewer places, because the process may not open enough files.
+pub(crate) fn reduce_places(permille: usize) {
+    SHARE_PERMILLE.store(permille, Ordering::Relaxed);
+}
 
 /// Resolves when a newer connection needs the place. Dropping it frees the place.
 pub type Place = oneshot::Receiver<()>;
@@ -35,7 +44,8 @@ impl Places {
     /// A place for a new connection, and whether an old one must close for it.
     pub async fn take(&mut self) -> (Place, bool) {
         self.held.retain(|held| !held.is_closed());
-        let full = self.held.len() >= self.max;
+        let full =
+            self.held.len() >= (self.max * SHARE_PERMILLE.load(Ordering::Relaxed) / 1000).max(1);
         if full && let Some(oldest) = self.held.pop_front() {
             // Fails only if it has just closed.
             let _ = oldest.send(());

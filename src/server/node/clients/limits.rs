@@ -11,12 +11,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::durus_listener::{FILES_PER_TLS_CLIENT, HANDSHAKES_MAX};
 use crate::config;
-use crate::net::strangers::PLACES;
+use crate::net::strangers::{PLACES, reduce_places};
 pub use crate::telemetry::log::Seldom;
 
-/// Files that a process opens besides its clients' connections: data files, connections of peers, and the places on the
-/// peer port and the HTTP port.
-const OTHER_FILES: u64 = 256 + 2 * PLACES as u64;
+/// Files that are reserved for the process itself: data files, logs, and the connections of peers.
+const OWN_FILES: u64 = 256;
+/// The places on the peer port, the HTTP port and the socket for `ctl`.
+const PLACES_OF_PORTS: u64 = 3 * PLACES as u64;
 
 pub const CLIENTS_MAX: &str = "clients_max";
 pub const SESSION_BYTES_MAX: &str = "session_bytes_max";
@@ -86,15 +87,16 @@ impl Limits {
 }
 
 /// Raises the number of files that this process may open, so that it is enough for `clients_max`. If the system does
-/// not allow so many, returns a lower number of clients and logs that.
+/// not allow so many, returns a lower number of clients and logs that. Other connections then get fewer places as well, so
+/// that no number of connections can take the files that the process needs for its data.
 pub fn provide_files(clients_max: usize, tls_listeners: usize, log: &Logger) -> usize {
     let Some((may, most)) = files_allowed() else {
         warn!(log, "cannot find out how many files this process may open: no /proc/self/limits");
         return clients_max;
     };
     let each = if tls_listeners > 0 { FILES_PER_TLS_CLIENT } else { 1 };
-    let others = OTHER_FILES + (tls_listeners * HANDSHAKES_MAX) as u64;
-    let needed = clients_max as u64 * each + others;
+    let places = PLACES_OF_PORTS + (tls_listeners * HANDSHAKES_MAX) as u64;
+    let needed = clients_max as u64 * each + places + OWN_FILES;
     let mut have = may;
     if may < needed {
         let wanted = needed.min(most);
@@ -110,7 +112,13 @@ pub fn provide_files(clients_max: usize, tls_listeners: usize, log: &Logger) -> 
     if have >= needed {
         return clients_max;
     }
-    let fits = usize::try_from(have.saturating_sub(others) / each).unwrap_or(clients_max).max(1);
+    let spare = have - OWN_FILES.min(have / 2);
+    let for_places = places.min((spare / 4).max(spare.saturating_sub(clients_max as u64 * each)));
+    reduce_places((1000 * for_places / places) as usize);
+    let fits = (((spare - for_places) / each) as usize).max(1);
+    if fits >= clients_max {
+        return clients_max;
+    }
     warn!(log, "limits.clients_max cannot be met: this process may not open that many files. Raise its hard limit \
                 (LimitNOFILE= in its systemd unit, `ulimit -Hn`), or lower limits.clients_max";
         "clients_max" => clients_max, "files_allowed" => have, "files_needed" => needed, "clients_let_in" => fits);
