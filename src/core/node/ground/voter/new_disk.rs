@@ -18,6 +18,7 @@
 //! report that they are new.
 
 use crate::node::ground::{Change, Context, Purpose, RaftMemory, voter};
+use crate::storage::promise;
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, NodeId};
 
@@ -66,8 +67,13 @@ pub fn other_founders(cx: &Context) -> Option<String> {
     ))
 }
 
-/// The cluster is new, and this node remembers that it belongs to it.
+/// The cluster is new, and this node remembers that it belongs to it, unless a member has connected in the meantime.
 pub fn on_founded(cx: &mut Context) {
+    if cx.voter.raft_log == RaftMemory::Newcomer {
+        // With the promise, the next process would take the cluster for formed.
+        cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![promise::NAME.into()] });
+        return;
+    }
     voter::take_part(Change::Founded, cx);
     cx.beat_soon();
 }

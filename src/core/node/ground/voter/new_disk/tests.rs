@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_proto::control::{Beat, RaftMessage};
+use packmaster_proto::control::{Beat, Member, RaftMessage};
 
 use crate::node::ground::voter;
 use crate::node::machines::status::beats;
@@ -9,6 +9,7 @@ use crate::node::testing::{carry_out, says, setup_of};
 use crate::node::{Action, Core, Input, Setup, start};
 use crate::storage::mem::MemDisk;
 use crate::storage::promise;
+use crate::storage::task::DiskTask;
 use crate::types::{Epoch, NodeId, Now};
 
 const NOW: Now = Now { mono_us: 1, wall_us: 1 };
@@ -76,6 +77,28 @@ fn the_time_of_a_slow_start_does_not_count_as_listening() {
         core.cx.voter.is_new()
     });
     assert_eq!(is_new, [true, true, false]);
+}
+
+#[test]
+fn a_member_that_connects_while_the_first_promise_is_written_prevents_a_second_cluster() {
+    let disk = Arc::new(MemDisk::default());
+    let setup = || Setup { found_after_ms: 400, ..setup_of(1, disk.clone(), false) };
+    let (mut core, mut out) = (start(setup(), NOW).expect("a good disk").0, Vec::new());
+    let later = Now { mono_us: 500_000, ..NOW };
+    core.step(NOW, Input::Tick, &mut out);
+    core.step(later, Input::Tick, &mut out);
+    assert!(
+        out.iter()
+            .any(|action| matches!(action, Action::Disk { work: DiskTask::Promise { .. }, .. }))
+    );
+    let member = Member { id: 2, name: "n2".into(), ..Member::default() };
+    core.step(later, Input::Newcomer { member, last_node: 3 }, &mut out);
+    carry_out(&mut core, later, out);
+    assert!(core.cx.voter.is_new() && beats::beat(&core.cx).rejoins);
+    assert!(
+        start(setup(), NOW).expect("a good disk").0.cx.voter.is_new(),
+        "the next process is new as well"
+    );
 }
 
 /// Two nodes of three had lost their disks. They elected each other, and clients found an empty database.
