@@ -7,6 +7,7 @@ switch sends a frame to the station that its address names, or to all others.
 
 Each line on standard input is JSON with all faults from then on. The answer is `ok`.
 * `cut`: a list of [from, to], the stations between which frames are lost.
+* `drop_large`: the stations that neither send nor receive frames above 1,400 bytes.
 * `loss`: the share of lost frames, in thousandths.
 * `delay_ms`: the least and greatest delay. Each frame has its own delay, so frames may overtake each other.
 * `far`: the stations of a second site. If there are any, only frames between the two sites are lost and delayed.
@@ -32,6 +33,7 @@ IFF_TAP = 0x0002
 IFF_NO_PI = 0x1000
 FRAME_BYTES_MAX = 65536
 FRAMES_AT_ONCE = 64
+LARGE_BYTES = 1400
 # Delayed frames that the switch keeps. Further ones are lost, as in a real switch.
 WAITING_MAX = 20000
 
@@ -54,6 +56,7 @@ class Switch(object):
         self.random = random.Random(seed)
         self.taps = taps
         self.cut = set()
+        self.drop_large = set()
         self.loss = 0
         self.delay = [0, 0]
         self.far = set()
@@ -67,6 +70,7 @@ class Switch(object):
             return
         faults = json.loads(line)
         self.cut = set(tuple(pair) for pair in faults.get('cut', []))
+        self.drop_large = set(faults.get('drop_large', []))
         self.loss = faults.get('loss', 0)
         self.delay = faults.get('delay_ms', [0, 0])
         self.far = set(faults.get('far', []))
@@ -88,6 +92,8 @@ class Switch(object):
 
     def pass_on(self, station, to, frame):
         if (station, to) in self.cut:
+            return
+        if len(frame) > LARGE_BYTES and self.drop_large & {station, to}:
             return
         if self.far and (station in self.far) == (to in self.far):
             self.deliver(to, frame)

@@ -22,6 +22,7 @@ pub struct Net {
     namespaces: Vec<String>,
     switch: Option<(Child, BufReader<ChildStdout>)>,
     cut: Vec<(usize, usize)>,
+    drop_large: Vec<usize>,
     loss_permille: u32,
     delay_ms: (u32, u32),
 }
@@ -40,6 +41,7 @@ impl Net {
             namespaces: Vec::new(),
             switch: None,
             cut: Vec::new(),
+            drop_large: Vec::new(),
             loss_permille: 0,
             delay_ms: (0, 0),
         };
@@ -114,6 +116,12 @@ impl Net {
         self.tell();
     }
 
+    /// Drops the frames above 1,400 bytes to and from `host`, as a link with a wrong MTU does.
+    pub fn drop_large_frames(&mut self, host: usize) {
+        self.drop_large.push(host);
+        self.tell();
+    }
+
     /// Loses `loss_permille` of 1,000 frames, and delays the others by a random time in the range `delay_ms`.
     pub fn worsen(&mut self, loss_permille: u32, delay_ms: (u32, u32)) {
         (self.loss_permille, self.delay_ms) = (loss_permille, delay_ms);
@@ -123,12 +131,12 @@ impl Net {
     /// Removes all faults.
     pub fn heal(&mut self) {
         self.cut.clear();
+        self.drop_large.clear();
         self.worsen(0, (0, 0));
     }
 
     fn tell(&mut self) {
-        let faults =
-            json!({ "cut": self.cut, "loss": self.loss_permille, "delay_ms": self.delay_ms });
+        let faults = json!({ "cut": self.cut, "drop_large": self.drop_large, "loss": self.loss_permille, "delay_ms": self.delay_ms });
         let (child, _) = self.switch.as_mut().expect("the switch was started");
         let stdin = child.stdin.as_mut().expect("it is piped");
         writeln!(stdin, "{faults}").expect("write to the switch");

@@ -119,6 +119,15 @@ mutants! {
     ElectionsCostNothing: "each needless election gives a silent master more time", "packmaster: design";
     SilenceNeverWidens: "a node whose pulses were late is given more time", "packmaster: design";
     CutOffStaysReady: "a node is ready only while its master and a majority hear each other", "packmaster: design";
+    QuietLaneIgnored: "a link is stalled if one of its lanes carries nothing", "packmaster 0.3.0";
+    DeafPeerIgnored: "a link is stalled if the peer is heard, but does not hear", "packmaster 0.3.0";
+    LinksNotProbed: "after a stall, all links must show that they carry large messages", "packmaster 0.3.0";
+    SlowLineIsStalled: "a long message that is still arriving is progress", "packmaster: design";
+    StalledStaysInStep: "a node whose link to the master is stalled is not in step", "packmaster 0.3.0";
+    CutOffElectedAgain: "an election does without the reports of voters whose data does not flow", "packmaster: design";
+    StallElectsInVain: "a stalled master stays if no other node would do better", "packmaster: design";
+    LocalMasterReplaced: "with durability local, a stalled master stays while it acknowledges commits", "packmaster: design";
+    PackWithoutPatience: "a pack that was interrupted gives a silent master more time", "packmaster 0.3.0";
     // Raft.
     RaftUnsynced: "Raft records are durable before their messages are sent", "tikv #8381";
     RaftSendsEarly: "Raft messages wait for their records", "tikv #8381";

@@ -23,7 +23,7 @@ use crate::world::script::{
     APPEND_AT_CUT, CUT_ID, LATE_ACK, LATE_CUT, LATE_SEAL, LOST_ELSEWHERE, SHOWN_ALONE, STOPPED,
     Script,
 };
-use crate::{Options, crash, run};
+use crate::{Hindrance, Options, crash, run};
 
 fn with_speed(physics: Physics) -> Options {
     Options { faults_ms: 2000, physics: Some(physics), ..Options::default() }
@@ -277,6 +277,15 @@ impl Hunt {
             M::SilenceNeverWidens => Options::with_stalls(),
             M::ElectionsCostNothing => Options::with_questions(),
             M::CutOffStaysReady => Options::with_cuts(),
+            M::QuietLaneIgnored | M::LinksNotProbed | M::CutOffElectedAgain => {
+                Options::with_hindrance(Hindrance::Master)
+            }
+            M::DeafPeerIgnored => Options::with_hindrance(Hindrance::IdleMaster),
+            M::StalledStaysInStep => Options::with_hindrance(Hindrance::Slave),
+            M::StallElectsInVain => Options::with_hindrance(Hindrance::Everybody),
+            M::LocalMasterReplaced => Options::with_hindrance(Hindrance::LocalMaster),
+            M::SlowLineIsStalled => Options::with_hindrance(Hindrance::SlowLine),
+            M::PackWithoutPatience => Options::with_hindrance(Hindrance::Pauses),
             // Machines with a speed. The situations for these rules occur at the end of a run.
             M::ToldWhatItNeverHad | M::ToldAllAtOnce => {
                 Options { faults: false, last_pack_permille: 1000, ..with_speed(Physics::FAST) }

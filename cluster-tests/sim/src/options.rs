@@ -7,6 +7,24 @@ use super::rng::Rng;
 /// In this many of 1,000 seeds, lines, disks and processors have a speed.
 const PHYSICS_PERMILLE: u64 = 50;
 
+/// What hinders the data at the end of a run (`world/progress.rs`).
+#[derive(Clone, Copy, Debug)]
+pub enum Hindrance {
+    /// An obstacle between the master and all others.
+    Master,
+    /// The same without clients.
+    IdleMaster,
+    /// An obstacle around a slave.
+    Slave,
+    /// No link carries long messages.
+    Everybody,
+    /// The appends of a master with durability `local` do not arrive.
+    LocalMaster,
+    SlowLine,
+    /// The master pauses in every attempt of a pack.
+    Pauses,
+}
+
 #[derive(Clone, Debug)]
 pub struct Options {
     pub nodes: usize,
@@ -30,6 +48,11 @@ pub struct Options {
     pub pulses: bool,
     /// The pulses are not those of 0.2.0, so a silent master is asked.
     pub asks_master: bool,
+    /// Nodes and proxies judge by progress. Otherwise they judge by heartbeats alone, as in 0.3.0.
+    pub judges_progress: bool,
+    /// The faults include obstacles, which stop data and let heartbeats pass.
+    pub obstacles: bool,
+    pub hindrance: Option<Hindrance>,
     /// Proxies fetch ahead, and take long records in pieces.
     pub fetches_ahead: bool,
     /// A load balancer asks the nodes during a pack, and while some are cut off.
@@ -110,6 +133,9 @@ impl Default for Options {
             records: false,
             pulses: false,
             asks_master: false,
+            judges_progress: false,
+            obstacles: false,
+            hindrance: None,
             fetches_ahead: false,
             cuts: false,
             older_version: false,
@@ -222,6 +248,22 @@ impl Options {
         Options { asks_master: true, ..Options::with_stalls() }
     }
 
+    /// No faults except this one at the end.
+    pub fn with_hindrance(hindrance: Hindrance) -> Options {
+        Options {
+            judges_progress: true,
+            hindrance: Some(hindrance),
+            faults_ms: 500,
+            ..Options::with_questions()
+        }
+    }
+
+    /// Obstacles, and few enough other faults that they can last.
+    pub fn with_obstacles() -> Options {
+        let usual = Options { every_us: Some(2_000_000), faults_ms: 12_000, ..Options::default() };
+        Options { judges_progress: true, obstacles: true, pulses: true, asks_master: true, ..usual }
+    }
+
     /// All nodes often stop together, and then all their files are damaged.
     pub fn with_all_damaged() -> Options {
         let favour = vec![(weight::ROT_MOST, 60), (weight::CUT, 20), (weight::PACK, 20)];
@@ -314,12 +356,21 @@ impl Options {
         Options { proxies: rng.index(2), ..options }
     }
 
-    /// For the soak: a scenario for every fourth seed, and restores for every eighth.
+    /// For the soak: a scenario for every fourth seed, obstacles for every fourth, and restores for every eighth.
     pub fn of_long_run(seed: u64) -> Options {
         let options = match seed % 8 {
             3 | 7 => Options::of_scenario(seed),
             5 => Options::with_restores(),
-            _ => Options::of_seed(seed),
+            1 => Options {
+                witness: seed.is_multiple_of(5),
+                proxies: seed as usize / 8 % 2,
+                ..Options::with_obstacles()
+            },
+            _ => Options { obstacles: seed % 8 == 2, ..Options::of_seed(seed) },
+        };
+        let options = Options {
+            judges_progress: options.judges_progress || !seed.is_multiple_of(7),
+            ..options
         };
         // Otherwise as in 0.2.0.
         let is_new = !seed.is_multiple_of(3);

@@ -23,7 +23,9 @@ mod maintenance;
 mod members;
 mod most;
 mod network;
+mod obstacles;
 mod process;
+mod progress;
 mod proxies;
 mod recovery;
 mod report;
@@ -338,6 +340,9 @@ impl World {
         if self.options.restores {
             self.at(1_000_000, Event::Restorer);
         }
+        if self.options.obstacles {
+            self.at(1_500_000, Event::Obstacle(obstacles::ObstacleEvent::Next));
+        }
         if self.options.faults {
             let first = match self.options.differing_files {
                 true => self.rng.between(50_000, 500_000),
@@ -388,6 +393,7 @@ impl World {
         self.rot_everywhere();
         self.last_late_beats();
         self.last_starving();
+        self.last_hindrance();
         self.last_large();
         self.last_pack();
         self.check_told();
@@ -507,6 +513,7 @@ impl World {
                 }
             }
             Event::Proxy(event) => self.on_proxy_event(event),
+            Event::Obstacle(event) => self.on_obstacle_event(event),
             Event::CopierTurn { copier } => self.copier_turn(copier),
             Event::Fault => self.next_fault(),
             Event::Resume { node } => self.resume(node),

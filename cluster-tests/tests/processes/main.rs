@@ -71,6 +71,7 @@ mod shelf_commands;
 mod shelf_interop;
 mod slow_lines;
 mod sqlite_import;
+mod stalls;
 mod standby;
 mod starving;
 mod stock_client;

@@ -2,8 +2,9 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Stdio};
 
+use cluster_tests::cluster::command_on;
 use cluster_tests::stock;
 
 const SCRIPT: &str = "\
@@ -31,7 +32,12 @@ pub struct StockClient {
 
 impl StockClient {
     pub fn connect(to: SocketAddr) -> StockClient {
-        let mut command = Command::new(stock::python());
+        StockClient::connect_on(&[], to)
+    }
+
+    /// Runs the client on another host. `host` has the first words of the command.
+    pub fn connect_on(host: &[String], to: SocketAddr) -> StockClient {
+        let mut command = command_on(host, &stock::python());
         command
             .args(["-c", SCRIPT, &to.port().to_string()])
             .stdin(Stdio::piped())

@@ -111,7 +111,7 @@ pub enum Advice {
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// Other files of its directory cannot be restored.
+    /// Other files of its directory cannot be restored, or the directory is not the right one.
     LookAtDirectory {
         /// The node that this is about.
         at: At,

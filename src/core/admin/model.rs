@@ -69,7 +69,7 @@ pub struct Status {
     /// 32 random hex digits that no other cluster has; `null` before the first election. A rescue changes it.
     #[serde(default)]
     pub cluster_id: Option<String>,
-    /// Pairs of voters that both answer, and of which one does not hear the other.
+    /// Pairs of voters that both answer, and of which one does not hear the other or gets no data from it.
     #[serde(default)]
     pub broken_links: Vec<[String; 2]>,
     /// The highest level of commands that the cluster has used. A version that does not know it cannot run here.

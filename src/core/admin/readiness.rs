@@ -32,7 +32,7 @@ pub struct Readiness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Isolation {
-    /// It does not hear its master, or is not heard by it.
+    /// It does not hear its master, is not heard by it, or data does not flow between the two.
     #[error("this node is cut off from the master")]
     FromMaster,
     /// Its master, which may be this node, has too few voters.
@@ -99,6 +99,9 @@ fn isolation(view: &ClusterView) -> Option<Isolation> {
     if view.own != master && !(hears(view.own, master) && hears(master, view.own)) {
         return Some(Isolation::FromMaster);
     }
+    if view.stalled_from_master(view.own).is_some() {
+        return Some(Isolation::FromMaster);
+    }
     let has_majority = |follows: &dyn Fn(&Beat) -> bool| {
         let counts = |id: &NodeId| {
             // A slave need not hear the other slaves. Then it takes the master's word.
@@ -109,7 +112,7 @@ fn isolation(view: &ClusterView) -> Option<Isolation> {
         };
         view.voters().into_iter().filter(counts).count() >= view.majority()
     };
-    if !has_majority(&|beat| beat.takes_part) {
+    if !has_majority(&|beat| beat.takes_part) || view.is_master_stalled() {
         return Some(Isolation::NoMajority);
     }
     let is_current = has_majority(&|beat| beat.takes_part && beat.promised <= view.state.epoch);

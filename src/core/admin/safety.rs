@@ -39,7 +39,7 @@ pub(super) enum Shortfall {
     Scrub { node: NodeId, found: String },
     /// The node's certificate has expired or was revoked, or cannot be replaced.
     Certificate { node: NodeId, wrong: String },
-    /// Two voters that answer cannot reach each other.
+    /// Two voters that answer cannot reach each other, or data does not flow between them.
     BrokenLink([NodeId; 2]),
     /// No other master could be elected.
     NoRaftLeader,
@@ -49,8 +49,12 @@ pub(super) enum Shortfall {
 
 pub(super) fn verdict(view: &ClusterView) -> Verdict {
     let commits_wait = !durability::durability(view).waits_for.is_empty();
-    if view.open_master().is_none() || view.in_step_voters().len() < view.majority() || commits_wait
-    {
+    // With durability `local`, stalled replication alone does not stop commits.
+    let is_local = view.durability() == Durability::Local;
+    let counts =
+        |id: &NodeId| view.in_step(*id) || (is_local && view.stalled_from_master(*id).is_some());
+    let has_majority = view.voters().into_iter().filter(counts).count() >= view.majority();
+    if view.open_master().is_none() || !has_majority || view.is_master_stalled() || commits_wait {
         Verdict::Unavailable
     } else if shortfalls(view).is_empty() {
         Verdict::Healthy
@@ -102,7 +106,11 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
             found.push(Shortfall::Certificate { node, wrong });
         }
     }
-    found.extend(view.broken_links().into_iter().map(Shortfall::BrokenLink));
+    // The state of a node already says that it gets no data from the master.
+    let is_new = |&[one, other]: &[NodeId; 2]| {
+        view.stalled_from_master(one) != Some(other) && view.stalled_from_master(other) != Some(one)
+    };
+    found.extend(view.broken_links().into_iter().filter(is_new).map(Shortfall::BrokenLink));
     if view.state.members.len() > 1 {
         if view.raft_leader.is_none() {
             found.push(Shortfall::NoRaftLeader);

@@ -364,6 +364,9 @@ fn state(view: &ClusterView, id: NodeId) -> String {
     if let Some(bad) = beat.rot.as_ref().and_then(|found| found.bad.first()) {
         return format!("damaged: {} block{}", bad.blocks, if bad.blocks == 1 { "" } else { "s" });
     }
+    if let Some(master) = view.stalled_from_master(id) {
+        return format!("data does not flow between it and {}", view.name(master));
+    }
     if !beat.report().state.is_empty() {
         return beat.report().state.clone();
     }

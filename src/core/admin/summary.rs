@@ -11,6 +11,7 @@ use super::render;
 use super::safety::{self, Shortfall};
 use super::view::ClusterView;
 use super::words::NodeRole;
+use crate::policy::patience;
 use crate::types::NodeId;
 
 /// Whether the data is safe and how many more failures the cluster survives, in one line.
@@ -23,6 +24,10 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
     if status.verdict == Verdict::Degraded {
         line.extend(learners_apart(status).map(|apart| format!(" Besides, {apart} in step.")));
     }
+    if status.verdict == Verdict::Unavailable {
+        line.extend(stalled_links(view));
+    }
+    line.extend(interrupted_pack(view));
     let lost = status.durability_now.lost_transactions;
     if lost > 0 {
         line.push_str(&format!(
@@ -42,6 +47,22 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
     line.extend(imported(view));
     line.extend(super::authority::originals_used(view));
     line
+}
+
+fn stalled_links(view: &ClusterView) -> Option<String> {
+    let text =
+        |[one, other]: [NodeId; 2]| format!("between {} and {}", view.name(one), view.name(other));
+    let pairs = Vec::from_iter(view.stalled_links().into_iter().map(text));
+    (!pairs.is_empty())
+        .then(|| format!(" Data does not flow {}, although heartbeats do.", pairs.join(", or ")))
+}
+
+fn interrupted_pack(view: &ClusterView) -> Option<String> {
+    let count = view.pack_interruptions();
+    let seconds = patience::patience_ms(count)?.max(view.silence_ms) as f64 / 1000.0;
+    Some(format!(
+        " Elections have interrupted the pack {count} times, so until it ends a silent master is replaced only after {seconds} s."
+    ))
 }
 
 /// A single node cannot always know whether its data directory was new or only missing, so whoever looks must be told.
@@ -156,6 +177,9 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
         Shortfall::Certificate { node, wrong } => {
             format!("the certificate of {} {wrong}", view.name(*node))
         }
+        Shortfall::BrokenLink([one, other]) if view.links().is_stalled(*one, *other) => {
+            format!("data does not flow between {} and {}", view.name(*one), view.name(*other))
+        }
         Shortfall::BrokenLink([one, other]) => {
             format!("{} and {} cannot reach each other", view.name(*one), view.name(*other))
         }
@@ -250,9 +274,13 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
             ms => format!(" (for {:.1} s)", ms as f64 / 1000.0),
         };
         let away = now.awaited();
+        let remedy = match view.stalled_links().is_empty() {
+            true => format!("Start {away} again"),
+            false => "Repair the network".to_owned(),
+        };
         return format!(
             "Commits wait for {away}{since}: durability is all. Reads continue, and no acknowledged commit is lost. \
-             Start {away} again, or continue without: packmaster ctl config set durability majority."
+             {remedy}, or continue without: packmaster ctl config set durability majority."
         );
     }
     let state = &view.state;
@@ -312,6 +340,8 @@ fn of_master(view: &ClusterView, master: NodeId) -> String {
         format!("{name} is master but does not answer")
     } else if view.open_master().is_none() {
         format!("{name} is elected, but does not take commits yet")
+    } else if view.is_master_stalled() {
+        format!("{name} is master, but cannot exchange data with a majority of the voters")
     } else {
         let (have, need) = (view.in_step_voters().len(), view.majority());
         format!("{name} is master, but only {have} of the {need} voters that it needs are in step")

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use packmaster_proto::control::{Beat, ControlState, Elect, Member};
 
 use crate::control::Role;
+use crate::mutants::{self, Mutant};
 use crate::policy::eligible::{AgreedFile, Applicant};
-use crate::policy::{eligible, quorums};
+use crate::policy::links::Links;
+use crate::policy::{eligible, patience, quorums};
 use crate::replication::quorum::Durability;
 use crate::types::{Chain, Generation, NodeId};
 
@@ -29,6 +31,8 @@ pub struct ClusterView {
     pub accepting: BTreeSet<NodeId>,
     /// Members that run on another disk than the cluster knows, and whether that can replace the known one.
     pub other_disks: BTreeMap<NodeId, bool>,
+    /// Members that take themselves for the only member: their directory is new, or from before the cluster grew.
+    pub believe_to_be_alone: BTreeSet<NodeId>,
     /// A member that has a Raft leader knows another disk of the node that answers.
     pub own_disk_is_strange: bool,
     /// Nodes that ask to join, as they describe themselves.
@@ -80,15 +84,52 @@ impl ClusterView {
         Some(self.fresh_beat(by)?.views.iter().find(|it| it.node == of.0)?.silent_ms)
     }
 
-    /// Pairs of Raft voters that both answer, and of which one does not hear the other. The lower id is first.
+    pub(super) fn links<'a>(&'a self) -> Links<impl Fn(NodeId) -> Option<&'a Beat>> {
+        Links { beat: |id| self.fresh_beat(id), silence_ms: self.silence_ms }
+    }
+
+    /// Pairs of members between which heartbeats pass, but data does not. The lower id is first.
+    pub(super) fn stalled_links(&self) -> Vec<[NodeId; 2]> {
+        let ids = || self.state.members.iter().map(|member| NodeId(member.id));
+        let pairs = ids().flat_map(|one| ids().map(move |other| [one, other]));
+        pairs.filter(|&[one, other]| one < other && self.links().is_stalled(one, other)).collect()
+    }
+
+    /// The elected master, if the link between it and this node is stalled.
+    pub(super) fn stalled_from_master(&self, id: NodeId) -> Option<NodeId> {
+        let master = NodeId(self.mastership()?.master);
+        (self.links().is_stalled(master, id) && !mutants::broken(Mutant::StalledStaysInStep))
+            .then_some(master)
+    }
+
+    /// Whether stalled links keep the elected master from serving.
+    pub(super) fn is_master_stalled(&self) -> bool {
+        let is_local = self.durability() == Durability::Local;
+        self.mastership().is_some_and(|elect| {
+            self.links().stop_master(NodeId(elect.master), &self.voters(), is_local)
+        })
+    }
+
+    /// How often elections have interrupted the pack that is in progress or about to start again.
+    pub(super) fn pack_interruptions(&self) -> usize {
+        let is_wanted = self.state.pack.is_some() || !self.state.pack_again.is_empty();
+        if is_wanted {
+            patience::interruptions(self.state.history.iter().map(|entry| &*entry.what))
+        } else {
+            0
+        }
+    }
+
+    /// Pairs of Raft voters that both answer, and of which one does not hear the other or gets no data from it. The lower id is first.
     pub(super) fn broken_links(&self) -> Vec<[NodeId; 2]> {
         let mut voters = self.raft_voters();
         voters.retain(|id| self.fresh_beat(*id).is_some());
         let misses = |by, of| self.silent_ms(by, of).is_some_and(|ms| ms > 2 * self.silence_ms);
+        let is_broken = |one, other| {
+            misses(one, other) || misses(other, one) || self.links().is_stalled(one, other)
+        };
         let pairs = voters.iter().flat_map(|one| voters.iter().map(|other| [*one, *other]));
-        pairs
-            .filter(|&[one, other]| one < other && (misses(one, other) || misses(other, one)))
-            .collect()
+        pairs.filter(|&[one, other]| one < other && is_broken(one, other)).collect()
     }
 
     /// The members that report a slow disk, and how many milliseconds an append waits for it.
@@ -239,6 +280,7 @@ impl ClusterView {
             let present = beat.promised == self.state.epoch;
             clean
                 && present
+                && self.stalled_from_master(id).is_none()
                 && open.is_some()
                 && (open == Some(id) || beat.in_step || self.is_witness(id))
         })

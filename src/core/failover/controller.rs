@@ -19,13 +19,14 @@ use super::packs::Packs;
 pub use super::packs::preflight;
 pub use super::progress::PromoteAsked;
 use super::progress::{Opening, PromoteStep, Promoting};
+pub use super::promote::may_promote;
+use super::stalls::{self, Stalls};
 pub use super::timing::Timing;
 pub use super::view::View;
-use crate::control::{Phase, Refusal, Role};
+use crate::control::Phase;
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
-use crate::policy::eligible::{Applicant, eligible, undrained};
 use crate::policy::quorums::reports_needed;
 use crate::types::{BootId, Epoch, Generation, NodeId, Now, PackId};
 
@@ -86,6 +87,7 @@ pub struct Controller {
     outage: Option<Now>,
     pub(super) packs: Packs,
     pub(super) planned: Planned,
+    pub(super) stalls: Stalls,
     alarmed: Option<String>,
     /// Why no master can be elected: data may be missing, and no report that is still expected can prove otherwise.
     blocked: Option<String>,
@@ -198,7 +200,14 @@ impl Controller {
             }
         }
         let waited_ms = view.now.since_ms(since);
-        let awaited = |voter: &NodeId| !self.reports.contains_key(voter) && view.is_alive(*voter);
+        // If the others cannot elect a master in time, all reports count again.
+        let mut left_out = stalls::left_out(view, fence);
+        left_out.retain(|_| waited_ms < view.timing.open_timeout_ms);
+        let mut reports = self.reports.clone();
+        reports.retain(|voter, _| !left_out.contains(voter));
+        let awaited = |voter: &NodeId| {
+            !reports.contains_key(voter) && view.is_alive(*voter) && !left_out.contains(voter)
+        };
         let awaits = voters.iter().any(awaited);
         let is_expected = |voter: &NodeId| awaited(voter) && !view.health.is_overdue(*voter);
         if waited_ms < view.timing.report_grace_ms && voters.iter().any(is_expected) {
@@ -211,7 +220,10 @@ impl Controller {
             return;
         }
         let all_in = !awaits || waited_ms >= view.timing.open_timeout_ms;
-        let verdict = election::judge(view.state, fence, &self.reports, all_in);
+        let verdict = election::judge(view.state, fence, &reports, all_in);
+        if !left_out.is_empty() && !matches!(verdict, ElectionOutcome::Elect(_)) {
+            return;
+        }
         self.blocked = match &verdict {
             ElectionOutcome::Blocked(why) => Some(why.clone()),
             _ => None,
@@ -253,7 +265,7 @@ impl Controller {
             return;
         }
         let restarted = restarted_master(view).is_some();
-        let opinions = self.failure_votes(view, master);
+        let opinions = failure_votes(view, master, view.timing.silence_ms);
         let dead =
             opinions.refused >= reports_needed(view.state.voters().len(), view.state.may_shrink());
         let election = self.election.as_mut().expect("just set");
@@ -388,7 +400,7 @@ impl Controller {
         ))
     }
 
-    /// Replaces a master that is dead or silent, and one that reports a failure. Returns true if it made a decision.
+    /// Replaces a master that is dead, silent or stalled, and one that reports a failure. Returns true if it made a decision.
     fn judge_master(
         &mut self,
         view: &View<'_>,
@@ -398,7 +410,9 @@ impl Controller {
         let voters = view.state.voters();
         // Without so many voters, the master cannot commit.
         let enough = reports_needed(voters.len(), view.state.may_shrink());
-        let opinions = self.failure_votes(view, master);
+        let patient_ms = view.timing.patient_silence_ms(view.state);
+        let silence_ms = patient_ms.unwrap_or(view.timing.silence_ms);
+        let opinions = failure_votes(view, master, silence_ms);
         let who = name(view, master);
         let (reason, why) = if opinions.refused >= enough {
             let why = format!(
@@ -409,13 +423,14 @@ impl Controller {
             (Reason::MasterDead, why)
         } else if opinions.refused + opinions.silent >= enough {
             let why = format!(
-                "{} of {} voters have heard nothing from {who} for {} ms",
+                "{} of {} voters have heard nothing from {who} for {silence_ms} ms",
                 opinions.refused + opinions.silent,
-                voters.len(),
-                view.timing.silence_ms
+                voters.len()
             );
             (Reason::MasterSilent, why)
-        } else if opinions.refused + opinions.silent + opinions.overdue >= enough {
+        } else if patient_ms.is_none()
+            && opinions.refused + opinions.silent + opinions.overdue >= enough
+        {
             let why = format!(
                 "{} of {} voters have heard nothing from {who} for much longer than usual",
                 opinions.refused + opinions.silent + opinions.overdue,
@@ -423,7 +438,7 @@ impl Controller {
             );
             (Reason::MasterSilent, why)
         } else {
-            return self.relieve(view, master, out);
+            return self.replace_stalled(view, master, out) || self.relieve(view, master, out);
         };
         self.outage = view.health.peer(master).map(|peer| peer.heard).or(Some(view.now));
         self.fence_now(view, reason, None, "automatic", &why, out);
@@ -451,11 +466,6 @@ impl Controller {
         self.outage = Some(view.now);
         self.fence_now(view, Reason::MasterFailing, Some(target), "automatic", &why, out);
         true
-    }
-
-    fn failure_votes(&self, view: &View<'_>, whom: NodeId) -> FailureVotes {
-        let voters = view.state.voters();
-        view.health.count(view.me, whom, &voters, view.timing.silence_ms, view.now)
     }
 
     // ---- helpers ----
@@ -523,6 +533,10 @@ impl Controller {
     }
 }
 
+fn failure_votes(view: &View<'_>, whom: NodeId, silence_ms: u64) -> FailureVotes {
+    view.health.count(view.me, whom, &view.state.voters(), silence_ms, view.now)
+}
+
 /// The heartbeat of the process that has replaced the elected one. One of an earlier process may arrive late.
 fn restarted_master<'a>(view: &'a View<'_>) -> Option<&'a Beat> {
     let (master, boot) = view.state.master()?;
@@ -535,45 +549,6 @@ fn restarted_master<'a>(view: &'a View<'_>) -> Option<&'a Beat> {
 
 pub(super) fn name(view: &View<'_>, id: NodeId) -> String {
     view.state.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
-}
-
-/// Checks whether `target` can take over now. `ctl promote`, its dry run and the promote itself use this rule.
-pub fn may_promote(view: &View<'_>, target: NodeId, force: bool) -> Result<(), Refusal> {
-    let Some(member) = view.state.member(target) else {
-        return Err(format!("node {target} is not a member").into());
-    };
-    match view.state.phase() {
-        Phase::Fencing { .. } => {
-            return Err("an election is in progress; try again in a second".into());
-        }
-        Phase::None => return Err("the cluster has not had its first election yet".into()),
-        Phase::Elected { .. } => {}
-    }
-    if view.state.master().is_some_and(|(master, _)| master == target) && view.state.is_open() {
-        return Err(format!("{} is already the master", member.name).into());
-    }
-    if !view.is_alive(target) {
-        return Err(format!("{} cannot be reached", member.name).into());
-    }
-    if member.role == Role::Voter && !view.state.voters().contains(&target) {
-        return Err(format!(
-            "{} does not count as a voter at present, so it may lack acknowledged commits: see `packmaster ctl status`",
-            member.name
-        )
-        .into());
-    }
-    let beat = view.beat(target).expect("alive nodes have said something");
-    // No election would choose it, so a forced one would only make clients wait.
-    if force && member.role == Role::Voter && !member.may_be_master {
-        let name = &member.name;
-        return Err(format!("{name} may not be master. To allow it: packmaster ctl member set {name} --may-be-master yes").into());
-    }
-    undrained(target, &member.name, view.state.maintenance())
-        .map_err(|why| format!("{}: {why}", member.name))?;
-    match eligible(&Applicant::of(member, view.state), beat) {
-        Err(why) if !force => Err(format!("{}: {why}", member.name).into()),
-        _ => Ok(()),
-    }
 }
 
 /// The epoch in which the newest transaction of the node's file was written. A file from another cluster has a history.

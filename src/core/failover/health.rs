@@ -94,6 +94,13 @@ impl Health {
         self.peers.get(&id)?.beat.as_ref().map(|(beat, _)| beat)
     }
 
+    /// The newest heartbeat, if it is at most `age_ms` old and its process may still run.
+    pub fn recent_beat(&self, id: NodeId, age_ms: u64, now: Now) -> Option<&Beat> {
+        let (beat, at) =
+            self.peers.get(&id).filter(|peer| peer.refused.is_none())?.beat.as_ref()?;
+        (now.since_ms(*at) <= age_ms).then_some(beat)
+    }
+
     /// Something was received from the peer. This does not reset `refused`, since it may be the last message of a dead
     /// process. A new process is recognised by its connection.
     pub fn on_heard(&mut self, id: NodeId, now: Now) {

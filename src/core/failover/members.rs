@@ -8,6 +8,7 @@ use packmaster_proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
 
 use super::controller::{Controller, ControllerAction, View, name};
 use super::progress::lacks_little;
+use super::stalls;
 use crate::control::{Member, Role};
 use crate::delays::VOTER_AGAIN_MS;
 use crate::policy::eligible;
@@ -35,6 +36,9 @@ impl Controller {
             elected.voters.iter().partition(|id| beat.absent.contains(&id.0));
         let all = elected.voters.len();
         if present.len() >= majority(all) || present.len() < reports_needed(all, true) {
+            return false;
+        }
+        if absent.iter().any(|slave| stalls::is_fault_unclear(view, master, *slave)) {
             return false;
         }
         let absent: Vec<String> = absent.into_iter().map(|id| name(view, id)).collect();

@@ -4,7 +4,7 @@
 //! the health and the voters' reports it decides which command to propose next, and says why. Failover, promote,
 //! generation switch, a master's restart and the first election are one procedure: fence, collect reports from a
 //! majority, elect the greatest position. `packs` is the controller's part for packs, and `progress` says how long it
-//! waits for something.
+//! waits for something. `flow` finds links that carry heartbeats but no data, and `stalls` acts on them.
 //!
 //! Safety does not depend on this module. The compare-and-set of the commands, the voters' promises and the quorum
 //! provide it.
@@ -14,6 +14,7 @@ pub mod controller;
 pub mod election;
 #[cfg(test)]
 mod fixture;
+pub mod flow;
 pub mod health;
 mod hold_down;
 mod maintenance;
@@ -21,8 +22,10 @@ mod members;
 mod packs;
 mod processes;
 mod progress;
+mod promote;
 mod recovered;
-mod silence;
+pub(crate) mod silence;
+mod stalls;
 mod timing;
 mod view;
 pub(crate) mod watch;

@@ -44,7 +44,7 @@ impl<const PERIOD_MS: u64> Delays<PERIOD_MS> {
         self.worst_ms[0] = self.worst_ms[0].max(late_ms);
     }
 
-    pub(super) fn worst_ms(&self) -> u64 {
+    pub fn worst_ms(&self) -> u64 {
         match mutants::broken(Mutant::SilenceNeverWidens) {
             true => 0,
             false => self.worst_ms[0].max(self.worst_ms[1]),

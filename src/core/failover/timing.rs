@@ -2,6 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::control::State;
+use crate::mutants::{self, Mutant};
+use crate::policy::patience;
+
 /// Time limits, in milliseconds unless the name says otherwise. Safety depends on none of them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Timing {
@@ -11,6 +15,8 @@ pub struct Timing {
     pub silence_ms: u64,
     /// A master or Raft leader whose pulses have been punctual for this long is replaced sooner (`failover::silence`). None: never.
     pub silence_adapts_after_ms: Option<u64>,
+    /// A link that carries heartbeats but no data for this long is stalled (`failover::flow`). None: progress is not judged, as in 0.3.0.
+    pub stall_ms: Option<u64>,
     /// Length of a Raft tick.
     pub raft_tick_ms: u64,
     /// The first member waits this many ticks for a silent Raft leader before it starts an election, and each further one 3 more.
@@ -41,12 +47,25 @@ pub struct Timing {
     pub reports_times: bool,
 }
 
+impl Timing {
+    /// The limit for the master's silence during a pack that was interrupted before. None: the usual limits apply.
+    pub(crate) fn patient_silence_ms(&self, state: &State) -> Option<u64> {
+        state
+            .pack()
+            .and(self.stall_ms)
+            .filter(|_| !mutants::broken(Mutant::PackWithoutPatience))?;
+        let interruptions = patience::interruptions(state.history().map(|entry| &*entry.what));
+        Some(patience::patience_ms(interruptions)?.max(self.silence_ms))
+    }
+}
+
 impl Default for Timing {
     fn default() -> Timing {
         Timing {
             beat_ms: 50,
             silence_ms: 500,
             silence_adapts_after_ms: Some(10_000),
+            stall_ms: Some(2500),
             raft_tick_ms: 25,
             raft_election_ticks: 16,
             open_timeout_ms: 2000,

@@ -6,6 +6,7 @@ use super::health::{Health, PeerStatus};
 use super::timing::Timing;
 use crate::control::State;
 use crate::policy::eligible::{Candidate, is_meant_to_lead, is_ready};
+use crate::policy::links::Links;
 use crate::types::{NodeId, Now};
 
 /// Everything that a decision depends on.
@@ -36,6 +37,25 @@ impl View<'_> {
         self.peer_status(id) == PeerStatus::Alive && self.beat(id).is_some()
     }
 
+    pub(super) fn links<'a>(&'a self) -> Links<impl Fn(NodeId) -> Option<&'a Beat>> {
+        let silence_ms = self.timing.silence_ms;
+        let beat = move |id| match id == self.me {
+            true => Some(self.own_beat),
+            false => self.health.recent_beat(id, silence_ms, self.now),
+        };
+        Links { beat, silence_ms }
+    }
+
+    /// The voters of which a master needs a majority in the long run. With a witness it can do without a slave.
+    pub(super) fn needed_voters(&self) -> Vec<NodeId> {
+        if self.state.may_shrink() { self.state.raft_voters() } else { self.state.voters() }
+    }
+
+    /// Whether stalled links would keep this node from working as master.
+    pub(super) fn is_cut_off(&self, id: NodeId) -> bool {
+        self.links().is_cut_off(id, &self.needed_voters())
+    }
+
     /// Whether the node is neither drained nor paused.
     pub(super) fn is_in_service(&self, id: NodeId) -> bool {
         let maintenance = self.state.maintenance();
@@ -55,7 +75,7 @@ impl View<'_> {
                 let sound = beat.rot.as_ref().is_none_or(|rot| rot.bad.is_empty());
                 beat.in_step && sound && is_ready(beat)
             });
-            *id != master && may && fine && self.is_alive(*id) && fit(*id)
+            *id != master && may && fine && self.is_alive(*id) && !self.is_cut_off(*id) && fit(*id)
         };
         // Positions do not count, since the node has everything before it takes over.
         let candidate = |node: NodeId| {

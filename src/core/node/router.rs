@@ -402,7 +402,7 @@ impl Core {
         let refused = match kind {
             Kind::Raft(message) => consensus::on_raft_message(from, message, cx),
             Kind::Beat(beat) => beats::on_beat(from, *beat, cx),
-            Kind::Pulse(_) => Ok(()),
+            Kind::Pulse(_) | Kind::Keepalive(_) => Ok(()),
             Kind::FenceRequest(request) => self.role.on_fence_request(from, request, cx),
             Kind::FenceReport(report) => voter::on_fence_report(from, report, cx),
             Kind::Propose(propose) => consensus::on_propose(from, propose, cx),
@@ -451,6 +451,7 @@ impl Core {
     }
 
     fn on_reply(&mut self, from: NodeId, reply: requests::Reply) {
+        self.cx.peers.flow_mut().on_answer();
         if reply.boot != self.cx.setup.boot {
             self.proxies.on_reply(from, reply, &mut self.cx);
         } else if copies::is_own_id(reply.id) {

@@ -5,4 +5,6 @@
 pub mod disk_space;
 pub mod eligible;
 pub mod keep;
+pub mod links;
+pub mod patience;
 pub mod quorums;

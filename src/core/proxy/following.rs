@@ -9,6 +9,7 @@ use super::cache::Position;
 use super::nodes::{Choice, Pending};
 use super::{Enrollment, Proxy, Stage};
 use crate::durus::{Answer, Ask, BLOCK_SESSION, CloseReason};
+use crate::failover::watch::Finding;
 use crate::mutants::{self, Mutant};
 use crate::node::Action;
 use crate::replication::requests::{self, Reply, Request};
@@ -32,6 +33,9 @@ enum LinkError {
 
 impl Proxy {
     pub(super) fn on_message(&mut self, link: LinkId, message: LinkMessage) {
+        if let Some(Kind::Busy(_)) = message.kind {
+            return self.nodes.on_busy(link, self.now);
+        }
         self.nodes.on_heard(link, self.now);
         let is_followed = self.nodes.followed() == Some(link);
         let done = match message.kind {
@@ -47,8 +51,7 @@ impl Proxy {
                     .into_iter()
                     .for_each(|link| self.close_unwanted(link));
             }
-            // Everything else waits behind the long message.
-            None if is_followed => return self.nodes.progress.restart(),
+            None if is_followed => return self.nodes.progress.on_partial(),
             Some(kind) if is_followed && message.incarnation == self.incarnation => {
                 self.on_followed(kind)
             }
@@ -94,7 +97,7 @@ impl Proxy {
         let mut ping = pb::Ping { sent_us: self.now.mono_us, ..pb::Ping::default() };
         if self.nodes.followed() == Some(link) {
             let Enrollment { sessions, loads, .. } = &mut self.enrollment;
-            ping.follows = true;
+            (ping.follows, ping.takes_busy) = (true, true);
             ping.clients = sessions.len() as u64;
             ping.oldest_seq = sessions.reads_before().unwrap_or(sessions.newest_shown()).0;
             ping.loaded_bytes = loads.report();
@@ -123,6 +126,17 @@ impl Proxy {
         self.nodes.check_progress(&pending, self.now);
         self.choose_node();
         self.poll_trial();
+    }
+
+    /// Asks the followed node if it is silent while clients wait, and leaves it if it does not answer.
+    pub(super) fn watch_node(&mut self) {
+        let Enrollment { requests, loads, .. } = &self.enrollment;
+        let clients_wait = !requests.is_empty() || loads.oldest().is_some();
+        match self.nodes.watch(clients_wait, self.now).zip(self.nodes.followed()) {
+            Some((Finding::Ask, link)) => self.ping(link),
+            Some((Finding::Overdue { .. }, _)) => self.choose_node(),
+            None => {}
+        }
     }
 
     pub(super) fn choose_node(&mut self) {

@@ -210,6 +210,7 @@ impl Proxy {
         }
         self.poll_stop();
         self.give_oids();
+        self.watch_node();
         self.send_due();
         if let Some((origin, learned)) = self.nodes.take_news() {
             let members = learned.into_iter().map(|peer| Member { peer, ..Member::default() });
@@ -226,7 +227,9 @@ impl Proxy {
         let sessions = &self.enrollment.sessions;
         let at_once =
             (sessions.reads_on() || sessions.goes_on() || self.is_hold_over()).then_some(0);
-        let due = [at_once, sessions.deadline(), self.nodes.due_us()].into_iter().flatten();
+        let due = [at_once, sessions.deadline(), self.nodes.due_us(), self.nodes.watch_due_us()]
+            .into_iter()
+            .flatten();
         due.fold(self.check_due_us, u64::min).max(self.now.mono_us)
     }
 

@@ -4,15 +4,18 @@
 //! host, then the nearest ones, and among those a slave. Any choice is safe; a bad one is only slow.
 
 mod members;
+mod watch;
 
 use bytes::Bytes;
 use packmaster_proto::proxy::{Member, NodeState, Pong};
 
+use self::watch::NodeWatch;
 use super::NodeStatus;
 use crate::delays::{
     LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
     OLDER_EPOCH_MS,
 };
+use crate::failover::watch::Finding;
 use crate::types::{Epoch, LinkId, Now, Seq};
 
 /// A node is near if its round trip takes at most twice the shortest one plus this, in microseconds.
@@ -22,6 +25,8 @@ const BYTES_PER_MS: u64 = 20 << 10;
 /// How often the time limits double, while changing the node does not help.
 const STUCK_DOUBLINGS_MAX: u32 = 6;
 const SILENT_DOUBLINGS_MAX: u32 = 2;
+/// A proxy is not ready if no node has given it what it waits for in this time, and a millisecond for each KiB of commits.
+const STARVED_MS: u64 = 3000;
 
 #[derive(Default)]
 pub struct Nodes {
@@ -45,6 +50,7 @@ pub struct Nodes {
     older_since: Option<Now>,
     /// Since when another node is better, and for how many milliseconds that must last.
     worse: Option<(Now, u64)>,
+    watch: NodeWatch,
     pub progress: Progress,
     pub changes: u64,
 }
@@ -118,6 +124,9 @@ pub struct Progress {
     /// Changes of the node since the oldest request or load was answered.
     in_vain: u32,
     extra_ms: u64,
+    /// Since when the oldest request, the oldest load and the feed have not advanced, through whichever node.
+    unchanged: [Option<(u64, Now)>; 3],
+    is_starved: bool,
 }
 
 impl Progress {
@@ -126,7 +135,30 @@ impl Progress {
     }
 
     pub fn on_loaded(&mut self) {
-        self.record = None;
+        (self.record, self.unchanged[1]) = (None, None);
+    }
+
+    /// A part of a long message has arrived, and everything else waits behind it.
+    pub fn on_partial(&mut self) {
+        self.restart();
+        self.unchanged = Default::default();
+    }
+
+    /// Whether nodes answer pings, but the data that clients wait for does not arrive.
+    pub fn is_starved(&self) -> bool {
+        self.is_starved
+    }
+
+    fn check_starved(&mut self, pending: &Pending, newest: Seq, now: Now) {
+        let [request, load] = pending.oldest;
+        let awaited = [request, load, (pending.seq < newest).then_some(pending.seq.0)];
+        for (unchanged, awaited) in self.unchanged.iter_mut().zip(awaited) {
+            *unchanged = awaited
+                .map(|id| unchanged.filter(|(before, _)| *before == id).unwrap_or((id, now)));
+        }
+        let limit_ms = STARVED_MS + (pending.commit_bytes >> 10);
+        self.is_starved =
+            self.unchanged.iter().flatten().any(|(_, since)| now.since_ms(*since) >= limit_ms);
     }
 
     pub fn restart(&mut self) {
@@ -221,13 +253,22 @@ impl Nodes {
         }
     }
 
+    /// The node's process runs. Its core may hang, so this does not count as heard.
+    pub fn on_busy(&mut self, link: LinkId, now: Now) {
+        self.watch.on_sign(link, now);
+    }
+
     pub fn on_heard(&mut self, link: LinkId, now: Now) {
+        self.watch.on_sign(link, now);
         if let Some(Node { link: Some(link), .. }) = self.at(link) {
             link.heard = now;
         }
     }
 
     pub fn on_pong(&mut self, link: LinkId, mut new: Pong, now: Now) {
+        if new.sent_us > 0 {
+            self.watch.on_answer(link, now.mono_us.saturating_sub(new.sent_us) / 1000, now);
+        }
         let Some(Node { link: Some(link), pong, members, .. }) = self.at(link) else { return };
         if !new.members.is_empty() {
             *members = std::mem::take(&mut new.members);
@@ -290,6 +331,7 @@ impl Nodes {
                 Health::OtherCluster
             }
             _ if now.since_ms(link.heard).max(node.pong.unheard_ms) >= silent_ms => Health::Silent,
+            _ if self.watch.is_overdue(link.id) => Health::Silent,
             state if !state.serves => Health::NotServing,
             state if !state.hears_master || state.epoch < self.epoch.0 => Health::NoMaster,
             _ if now.mono_us < node.avoided_until_us => Health::Avoided(node.avoided_until_us),
@@ -302,6 +344,11 @@ impl Nodes {
     pub fn check_progress(&mut self, pending: &Pending, now: Now) {
         let working = self.all.iter().filter(|it| self.health(it, now) < Health::NoMaster);
         let newest = Seq(working.map(|it| it.pong.seq).max().unwrap_or(0));
+        // A link that hangs makes its node silent, but the transactions that it has announced still exist.
+        let announced = self.all.iter().filter(|it| self.health(it, now) != Health::OtherCluster);
+        let announced =
+            announced.filter(|it| it.state().epoch == self.epoch.0).map(|it| it.pong.seq).max();
+        self.progress.check_starved(pending, Seq(announced.unwrap_or(0)), now);
         if !self.is_fit(now) {
             self.progress.restart();
         }
@@ -315,6 +362,19 @@ impl Nodes {
             self.all[at].avoided_until_us = now.mono_us + NODE_AVOIDED_MS * 1000;
             self.progress.restart();
         }
+    }
+
+    /// To be called after every input. After `Ask` the followed node must get a ping, and otherwise `choose` must be called.
+    pub fn watch(&mut self, clients_wait: bool, now: Now) -> Option<Finding> {
+        let sends_busy = self.followed.is_some_and(|at| self.all[at].pong.sends_busy);
+        // If a change has not helped, the longer limits apply.
+        let is_urgent = clients_wait && self.progress.in_vain == 0;
+        self.watch.look(self.followed().filter(|_| sends_busy), is_urgent, now)
+    }
+
+    /// When `watch` must be called, in microseconds of the monotonic clock.
+    pub fn watch_due_us(&self) -> Option<u64> {
+        self.watch.due_us()
     }
 
     /// When `choose` will change the node unless something happens, in microseconds of the monotonic clock.
@@ -344,6 +404,10 @@ impl Nodes {
         let best = (0..count)
             .min_by_key(|at| (rank(*at), (*at + self.spread as usize % count) % count))?;
         let (wanted, present) = (rank(best), self.followed.map(rank));
+        // A master that has missed a whole election is cut off from the others.
+        let is_replaced = self.followed.map(|at| &self.all[at]).is_some_and(|node| {
+            node.pong.sends_busy && node.state().is_master && node.state().epoch < self.epoch.0
+        });
         let wait_ms = match present {
             _ if wanted.0 >= Health::OtherCluster => {
                 self.followed = None;
@@ -351,7 +415,7 @@ impl Nodes {
             }
             Some(present) if present == wanted => None,
             Some(present) if present.0 == wanted.0 => Some(NODE_BETTER_MS),
-            Some(present) if present.0 < Health::Silent => Some(NODE_UNFIT_MS),
+            Some(present) if present.0 < Health::Silent && !is_replaced => Some(NODE_UNFIT_MS),
             _ => Some(0),
         };
         self.worse =

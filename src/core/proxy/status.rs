@@ -11,7 +11,7 @@ pub struct Status {
     pub name: String,
     /// Identifies its cluster, in hexadecimal; empty before the first contact.
     pub origin: String,
-    /// It follows a node that hears the master, and is registered there.
+    /// It follows a node that hears the master, is registered there, and gets the data that it waits for.
     pub ready: bool,
     /// It was asked to stop, and accepts no more clients.
     pub draining: bool,
@@ -76,7 +76,10 @@ impl Proxy {
         Status {
             name: self.setup.name.clone(),
             origin: format!("{:x}", self.nodes.cluster().0),
-            ready: is_registered && own.position.is_some() && self.nodes.is_fit(self.now),
+            ready: is_registered
+                && own.position.is_some()
+                && self.nodes.is_fit(self.now)
+                && !self.nodes.progress.is_starved(),
             draining: self.stage != Stage::Serving,
             other_cluster: self.nodes.is_stray(self.now),
             clients: own.sessions.len() as u64,

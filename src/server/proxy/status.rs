@@ -157,7 +157,7 @@ fn text(Report { pid, version, listeners, certificate_days_left, status }: &Repo
         Some(node) if status.ready => {
             format!("Ready: {clients} through {node}. Other nodes that could take over: {spare}.")
         }
-        Some(_) => "Not ready: the proxy reaches no master, so its clients wait.".to_owned(),
+        Some(_) => "Not ready: the proxy reaches no master, or its data does not arrive, so its clients wait.".to_owned(),
         None => "Not ready: the proxy reaches no node, so its clients wait.".to_owned(),
     }];
     if let Some(node) = followed.filter(|_| !status.ready) {

@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    fn status_of(&mut self, node: usize) -> Status {
+    pub(super) fn status_of(&mut self, node: usize) -> Status {
         // The node may answer before `ask` returns.
         self.balancer = Some(Vec::new());
         let request = self.ask(node, Verb::Status(admin::Status {}));

@@ -43,6 +43,9 @@ impl World {
                         Reason::MasterSilent if fence.why.ends_with("than usual") => {
                             "election: overdue"
                         }
+                        Reason::MasterSilent if fence.why.contains("no data flows") => {
+                            "election: stall"
+                        }
                         Reason::MasterSilent => "election: silence",
                         Reason::MasterRestarted => "election: the master restarted",
                         Reason::MasterFailing => "election: the master is failing",

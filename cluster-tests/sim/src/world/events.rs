@@ -117,6 +117,7 @@ pub(super) enum Event {
         turn: u64,
     },
     Proxy(super::proxies::ProxyEvent),
+    Obstacle(super::obstacles::ObstacleEvent),
     CopierTurn {
         copier: usize,
     },

@@ -130,4 +130,7 @@ pub(super) struct Link {
     pub(super) free: [u64; LANES.len()],
     /// Lanes whose connection is being made again.
     pub(super) broken: [bool; LANES.len()],
+    pub(super) obstacle: Option<super::obstacles::Obstacle>,
+    /// Lanes that the obstacle has blocked: since when, and what waits.
+    pub(super) blocked: [Option<(u64, Vec<Flight>)>; LANES.len()],
 }

@@ -64,6 +64,7 @@ impl World {
                 self.hosts[node].powered = true;
             }
             for to in 0..self.hosts.len() {
+                self.remove_obstacle((node, to));
                 self.uncut((node, to));
             }
             if self.hosts[node].process.is_none() {
@@ -79,6 +80,11 @@ impl World {
     }
 
     pub(super) fn check_liveness(&mut self) {
+        self.check_liveness_with(1000);
+    }
+
+    /// The clients of this check get ids from `first_id` on.
+    pub(super) fn check_liveness_with(&mut self, first_id: u64) {
         for client in &mut self.clients {
             client.quiet = true;
             client.packs = false;
@@ -86,7 +92,7 @@ impl World {
         let first = self.clients.len();
         for node in 0..self.hosts.len() + self.options.proxies {
             if self.takes_part(node) {
-                let mut client = Client::new(1000 + node as u64);
+                let mut client = Client::new(first_id + node as u64);
                 client.probing = Some(node);
                 self.clients.push(client);
                 self.turn(self.clients.len() - 1, 1000);

@@ -34,8 +34,9 @@ const TOLD_US_MAX: u64 = 10_000;
 /// Time that a large commit may take in addition to the time for its bytes, in microseconds.
 const BESIDES_US: u64 = 2_000_000;
 /// Elections that happen because the master seems to be gone.
-const ELECTIONS: [&str; 4] = [
+const ELECTIONS: [&str; 5] = [
     "election: silence",
+    "election: stall",
     "election: closed connections",
     "election: not opened",
     "election: the master is failing",

@@ -7,7 +7,7 @@ use packmaster_core::types::NodeId;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{Pack, PackVerb};
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_proto::control::{Lane, PeerMessage, Pulse};
+use packmaster_proto::control::{Keepalive, Lane, PeerMessage, Pulse};
 use packmaster_proto::replication::client_reply::Answer;
 use packmaster_proto::replication::client_request::Ask;
 use prost::Message as _;
@@ -20,6 +20,8 @@ use crate::{forge, physics};
 
 /// When lines are no longer narrow, waiting messages arrive after this time, in microseconds.
 const SOON_US: u64 = 5000;
+/// The shell reports the progress of a long message this often, in microseconds.
+const PART_US: u64 = 300_000;
 /// raft-rs's type of the messages in which a leader sends entries.
 const RAFT_APPEND: u32 = 3;
 /// A lost connection may still deliver messages for this time, in microseconds.
@@ -85,6 +87,7 @@ impl World {
         let copy = self.twice_permille > 0 && self.rng.chance(self.twice_permille);
         let flight = Flight { from, to, to_life, era, fragile, message };
         let Some(flight) = self.hold(flight) else { return };
+        let Some(flight) = self.pass_obstacle(flight) else { return };
         if self.link(from, to).cut {
             self.link(from, to).held.push(flight);
             return;
@@ -189,6 +192,7 @@ impl World {
             0 => delay,
             _ => {
                 self.note_line(takes_us);
+                self.report_parts(&flight, lane, takes_us);
                 let link = self.link(flight.from, flight.to);
                 link.free[number] = link.free[number].max(now) + takes_us;
                 link.free[number] - now + delay
@@ -198,6 +202,20 @@ impl World {
         let at = (now + delay).max(link.last[number] + 1);
         link.last[number] = at;
         self.at(at - now, Event::Deliver(Box::new(flight)));
+    }
+
+    /// The receiver's shell reports that a long message is still arriving.
+    fn report_parts(&mut self, flight: &Flight, lane: Lane, takes_us: u64) {
+        let Flight { from, to, to_life, era, .. } = *flight;
+        let begins_us = self.link(from, to).free[lane as usize].saturating_sub(self.now);
+        let parts = if self.options.judges_progress { takes_us / PART_US } else { 0 };
+        for part in 1..=parts {
+            let keepalive =
+                Keepalive { lane: lane.into(), is_partial: true, ..Keepalive::default() };
+            let message = PeerMessage { kind: Some(Kind::Keepalive(keepalive)) };
+            let report = Flight { from, to, to_life, era, fragile: true, message };
+            self.at(begins_us + part * PART_US, Event::Deliver(Box::new(report)));
+        }
     }
 
     /// Removes the limit on lines. Messages that waited because of it arrive soon, in the same order.
@@ -303,7 +321,7 @@ impl World {
             let again = link.to_life != 0;
             link.up = true;
             link.era += 1;
-            link.broken = Default::default();
+            (link.broken, link.blocked) = Default::default();
             link.free = Default::default();
             // A new connection does not wait for what the lost one still delivers.
             link.last = link.last.map(|last| last.min(now + LOST_WITH_US));

@@ -77,6 +77,7 @@ impl World {
                     None => Timing::default().disk_bytes_per_s_min,
                 },
                 silence_adapts_after_ms: Some(1000),
+                stall_ms: Timing::default().stall_ms.filter(|_| self.options.judges_progress),
                 pack_failed_ms: 2000,
                 proxy_forgotten_ms: if self.options.forgets_proxies { 1000 } else { 13_000 },
                 opening_bytes_per_s_min: 300,

@@ -18,7 +18,7 @@ const SHORT_STALLS: usize = 12;
 
 impl World {
     pub(super) fn last_stalls(&mut self) {
-        if !self.options.pulses || self.options.faults {
+        if !self.options.pulses || self.options.faults || self.options.hindrance.is_some() {
             return;
         }
         if self.options.asks_master {
@@ -79,7 +79,7 @@ impl World {
         self.rest_equal();
     }
 
-    fn stall(&mut self, node: usize, us: u64) {
+    pub(super) fn stall(&mut self, node: usize, us: u64) {
         self.hosts[node].stalled = true;
         self.at(us, Event::Resume { node });
     }

@@ -20,7 +20,11 @@ pub(super) fn words(message: &PeerMessage) -> Option<String> {
         })
     };
     Some(match message.kind.as_ref()? {
-        Message::Beat(_) | Message::Pulse(_) | Message::Confirm(_) | Message::ConfirmReply(_) => {
+        Message::Beat(_)
+        | Message::Pulse(_)
+        | Message::Keepalive(_)
+        | Message::Confirm(_)
+        | Message::ConfirmReply(_) => {
             return None;
         }
         Message::Raft(raft) if raft.entries.is_empty() && !raft.reject => return None,

@@ -40,6 +40,7 @@ mod computed;
 mod damaged_everywhere;
 mod indexes;
 mod limits;
+mod progress;
 mod readiness;
 mod restores;
 mod rollbacks;

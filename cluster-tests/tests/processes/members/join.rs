@@ -114,6 +114,7 @@ fn a_copy_from_before_the_cluster_grew_stops_when_a_member_reaches_it() {
         cluster.try_status_of(0).ok()?.node("n1").state.find("quarantined")
     });
     cluster.wait_logged(0, "start the node with an empty one", 1);
+    cluster.type_line(&cluster.advice(1, "cannot recover by itself")).done();
     cluster.kill(0);
     put_aside(&cluster, 0, "copy");
     cluster.wait_for("a master", 20, |cluster| cluster.try_status().ok()?.master);

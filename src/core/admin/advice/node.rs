@@ -16,6 +16,12 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
     if let Some(why) = node.stopped.clone() {
         return Some(Advice::FreeSpaceToStart { at, why });
     }
+    if view.believe_to_be_alone.contains(&NodeId(member.id)) {
+        let why = "has a data directory that knows nothing of the other nodes, and cannot recover by itself. Stop the \
+            node. If its disk is not mounted, mount it. Otherwise move the directory away. Then start the node, and run \
+            `packmaster ctl status` again";
+        return Some(Advice::LookAtDirectory { at, why: why.to_owned() });
+    }
     match view.other_disks.get(&NodeId(member.id)) {
         // Without a Raft leader, or without another copy of the data, the command would be refused.
         Some(true) if view.raft_leader.is_none() || view.voters() == [NodeId(member.id)] => {
@@ -80,7 +86,8 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
     if let Some(why) = node.files.nameless.clone() {
         return Some(Advice::KeepRunning { at, why });
     }
-    if let Some(why) = node.files.failed.clone() {
+    if let Some(why) = &node.files.failed {
+        let why = format!("cannot restore files that were removed: {why}");
         return Some(Advice::LookAtDirectory { at, why });
     }
     // A node only reports `failing` about its disk.

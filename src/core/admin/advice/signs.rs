@@ -6,6 +6,7 @@ use super::{Advice, At};
 use crate::admin::history::without_pack_id;
 use crate::admin::model::Status;
 use crate::admin::view::ClusterView;
+use crate::policy::patience::INTERRUPTIONS_ALARMING;
 use crate::types::NodeId;
 
 /// A heartbeat may have waited for some seconds, which looks like a clock that is behind.
@@ -20,7 +21,10 @@ const CONFLICTS_PERCENT_MIN: u64 = 25;
 
 pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
     let mut given = Vec::new();
-    for [name, other] in status.broken_links.iter().cloned() {
+    let stalled = view.stalled_links();
+    given.extend(stalled_node(view, &stalled));
+    for ends in view.broken_links().into_iter().filter(|ends| !stalled.contains(ends)) {
+        let [name, other] = ends.map(|id| view.name(id));
         let why = format!(
             "{name} and {other} cannot reach each other: check the network and the firewalls between them"
         );
@@ -43,7 +47,33 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
     given.extend(many_conflicts(view));
     given.extend(wrong_clocks(view));
     given.extend(failed_pack(view, status));
+    given.extend(endless_pack(view));
     given
+}
+
+/// The node with the most stalled links is the likely cause.
+fn stalled_node(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
+    let links_of = |id: NodeId| stalled.iter().filter(move |ends| ends.contains(&id));
+    let ends = stalled.iter().flatten().copied();
+    let id = ends.max_by_key(|id| (links_of(*id).count(), view.open_master() != Some(*id)))?;
+    let others =
+        links_of(id).flatten().filter(|other| **other != id).map(|other| view.name(*other));
+    let (name, others) = (view.name(id), Vec::from_iter(others).join(" or "));
+    let why = format!(
+        "data does not flow between {name} and {others}. Check that the firewalls allow connections to the peer port in both \
+         directions, and that the network carries packets as large as the MTU of the hosts"
+    );
+    Some(Advice::ReadLog { name, why })
+}
+
+fn endless_pack(view: &ClusterView) -> Option<Advice> {
+    let count = view.pack_interruptions();
+    let name = view.name(view.raft_leader.filter(|_| count >= INTERRUPTIONS_ALARMING)?);
+    let why = format!(
+        "the pack cannot finish: elections have interrupted it {count} times. The log shows why. Remove that cause, or raise \
+         pack.rate so that the pack is shorter, or run `packmaster ctl pause` until it has ended"
+    );
+    Some(Advice::ReadLog { name, why })
 }
 
 fn many_conflicts(view: &ClusterView) -> Option<Advice> {

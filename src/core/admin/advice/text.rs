@@ -137,9 +137,7 @@ Advice::Watch { at } => format!("{} recovers automatically", at.name),
             Advice::KeepRunning { at, why } => format!(
                 "{at}: do not stop it; free enough space for a copy of its data file, and the node restores it: {why}"
             ),
-            Advice::LookAtDirectory { at, why } => {
-                format!("{at} cannot restore files that were removed: {why}")
-            }
+            Advice::LookAtDirectory { at, why } => format!("{at} {why}"),
             Advice::LookAtDisk { at, why } => format!("{at} is failing: {why}. If there is space, look for a slow disk in dmesg; `ctl drain` moves the clients away"),
             Advice::LookAtKernelLog { at, why } => format!("{at}'s file is damaged: {why}"),
             Advice::RenewCertificate { at, directory, why } => format!(

@@ -113,6 +113,7 @@ impl Context {
 
     /// Sends a session's request to the master.
     pub fn ask(&mut self, master: NodeId, request: Request) {
+        self.peers.flow_mut().on_request(self.now);
         match master == self.setup.id {
             true => self.own.loopback.push_back(FromUs::Request(request)),
             false => self.send(master, Kind::ClientRequest(requests::put_request(request))),

@@ -416,6 +416,7 @@ pub fn lane(message: &PeerMessage, small_max: u64) -> Lane {
             }
             _ => Lane::Requests,
         },
+        Some(Kind::Keepalive(keepalive)) => keepalive.lane(),
         Some(Kind::Pulse(pulse)) if pulse.asks || pulse.answers => Lane::Requests,
         Some(
             Kind::AppendReply(_)

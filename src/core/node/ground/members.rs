@@ -57,6 +57,8 @@ pub struct OtherDisk {
     pub uuid: [u8; 16],
     /// The node has no memory of what was said under its id, so the disk can replace the known one.
     pub can_replace: bool,
+    /// It has formed a cluster of its own.
+    pub is_alone: bool,
     /// When it last said so.
     pub heard: Now,
 }
@@ -86,7 +88,12 @@ impl Members {
     /// A member has sent this from another disk than the cluster knows.
     fn on_other_disk(&mut self, from: NodeId, uuid: [u8; 16], said: PeerMessage, now: Now) {
         if let Some(MessageKind::Beat(beat)) = said.kind {
-            let disk = OtherDisk { uuid, can_replace: beat.rejoins, heard: now };
+            let disk = OtherDisk {
+                uuid,
+                can_replace: beat.rejoins,
+                is_alone: is_alone(&beat),
+                heard: now,
+            };
             self.other_disks.insert(from, disk);
         }
     }
@@ -218,6 +225,17 @@ pub fn other_disk(id: NodeId, cx: &Context) -> Option<OtherDisk> {
     let disk = cx.members.other_disks.get(&id)?;
     let is_there = cx.now.since_ms(disk.heard) < cx.setup.timing.silence_ms;
     (is_there && known != Some(disk.uuid)).then_some(*disk)
+}
+
+/// Whether the sender has a Raft log in which it is the only member.
+fn is_alone(beat: &Beat) -> bool {
+    beat.views.is_empty() && !beat.rejoins && beat.promised > 0
+}
+
+/// Whether this other member takes itself for the only one. It never learns better by itself.
+pub fn believes_to_be_alone(id: NodeId, cx: &Context) -> bool {
+    let same_disk = || cx.peers.health().beat(id).is_some_and(is_alone) && peers::is_heard(id, cx);
+    other_disk(id, cx).map_or_else(same_disk, |disk| disk.is_alone)
 }
 
 /// The other data voters that are not in step. While there is one, this member's disk may have commits that only one other has.

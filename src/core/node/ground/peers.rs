@@ -8,17 +8,24 @@ use packmaster_proto::replication::Register;
 use serde::{Deserialize, Serialize};
 
 use crate::durus::{Answer, Holder};
+use crate::failover::flow::Flow;
 use crate::failover::health::{Health, PeerStatus};
 use crate::failover::watch::Finding;
-use crate::node::ground::io::is_for_clients;
+use crate::node::ground::io::{SMALL_COMMIT_BYTES_MAX, is_for_clients, lane};
 use crate::node::ground::{Context, consensus};
 use crate::plausible::{Claims, Memory, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now, Seq};
 
+mod flow;
+
+pub use flow::{check_flow, flow_report};
+
 #[derive(Serialize, Deserialize)]
 pub struct Peers {
     health: Health,
+    flow: Flow,
+    checked: flow::Checked,
     /// What peers claim, if a single message does not prove it.
     claims: Claims,
     /// Implausible values from peers, and anything else that is unusual about them.
@@ -40,6 +47,8 @@ impl Peers {
         let health = Health::new(ids, now);
         Peers {
             health,
+            flow: Flow::default(),
+            checked: flow::Checked::default(),
             claims: Claims::default(),
             disbelieved: Memory::default(),
             early_registers: BTreeMap::new(),
@@ -64,6 +73,15 @@ impl Peers {
         &mut self.health
     }
 
+    pub fn flow_mut(&mut self) -> &mut Flow {
+        &mut self.flow
+    }
+
+    /// Whether heartbeats pass between this node and the peer, but data does not.
+    pub fn is_stalled(&self, peer: NodeId) -> bool {
+        self.checked.stalled.contains(&peer)
+    }
+
     pub fn claims_mut(&mut self) -> &mut Claims {
         &mut self.claims
     }
@@ -85,7 +103,12 @@ impl Peers {
 
 /// Notes the sign of life that each message is, and answers the question for one.
 pub fn on_message(from: NodeId, message: &PeerMessage, cx: &mut Context) {
+    // It does not count as heard, so a peer whose heartbeats do not arrive is still silent.
+    if let Some(Kind::Keepalive(keepalive)) = &message.kind {
+        return cx.peers.flow.on_keepalive(from, keepalive, cx.now);
+    }
     let Some(Kind::Pulse(pulse)) = message.kind else {
+        cx.peers.flow.on_message(from, lane(message, SMALL_COMMIT_BYTES_MAX));
         if is_for_clients(message) {
             cx.peers.health.on_busy(from);
         }
@@ -170,6 +193,12 @@ pub fn on_enrolment(report: EnrolmentReport, cx: &mut Context) {
 pub fn on_certificate(report: CertificateReport, cx: &mut Context) {
     cx.peers.certificate = Some(report);
     cx.beat_soon();
+}
+
+/// Whether requests can be expected to reach this master, and its answers to come back.
+pub fn reaches_master(master: NodeId, cx: &Context) -> bool {
+    let is_overdue = cx.setup.timing.stall_ms.is_some() && cx.peers.health.is_overdue(master);
+    (master == cx.setup.id || is_heard(master, cx)) && !is_overdue && !cx.peers.checked.is_cut_off
 }
 
 /// Whether the peer was heard from recently, and its port does not refuse connections.

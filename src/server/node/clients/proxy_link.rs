@@ -2,19 +2,26 @@
 //!
 //! The core's thread reads them, and writes what is short and need not wait. A task encrypts and writes the rest. Only one of the two
 //! writes at a time, so encrypted bytes leave in their order. `LinkClosed` follows every `LinkOpened` once, after all its messages.
+//!
+//! While a node's core is busy with a long step, the task tells the proxies that follow it. So they can tell that from a
+//! stopped process.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use packmaster_core::node::io::Input;
 use packmaster_core::types::LinkId;
 use packmaster_proto::control::Lane;
-use packmaster_proto::proxy::LinkMessage;
+use packmaster_proto::proxy::link_message::Kind;
+use packmaster_proto::proxy::{Busy, LinkMessage};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 use crate::net::bind::{Accepted, Stream};
 use crate::net::frame;
@@ -26,6 +33,9 @@ use crate::system::lock;
 
 /// Bytes that are encrypted and written at a time.
 const PIECE_BYTES: usize = 128 << 10;
+/// An idle core ends a round every 25 ms. One that has ended none for this long is busy.
+const BUSY_AFTER: Duration = Duration::from_millis(30);
+const BUSY_EVERY: Duration = Duration::from_millis(15);
 
 /// All open links of this process.
 #[derive(Clone)]
@@ -34,6 +44,8 @@ pub struct ProxyLinks {
     made: Arc<AtomicU64>,
     to_core: InputSender,
     unsent_bytes_max: usize,
+    /// When the core has last ended a round.
+    flushed: Arc<Mutex<Instant>>,
 }
 
 struct Link {
@@ -41,7 +53,10 @@ struct Link {
     /// None: without TLS. The core's thread decrypts while the task encrypts.
     records: Option<Mutex<Records>>,
     unsent_bytes: AtomicUsize,
-    unsent: UnboundedSender<Unsent>,
+    /// Locked while a message is sent.
+    unsent: Mutex<UnboundedSender<Unsent>>,
+    /// As the last `Pong` has announced.
+    sends_busy: watch::Sender<bool>,
     /// Ends the link, with the reason.
     end: UnboundedSender<String>,
 }
@@ -63,7 +78,14 @@ impl Drop for Entered<'_> {
 
 impl ProxyLinks {
     pub fn new(to_core: InputSender, unsent_bytes_max: usize) -> ProxyLinks {
-        ProxyLinks { open: Arc::default(), made: Arc::default(), to_core, unsent_bytes_max }
+        let flushed = Arc::new(Mutex::new(Instant::now()));
+        ProxyLinks {
+            open: Arc::default(),
+            made: Arc::default(),
+            to_core,
+            unsent_bytes_max,
+            flushed,
+        }
     }
 
     /// Carries messages between the connection and the core. Returns why that has ended.
@@ -78,8 +100,9 @@ impl ProxyLinks {
         let is_local = other.is_loopback() || other == stream.local_addr()?.ip();
         let ((unsent, queued), (end, mut ended)) = (unbounded_channel(), unbounded_channel());
         let (stream, records) = (Stream::of(Accepted::Tcp(stream))?, records.map(Mutex::new));
-        let link =
-            Arc::new(Link { stream, records, unsent_bytes: AtomicUsize::new(0), unsent, end });
+        let (unsent, unsent_bytes, sends_busy) =
+            (Mutex::new(unsent), AtomicUsize::new(0), watch::Sender::new(false));
+        let link = Arc::new(Link { stream, records, unsent_bytes, unsent, sends_busy, end });
         let id = LinkId(1 + self.made.fetch_add(1, Ordering::Relaxed));
         lock(&self.open).insert(id, link.clone());
         let _entered = Entered(self, id);
@@ -88,7 +111,21 @@ impl ProxyLinks {
         tokio::select! {
             Some(why) = ended.recv() => Ok(why),
             Err(error) = link.write_queued(queued) => Err(error),
+            Err(error) = self.report_busy_core(&link) => Err(error),
         }
+    }
+
+    async fn report_busy_core(&self, link: &Link) -> io::Result<()> {
+        let (mut busy, mut sends_busy) = (BytesMut::new(), link.sends_busy.subscribe());
+        frame::encode(&LinkMessage { incarnation: 0, kind: Some(Kind::Busy(Busy {})) }, &mut busy);
+        let busy = busy.freeze();
+        while sends_busy.wait_for(|sends| *sends).await.is_ok() {
+            sleep(BUSY_EVERY).await;
+            if lock(&self.flushed).elapsed() >= BUSY_AFTER {
+                link.send(busy.clone(), self.unsent_bytes_max)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -107,6 +144,7 @@ impl Link {
 
     /// Never waits.
     fn send(&self, mut bytes: Bytes, unsent_bytes_max: usize) -> io::Result<()> {
+        let unsent = lock(&self.unsent);
         let waiting = self.unsent_bytes.load(Ordering::Acquire);
         if waiting > unsent_bytes_max {
             return Err(io::Error::other(format!(
@@ -121,7 +159,7 @@ impl Link {
         if !bytes.is_empty() {
             self.unsent_bytes.fetch_add(bytes.len(), Ordering::AcqRel);
             // Fails only if the task is ending.
-            let _ = self.unsent.send(Unsent { bytes, is_sealed });
+            let _ = unsent.send(Unsent { bytes, is_sealed });
         }
         Ok(())
     }
@@ -154,6 +192,12 @@ impl Outbox {
     }
 
     pub fn send(&mut self, link: LinkId, message: &LinkMessage) {
+        if let Some(Kind::Pong(pong)) = &message.kind
+            && let Some(link) = lock(&self.links.open).get(&link)
+        {
+            link.sends_busy
+                .send_if_modified(|sends| std::mem::replace(sends, pong.sends_busy) != *sends);
+        }
         frame::encode(message, self.collected.entry(link).or_default());
     }
 
@@ -165,6 +209,7 @@ impl Outbox {
     }
 
     pub fn flush(&mut self) {
+        *lock(&self.links.flushed) = Instant::now();
         while let Some((id, bytes)) = self.collected.pop_first() {
             let link = lock(&self.links.open).get(&id).cloned();
             if let Some(Err(error)) =

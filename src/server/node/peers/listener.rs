@@ -8,12 +8,11 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::node::io::Input;
 use packmaster_core::types::NodeId;
@@ -21,7 +20,7 @@ use packmaster_core::versions;
 use packmaster_proto::admin::Restore;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
-use packmaster_proto::control::{Hello, Lane, OddityKind, PeerMessage};
+use packmaster_proto::control::{Hello, Lane, OddityKind};
 use slog::{Logger, debug, info, warn};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -29,27 +28,29 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::hearing::{Speaker, take_messages};
 use super::book::Book;
 use super::hello::{Me, Visitor};
 use super::links::Bells;
 use crate::config::host_and_port;
 pub use crate::net::ACCEPT_PAUSE;
 use crate::net::admission::{Admission, Port};
-use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX, Taken};
+use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX};
 use crate::net::handshakes::Handshakes;
 use crate::net::sockets::{StopSeen, tune};
-use crate::net::strangers::{PLACES, Place, Places};
+use crate::net::strangers::{Place, Places};
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::enrolment::Move;
 use crate::node::clients::durus_listener::serve_administrator;
 use crate::node::clients::limits::Quota;
 use crate::node::clients::proxy_link::ProxyLinks;
-use crate::runtime::reactor;
-use crate::runtime::reactor::{InputSender, ReadStatus, Source};
-use crate::security::{Guard, HandshakeError, Identity, Records, Role, Shown, Socket};
+use crate::runtime::reactor::InputSender;
+use crate::security::{Guard, HandshakeError, Identity, Role, Shown, Socket};
 use crate::system::lock;
 use crate::telemetry::log::Seldom;
+
+mod hearing;
 
 const TOOL_IDLE: Duration = Duration::from_secs(120);
 
@@ -158,7 +159,7 @@ pub(in crate::node) enum ProtocolError {
     WrongCertificate(String),
     #[error("the message is of an unknown kind")]
     UnknownKind,
-    #[error("{PLACES} newer connections that are not from members have taken all places")]
+    #[error("newer connections that are not from members have taken all places")]
     Crowded,
 }
 
@@ -467,104 +468,6 @@ fn turned_away(
     ))
 }
 
-async fn take_messages(
-    port: &PeerPort,
-    frames: FrameReader<Socket>,
-    from: Speaker,
-) -> Result<(), ProtocolError> {
-    let (says_end, end_said) = oneshot::channel();
-    let hearing = Hearing::new(frames, from, says_end).map_err(FrameError::Io)?;
-    let _attached = port.to_core.attach(Box::new(hearing));
-    // An error means that the core has ended.
-    end_said.await.unwrap_or(Ok(()))
-}
-
-/// The origin of a connection's messages.
-#[derive(Clone, Copy)]
-struct Speaker {
-    node: NodeId,
-    disk_uuid: [u8; 16],
-    lane: Lane,
-}
-
-/// The part of a peer's lane that the core's thread reads.
-struct Hearing {
-    stream: OwnedFd,
-    /// None: without TLS.
-    opener: Option<Records>,
-    from: Speaker,
-    /// The beginning of an incomplete message.
-    begun: BytesMut,
-    /// Taken when the connection has ended.
-    says_end: Option<EndSaid>,
-}
-
-type EndSaid = oneshot::Sender<Result<(), ProtocolError>>;
-
-impl Hearing {
-    fn new(frames: FrameReader<Socket>, from: Speaker, says_end: EndSaid) -> io::Result<Hearing> {
-        let (socket, mut begun) = frames.into_parts();
-        let (stream, opener) = socket.into_reader(&mut begun)?;
-        let stream = stream.into_std()?.into();
-        Ok(Hearing { stream, opener, from, begun, says_end: Some(says_end) })
-    }
-
-    fn take(&mut self, out: &mut Vec<Input>) -> Result<(), ProtocolError> {
-        let Speaker { node, disk_uuid, lane } = self.from;
-        while let Taken::Frame(frame) = frame::take(&mut self.begun, frame::bytes_max(lane))? {
-            let message: PeerMessage = frame::decode("peer message", frame)?;
-            if message.kind.is_none() {
-                return Err(ProtocolError::UnknownKind);
-            }
-            out.push(Input::Peer { from: node, from_disk: disk_uuid, message });
-        }
-        Ok(())
-    }
-
-    fn read(
-        &mut self,
-        buf: &mut [u8],
-        out: &mut Vec<Input>,
-    ) -> Result<Option<usize>, ProtocolError> {
-        let read = reactor::read(self.stream.as_fd(), buf).map_err(FrameError::Io)?;
-        if let Some(len) = read {
-            match &mut self.opener {
-                None => self.begun.extend_from_slice(&buf[..len]),
-                Some(opener) => {
-                    opener.open(&buf[..len], &mut self.begun).map_err(FrameError::Io)?
-                }
-            }
-        }
-        // Includes bytes that arrived together with the hello, or with the end of the TLS handshake.
-        self.take(out)?;
-        if read == Some(0) {
-            frame::ended(&self.begun)?;
-        }
-        Ok(read)
-    }
-}
-
-impl Source for Hearing {
-    fn fd(&self) -> BorrowedFd<'_> {
-        self.stream.as_fd()
-    }
-
-    fn read_inputs(&mut self, buf: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
-        let end = match self.read(buf, out) {
-            Ok(None) => return ReadStatus::Enough,
-            Ok(Some(0)) => Ok(()),
-            Ok(Some(len)) if ending || len == buf.len() => return ReadStatus::More,
-            Ok(Some(_)) => return ReadStatus::Enough,
-            Err(wrong) => Err(wrong),
-        };
-        if let Some(says_end) = self.says_end.take() {
-            // Fails if the connection was replaced.
-            let _ = says_end.send(end);
-        }
-        ReadStatus::Ended
-    }
-}
-
 /// Answers one request at a time. A tool must wait for each answer.
 pub(in crate::node) async fn answer_admin(
     port: &PeerPort,
@@ -618,6 +521,3 @@ fn make_printable(request: &mut AdminRequest) {
     };
     *reason = printable(reason);
 }
-
-#[cfg(test)]
-mod tests;

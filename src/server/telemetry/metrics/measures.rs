@@ -7,6 +7,7 @@ use packmaster_core::control::Reason;
 use packmaster_core::milestones::Conflict;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
@@ -64,6 +65,7 @@ pub struct Measures {
     pub commits: Counter,
     pub loads: Counter,
     pub spans_dropped: Counter,
+    pub(in crate::telemetry) pack_interruptions: Gauge,
     by_part: By<Histogram>,
     steps: By<Histogram>,
     conflicts: By<Counter>,
@@ -87,6 +89,7 @@ impl Default for Measures {
             commits: Counter::default(),
             loads: Counter::default(),
             spans_dropped: Counter::default(),
+            pack_interruptions: Gauge::default(),
             by_part,
             steps: By::new_with_constructor(|| Histogram::new(STEP_BOUNDS)),
             conflicts: Family::default(),
@@ -170,6 +173,7 @@ impl Measures {
             "conflicts", "Conflicts that this node and its proxies have found" => self.conflicts;
             "elections", "Elections that began in the cluster" => self.elections;
             "packs", "Packs of the cluster: done, cancelled, or interrupted by an election" => self.packs;
+            "pack_interruptions", "How often elections have interrupted the present pack" => self.pack_interruptions;
             "spans_dropped", "Spans that did not reach the OpenTelemetry collector" => self.spans_dropped;
         }
     }

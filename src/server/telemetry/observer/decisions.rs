@@ -62,6 +62,11 @@ impl Decisions {
             ("pack cancelled by election", _) => _ = to.measures.pack("interrupted").inc(),
             _ => {}
         }
+        match what {
+            "generation" | "pack cancel" => _ = to.measures.pack_interruptions.set(0),
+            "pack cancelled by election" => _ = to.measures.pack_interruptions.inc(),
+            _ => {}
+        }
     }
 }
 

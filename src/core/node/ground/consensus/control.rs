@@ -499,6 +499,7 @@ pub fn known_command(index: u64, bytes: &[u8], cx: &mut Context) -> Option<Comma
 pub fn poll_raft_clock(cx: &mut Context) {
     if cx.now.mono_us >= cx.raft.tick_due_us {
         peers::look_for_overdue((cx.now.mono_us - cx.raft.tick_due_us) / 1000, cx);
+        peers::check_flow(cx);
         // Without ticks this node never campaigns.
         if !voter::is_silent(cx) {
             cx.raft.driver.tick();

@@ -177,6 +177,9 @@ impl Clients {
             proxy: None,
             still_cached: self.sessions.still_cached().map(put_still_cached),
         };
+        if !self.requests.is_empty() {
+            cx.peers.flow_mut().on_request(cx.now);
+        }
         cx.send(master, Kind::Register(register));
     }
 

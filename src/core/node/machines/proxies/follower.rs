@@ -178,6 +178,7 @@ impl Follower {
         if let Some((_, master)) =
             peers::followed_master(cx).filter(|(epoch, _)| epoch.0 == register.epoch)
         {
+            cx.peers.flow_mut().on_request(cx.now);
             cx.send(master, peer_message::Kind::Register(register));
         }
         Ok(())

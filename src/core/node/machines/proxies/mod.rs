@@ -34,6 +34,8 @@ const NAME_MAX: usize = 64;
 /// So many proxies of other clusters are named in a report.
 const STRAYS_MAX: usize = 16;
 const PONG_EVERY_US: u64 = PING_EVERY_MS * 1500;
+/// While a long message arrives, the proxy's questions wait behind it. So the node answers by itself this often.
+const PONG_WHILE_READING_US: u64 = 20_000;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Proxies {
@@ -60,6 +62,8 @@ struct Link {
     pong_due_us: u64,
     follower: Option<Follower>,
     knows_members: bool,
+    /// The proxy follows this node, and leaves it after a short silence.
+    sends_busy: bool,
     /// The proxy's name, if it is of another cluster and reaches no node of its own.
     stray: Option<String>,
 }
@@ -67,8 +71,15 @@ struct Link {
 impl Proxies {
     pub fn on_opened(&mut self, link: LinkId, peer: String, cx: &Context) {
         let (follower, stray) = (None, None);
-        let opened =
-            Link { peer, heard: cx.now, pong_due_us: 0, follower, knows_members: false, stray };
+        let opened = Link {
+            peer,
+            heard: cx.now,
+            pong_due_us: 0,
+            follower,
+            knows_members: false,
+            sends_busy: false,
+            stray,
+        };
         self.links.insert(link, opened);
         self.learn_members(cx);
         self.due_us = 0;
@@ -88,14 +99,22 @@ impl Proxies {
     fn take(&mut self, id: LinkId, message: LinkMessage, cx: &mut Context) -> Handled {
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
         link.heard = cx.now;
-        let LinkMessage { incarnation, kind: Some(kind) } = message else { return Ok(()) };
         let state = self.polled.0;
+        let LinkMessage { incarnation, kind: Some(kind) } = message else {
+            if link.sends_busy
+                && cx.now.mono_us + PONG_EVERY_US >= link.pong_due_us + PONG_WHILE_READING_US
+            {
+                link.pong(id, 0, state, &self.members, cx);
+            }
+            return Ok(());
+        };
         match (kind, &mut link.follower) {
             (Kind::Ping(ping), follower) => {
                 follower.take_if(|_| !ping.follows);
                 if let Some(follower) = follower {
                     follower.on_ping(&ping);
                 }
+                link.sends_busy = ping.takes_busy && cx.setup.timing.stall_ms.is_some();
                 link.stray = (!ping.stray.is_empty()).then(|| link.name(&ping.stray));
                 link.pong(id, ping.sent_us, state, &self.members, cx);
             }
@@ -262,7 +281,7 @@ fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
     NodeState {
         epoch: master.map_or(0, |(epoch, _)| epoch.0),
         serves: serving && cx.voter.quarantined().is_none() && local_file::is_current_file(cx),
-        hears_master: master.is_some_and(|(_, id)| id == me || peers::is_heard(id, cx)),
+        hears_master: master.is_some_and(|(_, id)| peers::reaches_master(id, cx)),
         is_master: master.is_some_and(|(_, id)| id == me),
         drained: cx.control.sends_clients_away(me) || cx.stopping.is_leaving(),
         counts,
@@ -288,6 +307,7 @@ impl Link {
             seq: feed::newest(cx).0,
             state: Some(state),
             members: if knows_members { Vec::new() } else { members.to_vec() },
+            sends_busy: self.sends_busy,
         };
         cx.out.push(Action::on_link(id, 0, Kind::Pong(pong)));
     }

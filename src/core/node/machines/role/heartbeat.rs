@@ -51,7 +51,10 @@ impl Role {
         match self {
             Role::Master(master) => master.open,
             Role::Slave(slave) => {
-                slave.is_prefix(cx.file.tip().seq) && slave.epoch == cx.control.epoch()
+                let is_stalled = cx.peers.is_stalled(slave.master);
+                slave.is_prefix(cx.file.tip().seq)
+                    && slave.epoch == cx.control.epoch()
+                    && !is_stalled
             }
             Role::None => false,
         }

@@ -23,7 +23,7 @@ mod cut_back;
 #[derive(Serialize, Deserialize)]
 pub struct Slave {
     pub(super) epoch: Epoch,
-    master: NodeId,
+    pub(super) master: NodeId,
     boot: BootId,
     /// An append of this epoch has matched this node's file.
     pub(super) matched: bool,

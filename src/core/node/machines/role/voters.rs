@@ -40,10 +40,15 @@ impl Role {
         let ready = master.quorum.committed().filter(|_| master.has_new_voters);
         beat.ready_seq = ready.map_or(0, |seq| seq.0);
         let (me, health) = (cx.setup.id, cx.peers.health());
+        // After a pause of this master, its slaves seem absent for a moment. To drop one would cancel a pack.
+        let patient_ms = cx.setup.timing.patient_silence_ms(&cx.control);
+        let silence_ms = patient_ms.unwrap_or(cx.setup.timing.silence_ms);
+        let stalled_ms = patient_ms.unwrap_or(SLAVE_STALLED_MS);
         let is_absent = |id: &NodeId| {
             let lagging = master.lagging.get(id);
-            lagging.is_some_and(|(_, since)| cx.now.since_ms(*since) >= SLAVE_STALLED_MS)
-                || !health.is_mutual(me, *id, cx.setup.timing.silence_ms, cx.now)
+            lagging.is_some_and(|(_, since)| cx.now.since_ms(*since) >= stalled_ms)
+                || !health.is_mutual(me, *id, silence_ms, cx.now)
+                || cx.peers.is_stalled(*id)
                 || health.beat(*id).is_some_and(|beat| beat.quarantined.is_some())
         };
         let slaves = cx.control.data_members().map(|member| member.id).filter(|id| *id != me);

@@ -23,7 +23,7 @@ use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, NEWCOMER_MS, REQUEST_FORGO
 use crate::failover::controller::{PromoteAsked, may_promote, preflight};
 use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::members::{other_disk, waiting_elsewhere};
+use crate::node::ground::members::{believes_to_be_alone, other_disk, waiting_elsewhere};
 use crate::node::ground::{Context, Event, Handled, consensus};
 use crate::node::machines::status::admin::members::{
     ask_accept_loss, ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
@@ -305,6 +305,9 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         }
         if cx.peers.health().peer(id).is_some_and(|peer| !peer.unreachable) {
             view.accepting.insert(id);
+        }
+        if believes_to_be_alone(id, cx) {
+            view.believe_to_be_alone.insert(id);
         }
     }
     let with_other_disks = cx

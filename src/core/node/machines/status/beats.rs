@@ -12,7 +12,7 @@ use crate::delays::{
     BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
 };
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, Handled, consensus, local_file, members, voter};
+use crate::node::ground::{Context, Handled, consensus, local_file, members, peers, voter};
 use crate::plausible::Disbelieved;
 use crate::replication::wire;
 use crate::types::{BootId, Epoch, NodeId, Now};
@@ -235,6 +235,7 @@ pub fn beat(cx: &Context) -> Beat {
         raft_applied: cx.raft.driver().applied(),
         raft_commit_unstored: cx.raft.driver().is_commit_unstored(),
         views: voter::views(cx),
+        flow: peers::flow_report(cx),
         leaving: cx.stopping.is_leaving(),
         stopped: cx.stopping.stopped().unwrap_or_default().to_owned(),
         command_level: cx.setup.command_level,

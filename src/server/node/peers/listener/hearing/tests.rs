@@ -1,14 +1,16 @@
 use std::io::Write;
-use std::net::TcpStream as Stream;
+use std::net::{SocketAddr, TcpStream as Stream};
 use std::sync::Arc;
 
 use bytes::BufMut;
-use packmaster_proto::control::Beat;
-use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Beat, Hello};
 use rustls::ClientConnection;
+use tokio::net::TcpListener;
 
 use super::*;
-use crate::security::{Authority, DAY, Files, Keys, KeysInUse, Role};
+use crate::net::frame::HELLO_BYTES_MAX;
+use crate::runtime::reactor::InputSender;
+use crate::security::{Authority, DAY, Files, Guard, Keys, KeysInUse, Role};
 
 const SOON: Duration = Duration::from_secs(10);
 
@@ -51,8 +53,12 @@ fn write_once(stream: &mut Stream, tls: &mut ClientConnection) {
     stream.write_all(&sealed.into_inner()).unwrap();
 }
 
+fn is_partial(input: &Input) -> bool {
+    matches!(input, Input::Peer { message: PeerMessage { kind: Some(Kind::Keepalive(keepalive)) }, .. } if keepalive.is_partial)
+}
+
 fn heard(inputs: &[Input]) -> Vec<usize> {
-    let texts = inputs.iter().map(|input| match input {
+    let texts = inputs.iter().filter(|input| !is_partial(input)).map(|input| match input {
         Input::Peer { message: PeerMessage { kind: Some(Kind::Beat(beat)) }, .. } => {
             beat.failing.len()
         }
@@ -92,7 +98,7 @@ async fn messages_that_came_with_the_end_of_the_handshake_are_heard() {
     let _attached = to_core.attach(Box::new(Hearing::new(frames, from, says_end).unwrap()));
     let mut receive = |wanted: usize| {
         let (mut inputs, began) = (Vec::new(), Instant::now());
-        while inputs.len() < wanted {
+        while heard(&inputs).len() < wanted {
             assert!(began.elapsed() < SOON, "only heard {:?}", heard(&inputs));
             assert!(reactor.poll_inputs(SOON, &mut inputs));
         }
@@ -112,6 +118,17 @@ async fn messages_that_came_with_the_end_of_the_handshake_are_heard() {
         write_once(&mut stream, &mut tls);
         assert_eq!(receive(1), [len]);
     }
+
+    // A message that arrives slowly is reported before it is complete.
+    let (mut slow, mut inputs) = (BytesMut::new(), Vec::new());
+    frame::encode(&beat("s".repeat(10)), &mut slow);
+    for byte in slow.chunks(1) {
+        tls.writer().write_all(byte).unwrap();
+        write_once(&mut stream, &mut tls);
+        reactor.poll_inputs(PARTIAL_EVERY / 4, &mut inputs);
+        std::thread::sleep(PARTIAL_EVERY / 4);
+    }
+    assert!(inputs.first().is_some_and(is_partial));
 
     // A record that nobody with the key has written ends the connection.
     stream.write_all(b"\x17\x03\x03\x00\x20 these bytes are not encrypted..").unwrap();

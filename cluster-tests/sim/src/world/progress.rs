@@ -1,0 +1,284 @@
+//! The end of a run without faults: data stops while heartbeats pass (`obstacles`), or is only slow. A client of each node
+//! stores commits that are longer than a packet.
+
+use std::ops::Range;
+
+use packmaster_core::admin::model::Verdict;
+use packmaster_core::admin::readiness::is_ready;
+use packmaster_proto::control::Lane;
+
+use super::World;
+use super::obstacles::Obstacle;
+use crate::client::Client;
+use crate::faults::Fault;
+use crate::options::Hindrance;
+
+/// The time in which commits must resume, and in which the status must show a stall. In microseconds, like the others.
+const BOUND_US: u64 = 5_000_000;
+/// The time for which the cluster is watched after that. It includes new connections in place of blocked ones.
+const WATCHED_US: u64 = 6_500_000;
+const ASK_EVERY_US: u64 = 500_000;
+const COMMIT_BYTES: usize = 3000;
+/// On a slow line, a commit takes twice the bound.
+const SLOW_BYTES_PER_S: u64 = 3000;
+const SLOW_COMMIT_BYTES: usize = 30_000;
+/// A pause of the master that is longer than the limit for silence, and how many of them a pack may need.
+const PAUSE_US: u64 = 700_000;
+const PAUSES_MAX: usize = 6;
+
+impl World {
+    pub(super) fn last_hindrance(&mut self) {
+        let Some(hindrance) = self.options.hindrance else { return };
+        // The settings are put back in the first seconds after the faults.
+        self.until(self.now + WATCHED_US, |_| false);
+        // The master may lead Raft or not.
+        if self.rng.chance(500) {
+            let master = self.healthy_master();
+            self.dies(master, false, 20_000);
+            self.until(self.now + BOUND_US, |_| false);
+            self.rest_equal();
+        }
+        let master = self.healthy_master();
+        match hindrance {
+            Hindrance::Master => self.obstruct_master(master),
+            Hindrance::IdleMaster => self.obstruct_idle_master(master),
+            Hindrance::Slave => self.obstruct_slave(master),
+            Hindrance::Everybody => self.obstruct_everybody(master),
+            Hindrance::LocalMaster => self.obstruct_local_master(master),
+            Hindrance::SlowLine => self.slow_down(master),
+            Hindrance::Pauses => self.pause_during_pack(),
+        }
+        self.make_well();
+        self.check_liveness_with(7200);
+        self.until(self.now + BOUND_US, |_| false);
+        let summary = self.status_of(master).summary;
+        assert!(
+            !summary.contains("does not flow"),
+            "violated Liveness: after the repair, the status says: {summary}"
+        );
+    }
+
+    fn healthy_master(&self) -> usize {
+        self.ledger.master().expect("a healthy cluster has a master")
+    }
+
+    fn others_than(&self, node: usize) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|other| *other != node).collect()
+    }
+
+    /// Starts a client at each data node, and lets them work for a second.
+    fn start_writers(&mut self) -> Range<usize> {
+        let first = self.clients.len();
+        for node in 0..self.options.data_nodes() {
+            let mut client = Client::new(7000 + node as u64);
+            (client.probing, client.only_counter) = (Some(node), Some(node));
+            self.clients.push(client);
+            self.turn(first + node, 1000);
+        }
+        let writers = first..self.clients.len();
+        self.write_until(&writers, 1_000_000, |_| false);
+        writers
+    }
+
+    fn write_until(
+        &mut self,
+        writers: &Range<usize>,
+        us: u64,
+        done: impl Fn(&World) -> bool,
+    ) -> bool {
+        self.until(self.now + us, |world| {
+            world.clients[writers.clone()]
+                .iter_mut()
+                .for_each(|client| client.large_commit = COMMIT_BYTES);
+            done(world)
+        })
+    }
+
+    /// Whether the writer of each of these nodes stores two more commits in time. The first one may have been on its way.
+    fn commits_within(&mut self, writers: &Range<usize>, nodes: &[usize], us: u64) -> bool {
+        let counts = |world: &World| {
+            let clients = nodes.iter().filter_map(|node| world.clients[writers.clone()].get(*node));
+            Vec::from_iter(clients.map(|client| client.commits_here))
+        };
+        let before = counts(self);
+        self.write_until(writers, us, |world| {
+            counts(world).iter().zip(&before).all(|(now, then)| *now >= then + 2)
+        })
+    }
+
+    fn stall_elections(&self) -> u64 {
+        self.sometimes.get("election: stall").copied().unwrap_or(0)
+    }
+
+    /// For some seconds, the node must say that it is neither in step nor ready, and the master must say so too.
+    fn check_not_in_step(&mut self, writers: &Range<usize>, node: usize) {
+        for _ in 0..WATCHED_US / ASK_EVERY_US {
+            let (own, masters) = (self.status_of(node), self.status_of(self.healthy_master()));
+            // An old master that hears nothing cannot know that it was replaced.
+            let claims_progress = match own.master == Some(own.answered_by.clone()) {
+                true => own.verdict != Verdict::Unavailable,
+                false => own.nodes[node].in_step,
+            };
+            assert!(
+                !claims_progress && !masters.nodes[node].in_step && is_ready(&own).is_err(),
+                "violated InStepMakesProgress: n{} gets no data, and says: {}",
+                node + 1,
+                own.summary
+            );
+            self.write_until(writers, ASK_EVERY_US, |_| false);
+        }
+    }
+
+    fn obstruct_master(&mut self, master: usize) {
+        let (writers, others, obstacle) =
+            (self.start_writers(), self.others_than(master), self.any_obstacle());
+        if self.ledger.says(master).leads {
+            self.count("the stalled master leads Raft");
+        }
+        let ways = self.ways_around(master, &others, obstacle);
+        self.obstruct(&ways, obstacle);
+        assert!(
+            self.commits_within(&writers, &others, BOUND_US),
+            "violated CommitsResume: {obstacle:?} on {ways:?}, and the other nodes do not take over;{}",
+            self.ledger.describe()
+        );
+        self.write_until(&writers, BOUND_US, |_| false);
+        self.check_not_in_step(&writers, master);
+        // The next election must pass the old master over, whatever its priority.
+        self.dies(self.healthy_master(), false, 20_000);
+        self.write_until(&writers, BOUND_US, |_| false);
+        assert!(
+            self.commits_within(&writers, &others, BOUND_US) && self.healthy_master() != master,
+            "violated CommitsResume: no commits after a restart of the new master;{}",
+            self.ledger.describe()
+        );
+        self.count("stalled master replaced");
+    }
+
+    /// The first client after a quiet time need not wait for the election.
+    fn obstruct_idle_master(&mut self, master: usize) {
+        let obstacle = [Obstacle::OneWay, Obstacle::Unusable][self.rng.index(2)];
+        let ways = self.ways_around(master, &self.others_than(master), obstacle);
+        self.obstruct(&ways, obstacle);
+        assert!(
+            self.until(self.now + BOUND_US, |world| world
+                .ledger
+                .master()
+                .is_some_and(|new| new != master)),
+            "violated CommitsResume: {obstacle:?} on {ways:?}, and the idle master stays"
+        );
+        self.count("idle master replaced");
+    }
+
+    fn obstruct_slave(&mut self, master: usize) {
+        let slave = (master + 1) % self.options.data_nodes();
+        let (writers, obstacle) = (self.start_writers(), self.any_obstacle());
+        let others = if self.rng.chance(500) { vec![master] } else { self.others_than(slave) };
+        let ways = self.ways_around(slave, &others, obstacle);
+        self.obstruct(&ways, obstacle);
+        self.write_until(&writers, BOUND_US, |_| false);
+        self.check_not_in_step(&writers, slave);
+        assert!(
+            self.commits_within(&writers, &[master], BOUND_US) && self.stall_elections() == 0,
+            "violated ProgressIsPatience: the master does not continue without n{}: {obstacle:?} on {ways:?}",
+            slave + 1
+        );
+        self.count("stalled slave not in step");
+    }
+
+    fn obstruct_everybody(&mut self, master: usize) {
+        let writers = self.start_writers();
+        let ways = (0..self.hosts.len())
+            .flat_map(|from| self.others_than(from).into_iter().map(move |to| (from, to)));
+        self.obstruct(&Vec::from_iter(ways), Obstacle::Mtu);
+        self.write_until(&writers, BOUND_US + WATCHED_US, |_| false);
+        assert!(
+            self.stall_elections() == 0,
+            "violated ProgressIsPatience: an election that cannot help"
+        );
+        let status = self.status_of(master);
+        assert!(
+            status.verdict == Verdict::Unavailable
+                && status.summary.contains("not flow between n1 and n2"),
+            "violated InStepMakesProgress: no data flows, and the status says: {}",
+            status.summary
+        );
+        self.count("no election that cannot help");
+    }
+
+    fn obstruct_local_master(&mut self, master: usize) {
+        self.inject(&Fault::Setting {
+            by: master,
+            settings: vec![("durability", "local".to_owned())],
+        });
+        let writers = self.start_writers();
+        let ways =
+            Vec::from_iter(self.others_than(master).into_iter().map(|other| (master, other)));
+        self.obstruct(&ways, Obstacle::Lane(Lane::Live));
+        self.write_until(&writers, BOUND_US + WATCHED_US, |_| false);
+        assert!(
+            self.stall_elections() == 0 && self.commits_within(&writers, &[master], BOUND_US),
+            "violated ProgressIsPatience: a master is replaced while it acknowledges commits"
+        );
+        let status = self.status_of(master);
+        assert!(
+            status.verdict == Verdict::Degraded,
+            "violated InStepMakesProgress: {}",
+            status.summary
+        );
+        self.clients[writers.start + master].quiet = true;
+        let others = self.others_than(master);
+        assert!(
+            self.commits_within(&writers, &others, BOUND_US),
+            "violated CommitsResume: the master acknowledges nothing, and the other nodes do not take over"
+        );
+        self.inject(&Fault::Setting {
+            by: others[0],
+            settings: vec![("durability", "default".to_owned())],
+        });
+        self.count("local master kept while it acknowledges");
+    }
+
+    fn slow_down(&mut self, master: usize) {
+        let (before, mut client) = (self.fences.len(), Client::new(7100));
+        (client.probing, client.large_commit) =
+            (Some(self.rng.index(self.options.data_nodes())), SLOW_COMMIT_BYTES);
+        self.clients.push(client);
+        let writer = self.clients.len() - 1;
+        (self.narrow, self.besieged) = (Some(SLOW_BYTES_PER_S), true);
+        self.turn(writer, 1000);
+        for _ in 0..4 * BOUND_US / ASK_EVERY_US {
+            self.until(self.now + ASK_EVERY_US, |_| false);
+            let status = self.status_of(master);
+            assert!(
+                status.broken_links.is_empty() && self.fences.len() == before,
+                "violated ProgressIsPatience: a slow line counts as a fault: {}",
+                status.summary
+            );
+        }
+        self.besieged = false;
+        self.count("slow line tolerated");
+    }
+
+    /// The master pauses whenever a pack has begun.
+    fn pause_during_pack(&mut self) {
+        let generation = |world: &World| world.ledger.current(0).map(|(generation, _)| generation);
+        let started = |world: &World| world.sometimes.get("pack started").copied().unwrap_or(0);
+        let (before, mut paused_in) = (generation(self), started(self));
+        self.inject(&Fault::Pack { by: 0 });
+        for _ in 0..PAUSES_MAX {
+            self.until(self.now + 4 * BOUND_US, |world| {
+                generation(world) > before
+                    || started(world) > paused_in && world.ledger.is_packing()
+            });
+            if generation(self) > before {
+                return self.count("pack ends in spite of pauses");
+            }
+            paused_in = started(self);
+            self.stall(self.healthy_master(), PAUSE_US);
+        }
+        panic!(
+            "violated PackSucceeds: {PAUSES_MAX} pauses of the master have each cancelled the pack"
+        );
+    }
+}

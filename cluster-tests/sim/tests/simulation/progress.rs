@@ -1,0 +1,64 @@
+//! Data stops while heartbeats pass.
+
+use packmaster_sim::{Hindrance, Options};
+
+use crate::seeds::{Length, short_and_long};
+
+short_and_long!(
+    a_master_whose_data_does_not_flow_is_replaced,
+    a_slave_whose_data_does_not_flow_is_not_in_step,
+    no_election_is_held_that_would_not_help,
+    a_pack_ends_although_the_master_pauses,
+    obstacles_among_other_faults_lose_nothing
+);
+
+/// Three nodes, two nodes and a witness, or five nodes.
+fn of_any_size(hindrance: Hindrance, seed: u64) -> Options {
+    let nodes = if seed % 4 == 2 { 5 } else { 3 };
+    Options { nodes, witness: seed % 4 == 1, ..Options::with_hindrance(hindrance) }
+}
+
+fn a_master_whose_data_does_not_flow_is_replaced(length: Length) {
+    let total = length.run(2, 12, |seed| of_any_size(Hindrance::Master, seed));
+    let wanted = [
+        "long messages are lost",
+        "one lane stalls",
+        "connections are unusable",
+        "connections work in one direction",
+        "the stalled master leads Raft",
+        "election: stall",
+    ];
+    length.demand(&total, &wanted);
+    length.all_happen(
+        &Options::with_hindrance(Hindrance::IdleMaster),
+        4,
+        &["idle master replaced"],
+    );
+}
+
+fn a_slave_whose_data_does_not_flow_is_not_in_step(length: Length) {
+    let total = length.run(1, 6, |seed| of_any_size(Hindrance::Slave, seed));
+    length.demand(&total, &["stalled slave not in step"]);
+}
+
+fn no_election_is_held_that_would_not_help(length: Length) {
+    let hindrances = [Hindrance::Everybody, Hindrance::LocalMaster, Hindrance::SlowLine];
+    let total = length.run(3, 6, |seed| Options::with_hindrance(hindrances[seed as usize % 3]));
+    let wanted = [
+        "no election that cannot help",
+        "local master kept while it acknowledges",
+        "slow line tolerated",
+    ];
+    length.demand(&total, &wanted);
+}
+
+fn a_pack_ends_although_the_master_pauses(length: Length) {
+    let total = length.run(1, 4, |seed| of_any_size(Hindrance::Pauses, seed));
+    length.demand(&total, &["pack cancelled by an election", "pack ends in spite of pauses"]);
+}
+
+fn obstacles_among_other_faults_lose_nothing(length: Length) {
+    let total = length
+        .run(2, 16, |seed| Options { proxies: seed as usize % 2, ..Options::with_obstacles() });
+    length.demand(&total, &["election: stall"]);
+}

@@ -1,0 +1,277 @@
+//! Finds the peers whose heartbeats arrive while their data does not.
+//!
+//! Heartbeats are short and have a connection of their own, so they also pass where data cannot: through a link that drops
+//! large packets, or beside a connection that hangs. While a peer is heard, this node counts for how long each of these has
+//! been true:
+//!
+//! * Nothing arrives on one of the peer's lanes, although the peer sends keepalives on it.
+//! * The peer's heartbeats say that it does not hear this node.
+//! * This node has asked for a *probe*, which is a keepalive of several full packets, and none has arrived.
+//! * The peer is the master and has transactions that this node lacks, and no part of them arrives.
+//!
+//! The longest of these times makes the link *suspected*, and later *stalled*. Heartbeats report both. As long as any node
+//! suspects a link or has waiting clients, all nodes ask each other for probes. So the cluster knows which other links work
+//! before it must choose (`policy::links`), and a link stays stalled until large messages pass again.
+//!
+//! A slow line is not stalled: the shell reports the parts of a long message as they arrive. Safety depends on nothing here.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::{FlowReport, Keepalive, Lane};
+use serde::{Deserialize, Serialize};
+
+use super::timing::Timing;
+use crate::delays::Retry;
+use crate::mutants::{self, Mutant};
+use crate::types::{NodeId, Now, Seq};
+
+/// A probe is longer than a jumbo frame.
+static PROBE_PADDING: [u8; 10 << 10] = [0; 10 << 10];
+/// A peer that asks for probes gets one this often.
+const PROBE_EVERY_MS: u64 = 1000;
+/// After a probe has arrived, this node asks for no other for this long.
+const PROBE_VALID_MS: u64 = 5000;
+/// Unanswered requests are repeated more often than this. If none is, their clients have left.
+const REQUEST_VALID_MS: u64 = 1000;
+
+/// The time limits, in milliseconds.
+#[derive(Clone, Copy)]
+pub struct FlowLimits {
+    pub stalled_ms: u64,
+    suspected_ms: u64,
+    pub keepalive_ms: u64,
+}
+
+impl FlowLimits {
+    /// None if links are not judged. A longer limit for silence also applies to a stall.
+    pub fn of(timing: &Timing) -> Option<FlowLimits> {
+        let stalled_ms = timing.stall_ms?.max(timing.silence_ms).max(timing.beat_ms * 10);
+        Some(FlowLimits {
+            stalled_ms,
+            suspected_ms: stalled_ms * 3 / 10,
+            keepalive_ms: stalled_ms / 8,
+        })
+    }
+}
+
+/// What this node has noticed about the links from all peers.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Flow {
+    links: BTreeMap<NodeId, Link>,
+    /// When the first request without an answer was sent to the master, and when the last one.
+    waiting: Option<(Now, Now)>,
+}
+
+/// The link from one process of a peer. Times only grow while the peer is heard.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Link {
+    boot: u64,
+    /// Time since anything arrived on the lanes `Control`, `Live` and `Requests`.
+    quiet_ms: [u64; 3],
+    /// For how long the peer has said that it does not hear this node.
+    unheard_ms: u64,
+    /// For how long a probe has been awaited.
+    probe_ms: Option<u64>,
+    probe_arrived: Retry,
+    probe_sent: Retry,
+    /// For how long this node has been at this position, behind the peer as its master.
+    behind: Option<(Received, u64)>,
+}
+
+/// The newest transaction of this node, and the bytes of the next one that it has.
+pub type Received = (Seq, u64);
+
+/// What this node needs from a peer as its master.
+#[derive(Clone, Copy)]
+pub enum Need {
+    Nothing,
+    /// The transactions after this position.
+    DataAfter(Received),
+    /// An election is in progress, which must see the links as they were at its start.
+    AsBefore,
+}
+
+/// What this node knows of a peer that it has just heard.
+pub struct Observed {
+    pub boot: u64,
+    pub hears_us: bool,
+    pub need: Need,
+    /// Some node suspects a link, or has clients that wait.
+    pub is_in_doubt: bool,
+}
+
+impl Link {
+    fn blocked_ms(&self) -> u64 {
+        let quiet_ms =
+            self.quiet_ms.into_iter().filter(|_| !mutants::broken(Mutant::QuietLaneIgnored));
+        let others =
+            [self.unheard_ms, self.probe_ms.unwrap_or(0), self.behind.map_or(0, |(_, ms)| ms)];
+        quiet_ms.chain(others).max().unwrap_or(0)
+    }
+
+    fn on_arrived(&mut self, lane: Lane) {
+        match lane {
+            Lane::Control => self.quiet_ms[0] = 0,
+            Lane::Live => self.quiet_ms[1] = 0,
+            Lane::Requests => self.quiet_ms[2] = 0,
+            // The probe may wait behind a fetch.
+            Lane::Bulk => self.probe_ms = self.probe_ms.map(|_| 0),
+        }
+    }
+}
+
+impl Flow {
+    /// A message other than a pulse has arrived on this lane.
+    pub fn on_message(&mut self, from: NodeId, lane: Lane) {
+        if let Some(link) = self.links.get_mut(&from) {
+            link.on_arrived(lane);
+        }
+    }
+
+    pub fn on_keepalive(&mut self, from: NodeId, keepalive: &Keepalive, now: Now) {
+        let Some(link) = self.links.get_mut(&from) else { return };
+        if keepalive.is_partial && mutants::broken(Mutant::SlowLineIsStalled) {
+            return;
+        }
+        link.on_arrived(keepalive.lane());
+        if keepalive.is_partial || !keepalive.padding.is_empty() {
+            (link.probe_ms, link.probe_arrived) = (None, Retry::since(now));
+        }
+        if keepalive.is_partial && keepalive.lane() == Lane::Live {
+            link.behind = None;
+        }
+    }
+
+    /// `elapsed_ms` have passed since the last call, and the peer was heard meanwhile.
+    pub fn advance(&mut self, peer: NodeId, observed: &Observed, elapsed_ms: u64, now: Now) {
+        let link = self.links.entry(peer).or_default();
+        if link.boot != observed.boot {
+            *link = Link { boot: observed.boot, ..Link::default() };
+        }
+        link.quiet_ms = link.quiet_ms.map(|ms| ms + elapsed_ms);
+        let hears_us = observed.hears_us || mutants::broken(Mutant::DeafPeerIgnored);
+        link.unheard_ms = if hears_us { 0 } else { link.unheard_ms + elapsed_ms };
+        let asks = observed.is_in_doubt
+            && link.probe_arrived.is_due(PROBE_VALID_MS, now)
+            && !mutants::broken(Mutant::LinksNotProbed);
+        link.probe_ms = link.probe_ms.map(|ms| ms + elapsed_ms).or(asks.then_some(0));
+        link.behind = match (observed.need, link.behind) {
+            (Need::Nothing, _) => None,
+            (Need::AsBefore, behind) => behind,
+            (Need::DataAfter(at), Some((before, ms))) if at == before => {
+                Some((at, ms + elapsed_ms))
+            }
+            (Need::DataAfter(at), _) => Some((at, 0)),
+        };
+    }
+
+    /// Forgets the links from all peers for which `keep` is false.
+    pub fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
+        self.links.retain(|peer, _| keep(*peer));
+    }
+
+    /// The probe for a peer that asks for one, if it is due.
+    pub fn take_probe(&mut self, peer: NodeId, now: Now) -> Option<Keepalive> {
+        let is_due = self.links.get_mut(&peer)?.probe_sent.take(PROBE_EVERY_MS, now);
+        let padding = PROBE_PADDING[..].into();
+        is_due.then_some(Keepalive { lane: Lane::Bulk.into(), padding, is_partial: false })
+    }
+
+    /// A request of a client or a proxy is sent to the master, or sent again.
+    pub fn on_request(&mut self, now: Now) {
+        self.waiting = Some((self.waiting_since(now).unwrap_or(now), now));
+    }
+
+    /// The master has answered a request.
+    pub fn on_answer(&mut self) {
+        self.waiting = None;
+    }
+
+    fn waiting_since(&self, now: Now) -> Option<Now> {
+        let (first, last) = self.waiting?;
+        (now.since_ms(last) < REQUEST_VALID_MS).then_some(first)
+    }
+
+    /// For this node's heartbeats. A silent peer is left out, since its silence is judged by itself.
+    pub fn report(
+        &self,
+        is_heard: impl Fn(NodeId) -> bool,
+        limits: FlowLimits,
+        now: Now,
+    ) -> FlowReport {
+        let peers = |fits: &dyn Fn(&Link) -> bool| {
+            let links = self.links.iter().filter(|(peer, link)| fits(link) && is_heard(**peer));
+            links.map(|(peer, _)| peer.0).collect()
+        };
+        FlowReport {
+            suspected: peers(&|link| link.blocked_ms() >= limits.suspected_ms),
+            stalled: peers(&|link| link.blocked_ms() >= limits.stalled_ms),
+            wants_probes: peers(&|link| link.probe_ms.is_some()),
+            clients_wait: self
+                .waiting_since(now)
+                .is_some_and(|since| now.since_ms(since) >= limits.suspected_ms),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: NodeId = NodeId(2);
+    const FINE: Observed =
+        Observed { boot: 7, hears_us: true, need: Need::Nothing, is_in_doubt: false };
+
+    #[derive(Default)]
+    struct Fixture {
+        flow: Flow,
+        now: Now,
+    }
+
+    impl Fixture {
+        /// Returns whether the link is stalled after this time, in which short messages arrive on all lanes.
+        fn is_stalled_after(&mut self, ms: u64, observed: &Observed) -> bool {
+            for _ in 0..ms / 100 {
+                self.now.mono_us += 100_000;
+                self.flow.advance(PEER, observed, 100, self.now);
+                for lane in [Lane::Control, Lane::Live, Lane::Requests] {
+                    self.flow.on_message(PEER, lane);
+                }
+            }
+            let limits = FlowLimits::of(&Timing::default()).unwrap();
+            self.flow.report(|_| true, limits, self.now).stalled == [PEER.0]
+        }
+    }
+
+    #[test]
+    fn a_slave_that_gets_no_part_of_what_it_lacks_is_stalled_also_during_the_election() {
+        let mut fixture = Fixture::default();
+        let lacks = |bytes| Observed { need: Need::DataAfter((Seq(9), bytes)), ..FINE };
+        assert!((0..5).all(|bytes| !fixture.is_stalled_after(2000, &lacks(bytes))));
+        assert!(fixture.is_stalled_after(1000, &lacks(4)));
+        assert!(fixture.is_stalled_after(1000, &Observed { need: Need::AsBefore, ..FINE }));
+        assert!(!fixture.is_stalled_after(100, &FINE));
+    }
+
+    #[test]
+    fn a_link_stays_stalled_until_a_probe_arrives_or_the_peer_restarts() {
+        for restarts in [false, true] {
+            let mut fixture = Fixture::default();
+            assert!(!fixture.is_stalled_after(100, &Observed { is_in_doubt: true, ..FINE }));
+            assert!(fixture.is_stalled_after(60_000, &FINE));
+            if !restarts {
+                let probe = fixture.flow.take_probe(PEER, fixture.now).unwrap();
+                fixture.flow.on_keepalive(PEER, &probe, fixture.now);
+            }
+            assert!(
+                !fixture.is_stalled_after(100, &Observed { boot: 7 + u64::from(restarts), ..FINE })
+            );
+        }
+    }
+
+    #[test]
+    fn a_longer_limit_for_silence_wins() {
+        let timing = Timing { silence_ms: 20_000, ..Timing::default() };
+        assert_eq!(FlowLimits::of(&timing).unwrap().stalled_ms, 20_000);
+    }
+}

@@ -1,0 +1,49 @@
+//! Decides whether an administrator may make a node the master.
+
+use super::view::View;
+use crate::control::{Phase, Refusal, Role};
+use crate::policy::eligible::{Applicant, eligible, undrained};
+use crate::types::NodeId;
+
+/// Checks whether `target` can take over now. `ctl promote`, its dry run and the promote itself use this rule.
+pub fn may_promote(view: &View<'_>, target: NodeId, force: bool) -> Result<(), Refusal> {
+    let Some(member) = view.state.member(target) else {
+        return Err(format!("node {target} is not a member").into());
+    };
+    match view.state.phase() {
+        Phase::Fencing { .. } => {
+            return Err("an election is in progress; try again in a second".into());
+        }
+        Phase::None => return Err("the cluster has not had its first election yet".into()),
+        Phase::Elected { .. } => {}
+    }
+    if view.state.master().is_some_and(|(master, _)| master == target) && view.state.is_open() {
+        return Err(format!("{} is already the master", member.name).into());
+    }
+    if !view.is_alive(target) {
+        return Err(format!("{} cannot be reached", member.name).into());
+    }
+    if view.is_cut_off(target) {
+        let name = &member.name;
+        return Err(format!("data does not flow between {name} and a majority of the voters: see `packmaster ctl status`").into());
+    }
+    if member.role == Role::Voter && !view.state.voters().contains(&target) {
+        return Err(format!(
+            "{} does not count as a voter at present, so it may lack acknowledged commits: see `packmaster ctl status`",
+            member.name
+        )
+        .into());
+    }
+    let beat = view.beat(target).expect("alive nodes have said something");
+    // No election would choose it, so a forced one would only make clients wait.
+    if force && member.role == Role::Voter && !member.may_be_master {
+        let name = &member.name;
+        return Err(format!("{name} may not be master. To allow it: packmaster ctl member set {name} --may-be-master yes").into());
+    }
+    undrained(target, &member.name, view.state.maintenance())
+        .map_err(|why| format!("{}: {why}", member.name))?;
+    match eligible(&Applicant::of(member, view.state), beat) {
+        Err(why) if !force => Err(format!("{}: {why}", member.name).into()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,167 @@
+//! Replaces a master that is heard, but whose data does not reach a majority (`flow`).
+//!
+//! It is an ordinary election, except that the reports of cut-off voters are left out. The old master has the greatest
+//! position, so it would otherwise win again, or the winner would have to fetch from it. That is safe: any majority of
+//! reports has every committed transaction, and a report may always be late.
+
+use packmaster_proto::control::Reason;
+use serde::{Deserialize, Serialize};
+
+use super::controller::{Controller, ControllerAction, View, name};
+use super::flow::FlowLimits;
+use crate::control::{Fencing, Settings};
+use crate::mutants::{self, Mutant};
+use crate::policy::eligible::{Applicant, eligible};
+use crate::policy::quorums::reports_needed;
+use crate::replication::quorum::{Durability, majority};
+use crate::types::{Epoch, NodeId, Now};
+
+/// The pause before each further election, while they do not help. The last one repeats.
+const BACKOFF_MS: [u64; 5] = [0, 15_000, 60_000, 120_000, 300_000];
+/// An election has helped if no master is cut off for this long.
+const CALM_MS: u64 = 60_000;
+
+/// What the Raft leader remembers about stalls.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Stalls {
+    /// The elections since the last calm time: their number, and the epoch that the last one ended, with its time.
+    elections: Option<(usize, Epoch, Now)>,
+    /// When a master was last cut off.
+    seen: Now,
+    /// What the master has acknowledged, and since when.
+    acknowledged: (u64, Now),
+}
+
+impl Stalls {
+    /// Whether the leader may ask for an election now. Within one epoch it may ask again, since a proposal can be lost.
+    fn take_election(&mut self, epoch: Epoch, now: Now) -> bool {
+        let before = match self.elections {
+            Some((_, ended, _)) if ended == epoch => return true,
+            Some((count, _, at))
+                if now.since_ms(at) < BACKOFF_MS[count.min(BACKOFF_MS.len()) - 1] =>
+            {
+                return false;
+            }
+            elections => elections.map_or(0, |(count, ..)| count),
+        };
+        self.elections = Some((before + 1, epoch, now));
+        true
+    }
+}
+
+impl Controller {
+    /// Returns true if it made a decision.
+    pub(super) fn replace_stalled(
+        &mut self,
+        view: &View<'_>,
+        master: NodeId,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        let Some(limits) = FlowLimits::of(view.timing) else { return false };
+        let stalls = &mut self.stalls;
+        let acknowledged = view.beat(master).map_or(0, |beat| beat.acknowledged_seq);
+        if acknowledged != stalls.acknowledged.0 {
+            stalls.acknowledged = (acknowledged, view.now);
+        }
+        if !view.is_cut_off(master) {
+            stalls.elections.take_if(|_| view.now.since_ms(stalls.seen) >= CALM_MS);
+            return false;
+        }
+        stalls.seen = view.now;
+        let links = view.links();
+        // With durability `local`, an election loses what the master has acknowledged alone.
+        let has_stopped = || {
+            (links.beat)(master).is_some()
+                && view.now.since_ms(stalls.acknowledged.1) >= limits.stalled_ms
+                && view.state.members().any(|member| links.clients_wait(member.id))
+        };
+        let is_spared =
+            is_local(view) && !has_stopped() && !mutants::broken(Mutant::LocalMasterReplaced);
+        if is_spared
+            || !can_others_work(view, master)
+            || !stalls.take_election(view.state.epoch(), view.now)
+        {
+            return false;
+        }
+        let apart =
+            view.state.raft_voters().into_iter().filter(|voter| links.is_stalled(master, *voter));
+        let apart = Vec::from_iter(apart.map(|voter| name(view, voter))).join(" or ");
+        let why = format!(
+            "{} sends heartbeats, but no data flows between it and {apart}",
+            name(view, master)
+        );
+        self.fence_now(view, Reason::MasterSilent, None, "automatic", &why, out);
+        true
+    }
+}
+
+fn is_local(view: &View<'_>) -> bool {
+    Settings::of(view.state).durability == Durability::Local
+}
+
+/// Whether some other voter could be elected, and would exchange data with enough voters.
+fn can_others_work(view: &View<'_>, master: NodeId) -> bool {
+    let (links, voters, quorum) = (view.links(), view.state.voters(), view.needed_voters());
+    let needed = reports_needed(voters.len(), view.state.may_shrink());
+    let takes_part =
+        |id: &NodeId| *id != master && (links.beat)(*id).is_some_and(|beat| beat.takes_part);
+    let others = |all: &[NodeId]| Vec::from_iter(all.iter().copied().filter(takes_part));
+    let can_lead = |id: NodeId| {
+        let member = view.state.member(id).zip(view.beat(id));
+        member.is_some_and(|(member, beat)| {
+            eligible(&Applicant::of(member, view.state), beat).is_ok()
+        })
+    };
+    let can_work = |id: NodeId| {
+        links.reached_by(id, &others(&voters)) >= needed
+            && links.reached_by(id, &others(&quorum)) >= majority(quorum.len())
+    };
+    others(&voters)
+        .into_iter()
+        .any(|id| can_lead(id) && (can_work(id) || mutants::broken(Mutant::StallElectsInVain)))
+}
+
+/// The voters whose reports this election does without: those that are cut off, if enough others are left.
+pub(super) fn left_out(view: &View<'_>, fence: &Fencing) -> Vec<NodeId> {
+    // With durability `local`, only the old master may have all that was acknowledged.
+    let old_master = view.state.mastership().map(|elected| elected.master);
+    let is_needed = |id: NodeId| {
+        Some(id) == fence.target
+            || (Some(id) == old_master && fence.reason != Reason::MasterSilent && is_local(view))
+    };
+    let voters = view.state.voters();
+    let (cut_off, others): (Vec<NodeId>, Vec<NodeId>) =
+        voters.iter().partition(|id| view.is_cut_off(**id) && !is_needed(**id));
+    let are_enough = others.into_iter().filter(|id| view.is_alive(*id)).count()
+        >= reports_needed(voters.len(), view.state.may_shrink());
+    if are_enough && !mutants::broken(Mutant::CutOffElectedAgain) { cut_off } else { Vec::new() }
+}
+
+/// Whether a master beside a witness must not continue without this slave yet. If data does not flow between the two, the
+/// master may be the one that is cut off, which only its link to the witness shows.
+pub(super) fn is_fault_unclear(view: &View<'_>, master: NodeId, slave: NodeId) -> bool {
+    let (links, voters) = (view.links(), view.state.voters());
+    let mut witnesses = view.state.raft_voters().into_iter().filter(|id| !voters.contains(id));
+    links.is_suspected(master, slave)
+        && (!links.is_stalled(master, slave)
+            || witnesses.any(|witness| {
+                links.is_suspected(master, witness) && !links.is_suspected(slave, witness)
+            }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn elections_that_do_not_help_become_rare() {
+        let (mut stalls, mut epoch) = (Stalls::default(), 1);
+        let elections = (0..1000).filter(|second| {
+            let is_held =
+                stalls.take_election(Epoch(epoch), Now { mono_us: second * 1_000_000, wall_us: 0 });
+            epoch += u64::from(is_held);
+            is_held
+        });
+        assert_eq!(Vec::from_iter(elections), [0, 1, 16, 76, 196, 496, 796]);
+    }
+}

@@ -1,0 +1,76 @@
+//! Decides between which nodes data flows, from what their heartbeats report (`failover::flow`).
+
+use packmaster_proto::control::{Beat, FlowReport};
+
+use crate::replication::quorum::majority;
+use crate::types::NodeId;
+
+/// The links between all members, as one node knows them.
+pub struct Links<F> {
+    /// The heartbeat of a member, if it is recent.
+    pub beat: F,
+    pub silence_ms: u64,
+}
+
+impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> Links<F> {
+    fn either_reports(
+        &self,
+        one: NodeId,
+        other: NodeId,
+        list: fn(&FlowReport) -> &Vec<u64>,
+    ) -> bool {
+        [(one, other), (other, one)].into_iter().any(|(by, of)| {
+            (self.beat)(by)
+                .and_then(|beat| beat.flow.as_ref())
+                .is_some_and(|flow| list(flow).contains(&of.0))
+        })
+    }
+
+    /// Whether heartbeats pass between the two nodes, but data does not, in one direction or in both.
+    pub fn is_stalled(&self, one: NodeId, other: NodeId) -> bool {
+        self.either_reports(one, other, |flow| &flow.stalled)
+    }
+
+    /// Whether the link is stalled, or may soon count as stalled.
+    pub fn is_suspected(&self, one: NodeId, other: NodeId) -> bool {
+        self.either_reports(one, other, |flow| &flow.suspected)
+    }
+
+    /// Whether the two nodes hear each other. If only one of them reports, its word counts.
+    fn is_connected(&self, one: NodeId, other: NodeId) -> bool {
+        let hears =
+            |by: NodeId, of: NodeId| {
+                let mut views = (self.beat)(by)?.views.iter();
+                Some(views.any(|view| {
+                    view.node == of.0 && !view.refused && view.silent_ms < self.silence_ms
+                }))
+            };
+        let reports = [hears(one, other), hears(other, one)];
+        reports.contains(&Some(true)) && !reports.contains(&Some(false))
+    }
+
+    /// How many of `voters` exchange data with `node` beyond doubt, counting the node itself.
+    pub fn reached_by(&self, node: NodeId, voters: &[NodeId]) -> usize {
+        let works =
+            |other: NodeId| self.is_connected(node, other) && !self.is_suspected(node, other);
+        voters.iter().filter(|other| **other == node || works(**other)).count()
+    }
+
+    /// Whether stalled links keep `node` from a majority of `voters`.
+    pub fn is_cut_off(&self, node: NodeId, voters: &[NodeId]) -> bool {
+        let works = |other: NodeId| self.is_connected(node, other) && !self.is_stalled(node, other);
+        let reached = || voters.iter().filter(|other| **other == node || works(**other)).count();
+        voters.iter().any(|other| self.is_stalled(node, *other))
+            && reached() < majority(voters.len())
+    }
+
+    /// Whether the master has left the requests of this node unanswered for a while.
+    pub fn clients_wait(&self, node: NodeId) -> bool {
+        (self.beat)(node).and_then(|beat| beat.flow.as_ref()).is_some_and(|flow| flow.clients_wait)
+    }
+
+    /// Whether stalled links keep the master from serving. `is_local`: with durability `local` it acknowledges commits alone.
+    pub fn stop_master(&self, master: NodeId, voters: &[NodeId], is_local: bool) -> bool {
+        self.is_cut_off(master, voters) && (!is_local || self.clients_wait(master))
+    }
+}

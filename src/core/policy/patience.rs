@@ -1,0 +1,24 @@
+//! Gives a silent master more time during a pack that elections have interrupted before.
+//!
+//! Every election starts a pack anew. Without this rule, a master that pauses regularly would never finish one. A master
+//! whose process has ended is replaced at once in any case.
+
+/// From this many interruptions on, patience has not helped, and an administrator must act.
+pub const INTERRUPTIONS_ALARMING: usize = 4;
+
+/// How often elections have interrupted the pack that is in progress or about to start again. `history` has the `what` of
+/// each decision, oldest first.
+pub fn interruptions<'a>(history: impl DoubleEndedIterator<Item = &'a str>) -> usize {
+    let of_this_pack =
+        history.rev().take_while(|what| !["generation", "pack cancel"].contains(what));
+    of_this_pack.filter(|what| *what == "pack cancelled by election").count()
+}
+
+/// The least time for which a silent master is awaited during the pack, in milliseconds. None: as at other times.
+pub fn patience_ms(interruptions: usize) -> Option<u64> {
+    match interruptions {
+        0 | 1 => None,
+        2 => Some(2000),
+        _ => Some(4000),
+    }
+}

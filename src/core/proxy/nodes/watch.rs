@@ -1,0 +1,110 @@
+//! Notices within some tens of milliseconds that the followed node has stopped answering, while clients wait for it.
+//!
+//! The proxy asks its node as a slave asks its master (`failover::watch`), and allows it a little more time. So it changes
+//! nodes in vain less often than the cluster elects in vain. A node whose core is busy sends pulses in place of answers.
+
+use crate::delays::NODE_SILENT_MS;
+use crate::failover::silence::Delays;
+use crate::failover::watch::{Finding, Signs, Watch};
+use crate::types::{LinkId, NodeId, Now};
+
+/// The least delay of an answer that the proxy allows for.
+const DELAY_MS_MIN: u64 = 15;
+
+#[derive(Default)]
+pub(super) struct NodeWatch {
+    watch: Watch,
+    /// The followed link, if its node sends pulses.
+    watched: Option<LinkId>,
+    /// The round trips of the last seconds.
+    delays: Delays<4000>,
+    /// Since when clients have waited without a sign from the node.
+    silent_since: Option<Now>,
+    /// The link whose node has left the questions unanswered, until it shows a sign again.
+    overdue: Option<LinkId>,
+}
+
+impl NodeWatch {
+    /// Anything has arrived on this link.
+    pub(super) fn on_sign(&mut self, link: LinkId, now: Now) {
+        self.watch.on_sign(NodeId(link.0), now);
+        self.overdue.take_if(|overdue| *overdue == link);
+        if self.watched == Some(link) {
+            self.silent_since = None;
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, link: LinkId, took_ms: u64, now: Now) {
+        if self.watched == Some(link) {
+            self.watch.on_answer(NodeId(link.0), now);
+            self.delays.note(took_ms, now);
+        }
+    }
+
+    pub(super) fn is_overdue(&self, link: LinkId) -> bool {
+        self.overdue == Some(link)
+    }
+
+    /// To be called after every input.
+    pub(super) fn look(
+        &mut self,
+        followed: Option<LinkId>,
+        clients_wait: bool,
+        now: Now,
+    ) -> Option<Finding> {
+        let is_same = std::mem::replace(&mut self.watched, followed) == followed;
+        self.silent_since =
+            clients_wait.then(|| self.silent_since.filter(|_| is_same).unwrap_or(now));
+        self.watch.set_master(followed.map(|link| NodeId(link.0)), now);
+        let link = followed.filter(|link| !self.is_overdue(*link))?;
+        self.watch.on_busy(NodeId(link.0));
+        let signs = Signs {
+            last: self.silent_since.unwrap_or(now),
+            delay_ms: self.delays.worst_ms().max(DELAY_MS_MIN),
+        };
+        let finding = self.watch.look(signs, NODE_SILENT_MS, now)?;
+        if finding != Finding::Ask {
+            self.overdue = Some(link);
+        }
+        Some(finding)
+    }
+
+    /// When `look` must be called, in microseconds of the monotonic clock.
+    pub(super) fn due_us(&self) -> Option<u64> {
+        self.silent_since.and(self.watch.due_us())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LINK: LinkId = LinkId(1);
+
+    /// After how many milliseconds a node is overdue that has answered once, and then only sends signs at this interval.
+    fn overdue_after_ms(clients_wait: bool, round_trip_ms: u64, sign_every_ms: u64) -> Option<u64> {
+        let at = |ms: u64| Now { mono_us: (1000 + ms) * 1000, wall_us: 0 };
+        let mut watch = NodeWatch::default();
+        assert_eq!(watch.look(Some(LINK), false, at(0)), Some(Finding::Ask));
+        watch.on_answer(LINK, round_trip_ms, at(0));
+        (0..1000).find(|ms| {
+            if ms % sign_every_ms == 0 {
+                watch.on_sign(LINK, at(*ms));
+            }
+            watch.look(Some(LINK), clients_wait, at(*ms));
+            watch.is_overdue(LINK)
+        })
+    }
+
+    #[test]
+    fn a_frozen_node_is_left_soon_and_a_distant_one_later() {
+        assert_eq!(overdue_after_ms(true, 1, u64::MAX), Some(75));
+        assert_eq!(overdue_after_ms(true, 50, u64::MAX), Some(215));
+    }
+
+    #[test]
+    fn a_busy_node_stays_and_so_does_one_that_no_client_needs() {
+        assert_eq!(overdue_after_ms(true, 1, 45), None);
+        assert_eq!(overdue_after_ms(false, 1, u64::MAX), None);
+    }
+}

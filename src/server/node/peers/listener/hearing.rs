@@ -1,0 +1,145 @@
+//! Reads the messages of one lane of a peer, on the core's thread.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use packmaster_core::node::io::Input;
+use packmaster_core::types::NodeId;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Keepalive, Lane, PeerMessage};
+use tokio::sync::oneshot;
+
+use super::{PeerPort, ProtocolError};
+use crate::net::frame;
+use crate::net::frame::{FrameError, FrameReader, Taken};
+use crate::runtime::reactor;
+use crate::runtime::reactor::{ReadStatus, Source};
+use crate::security::{Records, Socket};
+
+/// Well below the time after which the core suspects a link.
+const PARTIAL_EVERY: Duration = Duration::from_millis(300);
+
+pub(super) async fn take_messages(
+    port: &PeerPort,
+    frames: FrameReader<Socket>,
+    from: Speaker,
+) -> Result<(), ProtocolError> {
+    let (says_end, end_said) = oneshot::channel();
+    let hearing = Hearing::new(frames, from, says_end).map_err(FrameError::Io)?;
+    let _attached = port.to_core.attach(Box::new(hearing));
+    // An error means that the core has ended.
+    end_said.await.unwrap_or(Ok(()))
+}
+
+/// The origin of a connection's messages.
+#[derive(Clone, Copy)]
+pub(super) struct Speaker {
+    pub(super) node: NodeId,
+    pub(super) disk_uuid: [u8; 16],
+    pub(super) lane: Lane,
+}
+
+/// The part of a peer's lane that the core's thread reads.
+struct Hearing {
+    stream: OwnedFd,
+    /// None: without TLS.
+    opener: Option<Records>,
+    from: Speaker,
+    /// The beginning of an incomplete message.
+    begun: BytesMut,
+    /// When that message began to arrive, or when the core was last told of it.
+    partial_since: Option<Instant>,
+    /// Taken when the connection has ended.
+    says_end: Option<EndSaid>,
+}
+
+type EndSaid = oneshot::Sender<Result<(), ProtocolError>>;
+
+impl Hearing {
+    fn new(frames: FrameReader<Socket>, from: Speaker, says_end: EndSaid) -> io::Result<Hearing> {
+        let (socket, mut begun) = frames.into_parts();
+        let (stream, opener) = socket.into_reader(&mut begun)?;
+        let stream = stream.into_std()?.into();
+        Ok(Hearing { stream, opener, from, begun, partial_since: None, says_end: Some(says_end) })
+    }
+
+    fn take(&mut self, out: &mut Vec<Input>) -> Result<(), ProtocolError> {
+        let Speaker { node, disk_uuid, lane } = self.from;
+        while let Taken::Frame(frame) = frame::take(&mut self.begun, frame::bytes_max(lane))? {
+            let message: PeerMessage = frame::decode("peer message", frame)?;
+            if message.kind.is_none() {
+                return Err(ProtocolError::UnknownKind);
+            }
+            out.push(Input::Peer { from: node, from_disk: disk_uuid, message });
+        }
+        Ok(())
+    }
+
+    /// Tells the core from time to time that a long message is still arriving, so that it does not take a slow line for a
+    /// stalled one.
+    fn report_partial(&mut self, out: &mut Vec<Input>) {
+        let now = Instant::now();
+        if now - *self.partial_since.get_or_insert(now) >= PARTIAL_EVERY {
+            self.partial_since = Some(now);
+            let Speaker { node, disk_uuid, lane } = self.from;
+            let keepalive =
+                Keepalive { lane: lane.into(), is_partial: true, ..Keepalive::default() };
+            let message = PeerMessage { kind: Some(Kind::Keepalive(keepalive)) };
+            out.push(Input::Peer { from: node, from_disk: disk_uuid, message });
+        }
+    }
+
+    fn read(
+        &mut self,
+        buf: &mut [u8],
+        out: &mut Vec<Input>,
+    ) -> Result<Option<usize>, ProtocolError> {
+        let read = reactor::read(self.stream.as_fd(), buf).map_err(FrameError::Io)?;
+        if let Some(len) = read {
+            match &mut self.opener {
+                None => self.begun.extend_from_slice(&buf[..len]),
+                Some(opener) => {
+                    opener.open(&buf[..len], &mut self.begun).map_err(FrameError::Io)?
+                }
+            }
+        }
+        // Includes bytes that arrived together with the hello, or with the end of the TLS handshake.
+        let before = out.len();
+        self.take(out)?;
+        if out.len() > before {
+            self.partial_since = None;
+        } else if read.is_some_and(|len| len > 0) {
+            self.report_partial(out);
+        }
+        if read == Some(0) {
+            frame::ended(&self.begun)?;
+        }
+        Ok(read)
+    }
+}
+
+impl Source for Hearing {
+    fn fd(&self) -> BorrowedFd<'_> {
+        self.stream.as_fd()
+    }
+
+    fn read_inputs(&mut self, buf: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
+        let end = match self.read(buf, out) {
+            Ok(None) => return ReadStatus::Enough,
+            Ok(Some(0)) => Ok(()),
+            Ok(Some(len)) if ending || len == buf.len() => return ReadStatus::More,
+            Ok(Some(_)) => return ReadStatus::Enough,
+            Err(wrong) => Err(wrong),
+        };
+        if let Some(says_end) = self.says_end.take() {
+            // Fails if the connection was replaced.
+            let _ = says_end.send(end);
+        }
+        ReadStatus::Ended
+    }
+}
+
+#[cfg(test)]
+mod tests;
