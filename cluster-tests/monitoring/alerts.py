@@ -41,7 +41,7 @@ class Prometheus:
         config = (DEPLOY / 'prometheus.yml').read_text().replace('15s', '1s')
         targets = json.dumps([node['http'] for node in play.nodes.values()])
         config = re.sub('- targets: .*', f'- targets: {targets}', config).replace('# - {', '- {')
-        (play.home / 'prometheus.yml').write_text(config.replace(':9100', f':{play.port_base + 8}'))
+        (play.home / 'prometheus.yml').write_text(config.replace(':9100', f':{play.port_base + 8}').replace(':9101', f':{play.port_base + 19}'))
         play.spawn('prometheus', '--config.file', play.home / 'prometheus.yml', '--storage.tsdb.path', play.home / 'tsdb',
                    '--web.listen-address', self.address)
         wait_for('scrapes', lambda: len(self.ask('query', query='count_over_time(packmaster_verdict[1m]) > 1')['result']) == 3)
@@ -101,12 +101,16 @@ def standby(play, prometheus):
 
 
 def kills(play, prometheus):
+    play.type(f'cert proxy waiting --dir {play.home}/certs')
     play.promote('n3')
     play.kill('n3')
     prometheus.expect('Failover', 'NodeDown', 'Degraded')
     play.launch('n3')
     play.quarantine_n3()
-    prometheus.expect('Unavailable', 'Quarantined', 'ReplicaBehind')
+    proxy = play.spawn(BINARY, 'proxy', '--listen', play.home / 'waiting.sock', '--nodes', play.env['PACKMASTER_NODES'],
+                       '--tls', play.home / 'certs/proxy-waiting', f'--set=listen.http=127.0.0.1:{play.port_base + 19}')
+    prometheus.expect('Unavailable', 'Quarantined', 'ReplicaBehind', 'NodeNotInSync', 'ProxyNotReady')
+    proxy.kill()
     play.launch('n2')
 
 
@@ -119,6 +123,10 @@ def packs(play, prometheus):
     play.wait_healthy()
     play.type('ctl config set pack.rate 10KB')
     play.type('ctl pack')
+    for _ in range(4):
+        wait_for('the pack', lambda: play.status()['pack'])
+        play.promote('n1' if play.status()['master'] == 'n2' else 'n2')
+    prometheus.expect('PackInterrupted')
     play.type('ctl pack --cancel')
     play.type('ctl config set pack.rate default')
     prometheus.expect('PackCancelled')

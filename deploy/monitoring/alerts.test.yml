@@ -545,3 +545,114 @@ tests:
       - {alertname: PackmasterClusterArchiveGap, eval_time: 13h}
       - {alertname: PackmasterClusterArchiveUnverified, eval_time: 13h}
       - {alertname: PackmasterBackupOld, eval_time: 13h}
+  # Only the master knows that it is unavailable.
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_verdict{job="packmaster",instance="db1"}
+        values: 0+0x19 2+0x39 0+0x120
+      - series: packmaster_verdict{job="packmaster",instance="db2"}
+        values: 1+0x180
+      - series: packmaster_is_master{job="packmaster",instance="db1"}
+        values: 1+0x180
+      - series: packmaster_epoch{job="packmaster",instance="db1"}
+        values: 1+0x180
+      - series: packmaster_epoch{job="packmaster",instance="db2"}
+        values: 1+0x180
+    alert_rule_test:
+      - {alertname: PackmasterUnavailable, eval_time: 20m}
+      - alertname: PackmasterUnavailable
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: packmaster}
+            exp_annotations:
+              summary: "packmaster takes no commits."
+              runbook_url: deploy/guides/trouble.md#packmasterunavailable
+      - {alertname: PackmasterUnavailable, eval_time: 95m}
+  # Only a node with clients says so, and nothing is committed.
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_verdict{job="packmaster",instance="db1"}
+        values: 0+0x19 2+0x39 0+0x120
+      - series: packmaster_verdict{job="packmaster",instance="db2"}
+        values: 1+0x180
+      - series: packmaster_clients{job="packmaster",instance="db1"}
+        values: 1+0x180
+      - series: packmaster_committed_seq{job="packmaster",instance="db2"}
+        values: 7+0x180
+    alert_rule_test:
+      - {alertname: PackmasterUnavailable, eval_time: 20m}
+      - alertname: PackmasterUnavailable
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: packmaster}
+            exp_annotations:
+              summary: "packmaster takes no commits."
+              runbook_url: deploy/guides/trouble.md#packmasterunavailable
+      - {alertname: PackmasterUnavailable, eval_time: 95m}
+  # A replaced master is cut off, while the others commit.
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_verdict{job="packmaster",instance="db1"}
+        values: 0+0x19 2+0x39 0+0x120
+      - series: packmaster_verdict{job="packmaster",instance="db2"}
+        values: 1+0x180
+      - series: packmaster_is_master{job="packmaster",instance="db1"}
+        values: 1+0x180
+      - series: packmaster_clients{job="packmaster",instance="db1"}
+        values: 1+0x180
+      - series: packmaster_epoch{job="packmaster",instance="db1"}
+        values: 1+0x180
+      - series: packmaster_epoch{job="packmaster",instance="db2"}
+        values: 2+0x180
+      - series: packmaster_committed_seq{job="packmaster",instance="db2"}
+        values: 7+1x180
+    alert_rule_test:
+      - {alertname: PackmasterUnavailable, eval_time: 40m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_in_step{job="packmaster",instance="db1"}
+        values: 1+0x19 0+0x39 1+0x120
+    alert_rule_test:
+      - {alertname: PackmasterNodeNotInSync, eval_time: 20m}
+      - alertname: PackmasterNodeNotInSync
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: db1}
+            exp_annotations:
+              summary: "db1 runs, but does not receive the master's commits."
+              runbook_url: deploy/guides/trouble.md#packmasternodenotinsync
+      - {alertname: PackmasterNodeNotInSync, eval_time: 95m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_proxy_ready{job="proxy",instance="web1"}
+        values: 1+0x19 0+0x39 1+0x120
+    alert_rule_test:
+      - {alertname: PackmasterProxyNotReady, eval_time: 20m}
+      - alertname: PackmasterProxyNotReady
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: proxy, instance: web1}
+            exp_annotations:
+              summary: "The clients of the proxy at web1 wait."
+              runbook_url: deploy/guides/trouble.md#packmasterproxynotready
+      - {alertname: PackmasterProxyNotReady, eval_time: 95m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
+      - series: packmaster_pack_interruptions{job="packmaster",instance="db1"}
+        values: 3+0x19 4+0x39 0+0x120
+    alert_rule_test:
+      - {alertname: PackmasterPackInterrupted, eval_time: 19m}
+      - alertname: PackmasterPackInterrupted
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster}
+            exp_annotations:
+              summary: "A pack of packmaster cannot finish, because elections keep interrupting it."
+              runbook_url: deploy/guides/trouble.md#packmasterpackinterrupted
+      - {alertname: PackmasterPackInterrupted, eval_time: 95m}

@@ -4,8 +4,13 @@ groups:
   - name: packmaster
     rules:
       - alert: PackmasterUnavailable
+        # All nodes say so; or the master of the newest epoch does; or a node with clients does, and nothing is committed.
         expr: |
           min by (job) (packmaster_verdict) == 2
+            or max by (job) (packmaster_verdict == 2 and packmaster_is_master == 1
+              and packmaster_epoch == on (job) group_left max by (job) (packmaster_epoch))
+            or (max by (job) (packmaster_verdict == 2 and packmaster_clients > 0)
+              and max by (job) (changes(packmaster_committed_seq[1m])) == 0)
             or max by (job) (up{job=~"packmaster.*"}) == 0
         for: 30s
         labels: {severity: critical}
@@ -26,6 +31,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer Prometheus."
           runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasternodedown"
+      - alert: PackmasterNodeNotInSync
+        expr: packmaster_in_step == 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} runs, but does not receive the master's commits."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasternodenotinsync"
+      - alert: PackmasterProxyNotReady
+        expr: packmaster_proxy_ready == 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The clients of the proxy at {{ $labels.instance }} wait."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterproxynotready"
       - alert: PackmasterLearnerCutOff
         expr: max by (job, node) (packmaster_learner_in_step) == 0
         for: 5m
@@ -65,6 +84,12 @@ groups:
         annotations:
           summary: "A pack of {{ $labels.job }} has failed or was cancelled."
           runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterpackcancelled"
+      - alert: PackmasterPackInterrupted
+        expr: max by (job) (packmaster_pack_interruptions) >= 4
+        labels: {severity: warning}
+        annotations:
+          summary: "A pack of {{ $labels.job }} cannot finish, because elections keep interrupting it."
+          runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterpackinterrupted"
       - alert: PackmasterPackSlow
         expr: min by (job) (packmaster_packing) == 1
         for: 6h

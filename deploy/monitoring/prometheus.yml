@@ -13,3 +13,5 @@ scrape_configs:
       - targets: ["127.0.0.1:4972", "127.0.0.1:4973", "127.0.0.1:4974"]
   # Each `packmaster replicate --follow --http ADDRESS`. The name of the job begins with "replica".
   # - {job_name: replica, static_configs: [{targets: ["127.0.0.1:9100"]}]}
+  # Each proxy that has `listen.http`.
+  # - {job_name: proxy, static_configs: [{targets: ["127.0.0.1:9101"]}]}
