@@ -25,6 +25,8 @@ use crate::support::turns::{paired, print_head};
 const PAIRS: usize = 7;
 /// Until a proxy has moved to the best node.
 const SETTLED: Duration = Duration::from_millis(1500);
+/// Until the nodes know how punctual the others are, and have forgotten the last fault.
+const CALM: Duration = Duration::from_secs(11);
 
 pub fn run(options: &Options) {
     let mut rows = Vec::new();
@@ -133,6 +135,9 @@ fn pauses(cluster: &mut Cluster, options: &Options) -> Vec<Value> {
 }
 
 fn pause(cluster: &mut Cluster, proxy: &Proxy, freezes: bool, as_master: bool) -> f64 {
+    if freezes {
+        sleep(CALM);
+    }
     let master = cluster.master();
     let node = cluster.wait_for("a slave", 20, |cluster| {
         Some(proxy.followed(cluster)).filter(|it| *it != master)
@@ -166,6 +171,8 @@ fn pause(cluster: &mut Cluster, proxy: &Proxy, freezes: bool, as_master: bool) -
     sleep(Duration::from_millis(100));
     busy.finish();
     if freezes {
+        // A node that is back at once gets more time for its answers from then on.
+        sleep(Duration::from_secs(1));
         cluster.cont(node)
     } else {
         cluster.launch(node)

@@ -12,7 +12,7 @@ const PHYSICS_PERMILLE: u64 = 50;
 pub enum Hindrance {
     /// An obstacle between the master and all others.
     Master,
-    /// The same without clients.
+    /// The same without clients, for one master after the other.
     IdleMaster,
     /// An obstacle around a slave.
     Slave,

@@ -116,6 +116,8 @@ pub struct World {
     /// The newest answer to an administrator.
     last_reply: Option<packmaster_proto::admin::AdminReply>,
     mending: bool,
+    /// When all faults were last healed.
+    mended_at: u64,
     /// After its damage, the cluster need not heal: see `sound`.
     unprovable: bool,
     soundness: sound::Soundness,
@@ -264,6 +266,7 @@ impl World {
             last_reply: None,
             calm_until: 0,
             mending: false,
+            mended_at: 0,
             unprovable: false,
             soundness: Default::default(),
             fragile: false,

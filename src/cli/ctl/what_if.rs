@@ -129,7 +129,13 @@ fn imitate(world: &mut World, live: &Status, settings: &Shown) -> anyhow::Result
         world.ask(at, Verb::Drain(admin::Drain { node, ..Default::default() }))?;
     }
     let mut assumed = Vec::new();
-    for node in live.nodes.iter().filter(|it| !it.answering || !it.in_step) {
+    // A node that is only out of step because of a broken link runs, and that link is cut below.
+    let is_cut = |name: &String| {
+        live.broken_links.iter().any(|ends| {
+            ends.contains(name) && live.master.as_ref().is_some_and(|master| ends.contains(master))
+        })
+    };
+    for node in live.nodes.iter().filter(|it| !it.answering || (!it.in_step && !is_cut(&it.name))) {
         world.kill(world.index(&node.name));
         assumed.push(format!("{} stays away ({})", node.name, node.state));
     }

@@ -289,7 +289,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     let mut given: Vec<Advice> =
         nodes.filter_map(|(member, node)| for_node(view, member, node)).collect();
     damage::add_advice(view, &mut given);
-    if !status.durability_now.waits_for.is_empty() {
+    if !status.durability_now.waits_for.is_empty() && !view.is_master_stalled() {
         given.push(Advice::GoOnWithMajority { away: status.durability_now.awaited() });
     }
     if status.verdict == Verdict::Unavailable {

@@ -9,6 +9,7 @@ use super::advice::has_successor;
 use super::model::{NodeStatus, STARTING, Status, Verdict};
 use super::render;
 use super::safety::{self, Shortfall};
+use super::shell::quoted;
 use super::view::ClusterView;
 use super::words::NodeRole;
 use crate::policy::patience;
@@ -26,6 +27,7 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
     }
     if status.verdict == Verdict::Unavailable {
         line.extend(stalled_links(view));
+        line.extend(postponed_election(view, status));
     }
     line.extend(interrupted_pack(view));
     let lost = status.durability_now.lost_transactions;
@@ -55,6 +57,22 @@ fn stalled_links(view: &ClusterView) -> Option<String> {
     let pairs = Vec::from_iter(view.stalled_links().into_iter().map(text));
     (!pairs.is_empty())
         .then(|| format!(" Data does not flow {}, although heartbeats do.", pairs.join(", or ")))
+}
+
+/// The master is stalled, and stays although another node could work.
+fn postponed_election(view: &ClusterView, status: &Status) -> Option<String> {
+    let master =
+        view.open_master().filter(|_| view.is_master_stalled() && !view.is_failover_paused())?;
+    let others = Vec::from_iter(view.voters().into_iter().filter(|id| *id != master));
+    let can_work = |node: &&NodeStatus| {
+        node.eligible
+            && node.id != master.0
+            && view.links().reached_by(NodeId(node.id), &others) >= view.majority()
+    };
+    let name = quoted(&status.nodes.iter().find(can_work)?.name);
+    Some(format!(
+        " An election follows, but after a pause if the last ones have not helped. To elect at once: packmaster ctl promote {name}."
+    ))
 }
 
 fn interrupted_pack(view: &ClusterView) -> Option<String> {

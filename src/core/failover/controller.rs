@@ -84,7 +84,7 @@ pub struct Controller {
     /// When this leader first saw that the present epoch is open.
     pub(super) opened: Option<(Epoch, Now)>,
     /// Since when clients have been waiting for a master.
-    outage: Option<Now>,
+    pub(super) outage: Option<Now>,
     pub(super) packs: Packs,
     pub(super) planned: Planned,
     pub(super) stalls: Stalls,

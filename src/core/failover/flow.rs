@@ -39,18 +39,16 @@ const REQUEST_VALID_MS: u64 = 1000;
 pub struct FlowLimits {
     pub stalled_ms: u64,
     suspected_ms: u64,
-    pub keepalive_ms: u64,
 }
 
 impl FlowLimits {
     /// None if links are not judged. A longer limit for silence also applies to a stall.
     pub fn of(timing: &Timing) -> Option<FlowLimits> {
-        let stalled_ms = timing.stall_ms?.max(timing.silence_ms).max(timing.beat_ms * 10);
-        Some(FlowLimits {
-            stalled_ms,
-            suspected_ms: stalled_ms * 3 / 10,
-            keepalive_ms: stalled_ms / 8,
-        })
+        let stalled_ms = timing
+            .stall_ms?
+            .max(timing.silence_ms)
+            .max(10 * timing.beat_ms.max(timing.raft_tick_ms));
+        Some(FlowLimits { stalled_ms, suspected_ms: stalled_ms * 3 / 10 })
     }
 }
 
@@ -76,6 +74,8 @@ struct Link {
     probe_sent: Retry,
     /// For how long this node has been at this position, behind the peer as its master.
     behind: Option<(Received, u64)>,
+    /// It stays stalled as long as it is suspected, even if the first sign has passed.
+    is_stalled: bool,
 }
 
 /// The newest transaction of this node, and the bytes of the next one that it has.
@@ -143,7 +143,14 @@ impl Flow {
     }
 
     /// `elapsed_ms` have passed since the last call, and the peer was heard meanwhile.
-    pub fn advance(&mut self, peer: NodeId, observed: &Observed, elapsed_ms: u64, now: Now) {
+    pub fn advance(
+        &mut self,
+        peer: NodeId,
+        observed: &Observed,
+        elapsed_ms: u64,
+        limits: FlowLimits,
+        now: Now,
+    ) {
         let link = self.links.entry(peer).or_default();
         if link.boot != observed.boot {
             *link = Link { boot: observed.boot, ..Link::default() };
@@ -163,6 +170,8 @@ impl Flow {
             }
             (Need::DataAfter(at), _) => Some((at, 0)),
         };
+        link.is_stalled = link.blocked_ms()
+            >= if link.is_stalled { limits.suspected_ms } else { limits.stalled_ms };
     }
 
     /// Forgets the links from all peers for which `keep` is false.
@@ -205,7 +214,7 @@ impl Flow {
         };
         FlowReport {
             suspected: peers(&|link| link.blocked_ms() >= limits.suspected_ms),
-            stalled: peers(&|link| link.blocked_ms() >= limits.stalled_ms),
+            stalled: peers(&|link| link.is_stalled && link.blocked_ms() >= limits.suspected_ms),
             wants_probes: peers(&|link| link.probe_ms.is_some()),
             clients_wait: self
                 .waiting_since(now)
@@ -231,14 +240,14 @@ mod tests {
     impl Fixture {
         /// Returns whether the link is stalled after this time, in which short messages arrive on all lanes.
         fn is_stalled_after(&mut self, ms: u64, observed: &Observed) -> bool {
+            let limits = FlowLimits::of(&Timing::default()).unwrap();
             for _ in 0..ms / 100 {
                 self.now.mono_us += 100_000;
-                self.flow.advance(PEER, observed, 100, self.now);
+                self.flow.advance(PEER, observed, 100, limits, self.now);
                 for lane in [Lane::Control, Lane::Live, Lane::Requests] {
                     self.flow.on_message(PEER, lane);
                 }
             }
-            let limits = FlowLimits::of(&Timing::default()).unwrap();
             self.flow.report(|_| true, limits, self.now).stalled == [PEER.0]
         }
     }

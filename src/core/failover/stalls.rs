@@ -18,21 +18,28 @@ use crate::types::{Epoch, NodeId, Now};
 
 /// The pause before each further election, while they do not help. The last one repeats.
 const BACKOFF_MS: [u64; 5] = [0, 15_000, 60_000, 120_000, 300_000];
-/// An election has helped if no master is cut off for this long.
-const CALM_MS: u64 = 60_000;
+/// An election has helped if its master has exchanged data with a majority for this long. A later stall is a new fault.
+const HELPED_MS: u64 = 2000;
 
 /// What the Raft leader remembers about stalls.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stalls {
-    /// The elections since the last calm time: their number, and the epoch that the last one ended, with its time.
+    /// The elections since the last one that has helped: their number, and the epoch that the last one ended, with its time.
     elections: Option<(usize, Epoch, Now)>,
-    /// When a master was last cut off.
-    seen: Now,
+    /// Since when the master of this epoch has worked beyond doubt.
+    works_since: Option<(Epoch, Now)>,
+    cut_off_since: Option<Now>,
     /// What the master has acknowledged, and since when.
     acknowledged: (u64, Now),
 }
 
 impl Stalls {
+    fn note_master(&mut self, works: bool, epoch: Epoch, now: Now) {
+        let since = self.works_since.filter(|(of, _)| *of == epoch).map_or(now, |(_, since)| since);
+        self.works_since = works.then_some((epoch, since));
+        self.elections.take_if(|_| works && now.since_ms(since) >= HELPED_MS);
+    }
+
     /// Whether the leader may ask for an election now. Within one epoch it may ask again, since a proposal can be lost.
     fn take_election(&mut self, epoch: Epoch, now: Now) -> bool {
         let before = match self.elections {
@@ -63,12 +70,12 @@ impl Controller {
         if acknowledged != stalls.acknowledged.0 {
             stalls.acknowledged = (acknowledged, view.now);
         }
-        if !view.is_cut_off(master) {
-            stalls.elections.take_if(|_| view.now.since_ms(stalls.seen) >= CALM_MS);
-            return false;
-        }
-        stalls.seen = view.now;
-        let links = view.links();
+        let (links, quorum) = (view.links(), view.needed_voters());
+        let works = links.reached_by(master, &quorum) >= majority(quorum.len());
+        stalls.note_master(works, view.state.epoch(), view.now);
+        stalls.cut_off_since =
+            view.is_cut_off(master).then(|| stalls.cut_off_since.unwrap_or(view.now));
+        let Some(since) = stalls.cut_off_since else { return false };
         // With durability `local`, an election loses what the master has acknowledged alone.
         let has_stopped = || {
             (links.beat)(master).is_some()
@@ -90,6 +97,8 @@ impl Controller {
             "{} sends heartbeats, but no data flows between it and {apart}",
             name(view, master)
         );
+        self.outage =
+            Some(Now { mono_us: since.mono_us.saturating_sub(limits.stalled_ms * 1000), ..since });
         self.fence_now(view, Reason::MasterSilent, None, "automatic", &why, out);
         true
     }
@@ -142,11 +151,10 @@ pub(super) fn left_out(view: &View<'_>, fence: &Fencing) -> Vec<NodeId> {
 pub(super) fn is_fault_unclear(view: &View<'_>, master: NodeId, slave: NodeId) -> bool {
     let (links, voters) = (view.links(), view.state.voters());
     let mut witnesses = view.state.raft_voters().into_iter().filter(|id| !voters.contains(id));
-    links.is_suspected(master, slave)
-        && (!links.is_stalled(master, slave)
-            || witnesses.any(|witness| {
-                links.is_suspected(master, witness) && !links.is_suspected(slave, witness)
-            }))
+    let may_be_replaced = witnesses.any(|witness| links.is_suspected(master, witness))
+        && !view.state.maintenance().is_paused(master)
+        && can_others_work(view, master);
+    links.is_suspected(master, slave) && (!links.is_stalled(master, slave) || may_be_replaced)
 }
 
 #[cfg(test)]
@@ -163,5 +171,16 @@ mod tests {
             is_held
         });
         assert_eq!(Vec::from_iter(elections), [0, 1, 16, 76, 196, 496, 796]);
+    }
+
+    #[test]
+    fn a_fault_that_follows_an_election_that_has_helped_is_a_new_one() {
+        let at = |second: u64| Now { mono_us: second * 1_000_000, wall_us: 0 };
+        let mut stalls = Stalls::default();
+        for epoch in 1..10 {
+            stalls.note_master(true, Epoch(epoch), at(6 * epoch));
+            stalls.note_master(true, Epoch(epoch), at(6 * epoch + 2));
+            assert!(stalls.take_election(Epoch(epoch), at(6 * epoch + 5)));
+        }
     }
 }

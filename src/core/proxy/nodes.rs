@@ -26,7 +26,7 @@ const BYTES_PER_MS: u64 = 20 << 10;
 const STUCK_DOUBLINGS_MAX: u32 = 6;
 const SILENT_DOUBLINGS_MAX: u32 = 2;
 /// A proxy is not ready if no node has given it what it waits for in this time, and a millisecond for each KiB of commits.
-const STARVED_MS: u64 = 3000;
+const STARVED_MS: u64 = 5000;
 
 #[derive(Default)]
 pub struct Nodes {
@@ -345,7 +345,7 @@ impl Nodes {
         let working = self.all.iter().filter(|it| self.health(it, now) < Health::NoMaster);
         let newest = Seq(working.map(|it| it.pong.seq).max().unwrap_or(0));
         // A link that hangs makes its node silent, but the transactions that it has announced still exist.
-        let announced = self.all.iter().filter(|it| self.health(it, now) != Health::OtherCluster);
+        let announced = self.all.iter().filter(|it| self.health(it, now) < Health::OtherCluster);
         let announced =
             announced.filter(|it| it.state().epoch == self.epoch.0).map(|it| it.pong.seq).max();
         self.progress.check_starved(pending, Seq(announced.unwrap_or(0)), now);

@@ -157,7 +157,12 @@ fn text(Report { pid, version, listeners, certificate_days_left, status }: &Repo
         Some(node) if status.ready => {
             format!("Ready: {clients} through {node}. Other nodes that could take over: {spare}.")
         }
-        Some(_) => "Not ready: the proxy reaches no master, or its data does not arrive, so its clients wait.".to_owned(),
+        Some(_) if followed.is_some_and(|node| node.state == "ready") && status.clients > 0 => {
+            "Not ready: a node answers, but the requests of clients do not get through. If the cluster is healthy, check the MTU \
+             of the network between this host and the nodes."
+                .to_owned()
+        }
+        Some(_) => "Not ready: the proxy reaches no master, so its clients wait.".to_owned(),
         None => "Not ready: the proxy reaches no node, so its clients wait.".to_owned(),
     }];
     if let Some(node) = followed.filter(|_| !status.ready) {

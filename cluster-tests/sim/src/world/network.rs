@@ -35,6 +35,7 @@ impl World {
         if let Some(Kind::Beat(beat)) = &message.kind {
             let promises = beat.views.iter().map(|view| (view.node, view.promised));
             self.hosts[from].remembers = promises.collect();
+            self.check_no_false_stall(from, beat);
         }
         self.keep_beat(from, &message);
         self.ledger.is_sent_when_missing(from, &message, self.sent_again_bytes_max());

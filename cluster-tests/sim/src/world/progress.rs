@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use packmaster_core::admin::model::Verdict;
 use packmaster_core::admin::readiness::is_ready;
-use packmaster_proto::control::Lane;
+use packmaster_proto::control::{Beat, Lane};
 
 use super::World;
 use super::obstacles::Obstacle;
@@ -41,7 +41,7 @@ impl World {
         let master = self.healthy_master();
         match hindrance {
             Hindrance::Master => self.obstruct_master(master),
-            Hindrance::IdleMaster => self.obstruct_idle_master(master),
+            Hindrance::IdleMaster => (0..4).for_each(|_| self.obstruct_idle_master()),
             Hindrance::Slave => self.obstruct_slave(master),
             Hindrance::Everybody => self.obstruct_everybody(master),
             Hindrance::LocalMaster => self.obstruct_local_master(master),
@@ -55,6 +55,19 @@ impl World {
         assert!(
             !summary.contains("does not flow"),
             "violated Liveness: after the repair, the status says: {summary}"
+        );
+    }
+
+    /// In every run: some time after the faults have ended, no heartbeat may report a stalled link.
+    pub(super) fn check_no_false_stall(&self, node: usize, beat: &Beat) {
+        let is_healed = self.mending
+            && self.now > self.mended_at + WATCHED_US
+            && self.options.hindrance.is_none();
+        let stalled = beat.flow.as_ref().map_or(&[][..], |flow| &flow.stalled);
+        assert!(
+            !is_healed || stalled.is_empty(),
+            "violated ProgressIsPatience: n{} calls its working links from {stalled:?} stalled",
+            node + 1
         );
     }
 
@@ -155,8 +168,9 @@ impl World {
         self.count("stalled master replaced");
     }
 
-    /// The first client after a quiet time need not wait for the election.
-    fn obstruct_idle_master(&mut self, master: usize) {
+    /// The first client after a quiet time need not wait for the election. The fault is repaired before the next one.
+    fn obstruct_idle_master(&mut self) {
+        let master = self.healthy_master();
         let obstacle = [Obstacle::OneWay, Obstacle::Unusable][self.rng.index(2)];
         let ways = self.ways_around(master, &self.others_than(master), obstacle);
         self.obstruct(&ways, obstacle);
@@ -168,6 +182,8 @@ impl World {
             "violated CommitsResume: {obstacle:?} on {ways:?}, and the idle master stays"
         );
         self.count("idle master replaced");
+        self.make_well();
+        self.until(self.now + BOUND_US / 2, |_| false);
     }
 
     fn obstruct_slave(&mut self, master: usize) {

@@ -63,12 +63,13 @@ fn stalled_node(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
         "data does not flow between {name} and {others}. Check that the firewalls allow connections to the peer port in both \
          directions, and that the network carries packets as large as the MTU of the hosts"
     );
-    Some(Advice::ReadLog { name, why })
+    // The log of another node may be out of reach.
+    Some(Advice::ReadLog { name: view.name(view.own), why })
 }
 
 fn endless_pack(view: &ClusterView) -> Option<Advice> {
-    let count = view.pack_interruptions();
-    let name = view.name(view.raft_leader.filter(|_| count >= INTERRUPTIONS_ALARMING)?);
+    let count = Some(view.pack_interruptions()).filter(|count| *count >= INTERRUPTIONS_ALARMING)?;
+    let name = view.name(view.own);
     let why = format!(
         "the pack cannot finish: elections have interrupted it {count} times. The log shows why. Remove that cause, or raise \
          pack.rate so that the pack is shorter, or run `packmaster ctl pause` until it has ended"

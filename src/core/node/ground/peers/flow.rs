@@ -15,6 +15,8 @@ use crate::types::{NodeId, Now};
 
 /// A peer counts as heard if its last message is at most this many heartbeat intervals old.
 const HEARD_BEATS: u64 = 4;
+/// It does not depend on the configuration, which may differ between the two ends of a link.
+const KEEPALIVE_EVERY_MS: u64 = 300;
 
 /// The result of the last check.
 #[derive(Default, Serialize, Deserialize)]
@@ -37,11 +39,11 @@ pub fn flow_report(cx: &Context) -> Option<FlowReport> {
 
 /// To be called at every tick of Raft.
 pub fn check_flow(cx: &mut Context) {
-    let Some((limits, before)) = FlowLimits::of(&cx.setup.timing).zip(flow_report(cx)) else {
+    let Some((before, limits)) = flow_report(cx).zip(FlowLimits::of(&cx.setup.timing)) else {
         return;
     };
-    observe(&before, cx);
-    send_keepalives(limits, cx);
+    observe(&before, limits, cx);
+    send_keepalives(cx);
     let own =
         Beat { flow: flow_report(cx), views: cx.peers.health.views(cx.now), ..Beat::default() };
     judge(&own, cx);
@@ -58,7 +60,7 @@ fn recent_beat(id: NodeId, cx: &Context) -> Option<&Beat> {
     cx.peers.health.recent_beat(id, cx.setup.timing.silence_ms, cx.now)
 }
 
-fn observe(own: &FlowReport, cx: &mut Context) {
+fn observe(own: &FlowReport, limits: FlowLimits, cx: &mut Context) {
     let (now, timing) = (cx.now, &cx.setup.timing);
     // Time in which this node itself has stalled does not count.
     let elapsed_ms = now.since_ms(cx.peers.checked.at).min(2 * timing.raft_tick_ms);
@@ -78,7 +80,7 @@ fn observe(own: &FlowReport, cx: &mut Context) {
         let Some(view) = view.filter(|_| beat.flow.is_some()) else { continue };
         let (boot, hears_us) = (beat.boot, view.silent_ms < heard_ms);
         let observed = Observed { boot, hears_us, need: need(id, beat, cx), is_in_doubt };
-        cx.peers.flow.advance(id, &observed, elapsed_ms, now);
+        cx.peers.flow.advance(id, &observed, elapsed_ms, limits, now);
     }
 }
 
@@ -106,14 +108,12 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> Need {
     }
 }
 
-fn send_keepalives(limits: FlowLimits, cx: &mut Context) {
-    let is_due = cx.peers.checked.keepalive.take(limits.keepalive_ms, cx.now);
+fn send_keepalives(cx: &mut Context) {
+    let is_due = cx.peers.checked.keepalive.take(KEEPALIVE_EVERY_MS, cx.now);
     for id in others(cx) {
-        let peer = cx.peers.health.peer(id).filter(|peer| peer.connected);
+        let beat = cx.peers.health.beat(id).filter(|_| super::is_heard(id, cx));
         // A peer of 0.3.0 would close the connection.
-        let Some(flow) = peer.and_then(|peer| peer.beat.as_ref()?.0.flow.as_ref()) else {
-            continue;
-        };
+        let Some(flow) = beat.and_then(|beat| beat.flow.as_ref()) else { continue };
         if flow.wants_probes.contains(&cx.setup.id.0)
             && let Some(probe) = cx.peers.flow.take_probe(id, cx.now)
         {
