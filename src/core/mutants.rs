@@ -120,7 +120,7 @@ mutants! {
     SilenceNeverWidens: "a node whose pulses were late is given more time", "packmaster: design";
     CutOffStaysReady: "a node is ready only while its master and a majority hear each other", "packmaster: design";
     QuietLaneIgnored: "a link is stalled if one of its lanes carries nothing", "packmaster 0.3.0";
-    DeafPeerIgnored: "a link is stalled if the peer is heard, but does not hear", "packmaster 0.3.0";
+    DeafPeerIgnored: "a node that does not hear a peer sends it no keepalives, so the peer notices", "packmaster 0.3.0";
     LinksNotProbed: "after a stall, all links must show that they carry large messages", "packmaster 0.3.0";
     SlowLineIsStalled: "a long message that is still arriving is progress", "packmaster: design";
     StalledStaysInStep: "a node whose link to the master is stalled is not in step", "packmaster 0.3.0";

@@ -45,7 +45,9 @@ fn long_run_a_master_whose_link_drops_large_packets_is_replaced() {
     assert!(status.verdict == "degraded" && !status.node(&name).in_step, "{status:#?}");
     assert!(status.master.is_some_and(|master| master != name));
     let advice = cluster.advice(other, &format!("data does not flow between {name} and"));
-    assert!(cluster.type_line(&advice).done().stdout.contains("Check the MTU"));
+    let own = &cluster.nodes[other].name;
+    assert!(advice.starts_with(&format!("packmaster ctl log {own}")), "{advice}");
+    assert!(cluster.ctl_on(other, &["log", own]).done().stdout.contains("Check the MTU"));
     cluster.wait_for("the old master not to be ready", SOON_S, |cluster| {
         // The answer is too long for the broken link, so the question must come from the node's own host.
         let mut probe = command_on(&cluster.host(old), &packmaster());

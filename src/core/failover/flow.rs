@@ -4,8 +4,8 @@
 //! large packets, or beside a connection that hangs. While a peer is heard, this node counts for how long each of these has
 //! been true:
 //!
-//! * Nothing arrives on one of the peer's lanes, although the peer sends keepalives on it.
-//! * The peer's heartbeats say that it does not hear this node.
+//! * Nothing arrives on one of the peer's lanes, although a node sends keepalives to each peer that it hears. So this
+//!   also finds a peer that cannot hear this node.
 //! * This node has asked for a *probe*, which is a keepalive of several full packets, and none has arrived.
 //! * The peer is the master and has transactions that this node lacks, and no part of them arrives.
 //!
@@ -66,8 +66,6 @@ struct Link {
     boot: u64,
     /// Time since anything arrived on the lanes `Control`, `Live` and `Requests`.
     quiet_ms: [u64; 3],
-    /// For how long the peer has said that it does not hear this node.
-    unheard_ms: u64,
     /// For how long a probe has been awaited.
     probe_ms: Option<u64>,
     probe_arrived: Retry,
@@ -94,7 +92,6 @@ pub enum Need {
 /// What this node knows of a peer that it has just heard.
 pub struct Observed {
     pub boot: u64,
-    pub hears_us: bool,
     pub need: Need,
     /// Some node suspects a link, or has clients that wait.
     pub is_in_doubt: bool,
@@ -104,8 +101,7 @@ impl Link {
     fn blocked_ms(&self) -> u64 {
         let quiet_ms =
             self.quiet_ms.into_iter().filter(|_| !mutants::broken(Mutant::QuietLaneIgnored));
-        let others =
-            [self.unheard_ms, self.probe_ms.unwrap_or(0), self.behind.map_or(0, |(_, ms)| ms)];
+        let others = [self.probe_ms.unwrap_or(0), self.behind.map_or(0, |(_, ms)| ms)];
         quiet_ms.chain(others).max().unwrap_or(0)
     }
 
@@ -156,8 +152,6 @@ impl Flow {
             *link = Link { boot: observed.boot, ..Link::default() };
         }
         link.quiet_ms = link.quiet_ms.map(|ms| ms + elapsed_ms);
-        let hears_us = observed.hears_us || mutants::broken(Mutant::DeafPeerIgnored);
-        link.unheard_ms = if hears_us { 0 } else { link.unheard_ms + elapsed_ms };
         let asks = observed.is_in_doubt
             && link.probe_arrived.is_due(PROBE_VALID_MS, now)
             && !mutants::broken(Mutant::LinksNotProbed);
@@ -228,8 +222,7 @@ mod tests {
     use super::*;
 
     const PEER: NodeId = NodeId(2);
-    const FINE: Observed =
-        Observed { boot: 7, hears_us: true, need: Need::Nothing, is_in_doubt: false };
+    const FINE: Observed = Observed { boot: 7, need: Need::Nothing, is_in_doubt: false };
 
     #[derive(Default)]
     struct Fixture {

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use packmaster_core::admin::model::Verdict;
 use packmaster_core::admin::readiness::is_ready;
+use packmaster_core::delays::STALL_MS_MAX;
 use packmaster_proto::control::{Beat, Lane};
 
 use super::World;
@@ -17,6 +18,9 @@ use crate::options::Hindrance;
 const BOUND_US: u64 = 5_000_000;
 /// The time for which the cluster is watched after that. It includes new connections in place of blocked ones.
 const WATCHED_US: u64 = 6_500_000;
+/// A link can really be stalled for this long after the faults: a copy of an append may arrive 3 s late, and after the
+/// slave's answer to that, the master waits before it sends more.
+const HEALED_US: u64 = 3_500_000 + STALL_MS_MAX * 1000;
 const ASK_EVERY_US: u64 = 500_000;
 const COMMIT_BYTES: usize = 3000;
 /// On a slow line, a commit takes twice the bound.
@@ -61,7 +65,7 @@ impl World {
     /// In every run: some time after the faults have ended, no heartbeat may report a stalled link.
     pub(super) fn check_no_false_stall(&self, node: usize, beat: &Beat) {
         let is_healed = self.mending
-            && self.now > self.mended_at + WATCHED_US
+            && self.now > self.mended_at + HEALED_US
             && self.options.hindrance.is_none();
         let stalled = beat.flow.as_ref().map_or(&[][..], |flow| &flow.stalled);
         assert!(

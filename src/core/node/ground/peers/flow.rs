@@ -75,11 +75,11 @@ fn observe(own: &FlowReport, limits: FlowLimits, cx: &mut Context) {
     for id in peers {
         let peer = cx.peers.health.peer(id).filter(|peer| now.since_ms(peer.heard) < heard_ms);
         let Some((beat, _)) = peer.and_then(|peer| peer.beat.as_ref()) else { continue };
-        // A peer of 0.3.0 sends no keepalives.
-        let view = beat.views.iter().find(|view| view.node == cx.setup.id.0);
-        let Some(view) = view.filter(|_| beat.flow.is_some()) else { continue };
-        let (boot, hears_us) = (beat.boot, view.silent_ms < heard_ms);
-        let observed = Observed { boot, hears_us, need: need(id, beat, cx), is_in_doubt };
+        // A peer of 0.3.0 sends no keepalives, and neither does one that does not know this member yet.
+        if beat.flow.is_none() || beat.views.iter().all(|view| view.node != cx.setup.id.0) {
+            continue;
+        }
+        let observed = Observed { boot: beat.boot, need: need(id, beat, cx), is_in_doubt };
         cx.peers.flow.advance(id, &observed, elapsed_ms, limits, now);
     }
 }
@@ -111,7 +111,8 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> Need {
 fn send_keepalives(cx: &mut Context) {
     let is_due = cx.peers.checked.keepalive.take(KEEPALIVE_EVERY_MS, cx.now);
     for id in others(cx) {
-        let beat = cx.peers.health.beat(id).filter(|_| super::is_heard(id, cx));
+        let is_heard = super::is_heard(id, cx) || mutants::broken(Mutant::DeafPeerIgnored);
+        let beat = cx.peers.health.beat(id).filter(|_| is_heard);
         // A peer of 0.3.0 would close the connection.
         let Some(flow) = beat.and_then(|beat| beat.flow.as_ref()) else { continue };
         if flow.wants_probes.contains(&cx.setup.id.0)
