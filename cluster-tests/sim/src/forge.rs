@@ -64,7 +64,7 @@ fn is_message(path: &[u64]) -> bool {
         [35, inner @ ..] => matches!(inner, [] | [6]),
         [36 | 70, inner @ ..] => inner.is_empty(),
         [71, inner @ ..] => matches!(inner, [] | [3]),
-        [3 | 6 | 10 | 25..=28 | 30 | 33 | 34] => true,
+        [3 | 6 | 10 | 11 | 25..=28 | 30 | 33 | 34] => true,
         _ => false,
     }
 }
