@@ -9,6 +9,7 @@ mod quantum;
 pub mod reactor;
 pub(crate) mod readers;
 pub mod run_loop;
+mod share;
 pub(crate) mod startup;
 pub mod systemd;
 pub mod threads;

@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, RwLock};
@@ -14,7 +15,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use packmaster_core::node::io::Input;
-use packmaster_core::pack::{Job, Pace, Rates, Step};
+use packmaster_core::pack::{Job, JobError, JobOutcome, Pace, Rates, Step};
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::task::{DiskTask, Performer};
 use packmaster_core::storage::{Disk, DiskError};
@@ -24,6 +25,7 @@ use slog::{Logger, info, warn};
 use super::quantum::Quantum;
 use super::reactor::InputSender;
 use super::readers::Syncs;
+use super::share::{Priority, Usage};
 
 /// The Raft log as its thread uses it.
 pub trait RaftStore: Send {
@@ -179,12 +181,24 @@ impl Jobs {
     pub fn start(&mut self, number: u64, job: Job) -> io::Result<()> {
         self.running.retain(|_, (_, thread)| !thread.is_finished());
         let cancelled = Arc::new(AtomicBool::new(false));
-        let (disk, to_core, cancel) = (self.disk.clone(), self.to_core.clone(), cancelled.clone());
-        let rates = self.rates.clone();
+        let mut running = RunningJob {
+            number,
+            job,
+            disk: self.disk.clone(),
+            to_core: self.to_core.clone(),
+            rates: self.rates.clone(),
+            cancelled: cancelled.clone(),
+            pace: Pace::default(),
+            began: Instant::now(),
+            reported: Instant::now(),
+            result: None,
+        };
         let nice_policy = self.nice_policy.clone();
         let work = move || {
-            nice_policy.note(stand_back(JOB_NICE));
-            run_job(number, job, &*disk, &to_core, &rates, &cancel);
+            while running.run_at_low_priority(&nice_policy).is_continue()
+                && running.run(Priority::Normal).is_continue()
+            {}
+            running.end();
         };
         let thread = Builder::new().name(format!("job-{number}")).spawn(work)?;
         self.running.insert(number, (cancelled, thread));
@@ -233,52 +247,89 @@ impl NicePolicy {
     }
 }
 
-fn run_job(
+struct RunningJob {
     number: u64,
-    mut job: Job,
-    disk: &dyn Disk,
-    to_core: &InputSender,
-    rates: &RwLock<Rates>,
-    cancelled: &AtomicBool,
-) {
-    let mut told = Instant::now();
-    let mut pace = Pace::default();
-    let began = Instant::now();
-    let mut quantum = Quantum::after(Duration::ZERO, began);
-    let result = loop {
-        if cancelled.load(Ordering::Relaxed) {
-            return job.abandon(disk);
-        }
-        let now_us = began.elapsed().as_micros() as u64;
-        let rate = job.rate(&rates.read().expect("nobody panics while it holds this"));
-        let wait_us = pace.wait_us(now_us, job.moved(), rate);
-        if wait_us > 0 {
-            // Sleeps in short intervals, since the job may be cancelled or its rate changed.
-            std::thread::sleep(Duration::from_micros(wait_us).min(PROGRESS_EVERY));
-            continue;
-        }
-        match job.step(disk) {
-            Ok(Step::More { permille }) => {
-                quantum.yield_if_over();
-                if told.elapsed() >= PROGRESS_EVERY {
-                    told = Instant::now();
-                    let moved = job.moved();
-                    to_core.put(Input::JobProgress { job: number, permille, moved });
+    job: Job,
+    disk: Arc<dyn Disk>,
+    to_core: InputSender,
+    rates: Arc<RwLock<Rates>>,
+    cancelled: Arc<AtomicBool>,
+    pace: Pace,
+    began: Instant,
+    /// When the core was last told of the progress.
+    reported: Instant,
+    /// None until it has ended, and if it was cancelled.
+    result: Option<Result<JobOutcome, JobError>>,
+}
+
+impl RunningJob {
+    /// Uses another thread, since an unprivileged thread cannot raise its priority again.
+    fn run_at_low_priority(&mut self, nice_policy: &NicePolicy) -> ControlFlow<()> {
+        let builder = Builder::new().name(format!("job-{}", self.number));
+        std::thread::scope(|scope| {
+            let thread = builder.spawn_scoped(scope, || {
+                nice_policy.note(stand_back(JOB_NICE));
+                self.run(Priority::Low)
+            });
+            // Without that thread, the job continues at normal priority.
+            thread.map_or(ControlFlow::Continue(()), |thread| {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+        })
+    }
+
+    /// Works until the job has ended, or is to continue with the other priority.
+    fn run(&mut self, priority: Priority) -> ControlFlow<()> {
+        let RunningJob { number, job, disk, to_core, .. } = self;
+        let mut quantum = Quantum::after(Duration::ZERO, Instant::now());
+        let mut usage = Usage::now();
+        let result = loop {
+            if self.cancelled.load(Ordering::Relaxed) {
+                return ControlFlow::Break(());
+            }
+            let now_us = self.began.elapsed().as_micros() as u64;
+            let rate = job.rate(&self.rates.read().expect("nobody panics while it holds this"));
+            let wait_us = self.pace.wait_us(now_us, job.moved(), rate);
+            if wait_us > 0 && priority == Priority::Low {
+                // Sleeps in short intervals, since the job may be cancelled or its rate changed.
+                std::thread::sleep(Duration::from_micros(wait_us).min(PROGRESS_EVERY));
+                usage = Usage::now();
+                continue;
+            }
+            if wait_us > 0 || usage.is_change_due(priority, Usage::now) {
+                return ControlFlow::Continue(());
+            }
+            match job.step(&**disk) {
+                Ok(Step::More { permille }) => {
+                    if priority == Priority::Low {
+                        quantum.yield_if_over();
+                    }
+                    if self.reported.elapsed() >= PROGRESS_EVERY {
+                        self.reported = Instant::now();
+                        let moved = job.moved();
+                        to_core.put(Input::JobProgress { job: *number, permille, moved });
+                    }
                 }
+                Ok(Step::Done(outcome)) => break Ok(outcome),
+                Err(error) => break Err(error),
             }
-            Ok(Step::Done(outcome)) => break Ok(outcome),
-            Err(error) => {
-                job.abandon(disk);
-                break Err(error);
-            }
+        };
+        self.result = Some(result);
+        ControlFlow::Break(())
+    }
+
+    fn end(self) {
+        if !matches!(self.result, Some(Ok(_))) {
+            self.job.abandon(&*self.disk);
         }
-    };
-    to_core.put(Input::JobDone { job: number, result });
+        if let Some(result) = self.result {
+            self.to_core.put(Input::JobDone { job: self.number, result });
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::ops::ControlFlow;
     use std::sync::atomic::AtomicUsize;
 
     use bytes::Bytes;

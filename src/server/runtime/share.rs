@@ -1,0 +1,71 @@
+//! Gives a job a minimum share of a processor.
+//!
+//! A job runs at low priority. Where all processors are busy, Linux then gives it about one percent of one, and a pack or
+//! a rebase takes a hundred times as long. So a job that has been starved for a second gets a turn at normal priority.
+
+use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
+
+const WINDOW: Duration = Duration::from_secs(1);
+/// A job is starved if it has had less processor time than this in a window.
+const STARVED_BELOW: Duration = Duration::from_millis(100);
+/// A turn at normal priority ends after this much processor time, or after one window.
+const TURN: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    Low,
+    Normal,
+}
+
+/// The time that has passed, and the processor time that the calling thread has used.
+#[derive(Clone, Copy)]
+pub struct Usage {
+    at: Instant,
+    processor: Duration,
+}
+
+impl Usage {
+    pub fn now() -> Usage {
+        let processor = clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default();
+        Usage { at: Instant::now(), processor }
+    }
+
+    /// Whether a job that has run at this priority since `self` is to change it. Begins the next window if that is due.
+    pub fn is_change_due(&mut self, priority: Priority, now: impl FnOnce() -> Usage) -> bool {
+        // Reading the processor time takes a system call.
+        if priority == Priority::Low && self.at.elapsed() < WINDOW {
+            return false;
+        }
+        let now = now();
+        let used = now.processor - self.processor;
+        match priority {
+            Priority::Low => {
+                *self = now;
+                used < STARVED_BELOW
+            }
+            Priority::Normal => used >= TURN || now.at - self.at >= WINDOW,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn changes(priority: Priority, passed_ms: u64, used_ms: u64) -> bool {
+        let now = Usage { at: Instant::now(), processor: Duration::from_millis(used_ms) };
+        let at = now.at - Duration::from_millis(passed_ms);
+        Usage { at, processor: Duration::ZERO }.is_change_due(priority, || now)
+    }
+
+    #[test]
+    fn a_starved_job_gets_a_limited_turn() {
+        assert!(changes(Priority::Low, 1000, 15));
+        assert!(!changes(Priority::Low, 1000, 150));
+        assert!(!changes(Priority::Normal, 500, 150));
+        assert!(changes(Priority::Normal, 500, 200));
+        assert!(changes(Priority::Normal, 1000, 20), "it waits for its disk");
+    }
+}
