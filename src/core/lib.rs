@@ -6,6 +6,7 @@
 #![warn(missing_docs)]
 
 pub mod admin;
+pub mod clock;
 pub mod control;
 pub mod datadir;
 pub mod delays;
@@ -31,3 +32,5 @@ pub mod typed;
 pub mod types;
 pub mod versions;
 pub mod work;
+
+pub use policy::disk_space;

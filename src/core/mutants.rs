@@ -295,6 +295,10 @@ mutants! {
     ReusedOidsStayConnected: "clients are disconnected if a restore gives an oid back to its former object", "design";
     RevivedOidOverwritten: "an unused oid of a session gets no new object if a restore has brought back the old one", "design";
     ArchiverNotReplaced: "an archiver that has failed is replaced", "design";
+    OwnClockBelieved: "a node whose clock disagrees with the majority's uses the majority's time",
+        "packmaster: a fast clock dated all later commits in the future";
+    WayBackRemoved: "the state before a restore is kept, whatever the settings keep.* say",
+        "packmaster: a second restore removed it";
     UnarchivedRemoved: "older generations are kept until the archive has them", "design";
     CorruptionCutAsTorn: "damage to data that was once complete is corruption, not an incomplete write", "CTRL paper";
 }

@@ -4,13 +4,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const PURE: [&str; 22] = [
+const PURE: [&str; 23] = [
     "admin",
     "control",
     "datadir",
     "delays.rs",
     "durus",
     "failover",
+    "clock.rs",
     "milestones.rs",
     "node",
     "pack",

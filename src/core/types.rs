@@ -193,7 +193,7 @@ impl fmt::Display for Tip {
 pub struct Now {
     /// Microseconds on a monotonic clock, for all timeouts.
     pub mono_us: u64,
-    /// Microseconds since 1970-01-01 UTC, for people only.
+    /// Microseconds since 1970-01-01 UTC, for people and for the age of old files.
     pub wall_us: u64,
 }
 

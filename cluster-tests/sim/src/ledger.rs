@@ -39,6 +39,7 @@
 //! | OidUnique, NoObjectMistaken | the end | `oids` |
 //! | GivenUpStaysGone | every transaction in the file of a restore | `look` |
 //! | RestoredAsAsked | the end | `history` |
+//! | WayBackKept, TimeIsAgreed | every turn of the restorer | `world::restores` |
 //! | ArchiveHasNoGap, ArchiverReplaced | every turn of the archivers; the end | `world::restores` |
 //! | CopyIsCommitted, CopyIsCurrent, CopiesAreGiven, StaleHasAll | every copy; the end | `world::copies` |
 //! | RequestsAnswered | the end | `world::requests` |

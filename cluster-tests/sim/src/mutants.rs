@@ -58,7 +58,9 @@ impl Hunt {
             | M::ReusedOidsStayConnected
             | M::RevivedOidOverwritten
             | M::ArchiverNotReplaced
+            | M::WayBackRemoved
             | M::UnarchivedRemoved => Options::with_restores(),
+            M::OwnClockBelieved => Options::with_wrong_clock(),
             M::StatelessNotChecked | M::ReferencedNotTold => Options::with_computed_values(),
             M::RestoreBuiltOnce => Options::with_wrong_restores(),
             M::ProxyFedUncommitted => Options {

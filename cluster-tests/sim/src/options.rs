@@ -80,6 +80,8 @@ pub struct Options {
     pub maintenance: bool,
     /// An administrator restores earlier states, and the cluster has an archive.
     pub restores: bool,
+    /// With `restores`: the clock of the first node jumps by hours or years, and no other clock jumps.
+    pub wrong_clock: bool,
     /// Small files get a saved index, too, so that nodes start without verifying all of them.
     pub indexes: bool,
     /// Whether faults are injected at all.
@@ -150,6 +152,7 @@ impl Default for Options {
             echo: false,
             maintenance: false,
             restores: false,
+            wrong_clock: false,
             indexes: false,
             faults: true,
             favour: Vec::new(),
@@ -206,7 +209,12 @@ impl Options {
         Options { restores: true, favour: vec![(weight::PACK, 20)], ..Options::with_proxies() }
     }
 
-    /// The same, and clients use a stateless object.
+    /// The same while the clock of one node jumps far.
+    pub fn with_wrong_clock() -> Options {
+        Options { wrong_clock: true, ..Options::with_restores() }
+    }
+
+    /// Restores, and clients use a stateless object.
     pub fn with_computed_values() -> Options {
         Options { computed_values: true, ..Options::with_restores() }
     }
@@ -360,7 +368,7 @@ impl Options {
     pub fn of_long_run(seed: u64) -> Options {
         let options = match seed % 8 {
             3 | 7 => Options::of_scenario(seed),
-            5 => Options::with_restores(),
+            5 => Options { wrong_clock: seed % 16 == 5, ..Options::with_restores() },
             1 => Options {
                 witness: seed.is_multiple_of(5),
                 proxies: seed as usize / 8 % 2,

@@ -62,7 +62,7 @@ pub struct Args {
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     // First, so that a refusal does not wait for the files to be read.
-    client.look(Verb::Restore(Restore { source: Some(Default::default()), dry_run: true }))?;
+    client.look(Verb::Restore(Restore { source: Some(Default::default()), dry_run: true, release: false }))?;
     let planned = match (&args.from, args.at.moment()) {
         (Some(from), _) => plan_from(client, from, args)?,
         (None, Some(Moment::Seq(seq))) => Planned::in_cluster(client, State::AtSeq(seq.0))?,
@@ -81,7 +81,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         confirm()?;
     }
     let known = client.status()?.decisions;
-    client.change(Verb::Restore(Restore { source: Some(planned.source()), dry_run: false }))?;
+    client.change(Verb::Restore(Restore { source: Some(planned.source()), dry_run: false, release: false }))?;
     let (text, generation) = follow(client, known)?;
     (json["generation"], json["message"]) = (generation.into(), text.clone().into());
     Ok(Answer { text, json, code: 0 })

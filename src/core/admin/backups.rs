@@ -33,13 +33,13 @@ pub struct ArchiveStatus {
     pub seq: u64,
     /// It has every commit that is older than this.
     pub behind_seconds: Option<f64>,
-    /// The oldest state that can be restored.
+    /// The oldest state that can be restored with the present key.
     pub reaches_back_to: Option<String>,
-    /// When all of it was last read back and found whole.
+    /// When the last pass began that has read all of it back and found it whole.
     pub verified: Option<String>,
     /// How long ago that was.
     pub verified_seconds_ago: Option<f64>,
-    /// Why the last update has failed.
+    /// Why the last update, verification or removal of old folders has failed.
     pub error: Option<String>,
     /// What the last reading has found missing or damaged.
     pub fault: Option<String>,
@@ -63,7 +63,10 @@ pub(super) fn backups(view: &ClusterView) -> Backups {
     let backup_us =
         view.heard.values().map(|heard| heard.beat.report().backup_wall_us).max().unwrap_or(0);
     let archive = view.state.settings.get(ARCHIVE_URL).map(|url| {
-        let report = newest_report(view).cloned().unwrap_or_default();
+        let mut report = newest_report(view).cloned().unwrap_or_default();
+        if !report.missing.is_empty() {
+            (report.current_wall_us, report.first_wall_us, report.verified_wall_us) = (0, 0, 0);
+        }
         let archiver = view.state.archiver.and_then(|archiver| view.member(NodeId(archiver.node)));
         ArchiveStatus {
             url: url.clone(),
@@ -75,7 +78,9 @@ pub(super) fn backups(view: &ClusterView) -> Backups {
             reaches_back_to: rfc3339(report.first_wall_us),
             verified: rfc3339(report.verified_wall_us),
             verified_seconds_ago: ago(report.verified_wall_us),
-            error: some(&report.error),
+            error: [&report.error, &report.read_error, &report.prune_error]
+                .into_iter()
+                .find_map(some),
             fault: some(&report.fault),
             gap: some(&report.gap),
         }
@@ -113,16 +118,18 @@ impl ArchiveStatus {
         let mut facts = vec![
             self.node.as_ref().map_or(self.url.clone(), |node| format!("{} by {node}", self.url)),
         ];
-        facts.push(self.behind_seconds.map_or("nothing is written yet".into(), |behind| {
-            format!("at most {} behind", age(behind))
-        }));
+        let nothing = if self.fault.is_some() { "no copy found" } else { "nothing is written yet" };
+        facts.push(
+            self.behind_seconds
+                .map_or(nothing.into(), |behind| format!("at most {} behind", age(behind))),
+        );
         facts.extend(self.reaches_back_to.as_ref().map(|time| format!("back to {time}")));
         facts.push(
             self.verified_seconds_ago
                 .map_or("not verified yet".into(), |ago| format!("verified {} ago", age(ago))),
         );
         let wrong = [
-            ("cannot be updated:", &self.error),
+            ("has an error:", &self.error.clone().filter(|_| self.error != self.fault)),
             ("is not whole:", &self.fault),
             ("has a gap", &self.gap),
         ];

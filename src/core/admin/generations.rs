@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use packmaster_proto::control::{Beat, Member};
 use serde::{Deserialize, Serialize};
 
+use super::maintenance::clock_time;
+use super::past::{ages_wall_us, ways_back};
 use super::view::ClusterView;
 use super::{hex, rfc3339};
 use crate::control::{ARCHIVE_URL, Settings};
@@ -151,6 +153,8 @@ fn why(
         members,
         since_wall_us: &since,
         now_wall_us: view.now_wall_us,
+        ages_wall_us: ages_wall_us(view, beat),
+        ways_back: &ways_back(view, beat),
     };
     why_kept(&old(beat), &rules)
 }
@@ -158,7 +162,7 @@ fn why(
 fn held(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<Kept> {
     let settings = Settings::from_texts(&view.state.settings);
     let why = why(view, beat, &settings, &others(view, member));
-    let texts = why.into_iter().map(|why| why.map(|why| why.text()));
+    let texts = why.into_iter().map(|why| why.map(reason_text));
     let mut files: Vec<Kept> = old(beat)
         .into_iter()
         .zip(texts)
@@ -170,6 +174,21 @@ fn held(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<Kept> {
         files.push(kept(view, position.generation, beat.file_bytes, "current".to_owned()));
     }
     files
+}
+
+fn reason_text(why: Why) -> String {
+    match why {
+        Why::Needed(names) => format!("needed by {}", names.join(", ")),
+        Why::Number => "by number (keep.generations)".to_owned(),
+        Why::Age => "by age (keep.age)".to_owned(),
+        Why::Clock => "by age (keep.age), until the clock's time is confirmed".to_owned(),
+        Why::Restore { until_wall_us } => {
+            format!(
+                "to take a restore back, until {} or `ctl restore --release`",
+                clock_time(until_wall_us)
+            )
+        }
+    }
 }
 
 fn kept(view: &ClusterView, number: u64, bytes: u64, why: String) -> Kept {

@@ -23,6 +23,7 @@ pub mod history;
 mod lag;
 pub mod maintenance;
 pub mod model;
+mod past;
 pub mod proxies;
 pub mod readiness;
 pub mod render;

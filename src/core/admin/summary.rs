@@ -47,6 +47,7 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
     }
     line.push_str(&different(status));
     line.extend(imported(view));
+    line.push_str(&super::past::warnings(view));
     line.extend(super::authority::originals_used(view));
     line
 }

@@ -24,6 +24,11 @@ impl State {
         self.restores.done.iter().find(|restore| restore.generation == generation.0)
     }
 
+    /// The restores that have taken effect, oldest first, as far as they are remembered.
+    pub(crate) fn restores(&self) -> &[pb::Restore] {
+        &self.restores.done
+    }
+
     /// The newest restore that has taken effect.
     pub fn last_restore(&self) -> Option<&pb::Restore> {
         self.restores.done.last()

@@ -1,7 +1,7 @@
 //! Carries out planned work (`control::maintenance`): ends pauses that have expired, lets a drained master hand over, and begins the
 //! scheduled promote.
 //!
-//! Times are compared with this leader's wall clock. If that is wrong, these things happen early or late, which loses no data.
+//! Times are compared with the time of the majority's clocks. If that is wrong, these things happen early or late, which loses no data.
 
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{

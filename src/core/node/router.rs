@@ -10,6 +10,7 @@ mod timers;
 use std::mem;
 
 use packmaster_proto::admin::AdminRequest;
+use packmaster_proto::admin::Restore;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::peer_message::Kind;
@@ -34,7 +35,7 @@ use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::ground::{
     Action, BadMessage, Context, Event, FromUs, Ignored, Input, JobPurpose, Poll, Purpose, archive,
-    consensus, jobs, local_file, members, peers, stop, voter,
+    consensus, jobs, local_file, members, peers, stop, time, voter, way_back,
 };
 use crate::node::machines::role::serve;
 use crate::pack::{JobError, JobOutcome};
@@ -95,7 +96,7 @@ impl Core {
         // Drops the work that this thread has counted since the last step.
         work::take();
         mem::swap(&mut self.cx.out, out);
-        self.cx.now = now;
+        time::advance(now, &mut self.cx);
         self.cx.file.shelf().keep_reads(true);
         let cx = &mut self.cx;
         match input {
@@ -322,6 +323,10 @@ impl Core {
         if let Some(Verb::Verify(_)) = message.verb {
             let done = self.scrub.ask_scrub(self.generations.is_rebasing(), &mut self.cx);
             return self.cx.answer_request(request, admin::reply(message.id, done));
+        }
+        if let Some(Verb::Restore(Restore { release: true, .. })) = message.verb {
+            let done = way_back::release(&mut self.cx);
+            return self.cx.answer_request(request, admin::reply(message.id, Ok(done)));
         }
         if let Some(reply) = archive::answer(&message, &mut self.cx) {
             return self.cx.answer_request(request, reply);

@@ -332,6 +332,8 @@ pub fn start_with(
             members: Default::default(),
             tasks: Default::default(),
             archive: Default::default(),
+            releases: Default::default(),
+            clock: Default::default(),
             stopping: Default::default(),
             out: Vec::new(),
             jobs: Default::default(),

@@ -22,6 +22,11 @@ pub fn for_base(base_bytes: u64) -> u64 {
     for_pack(base_bytes, 0)
 }
 
+/// Free bytes that commits may need before a node has noticed it, and has removed the state from before a restore.
+pub fn for_commits(file_bytes: u64) -> u64 {
+    FREE_BYTES_MIN + (file_bytes / 4).clamp(FREE_BYTES_MIN, 256 << 20)
+}
+
 /// The share of a file that is garbage.
 pub fn garbage_percent(file_bytes: u64, garbage_bytes: u64) -> u64 {
     garbage_bytes.min(file_bytes).saturating_mul(100) / file_bytes.max(1)
@@ -39,12 +44,13 @@ pub struct TooLittle {
     needed_bytes: u64,
 }
 
-/// Checks that the node has enough space for a pack.
+/// Checks that the node has enough space for a pack, or can free it.
 pub fn check(beat: &Beat) -> Result<(), TooLittle> {
     let needed = for_pack(beat.file_bytes, beat.garbage_bytes);
-    enough(beat.free_bytes, needed)
+    enough(beat.free_bytes.saturating_add(beat.releasable_bytes), needed)
 }
 
+/// Checks that `needed_bytes` are free.
 pub fn enough(free_bytes: u64, needed_bytes: u64) -> Result<(), TooLittle> {
     match free_bytes >= needed_bytes {
         true => Ok(()),

@@ -8,12 +8,15 @@
 //! Only one file can exceed the space: the newest, while a member that answers is still in its generation. That member
 //! is usually about to follow, and need not fetch the whole database because it is a little slower than the others.
 //!
+//! The files with the state before a recent restore stay beside all these (`way_back`).
+//!
 //! The node that removes files uses these rules, and so do `ctl generations` and the status, which show the reasons.
 
 use std::collections::BTreeMap;
 
 use packmaster_proto::control::ArchiveReport;
 
+use super::way_back::WayBack;
 use crate::control::Settings;
 
 /// A file of an older generation.
@@ -48,6 +51,9 @@ pub struct Rules<'a> {
     /// When each generation became current.
     pub since_wall_us: &'a BTreeMap<u64, u64>,
     pub now_wall_us: u64,
+    /// Ages count up to this time, which is earlier while the clock is in doubt.
+    pub ages_wall_us: u64,
+    pub ways_back: &'a [WayBack],
 }
 
 /// Why a file of an older generation is kept.
@@ -59,16 +65,10 @@ pub enum Why {
     Number,
     /// Because of `keep.age`.
     Age,
-}
-
-impl Why {
-    pub fn text(&self) -> String {
-        match self {
-            Why::Needed(names) => format!("needed by {}", names.join(", ")),
-            Why::Number => "by number (keep.generations)".to_owned(),
-            Why::Age => "by age (keep.age)".to_owned(),
-        }
-    }
+    /// It would be too old for `keep.age`, if the clock could be believed.
+    Clock,
+    /// So that a restore can be taken back.
+    Restore { until_wall_us: u64 },
 }
 
 /// The reason why each file is kept, in the given order; None if it can be removed.
@@ -98,11 +98,17 @@ pub fn why_kept(files: &[Old], rules: &Rules<'_>) -> Vec<Option<Why>> {
             () if !needed_by.is_empty() => Some(Why::Needed(needed_by)),
             () if is_full => None,
             () if generations <= rules.count() => Some(Why::Number),
-            () if rules.is_young(file.generation) => Some(Why::Age),
+            () if rules.is_young(file.generation, rules.now_wall_us) => Some(Why::Age),
+            () if rules.is_young(file.generation, rules.ages_wall_us) => Some(Why::Clock),
             () => None,
         };
         if why[nth].is_some() {
             bytes = with_it;
+        }
+        let way_back =
+            rules.ways_back.iter().rfind(|way| way.generations.contains(&file.generation));
+        if let Some(way) = way_back.filter(|_| !matches!(why[nth], Some(Why::Needed(_)))) {
+            why[nth] = Some(Why::Restore { until_wall_us: way.until_wall_us });
         }
     }
     why
@@ -113,13 +119,11 @@ impl Rules<'_> {
         self.settings.keep_generations.unwrap_or(self.keep_generations)
     }
 
-    /// Whether the generation was replaced less than `keep.age` ago. The times come from the clocks of different nodes.
-    /// If these differ, a file is removed too early or too late, which is harmless.
-    fn is_young(&self, generation: u64) -> bool {
+    /// Whether the generation was replaced less than `keep.age` before this time.
+    fn is_young(&self, generation: u64, wall_us: u64) -> bool {
         let replaced = self.since_wall_us.range(generation + 1..).next();
-        replaced.is_some_and(|(_, since)| {
-            self.now_wall_us.saturating_sub(*since) < self.settings.keep_age_us
-        })
+        replaced
+            .is_some_and(|(_, since)| wall_us.saturating_sub(*since) < self.settings.keep_age_us)
     }
 }
 
@@ -145,6 +149,8 @@ mod tests {
             members: &members,
             since_wall_us: &(1..=5).map(|number| (number, number * DAY_US)).collect(),
             now_wall_us: 6 * DAY_US,
+            ages_wall_us: 6 * DAY_US,
+            ways_back: &[],
         };
         let files: Vec<Old> = (1..=4).map(|generation| Old { generation, bytes: 10 }).collect();
         why_kept(&files, &rules)
@@ -165,6 +171,24 @@ mod tests {
         let space = ("keep.bytes", "25");
         assert_eq!(kept(&[three, space], ALL_MOVED), [None, None, number(), number()]);
         assert_eq!(kept(&[("keep.bytes", "5")], ALL_MOVED), [None, None, None, None]);
+    }
+
+    #[test]
+    fn neither_a_jump_of_the_clock_nor_a_limit_removes_what_is_still_wanted() {
+        let texts = [("keep.age", "3days"), ("keep.bytes", "25")];
+        let texts = texts.map(|(name, text)| (name.to_owned(), text.to_owned()));
+        let rules = Rules {
+            settings: &Settings::from_texts(&texts.into()),
+            keep_generations: 1,
+            members: &[],
+            since_wall_us: &(1..=5).map(|number| (number, number * DAY_US)).collect(),
+            now_wall_us: 400 * DAY_US,
+            ages_wall_us: 6 * DAY_US,
+            ways_back: &[WayBack { restore: 2, generations: 1..=1, until_wall_us: 7 }],
+        };
+        let files = Vec::from_iter((1..=4).map(|generation| Old { generation, bytes: 10 }));
+        let way_back = Some(Why::Restore { until_wall_us: 7 });
+        assert_eq!(why_kept(&files, &rules), [way_back, None, Some(Why::Clock), Some(Why::Number)]);
     }
 
     #[test]
@@ -203,6 +227,8 @@ mod tests {
             members: &[],
             since_wall_us: &BTreeMap::new(),
             now_wall_us: 6 * DAY_US,
+            ages_wall_us: 6 * DAY_US,
+            ways_back: &[],
         };
         let kept = |bytes: [u64; 3]| {
             let files = bytes.iter().zip(2..).map(|(&bytes, generation)| Old { generation, bytes });

@@ -8,3 +8,4 @@ pub mod keep;
 pub mod links;
 pub mod patience;
 pub mod quorums;
+pub mod way_back;

@@ -144,6 +144,7 @@ impl World {
                 self.at(nearly_us, Event::NoRoom { node });
                 self.at(nearly_us + us, Event::RoomAgain { node });
             }
+            Fault::ClockJump { .. } if self.options.wrong_clock => {}
             Fault::ClockJump { node, us } => self.hosts[node].clocks.skew_us += us,
             Fault::Promote { to, by } => {
                 let promote = Promote {

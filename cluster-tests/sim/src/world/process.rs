@@ -85,7 +85,7 @@ impl World {
                     .options
                     .compact_every
                     .unwrap_or(Timing::default().raft_compact_every),
-                reports_times: self.options.maintenance,
+                reports_times: self.options.maintenance || self.options.wrong_clock,
                 ..Timing::default()
             },
             limits: Limits {

@@ -11,12 +11,15 @@ use packmaster_proto::admin::{
 use packmaster_proto::control::{ArchiveReport, RestoreSource};
 use prost::Message;
 
+use super::host::Clocks;
 use super::{Event, World};
-use crate::parse::{Hash, Kind};
+use crate::parse::{Hash, Kind, Tx};
 
 /// The number of all requests of the shells, between those of administrators and of copiers.
 pub(super) const TURN: u64 = 1 << 39;
 const TURN_EVERY_US: u64 = 200_000;
+/// The clocks of the hosts differ by 5 s, and a node tolerates as much again.
+const AHEAD_US_MAX: u64 = 11_000_000;
 const REPLACED_WITHIN_US: u64 = 10_000_000;
 
 #[derive(Default)]
@@ -31,6 +34,8 @@ pub(super) struct Restorer {
     is_stalled: bool,
     /// Node, generation and base hash of the files that were current while their nodes knew of the archive.
     needed: BTreeSet<(usize, u64, Hash)>,
+    /// The base hashes of all files that each node has had.
+    seen: BTreeSet<(usize, Hash)>,
 }
 
 impl World {
@@ -45,6 +50,10 @@ impl World {
                 Verb::ConfigSet(ConfigSet { name: "archive.url".into(), value: "/archive".into() }),
             );
         }
+        self.check_ways_back();
+        if self.options.wrong_clock {
+            self.disturb_clock();
+        }
         let states = self.ledger.past_states();
         if self.mending || states.is_empty() || !self.rng.chance(250) {
             return;
@@ -58,7 +67,59 @@ impl World {
         let (base_hash, chain) = (seal.chain.to_vec().into(), tx.chain.to_vec().into());
         let source =
             RestoreSource { generation, base_hash, seq: tx.seq, chain, ..Default::default() };
-        self.ask(by, Verb::Restore(Restore { source: Some(source), dry_run: false }));
+        self.ask(by, Verb::Restore(Restore { source: Some(source), ..Default::default() }));
+    }
+
+    /// `ctl restore` takes a restore back from the file of the generation before it. No run lasts a day.
+    fn check_ways_back(&mut self) {
+        let states = self.ledger.past_states();
+        let is_restore = |pair: &&[(&Tx, &Tx)]| {
+            pair[0].1.chain != pair[1].1.chain && pair[1].1.restores().is_some()
+        };
+        let before = states.windows(2).filter(is_restore).map(|pair| (pair[0].1, pair[1].1));
+        let generation = |seal: &Tx| match seal.kind {
+            Kind::Seal { generation, .. } => generation,
+            _ => unreachable!("a file begins with a seal"),
+        };
+        let wanted = before.filter(|(old, new)| generation(old) + 1 == generation(new));
+        let wanted = Vec::from_iter(wanted.map(|(old, _)| (generation(old), old.chain)));
+        for node in 0..self.hosts.len() {
+            let was_short = self.hosts[node].medium.lock().was_short();
+            let Some(seals) = self.ledger.seals_on(node).filter(|_| !was_short) else {
+                self.restorer.seen.retain(|(of, _)| *of != node);
+                continue;
+            };
+            self.restorer.seen.extend(seals.keys().map(|seal| (node, *seal)));
+            let is_gone = |seal: &Hash| {
+                self.restorer.seen.contains(&(node, *seal)) && !seals.contains_key(seal)
+            };
+            if let Some((generation, _)) = wanted.iter().find(|(_, seal)| is_gone(seal)) {
+                panic!(
+                    "violated WayBackKept: node {} has removed generation {generation}, from before a restore",
+                    node + 1
+                );
+            }
+        }
+        if wanted.len() > 1 {
+            self.count("several ways back");
+        }
+    }
+
+    fn disturb_clock(&mut self) {
+        let Some(time_us) = self.ledger.past_states().last().map(|(tx, _)| tx.time_us) else {
+            return;
+        };
+        let true_us = Clocks { skew_us: 0, ..self.hosts[0].clocks }.wall_us(self.now);
+        assert!(
+            time_us <= true_us + AHEAD_US_MAX,
+            "violated TimeIsAgreed: a commit is dated {} s in the future",
+            (time_us - true_us) / 1_000_000
+        );
+        if self.rng.chance(100) {
+            let hours: i64 = [0, 2, -2, 9000, -9000][self.rng.index(5)];
+            self.hosts[0].clocks.skew_us = hours * 3_600_000_000;
+            self.count("clock jumped far");
+        }
     }
 
     fn archive_turn(&mut self, node: usize) {
@@ -67,7 +128,7 @@ impl World {
             return;
         }
         let was_short = self.hosts[node].medium.lock().was_short();
-        let Restorer { orders, archived, is_limited, is_stalled, needed } = &mut self.restorer;
+        let Restorer { orders, archived, is_limited, is_stalled, needed, .. } = &mut self.restorer;
         let orders = orders.get(&node).filter(|orders| !orders.url.is_empty());
         let current = self.ledger.current(node).map_or(0, |(generation, _)| generation);
         match self.ledger.seals_on(node) {
@@ -97,7 +158,7 @@ impl World {
                 ..Default::default()
             }
         });
-        let verb = Some(Verb::ArchiveTurn(ArchiveTurn { report, backup_wall_us: 0 }));
+        let verb = Some(Verb::ArchiveTurn(ArchiveTurn { report, ..Default::default() }));
         self.put(
             node,
             Input::Admin {

@@ -92,7 +92,7 @@ const REMEMBERED: [(u64, &str); 16] = [
 ];
 
 /// The same for the soak, whose seeds include the scenarios.
-const SOAKED: [(u64, &str); 12] = [
+const SOAKED: [(u64, &str); 13] = [
     (1519, "a late registration of a proxy revoked oids that its own client had claimed"),
     (1630, "the checker took the history from a node that lacked the last epoch start"),
     (2083, "nobody ended a pause after a node that had just started had refused to"),
@@ -111,6 +111,10 @@ const SOAKED: [(u64, &str); 12] = [
         "marks of 0.2.0 on most data voters needed a rescue, since the others had a Raft leader",
     ),
     (9231, "when all disks were put back, the checker forgot where a damaged file had ended"),
+    (
+        2000333,
+        "after one failed write of a restore's base, a node fetched what it could have built",
+    ),
 ];
 
 /// In the long run. Before a change of the protocol is taken, `every_fault_and_rare_branch_occurs` runs more of them.

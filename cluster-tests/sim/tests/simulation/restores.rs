@@ -7,7 +7,8 @@ use crate::seeds::{Length, short_and_long};
 short_and_long!(
     states_are_restored_under_faults,
     five_nodes_are_restored_under_faults,
-    no_restore_spreads_a_wrong_base
+    no_restore_spreads_a_wrong_base,
+    one_wrong_clock_dates_no_commit_and_removes_no_way_back
 );
 
 fn states_are_restored_under_faults(length: Length) {
@@ -21,4 +22,8 @@ fn five_nodes_are_restored_under_faults(length: Length) {
 fn no_restore_spreads_a_wrong_base(length: Length) {
     let wanted = ["restore", "restore's wrong base dropped"];
     length.all_happen(&Options::with_wrong_restores(), 8, &wanted);
+}
+
+fn one_wrong_clock_dates_no_commit_and_removes_no_way_back(length: Length) {
+    length.all_happen(&Options::with_wrong_clock(), 8, &["clock jumped far", "several ways back"]);
 }

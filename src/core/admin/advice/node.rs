@@ -108,7 +108,11 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
     let disk = &node.disk;
     // Both are 0 if the node has not reported them.
     let told = (disk.free_bytes, disk.file_bytes) != (0, 0);
-    let short = disk_space::enough(disk.free_bytes, disk.pack_needs_bytes).err().filter(|_| told);
+    let releasable = view.beat(NodeId(member.id)).map_or(0, |beat| beat.releasable_bytes);
+    let short =
+        disk_space::enough(disk.free_bytes.saturating_add(releasable), disk.pack_needs_bytes)
+            .err()
+            .filter(|_| told);
     short.map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
 }
 

@@ -165,7 +165,7 @@ Advice::Watch { at } => format!("{} recovers automatically", at.name),
             Advice::Rescue { .. } => "only if the missing disks are gone for good: shows what is left, and changes nothing".to_owned(),
             Advice::ReadLog { why, .. } => why.clone(),
             Advice::CheckClock { at, ahead_s } => format!(
-                "{at}'s clock differs from the others by {ahead_s:+} s. No data is at risk, but pauses, schedules and certificates depend \
+                "{at}'s clock differs from the others by {ahead_s:+} s. The cluster uses the majority's time, but certificates and logs depend \
                  on it: set it right"
             ),
             Advice::PackAgain { why } => {

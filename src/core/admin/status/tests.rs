@@ -66,6 +66,7 @@ fn cluster(count: u64) -> ClusterView {
         durability: "majority".into(),
         raft_leader: Some(NodeId(2)),
         silence_ms: SILENCE_MS,
+        now_wall_us: beat(100).report().tip_wall_us,
         ..Default::default()
     };
     view.state.members = members.collect();

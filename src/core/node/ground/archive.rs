@@ -2,7 +2,7 @@
 //! whether it is the archiver.
 
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{AdminReply, AdminRequest, ArchiveOrders};
+use packmaster_proto::admin::{AdminReply, AdminRequest, ArchiveOrders, BackupNoted};
 use packmaster_proto::control::{ArchiveReport, NodeReport};
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::admin::done_reply;
 use crate::control::ARCHIVE_URL;
 use crate::delays::ARCHIVE_FAILED_MS;
-use crate::node::ground::Context;
+use crate::node::ground::{Context, time};
 use crate::types::Now;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -65,10 +65,22 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         Some(Verb::ArchiveTurn(turn)) => turn,
         Some(Verb::NoteBackup(_)) => {
             cx.archive.backup_wall_us = cx.now.wall_us;
-            return Some(done);
+            let noted = BackupNoted {
+                time: time::cluster_time(cx),
+                generation: cx.control.generation().map_or(0, |current| current.number.0),
+                restores: cx.control.restores().to_vec(),
+            };
+            return Some(AdminReply { data: noted.encode_to_vec().into(), ..done });
         }
         _ => return None,
     };
+    if let Some(stored) = turn.stored.clone() {
+        // After a rescue, a position of the former cluster would hide all new reports.
+        let own = (cx.file.generation().0, cx.file.tip().seq.0);
+        let (generation, seq) = own.min((stored.generation, stored.seq));
+        let report = ArchiveReport { generation, seq, error: String::new(), ..stored };
+        cx.archive.report = Some((report, cx.now));
+    }
     if let Some(report) = turn.report.clone() {
         cx.archive.report = Some((ArchiveReport { wall_us: cx.now.wall_us, ..report }, cx.now));
     }
@@ -85,6 +97,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         settings: cx.control.settings().map(|(name, value)| (name.into(), value.into())).collect(),
         known: newest_report(cx).cloned(),
         backup_wall_us: cx.archive.backup_wall_us,
+        time: time::cluster_time(cx),
     };
     Some(AdminReply { data: orders.encode_to_vec().into(), ..done })
 }

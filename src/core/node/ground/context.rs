@@ -9,6 +9,7 @@ use packmaster_proto::control::peer_message::Kind;
 use serde::{Deserialize, Serialize};
 use slog::Logger;
 
+use crate::clock::Clock;
 use crate::control::{Settings, State};
 use crate::node::ground::local_file::{Acknowledged, Tasks};
 use crate::node::ground::members::Members;
@@ -49,7 +50,9 @@ pub struct Context {
     pub setup: Setup,
     #[serde(skip, default = "crate::tape::no_log")]
     pub log: Logger,
+    /// Its wall time is that of the majority's clocks.
     pub now: Now,
+    pub clock: Clock,
     /// The actions for the shell, in order.
     #[serde(skip)]
     pub out: Vec<Action>,
@@ -67,6 +70,7 @@ pub struct Context {
     pub tasks: Tasks,
     pub jobs: Jobs,
     pub archive: super::archive::Archive,
+    pub releases: super::way_back::Releases,
     pub stopping: Stopping,
     pub own: Own,
 }

@@ -28,7 +28,9 @@ pub mod members;
 pub mod peers;
 pub mod setup;
 pub mod stop;
+pub mod time;
 pub mod voter;
+pub mod way_back;
 
 pub use consensus::Consensus;
 pub use context::{BadMessage, Context, FromUs, Handled, bad};

@@ -3,7 +3,7 @@
 use packmaster_proto::control::Beat;
 
 use super::Core;
-use crate::node::ground::archive;
+use crate::node::ground::{archive, time, way_back};
 use crate::node::machines::status::beats;
 
 /// The heartbeat that elections and packs need. Each machine fills in its own fields.
@@ -25,6 +25,8 @@ pub fn full_beat(core: &Core) -> Beat {
     core.generations.put_report(&mut report, cx);
     core.leading.put_report(&mut report);
     archive::put_report(&mut report, cx);
+    time::put_report(&mut report, cx);
+    report.released_restore = way_back::released(cx);
     report.proxies = core.proxies.report(cx);
     let of_proxies = report.proxies.iter().map(|proxy| proxy.clients);
     report.clients = of_proxies.fold(core.clients.count() as u64, u64::saturating_add);

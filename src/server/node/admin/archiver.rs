@@ -90,7 +90,7 @@ fn take_turns(asker: &Asker, directory: &Path, log: &Logger) {
     while !asker.gateway.is_closed() {
         let present = term.as_ref().map(|term| lock(&term.report).clone());
         let report = present.clone().filter(|_| present != reported);
-        let answer = asker.ask(Verb::ArchiveTurn(ArchiveTurn { report, backup_wall_us }));
+        let answer = asker.ask(Verb::ArchiveTurn(ArchiveTurn { report, backup_wall_us, stored: None }));
         let Some(mut orders) = answer.ok().and_then(|reply| ArchiveOrders::decode(reply.data).ok())
         else {
             sleep(IDLE_TURN_EVERY);
@@ -104,7 +104,7 @@ fn take_turns(asker: &Asker, directory: &Path, log: &Logger) {
         }
         let (known, pause) =
             (orders.known.take(), if orders.url.is_empty() { IDLE_TURN_EVERY } else { TURN_EVERY });
-        orders.backup_wall_us = 0;
+        (orders.backup_wall_us, orders.time) = (0, None);
         if let Some(ended) = term.take_if(|term| term.orders != orders) {
             ended.is_over.store(true, Ordering::Relaxed);
         }

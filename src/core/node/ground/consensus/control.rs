@@ -275,7 +275,10 @@ pub fn compact_raft(cx: &mut Context) {
 
 /// Creates a command that is based on the state as this node has applied it.
 fn command(kind: CommandKind, cx: &Context) -> Command {
-    control::command(cx.control.epoch(), cx.now.wall_us, cx.setup.id, kind)
+    // The age of an old generation counts from the election of the next one.
+    let may_switch = matches!(kind, CommandKind::Elect(_)) && cx.control.pack().is_some();
+    let at_wall_us = if may_switch { cx.clock.birth_us() } else { cx.now.wall_us };
+    control::command(cx.control.epoch(), at_wall_us, cx.setup.id, kind)
 }
 
 /// On the leader: proposes a command for an administrator who waits for the result. After an error the command is

@@ -1,14 +1,9 @@
 //! Packs, and the ways in which a node that is behind reaches the current generation. Each has a file of its own.
-//!
-//! This file manages the data files other than the current one: older generations, which are kept as `policy::keep`
-//! decides, and leftovers of packs that were cancelled.
-//!
-//! The directory itself shows which files exist, so leftovers are found even after a crash: their generation does not
-//! exist yet, or another base was agreed for it. They are not removed during a pack or a rebase, which could use them.
 
 pub mod base_fetch;
 pub mod fetch_server;
 pub mod new_base;
+mod old_files;
 pub mod packing;
 pub mod rebase;
 pub mod rebase_stats;
@@ -16,21 +11,18 @@ pub mod tail_fetch;
 
 use std::cmp::Ordering;
 
-use packmaster_proto::control::{Beat, NodeReport, OldFile};
+use packmaster_proto::control::{Beat, NodeReport};
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{OLD_FILES_EVERY_MS, Retry};
-use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, GenerationJob, JobDone, Next, archive, local_file, peers};
+use crate::node::ground::{Context, GenerationJob, JobDone, Next, local_file};
 use crate::node::machines::generations::base_fetch::BaseFetch;
 use crate::node::machines::generations::fetch_server::FetchServer;
+use crate::node::machines::generations::old_files::OldFiles;
 use crate::node::machines::generations::packing::PackRun;
 use crate::node::machines::generations::rebase::Rebase;
 use crate::node::machines::generations::rebase_stats::RebaseStats;
 use crate::node::machines::generations::tail_fetch::TailFetch;
 use crate::pack::JobOutcome;
-use crate::policy::disk_space;
-use crate::policy::keep::{Old, Other, Rules, why_kept};
 use crate::replication::wire;
 use crate::storage::task::{FIRST, generation_of};
 use crate::types::{Chain, Generation};
@@ -190,152 +182,13 @@ impl Generations {
     pub fn put_beat(&self, beat: &mut Beat, cx: &Context) {
         beat.pack = self.pack_progress(cx);
         beat.garbage_bytes = self.garbage_bytes(cx);
+        beat.releasable_bytes = self.old_files.releasable_bytes();
     }
 
     pub fn put_report(&self, report: &mut NodeReport, cx: &Context) {
         report.rebase = self.last_rebase.clone().unwrap_or_default();
         report.rebases = Some(self.rebase_stats.report(cx.now));
-        report.old_files = self.old_files.told();
-    }
-}
-
-/// The data files of older generations, as they were when the directory was last searched.
-#[derive(Default, Serialize, Deserialize)]
-pub struct OldFiles {
-    searched: Retry,
-    files: Vec<Known>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Known {
-    name: String,
-    generation: Generation,
-    bytes: u64,
-}
-
-impl OldFiles {
-    /// The next `poll_generations` searches the directory.
-    pub fn search_soon(&mut self) {
-        self.searched.reset();
-    }
-
-    /// Generation, name and length in bytes of each file.
-    pub fn there(&self) -> impl Iterator<Item = (Generation, &str, u64)> {
-        self.files.iter().map(|file| (file.generation, file.name.as_str(), file.bytes))
-    }
-
-    /// For this node's report.
-    pub fn told(&self) -> Vec<OldFile> {
-        let told = |file: &Known| OldFile { generation: file.generation.0, bytes: file.bytes };
-        self.files.iter().map(told).collect()
-    }
-}
-
-/// Removes leftovers of packs that were cancelled, perhaps while this node was not running. They are also removed
-/// from `names`.
-fn remove_leftovers(names: &mut Vec<String>, cx: &mut Context) {
-    let current = (cx.file.generation(), cx.file.shelf().name());
-    let agreed = |of| cx.control.generation_record(of).map(|record| record.base_hash);
-    let left: Vec<String> = names.extract_if(.., |name| is_left(name, current, agreed)).collect();
-    if !left.is_empty() {
-        cx.file.close_old(|old| left.iter().any(|name| name == old));
-        slog::info!(cx.log, "removing what a pack has left"; "files" => left.join(" "));
-        local_file::remove(left, cx);
-    }
-}
-
-impl Generations {
-    /// Searches the directory from time to time, and removes files that nothing keeps. Waits while this node rebases.
-    pub fn poll_generations(&mut self, cx: &mut Context) {
-        let due = self.old_files.searched.is_due(OLD_FILES_EVERY_MS, cx.now);
-        let settled = local_file::is_current_file(cx)
-            && cx.voter.quarantined().is_none()
-            && cx.voter.recovering().is_none()
-            && self.rebase.is_none()
-            && self.tail_fetch.is_none();
-        if !due || !settled {
-            return;
-        }
-        self.old_files.searched = Retry::since(cx.now);
-        // Other code notices a disk that does not answer.
-        let Ok(mut names) = cx.setup.disk.list() else { return };
-        if cx.control.pack().is_none() && cx.file.next().is_none() {
-            remove_leftovers(&mut names, cx);
-        }
-        self.list_old(&names, cx);
-        if cx.control.restoring().is_none() {
-            self.remove_old(cx);
-        }
-    }
-
-    fn list_old(&mut self, names: &[String], cx: &mut Context) {
-        let current = cx.file.generation();
-        let before = std::mem::take(&mut self.old_files.files);
-        // An imported file has the name of the first generation, whichever it is.
-        for name in names.iter().filter(|name| *name != cx.file.shelf().name()) {
-            let Some(generation) = generation_of(name).filter(|it| *it < current) else { continue };
-            // An old file does not change any more.
-            let known = before.iter().find(|file| file.name == *name).map(|file| file.bytes);
-            let measured = || cx.setup.disk.open(name).and_then(|file| file.len()).unwrap_or(0);
-            let bytes = known.unwrap_or_else(measured);
-            self.old_files.files.push(Known { name: name.clone(), generation, bytes });
-        }
-        self.old_files.files.sort_by_key(|file| file.generation);
-    }
-
-    fn remove_old(&mut self, cx: &mut Context) {
-        let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
-        let mut members: Vec<Other> = others
-            .map(|member| {
-                let beat = cx.peers.health().beat(member.id);
-                let position = beat.and_then(|beat| beat.position.as_ref());
-                let generation = position.map(|position| position.generation);
-                Other {
-                    name: member.name.clone(),
-                    generation,
-                    answers: peers::is_heard(member.id, cx),
-                }
-            })
-            .collect();
-        let is_short = cx.file.free_bytes().is_some_and(|free| {
-            disk_space::enough(free, disk_space::for_pack(cx.file.tip().offset, 0)).is_err()
-        });
-        if !cx.settings.archive_url.is_empty()
-            && !is_short
-            && !mutants::broken(Mutant::UnarchivedRemoved)
-        {
-            members.push(Other::archive(archive::newest_report(cx)));
-        }
-        let since = cx.control.generations().map(|it| (it.number.0, it.since_wall_us)).collect();
-        let rules = Rules {
-            settings: &cx.settings,
-            keep_generations: u64::from(cx.setup.keep_generations),
-            members: &members,
-            since_wall_us: &since,
-            now_wall_us: cx.now.wall_us,
-        };
-        let old: Vec<Old> = self
-            .old_files
-            .files
-            .iter()
-            .map(|file| Old { generation: file.generation.0, bytes: file.bytes })
-            .collect();
-        let mut kept = why_kept(&old, &rules).into_iter();
-        let files = std::mem::take(&mut self.old_files.files);
-        let (keep, gone): (Vec<Known>, Vec<Known>) =
-            files.into_iter().partition(|_| kept.next().flatten().is_some());
-        self.old_files.files = keep;
-        if gone.is_empty() {
-            return;
-        }
-        let open: Vec<_> = gone.iter().map(|file| cx.file.take_old(file.generation)).collect();
-        cx.free(open);
-        let oldest =
-            self.old_files.files.first().map_or(cx.file.generation(), |old| old.generation);
-        cx.file.drop_lists_below(oldest);
-        let names: Vec<String> = gone.into_iter().map(|file| file.name).collect();
-        slog::info!(cx.log, "removing older generations that nothing keeps"; "files" => names.join(" "));
-        local_file::remove(names, cx);
+        self.old_files.put_report(report);
     }
 }
 

@@ -242,16 +242,24 @@ pub enum Useless {
 }
 
 impl Useless {
-    /// For administrators, who do not know the names of temporary files.
-    pub fn explained(&self) -> String {
+    /// The operation on the new file that has failed, if that is the cause. The node's other files are fine then.
+    pub fn failed_output(&self) -> Option<(&str, &std::io::Error)> {
         match self {
             Useless::Job(
                 JobError::Disk(DiskError::Io { verb, name, source })
                 | JobError::Shelf(ShelfError::Io(DiskError::Io { verb, name, source })),
-            ) if name.rsplit('/').next().is_some_and(super::is_building) => {
+            ) if name.rsplit('/').next().is_some_and(super::is_building) => Some((verb, source)),
+            _ => None,
+        }
+    }
+
+    /// For administrators, who do not know the names of temporary files.
+    pub fn explained(&self) -> String {
+        match self.failed_output() {
+            Some((verb, source)) => {
                 format!("cannot {verb} the packed file in its data directory: {source}")
             }
-            other => other.to_string(),
+            None => self.to_string(),
         }
     }
 }

@@ -192,7 +192,11 @@ impl Generations {
                 self.pack.lacks_source = Some(error.to_string());
                 Building::Waiting
             }
-            Advanced::Failed { why, .. } if cx.control.restoring().is_some() && was_building => {
+            Advanced::Failed { why, .. }
+                if cx.control.restoring().is_some()
+                    && was_building
+                    && why.failed_output().is_none() =>
+            {
                 if matches!(why, Useless::Job(JobError::BuildsDiffer)) {
                     slog::crit!(cx.log, "restore: this node has built a wrong base, and drops it"; "why" => %why);
                 } else {
@@ -261,11 +265,15 @@ impl Generations {
 
     /// Checks that the disk has enough space for the build. A node whose disk is full cannot continue.
     fn check_disk_space(&self, pack: &Pack, seal: &Seal, cx: &Context) -> Result<(), TooLittle> {
-        let needed = match pack.base_len.max(seal.kept_bytes) {
+        let needed = self.space_to_build(pack, seal, cx);
+        cx.file.free_bytes().map_or(Ok(()), |free| disk_space::enough(free, needed))
+    }
+
+    fn space_to_build(&self, pack: &Pack, seal: &Seal, cx: &Context) -> u64 {
+        match pack.base_len.max(seal.kept_bytes) {
             0 => disk_space::for_pack(cx.file.tip().offset, self.garbage_bytes(cx)),
             base => disk_space::for_base(base),
-        };
-        cx.file.free_bytes().map_or(Ok(()), |free| disk_space::enough(free, needed))
+        }
     }
 
     /// Another base than this node's is agreed. Drops the own base if it was outvoted, or if this node has already
@@ -367,7 +375,11 @@ impl Generations {
             Building::Waiting => {
                 let has_cut =
                     settled(cx) >= seal.cut_seq || mutants::broken(Mutant::BuiltBeforeCut);
-                self.pack.may_build && has_cut && !local_file::is_damage_open(cx)
+                let needed = self.space_to_build(pack, seal, cx);
+                self.pack.may_build
+                    && has_cut
+                    && !local_file::is_damage_open(cx)
+                    && !self.old_files.make_space(needed, true, cx)
             }
             // The other nodes may have agreed on it by now.
             Building::Making { base: NewBase::Built { .. }, .. } => true,

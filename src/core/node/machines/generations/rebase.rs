@@ -315,6 +315,7 @@ impl Generations {
                 if let Some(lister) = lister {
                     self.on_base_wrong(&record, lister, cx);
                 }
+                self.restore_tried.take_if(|_| why.failed_output().is_some());
                 self.cannot_rebase(why.to_string(), cx);
             }
         }

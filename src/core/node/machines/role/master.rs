@@ -155,10 +155,10 @@ impl Master {
 
 /// The time of the next transaction. It is never before that of the previous one.
 pub(super) fn next_time_us(cx: &Context) -> u64 {
-    match mutants::broken(Mutant::TimeGoesBack) {
-        true => cx.now.wall_us,
-        false => cx.file.shelf().last_time_us().max(cx.now.wall_us),
+    if mutants::broken(Mutant::TimeGoesBack) {
+        return cx.now.wall_us;
     }
+    cx.clock.next_transaction_us(cx.file.shelf().last_time_us())
 }
 
 impl Role {

@@ -613,6 +613,10 @@ CommandKind::Pause(pause) => maintenance::paused(pause),
             let shown = checked.as_deref().unwrap_or(settings::DEFAULT);
             match Durability::from_name(shown).filter(|_| name == settings::DURABILITY) {
                 Some(durability) => format!("{name} is {shown:?}: {}", durability.permits()),
+                None if name == settings::ARCHIVE_RECIPIENT && checked.is_some() => format!(
+                    "{name} is {shown:?}. An existing archive gets a new full copy under this key. Its earlier states stay as \
+                     they are, so keep their key: `packmaster archive list` shows which one each range needs"
+                ),
                 None => format!("{name} is {shown:?}"),
             }
         }

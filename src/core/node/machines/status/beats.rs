@@ -128,7 +128,10 @@ pub fn on_beat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
         return Ok(());
     }
     if let Some(report) = &mut beat.report {
-        report.received_wall_us = cx.now.wall_us;
+        report.received_wall_us = cx.clock.own_us();
+        if report.wall_us != 0 {
+            cx.clock.on_report(from, report.wall_us);
+        }
     }
     let known = cx.peers.health().beat(from).filter(|known| known.boot == beat.boot);
     let newer = known.is_none();
@@ -194,7 +197,7 @@ impl Beats {
                 }
             }
             if let Some(report) = beat.report.as_mut().filter(|_| cx.setup.timing.reports_times) {
-                report.wall_us = cx.now.wall_us;
+                report.wall_us = cx.clock.own_us();
             }
             cx.send(peer, Kind::Beat(Box::new(beat)));
         }

@@ -17,6 +17,11 @@ pub(super) fn ask(
     cx: &Context,
 ) -> Result<Asks, Refusal> {
     let view = consensus::view(own, cx);
+    if cx.control.pack().is_some() && cx.control.restoring().is_none() {
+        return Err("a pack is in progress. Cancel it with `packmaster ctl pack --cancel`, or wait for it with \
+            `packmaster ctl pack --wait`, and then restore"
+            .into());
+    }
     preflight(&view)?;
     let beats = cx.control.members().filter_map(|member| view.beat(member.id));
     let mut proxies = beats.flat_map(|beat| &beat.report().proxies);

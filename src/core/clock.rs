@@ -1,0 +1,289 @@
+//! Decides what time it is, when one clock may be wrong.
+//!
+//! A node uses the time on which a majority of the voters' clocks agrees. The clocks of the others come with their
+//! heartbeats, so nothing waits for them. Without such a majority, the last agreed time runs on by the monotonic clock.
+//!
+//! Deleting by age needs more, since the majority may be a single node. So ages are measured with a second time, which
+//! ignores a forward jump until the new time has held (`JumpFilter`).
+//!
+//! A clock is represented by its offset: the wall time minus this process's monotonic time.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::mutants::{self, Mutant};
+use crate::replication::quorum::majority;
+use crate::types::{NodeId, Now};
+
+/// Clocks agree if they differ by at most this. A heartbeat that was delayed looks like a clock that is behind.
+pub const TOLERANCE_US: u64 = 5_000_000;
+/// A jump is believed when the new time has held for as long as the jump, or for this long.
+const SETTLED_US: u64 = 86_400_000_000;
+/// At a start, the clock is believed up to this long after the last time that is known.
+pub const START_GRACE_US: u64 = 3_600_000_000;
+/// For how long the clock in a heartbeat counts.
+const SAMPLE_VALID_MS: u64 = 10_000;
+/// The clocks are compared this often, and at once if this node's has jumped.
+const COMPARE_EVERY_MS: u64 = 100;
+
+fn offset(now: Now) -> i64 {
+    now.wall_us.wrapping_sub(now.mono_us) as i64
+}
+
+fn wall_us(offset: i64, now: Now) -> u64 {
+    now.mono_us.saturating_add_signed(offset)
+}
+
+fn agree(one: i64, other: i64) -> bool {
+    one.abs_diff(other) <= TOLERANCE_US
+}
+
+/// The time of the transaction after one of `last_us`. Times in a file never decrease.
+///
+/// A step of exactly one microsecond marks a time that is known to be false (see [`is_marked_false`]).
+fn transaction_time_us(last_us: u64, now_us: u64) -> u64 {
+    match now_us.checked_sub(last_us) {
+        Some(1) => last_us,
+        Some(_) => now_us,
+        None if last_us - now_us > TOLERANCE_US => last_us.saturating_add(1),
+        None => last_us.saturating_add(2),
+    }
+}
+
+/// Whether the master's clock was far behind `last_us` when it gave the next transaction `time_us`.
+pub fn is_marked_false(last_us: u64, time_us: u64) -> bool {
+    time_us.checked_sub(last_us) == Some(1)
+}
+
+/// Follows a clock, except for its recent jumps.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct JumpFilter {
+    believed: i64,
+    /// The present offset if it is another one, and when it was first seen.
+    jump: Option<(i64, Now)>,
+    /// The clock has shown the believed time in this process.
+    was_seen: bool,
+}
+
+impl JumpFilter {
+    /// `last_known_us` is the newest time from before this process; 0 if there is none.
+    pub fn starting(now: Now, last_known_us: u64) -> JumpFilter {
+        let limit = if last_known_us == 0 {
+            u64::MAX
+        } else {
+            last_known_us.saturating_add(START_GRACE_US)
+        };
+        let believed = offset(Now { wall_us: now.wall_us.min(limit), ..now });
+        JumpFilter { believed, jump: None, was_seen: false }
+    }
+
+    /// Takes a reading of the clock.
+    pub fn observe(&mut self, now: Now) {
+        let present = offset(now);
+        let since = self.jump.filter(|(to, _)| agree(*to, present)).map_or(now, |(_, since)| since);
+        let has_held =
+            now.since_ms(since) * 1000 >= present.abs_diff(self.believed).min(SETTLED_US);
+        if agree(present, self.believed) || has_held {
+            *self = JumpFilter { believed: present, jump: None, was_seen: true };
+        } else {
+            self.jump = Some((present, since));
+        }
+    }
+
+    /// The time up to which ages are measured: the earlier one of the clock and of what it showed before a jump.
+    pub fn ages_us(&self, now: Now) -> u64 {
+        self.jump.map_or(now.wall_us, |_| now.wall_us.min(wall_us(self.believed, now)))
+    }
+}
+
+/// What a node knows of all clocks.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Clock {
+    /// This node's own clock in the present step.
+    own: Now,
+    /// The clocks of the other nodes, and when each was reported.
+    others: BTreeMap<NodeId, (i64, Now)>,
+    /// This node's own clock at the last comparison.
+    compared: Option<Now>,
+    /// The clock that counts; None: this node's own.
+    chosen: Option<i64>,
+    last_agreed: Option<i64>,
+    /// None until a majority has agreed.
+    filter: Option<JumpFilter>,
+    /// Several clocks have agreed in this process.
+    was_confirmed: bool,
+    /// Other clocks are known, but no majority agrees.
+    is_disputed: bool,
+}
+
+impl Clock {
+    /// What this node's own clock shows.
+    pub fn own_us(&self) -> u64 {
+        self.own.wall_us
+    }
+
+    pub fn on_report(&mut self, from: NodeId, wall_us: u64) {
+        if self.others.insert(from, (offset(Now { wall_us, ..self.own }), self.own)).is_none() {
+            self.compared = None;
+        }
+    }
+
+    /// Begins a step. Returns whether `compare` must be called.
+    pub fn tick(&mut self, own: Now) -> bool {
+        self.own = own;
+        self.compared.is_none_or(|last| {
+            own.since_ms(last) >= COMPARE_EVERY_MS || !agree(offset(last), offset(own))
+        })
+    }
+
+    /// `last_us` is the time of this node's newest transaction.
+    pub fn compare(&mut self, me: NodeId, voters: &[NodeId], last_us: u64) {
+        let (now, own) = (self.own, offset(self.own));
+        self.compared = Some(now);
+        self.others.retain(|_, (_, at)| now.since_ms(*at) < SAMPLE_VALID_MS);
+        let clock_of =
+            |id: &NodeId| if *id == me { Some(own) } else { Some(self.others.get(id)?.0) };
+        let votes = Vec::from_iter(voters.iter().filter_map(clock_of));
+        let candidates = || [own].into_iter().chain(votes.iter().copied());
+        let agreed = candidates().find(|clock| {
+            votes.iter().filter(|vote| agree(**vote, *clock)).count() >= majority(voters.len())
+        });
+        let last = offset(Now { wall_us: last_us, ..now });
+        let nearest = candidates().min_by_key(|clock| clock.abs_diff(last));
+        self.chosen = agreed.or(self.last_agreed).or(nearest).filter(|clock| !agree(*clock, own));
+        self.chosen.take_if(|_| mutants::broken(Mutant::OwnClockBelieved));
+        self.is_disputed = agreed.is_none() && votes.len() > 1;
+        let Some(agreed) = agreed else { return };
+        self.last_agreed = Some(agreed);
+        let now = self.now();
+        // Several clocks that agree at a start need no further proof.
+        if voters.len() > 1 && !std::mem::replace(&mut self.was_confirmed, true) {
+            self.filter = Some(JumpFilter::starting(now, 0));
+        }
+        self.filter.get_or_insert_with(|| JumpFilter::starting(now, last_us)).observe(now);
+    }
+
+    /// The time of the present step.
+    pub fn now(&self) -> Now {
+        let wall_us = self.chosen.map_or(self.own.wall_us, |clock| wall_us(clock, self.own));
+        Now { wall_us, ..self.own }
+    }
+
+    /// The time of the transaction after one of `last_us`. A node that has not seen another clock since its start lets the
+    /// time stand, since a false time in the future would stay in the file.
+    pub fn next_transaction_us(&self, last_us: u64) -> u64 {
+        let is_unchecked = self.last_agreed.is_none() && !self.is_disputed && last_us > 0;
+        transaction_time_us(last_us, if is_unchecked { last_us - 1 } else { self.now().wall_us })
+    }
+
+    /// The time up to which ages are measured.
+    pub fn ages_us(&self) -> u64 {
+        self.filter.map_or(0, |filter| filter.ages_us(self.now()))
+    }
+
+    /// The time from which the age of something new counts. A recent jump back does not make it older.
+    pub fn birth_us(&self) -> u64 {
+        let (now, jumped) = (self.now(), self.filter.filter(|filter| filter.jump.is_some()));
+        now.wall_us.max(jumped.map_or(0, |filter| wall_us(filter.believed, now)))
+    }
+
+    /// Why the time is in doubt, for people.
+    pub fn doubt(&self) -> Option<String> {
+        if self.is_disputed {
+            return Some("no majority of the nodes' clocks agrees".to_owned());
+        }
+        let filter = self.filter.filter(|filter| filter.was_seen)?;
+        let seconds = filter.jump?.0.saturating_sub(filter.believed) / 1_000_000;
+        Some(format!("the clock has jumped by {seconds:+} s"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: u64 = 1_000_000;
+    const DAY: i64 = 86_400;
+    const START: i64 = 20_000 * DAY;
+
+    /// Node 1 among `voters`. Times are seconds after `START`.
+    struct Fixture {
+        clock: Clock,
+        voters: Vec<NodeId>,
+        passed: i64,
+        last_commit: i64,
+    }
+
+    impl Fixture {
+        fn new(voters: u64) -> Fixture {
+            let voters = (1..=voters).map(NodeId).collect();
+            Fixture { clock: Clock::default(), voters, passed: 0, last_commit: 0 }
+        }
+
+        /// Takes the errors of the clocks that are heard. Returns those of the node's time, and of its time for ages.
+        fn after(&mut self, seconds: i64, errors: &[i64]) -> (i64, i64) {
+            self.passed += seconds;
+            let shown = |error: i64| (START + self.passed + error) as u64 * SECOND;
+            self.clock
+                .tick(Now { mono_us: self.passed as u64 * SECOND, wall_us: shown(errors[0]) });
+            for (id, error) in (2..).zip(&errors[1..]) {
+                self.clock.on_report(NodeId(id), shown(*error));
+            }
+            self.clock.compare(NodeId(1), &self.voters, (START + self.last_commit) as u64 * SECOND);
+            let error = |time_us: u64| (time_us / SECOND) as i64 - START - self.passed;
+            (error(self.clock.now().wall_us), error(self.clock.ages_us()))
+        }
+    }
+
+    #[test]
+    fn one_wrong_clock_of_three_is_ignored_also_while_a_node_is_down() {
+        for error in [DAY, -DAY, 365 * DAY, 20] {
+            let mut node = Fixture::new(3);
+            assert_eq!(node.after(1, &[error, 0, 0]), (0, 0));
+            assert_eq!(node.after(1, &[0, error, 0]), (0, 0));
+            assert_eq!(node.clock.doubt(), None);
+            assert_eq!(node.after(3 * DAY, &[error, 0]), (0, 0));
+            assert!(node.clock.doubt().is_some());
+            assert_eq!(node.after(3 * DAY, &[error]), (0, 0));
+        }
+    }
+
+    #[test]
+    fn two_clocks_that_have_never_agreed_measure_no_age() {
+        let mut node = Fixture::new(3);
+        assert_eq!(node.after(1, &[DAY, 0]), (0, -START - 1));
+    }
+
+    #[test]
+    fn a_jump_counts_for_ages_only_when_it_has_held() {
+        let mut node = Fixture::new(1);
+        assert_eq!(node.after(1, &[0]), (0, 0));
+        assert_eq!(node.after(1, &[365 * DAY]), (365 * DAY, 0));
+        assert_eq!(node.clock.doubt().unwrap(), "the clock has jumped by +31536000 s");
+        assert_eq!(node.after(60, &[-DAY]), (-DAY, -DAY));
+        assert_eq!(node.clock.birth_us() / SECOND, (START + node.passed) as u64);
+        assert_eq!(node.after(1, &[0]), (0, 0));
+        assert_eq!(node.after(1, &[2 * DAY]), (2 * DAY, 0));
+        assert_eq!(node.after(DAY - 1, &[2 * DAY]), (2 * DAY, 0));
+        assert_eq!(node.after(1, &[2 * DAY]), (2 * DAY, 2 * DAY));
+    }
+
+    #[test]
+    fn a_single_node_that_starts_long_after_its_last_commit_measures_ages_from_there() {
+        let mut node = Fixture::new(1);
+        assert_eq!(node.after(0, &[365 * DAY]), (365 * DAY, 3600));
+        assert_eq!(node.clock.doubt(), None, "that is also what a long pause looks like");
+    }
+
+    #[test]
+    fn only_a_clock_that_is_far_behind_marks_a_transaction() {
+        let last_us = 100 * SECOND;
+        for now_us in [0, 94 * SECOND, 96 * SECOND, last_us - 1, last_us, last_us + 1, 200 * SECOND]
+        {
+            let time_us = transaction_time_us(last_us, now_us);
+            assert!(time_us >= last_us);
+            assert_eq!(is_marked_false(last_us, time_us), now_us < 95 * SECOND, "{now_us}");
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Which files are kept so that a restore can be taken back.
+
+use std::ops::RangeInclusive;
+
+use packmaster_proto::control::{GenerationRecord, Restore};
+
+/// For how long after a restore the state before it is kept.
+const KEPT_US: u64 = 86_400_000_000;
+
+/// The files that have the state before one restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WayBack {
+    /// The generation that the restore has made.
+    pub restore: u64,
+    pub generations: RangeInclusive<u64>,
+    pub until_wall_us: u64,
+}
+
+/// Oldest first. Restores up to the generation `released` need none. `ages_wall_us` is the time up to which ages count.
+pub fn ways_back(
+    restores: &[Restore],
+    record: impl Fn(u64) -> Option<GenerationRecord>,
+    released: u64,
+    ages_wall_us: u64,
+) -> Vec<WayBack> {
+    let of = |restore: &Restore| {
+        let (number, record) = (restore.generation, record(restore.generation)?);
+        // If there were commits while the restore ran, only its own file says which of them was the last.
+        let last = if restore.opened_seq == record.cut_seq + 1 { number - 1 } else { number };
+        let until_wall_us = record.since_wall_us.saturating_add(KEPT_US);
+        let is_kept = number > released && ages_wall_us < until_wall_us;
+        is_kept.then_some(WayBack {
+            restore: number,
+            generations: number - 1..=last,
+            until_wall_us,
+        })
+    };
+    restores.iter().filter_map(of).collect()
+}
+
+/// The newest release that a node has reported. One of a restore that the cluster does not know is ignored.
+pub fn released(restores: &[Restore], reported: impl Iterator<Item = u64>) -> u64 {
+    let is_known = |number: &u64| restores.iter().any(|restore| restore.generation == *number);
+    reported.filter(is_known).max().unwrap_or(0)
+}
