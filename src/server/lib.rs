@@ -8,6 +8,7 @@ pub mod archive;
 pub mod config;
 pub mod disk;
 pub mod enrolment;
+pub mod false_times;
 pub mod net;
 pub mod node;
 pub mod pickle;

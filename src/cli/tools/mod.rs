@@ -13,6 +13,7 @@ pub mod replay;
 pub mod replicate;
 pub mod setup;
 pub mod shelf;
+pub(crate) mod source_file;
 
 use std::io::{self, Write};
 use std::path::Path;

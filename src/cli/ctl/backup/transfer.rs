@@ -23,6 +23,7 @@ use crate::client::{Client, Failure, refused};
 use crate::tools::last::Last;
 use crate::tools::replicate::nodes::{NoNode, Nodes};
 use crate::tools::shelf::past::check_reached;
+use crate::tools::source_file::check_times;
 use crate::tools::{command_with, progress};
 
 /// Bytes that are scanned before they are written, few enough for the processor's cache.
@@ -193,6 +194,10 @@ impl<'a> Transfer<'a> {
             Some(moment) => file_at(&self.source(), &files, moment).map_err(of_node)?,
             None => &files[0],
         };
+        if let Some(moment) = self.moment {
+            check_times(&self.source(), chosen, moment)
+                .map_err(|why| Setback::Final(refused(why)))?;
+        }
         Ok(Plan { chosen: chosen.clone(), provenance, moment: self.moment, files, newest })
     }
 

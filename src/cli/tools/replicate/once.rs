@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::replica::{Replica, ReplicaError, Report, Shared, SourceError, Way, locked};
+use packmaster_core::replica::{
+    Replica, ReplicaError, Report, Shared, SourceError, Way, file_at, locked,
+};
+use packmaster_core::shelf::Moment;
 use packmaster_server::errln;
 use packmaster_server::system::lock;
 
@@ -12,6 +15,7 @@ use super::tell::tell;
 use super::{Args, Failure, archived, node, reach, read_archive};
 use crate::tools::archive::{self, Current, RestoreError, Whole};
 use crate::tools::command_replacing;
+use crate::tools::source_file::check_times;
 
 /// Number of nodes that are tried, if each is lost in the middle of the copy.
 const ATTEMPTS: usize = 3;
@@ -52,6 +56,14 @@ pub(super) fn run(
 
 fn copy(args: &Args, replica: &mut Replica) -> Result<(Shared, Report), Failure> {
     let source = reach(args).map_err(ReplicaError::from)?;
+    // The round reports a source that fails.
+    if let Some(moment @ Moment::Time(_)) = args.at.moment() {
+        let offers = locked(&source).files().unwrap_or_default();
+        if let Ok(offer) = file_at(&source, &offers, moment) {
+            check_times(&source, offer, moment)
+                .map_err(|why| ReplicaError::Refused(why.to_string()))?;
+        }
+    }
     let mut attempts = 1;
     loop {
         let round = replica.round(&source);

@@ -10,6 +10,7 @@ use packmaster_core::shelf::{Moment, Reached, Scan};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
+use packmaster_server::false_times;
 
 use super::progress_bar;
 use crate::tools::moments::past_us;
@@ -43,6 +44,8 @@ impl At {
         if reached.sealed.is_none() {
             bail!("{}", no_such_moment(file)?);
         }
+        let opened = open_read_only(file)?;
+        false_times::check(&opened, opened.len()?, Some(moment))?;
         check_reached(moment, reached).map_err(|why| anyhow!("{} {why}", file.display()))
     }
 }

@@ -1,0 +1,37 @@
+//! Reads one file of a source, such as a node, like a local one.
+
+use std::io;
+use std::sync::Arc;
+
+use packmaster_core::replica::{Offered, Shared, locked};
+use packmaster_core::shelf::Moment;
+use packmaster_core::storage::view::{ReadOnly, View};
+use packmaster_core::storage::{DiskError, DiskFile};
+use packmaster_server::false_times::{self, FalseTimes};
+use packmaster_server::system::disk_error;
+
+struct SourceFile(Shared, Offered);
+
+impl View for SourceFile {
+    fn name(&self) -> &str {
+        &self.1.name
+    }
+
+    fn size(&self) -> Result<u64, DiskError> {
+        Ok(self.1.len)
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+        let read = locked(&self.0).read(self.1.id, offset, buf, offset + buf.len() as u64);
+        read.map_err(|error| disk_error("read", self.name(), io::Error::other(error)))
+    }
+}
+
+/// It ends where the source has offered it.
+pub fn open(source: &Shared, offer: &Offered) -> Arc<dyn DiskFile> {
+    Arc::new(ReadOnly(SourceFile(source.clone(), offer.clone())))
+}
+
+pub fn check_times(source: &Shared, offer: &Offered, moment: Moment) -> Result<(), FalseTimes> {
+    false_times::check(&open(source, offer), offer.len, Some(moment))
+}

@@ -1,0 +1,229 @@
+//! Finds out whether a wrong clock has made the state at some time unknowable.
+//!
+//! Times in a file never decrease. So after a commit under a fast clock, all commits get that future time until it has
+//! come, and under a slow clock they get the time of the last commit before. `--at-time` would then silently take
+//! another state than the one of that time. Two signs show it:
+//!
+//! * a transaction is dated in the future;
+//! * a transaction was *held back*: it has the time of the one before, since the clock was behind that. Since 0.4.0 the
+//!   master marks this (`clock::is_marked_false`). In older files, two transactions with the same time store the same
+//!   object, which commits that arrive together cannot do.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use packmaster_core::admin::rfc3339;
+use packmaster_core::clock::{TOLERANCE_US, is_marked_false};
+use packmaster_core::shelf::{Found, Moment, Progress, Scan};
+use packmaster_core::storage::DiskFile;
+use packmaster_core::types::Oid;
+
+use crate::disk::last::Last;
+use crate::system::wall_us;
+
+/// A time is in the future if it is later than this host's clock by more than this.
+pub const FUTURE_US: u64 = 30_000_000;
+/// A transaction that was held back is blamed on a jump of the clock at most this long before it.
+const LOOK_AHEAD_US: u64 = 3_600_000_000;
+const STEP_BYTES: u64 = 1 << 20;
+
+/// The state at the wanted time is that after one of these transactions.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the state at that time is unknown, since the commits from then on have times of a wrong clock ({time}), or this host's \
+     clock is wrong. Choose it with --at-seq {first} (the last commit with a trusted time) up to --at-seq {last}. \
+     `packmaster ctl history --commits` and `packmaster shelf log` list the commits",
+    time = rfc3339(*false_us).unwrap_or_default()
+)]
+pub struct FalseTimes {
+    first: u64,
+    last: u64,
+    false_us: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Dated {
+    seq: u64,
+    time_us: u64,
+}
+
+/// Takes the transactions of a file in their order.
+#[derive(Default)]
+struct Judge {
+    wanted_us: u64,
+    /// By how much the end of the file is in the future, if it is.
+    ahead_us: Option<u64>,
+    previous: Dated,
+    /// The objects that were stored at the time of `previous`.
+    stored: BTreeSet<Oid>,
+    /// If `previous` was held back: the transaction whose time it has got.
+    held_since: Option<u64>,
+    /// The last transaction before the most recent pause that is as long as `ahead_us`.
+    before_jump: Option<Dated>,
+    /// The transactions before and after the wanted time.
+    around: Option<(Dated, Dated)>,
+    found: Option<FalseTimes>,
+    is_done: bool,
+}
+
+impl Judge {
+    fn take(&mut self, this: Dated, oids: impl Iterator<Item = Oid>) {
+        let previous = std::mem::replace(&mut self.previous, this);
+        let pause_us = this.time_us.saturating_sub(previous.time_us);
+        if pause_us > 0 {
+            self.stored.clear();
+        }
+        let is_repeated = oids.filter(|oid| !self.stored.insert(*oid)).count() > 0;
+        let is_held = is_repeated || is_marked_false(previous.time_us, this.time_us);
+        if self.ahead_us.is_some_and(|ahead_us| pause_us >= ahead_us) {
+            self.before_jump = Some(previous);
+        }
+        if self.around.is_none() && this.time_us > self.wanted_us {
+            self.around = Some((previous, this));
+            self.found = self.held_before(previous, this.time_us);
+        }
+        let still_held = self.held_since.filter(|_| pause_us <= 1);
+        self.held_since = still_held.or(is_held.then_some(previous.seq));
+        let Some((before, after)) = self.around else { return };
+        let gap_us = after.time_us - before.time_us;
+        let is_near =
+            gap_us > TOLERANCE_US && this.time_us - after.time_us < gap_us.min(LOOK_AHEAD_US);
+        if is_near && self.held_since.is_some() {
+            let first = self.found.as_ref().map_or(before.seq, |found| found.first);
+            self.found = Some(FalseTimes { first, last: this.seq, false_us: after.time_us });
+        }
+        self.is_done = !is_near && self.ahead_us.is_none();
+    }
+
+    /// Commits that were held back may have been made at any time until the next one, which is at `next_us`.
+    fn held_before(&self, last: Dated, next_us: u64) -> Option<FalseTimes> {
+        let first =
+            self.held_since.filter(|_| next_us.saturating_sub(last.time_us) > TOLERANCE_US)?;
+        Some(FalseTimes { first, last: last.seq, false_us: last.time_us })
+    }
+
+    fn verdict(self, now_us: u64) -> Option<FalseTimes> {
+        let last = self.previous;
+        if self.ahead_us.is_some() {
+            // Without a jump in this file, all its times are ahead.
+            let trusted = self.before_jump.unwrap_or_default();
+            if trusted.time_us <= self.wanted_us {
+                return Some(FalseTimes {
+                    first: trusted.seq,
+                    last: last.seq,
+                    false_us: last.time_us,
+                });
+            }
+        }
+        match self.around {
+            Some(_) => self.found,
+            None => self.held_before(last, now_us),
+        }
+    }
+}
+
+/// Checks the first `len` bytes of a file, if `moment` is a time. Damage is left to the reader that follows.
+pub fn check(file: &Arc<dyn DiskFile>, len: u64, moment: Option<Moment>) -> Result<(), FalseTimes> {
+    let Some(Moment::Time(wanted_us)) = moment else { return Ok(()) };
+    check_at(file, len, wanted_us, wall_us()).map_or(Ok(()), Err)
+}
+
+fn check_at(file: &Arc<dyn DiskFile>, len: u64, wanted_us: u64, now_us: u64) -> Option<FalseTimes> {
+    let last = Last::read(len, |offset, buf| file.read_at(offset, buf)).ok().flatten();
+    let ahead_us = last.map(|last| last.time_us.saturating_sub(now_us));
+    let ahead_us = ahead_us.filter(|ahead_us| *ahead_us > FUTURE_US);
+    let mut judge = Judge { wanted_us, ahead_us, ..Judge::default() };
+    let mut scan = Scan::up_to(file.clone(), len).skipping_base().believing();
+    while !judge.is_done {
+        let step = scan.step(STEP_BYTES, &mut |found| match found {
+            Found::Seal { meta, .. } => {
+                judge.previous = Dated { seq: meta.seq.0, time_us: meta.time_us }
+            }
+            Found::Chained { meta, records, .. } if !judge.is_done => {
+                let this = Dated { seq: meta.seq.0, time_us: meta.time_us };
+                judge.take(this, records.iter().map(|record| record.oid));
+            }
+            _ => {}
+        });
+        if !matches!(step, Ok(Progress::More)) {
+            break;
+        }
+    }
+    judge.verdict(now_us)
+}
+
+#[cfg(test)]
+mod tests {
+    use packmaster_core::shelf::testing::{get, put, record};
+    use packmaster_core::shelf::{Kind, Shelf, TxMeta, build};
+    use packmaster_core::storage::Disk;
+    use packmaster_core::storage::mem::MemDisk;
+    use packmaster_core::types::{CommitId, Epoch, Seq};
+
+    use super::*;
+
+    const S: u64 = 1_000_000;
+    const DAY: u64 = 86_400 * S;
+
+    /// Each commit is a time and the oid that it stores. Returns the choices, if the wanted time is refused.
+    fn choices(commits: &[(u64, u64)], wanted_us: u64, now_us: u64) -> Option<(u64, u64)> {
+        let disk = MemDisk::new();
+        let mut chain = Shelf::create(&disk, "empty").unwrap().tip().chain;
+        let mut bytes = get(&disk, "empty");
+        for (seq, &(time_us, oid)) in (1..).map(Seq).zip(commits) {
+            let meta = TxMeta {
+                kind: Kind::Commit,
+                epoch: Epoch(1),
+                seq,
+                time_us,
+                commit_id: CommitId::NONE,
+            };
+            let built = build(&chain, &meta, &[(Oid(oid), record(oid, b"state", &[]))]);
+            bytes.extend_from_slice(&built.bytes);
+            chain = built.chain;
+        }
+        put(&disk, "file", &bytes);
+        let found = check_at(&disk.open("file").unwrap(), bytes.len() as u64, wanted_us, now_us);
+        found.map(|found| (found.first, found.last))
+    }
+
+    #[test]
+    fn pauses_batches_and_small_differences_between_clocks_are_no_sign() {
+        let commits = [(S, 0), (DAY, 0), (DAY, 1), (DAY + 2, 1), (DAY + 4, 1), (2 * DAY, 0)];
+        for wanted_us in [2 * S, DAY + S, 2 * DAY + S] {
+            assert_eq!(choices(&commits, wanted_us, 3 * DAY), None);
+        }
+    }
+
+    #[test]
+    fn the_span_after_a_commit_in_the_future_is_refused_and_the_time_before_is_not() {
+        let commits = [(S, 0), (100 * S, 0), (DAY, 0)];
+        assert_eq!(choices(&commits, 200 * S, 300 * S), Some((2, 3)));
+        assert_eq!(choices(&commits, 50 * S, 300 * S), None);
+    }
+
+    #[test]
+    fn that_span_is_still_refused_when_the_future_has_come() {
+        let (marked, of_0_3) = ((DAY + 9 * S + 1, 7), (DAY + 9 * S, 0));
+        for held in [marked, of_0_3] {
+            let commits = [(S, 0), (100 * S, 0), (DAY, 0), (DAY + 9 * S, 0), held, (2 * DAY, 0)];
+            assert_eq!(choices(&commits, 200 * S, 3 * DAY), Some((2, 5)));
+            assert_eq!(choices(&commits, 50 * S, 3 * DAY), None);
+            assert_eq!(choices(&commits, 2 * DAY + S, 3 * DAY), None);
+        }
+    }
+
+    #[test]
+    fn commits_under_a_slow_clock_may_have_been_made_until_the_next_one() {
+        let commits = [(S, 0), (2 * S, 0), (2 * S + 1, 1), (2 * S + 2, 2), (DAY, 0)];
+        assert_eq!(choices(&commits, 100 * S, 2 * DAY), Some((2, 4)));
+        assert_eq!(choices(&commits[..4], 100 * S, 2 * DAY), Some((2, 4)));
+        assert_eq!(choices(&commits, DAY + S, 2 * DAY), None);
+    }
+
+    #[test]
+    fn a_file_whose_times_are_all_ahead_is_refused() {
+        let commits = Vec::from_iter((0..5).map(|nth| (DAY + nth * 100 * S, 0)));
+        assert_eq!(choices(&commits, DAY + 50 * S, DAY + 200 * S), Some((0, 5)));
+    }
+}
