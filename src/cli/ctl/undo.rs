@@ -3,11 +3,13 @@
 //! `search` finds those versions in a node's files. The new transaction is that of an ordinary client (`session`), which
 //! has loaded the objects first. So a commit or a pack in between is a conflict, as for any client.
 
+mod btree;
 mod search;
 mod session;
 
 use packmaster_core::admin::rfc3339;
 use packmaster_core::types::{Oid, Seq};
+use packmaster_server::errln;
 use search::{Object, Undo};
 use serde_json::json;
 use session::{Loaded, Session};
@@ -22,8 +24,8 @@ const SHOWN: usize = 20;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Its objects get the states that they had before it. Objects that it has created become garbage, unless later ones refer to them. \
-It is refused if one of its objects has been changed since, or if a pack has removed something that they would refer to. This reads \
-the whole data file, and needs the role admin.
+It is refused if one of its objects has been changed since, if a pack has removed something that they would refer to, or if a BTree \
+could become invalid. Nothing checks whether your own data still fits together. This reads the whole data file, and needs the role admin.
 To find the number: packmaster ctl history --commits --since 2h
 Examples: packmaster ctl undo 1234 --dry-run
           packmaster ctl undo 1234")]
@@ -58,8 +60,18 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answ
     let records = Vec::from_iter(
         undo.objects.iter().filter_map(|(oid, object)| Some((*oid, object.before.as_deref()?))),
     );
+    let later = undo.later.len();
+    if later > 0 {
+        errln!(
+            "warning: {later} later {} may depend on seq {seq}, and {} not taken back",
+            if later == 1 { "transaction" } else { "transactions" },
+            if later == 1 { "is" } else { "are" }
+        );
+    }
     if !dry_run {
-        session.commit(&records, |oid| undo.objects.contains_key(&oid))?;
+        session.commit(&records, |oid| {
+            undo.objects.contains_key(&oid) || undo.relied_on.contains_key(&oid)
+        })?;
     }
     let (time, done) = (rfc3339(undo.time_us), if dry_run { "would be" } else { "is" });
     let line = |(oid, object): (&Oid, &Object)| {
@@ -75,7 +87,8 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answ
         listed(undo.objects.iter().map(line))
     );
     let objects = undo.objects.iter().map(|(oid, object)| json!({"oid": oid.0, "class": object.class(), "was_new": object.before.is_none()}));
-    let json = json!({"outcome": "done", "dry_run": dry_run, "seq": seq, "time": time, "objects": Vec::from_iter(objects)});
+    let json = json!({"outcome": "done", "dry_run": dry_run, "seq": seq, "time": time, "objects": Vec::from_iter(objects),
+        "later_transactions": later});
     Ok(Answer { text, json, code: 0 })
 }
 
@@ -88,6 +101,14 @@ fn compare(undo: &mut Undo, session: &mut Session) -> std::io::Result<()> {
             Loaded::Record(_) | Loaded::Changed => "has just been changed",
         };
         undo.obstacles.insert(*oid, format!("oid {oid}, {}, {why}", object.class()));
+    }
+    for (oid, record) in &undo.relied_on {
+        if !matches!(session.load(*oid)?, Loaded::Record(loaded) if loaded == *record) {
+            undo.obstacles.insert(
+                *oid,
+                format!("oid {oid}, a node of the same BTree, has just been changed: repeat this"),
+            );
+        }
     }
     for (oid, from) in &undo.referred {
         if session.load(*oid)? == Loaded::Missing {

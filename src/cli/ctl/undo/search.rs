@@ -1,20 +1,20 @@
 //! Reads a node's files for a transaction, the versions before it, and what has happened to its objects since.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::{Arc, Mutex};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use packmaster_core::replica::{Offered, Source, seal_of};
+use anyhow::{Result, anyhow, bail, ensure};
+use packmaster_core::replica::{Shared, Source, seal_of};
 use packmaster_core::shelf::{Found, Moment, Scan, refs};
-use packmaster_core::storage::view::{ReadOnly, View};
-use packmaster_core::storage::{DiskError, DiskFile};
+use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Oid, Seq};
-use packmaster_server::system::{disk_error, lock};
+use packmaster_server::system::lock;
 
+use super::btree;
 use crate::client::Client;
 use crate::tools::replicate::nodes::Nodes;
 use crate::tools::shelf::past::{class_of, objects};
+use crate::tools::source_file;
 
 /// An object that the transaction has stored. Records begin with the oid.
 pub(super) struct Object {
@@ -34,6 +34,10 @@ pub(super) struct Undo {
     pub obstacles: BTreeMap<Oid, String>,
     /// The first later transaction that has stored each object.
     changed_by: BTreeMap<Oid, Seq>,
+    /// The later transactions with objects, without those that a restore has discarded.
+    pub later: BTreeSet<Seq>,
+    /// Other objects that must stay as they are until the commit, with their records.
+    pub relied_on: BTreeMap<Oid, Vec<u8>>,
     /// Of the newest file.
     pub generation: u64,
 }
@@ -48,26 +52,9 @@ pub(super) fn packed_away(oid: Oid, from: Oid) -> String {
     format!("oid {oid}, to which oid {from} would refer, was removed by a pack")
 }
 
-/// A file of a node, up to the end that a majority has confirmed.
-struct Remote(Arc<Mutex<Nodes>>, Offered);
-
-impl View for Remote {
-    fn name(&self) -> &str {
-        &self.1.name
-    }
-
-    fn size(&self) -> Result<u64, DiskError> {
-        Ok(self.1.len)
-    }
-
-    fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        let read = lock(&self.0).read(self.1.id, offset, buf, offset + buf.len() as u64);
-        read.map_err(|error| disk_error("read", self.name(), io::Error::other(error)))
-    }
-}
-
 pub(super) fn search(client: &Client, seq: Seq) -> Result<Undo> {
     let (mut files, generation) = files_from(client, seq)?;
+    let newest = files[0].clone();
     let first = files.pop().expect("a file has the transaction");
     let mut undo = Undo { generation, ..Undo::default() };
     let mut last = Seq(0);
@@ -107,6 +94,10 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<Undo> {
                 .or_insert(format!("oid {oid}, {}, was changed by seq {by}", object.class()));
         }
     }
+    let classes = btree::node_classes(&undo);
+    if undo.obstacles.is_empty() && !classes.is_empty() {
+        btree::check(&mut undo, &classes, &mut earlier, &mut objects(newest, None)?)?;
+    }
     Ok(undo)
 }
 
@@ -120,19 +111,23 @@ fn files_from(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)
     let offers = lock(&nodes)
         .list()
         .map_err(|why| anyhow!("no node has a file that a majority confirms as current ({why})"))?;
-    let (mut files, mut newest, mut oldest) = (Vec::new(), None, Seq(0));
-    for offer in offers {
-        let file: Arc<dyn DiskFile> = Arc::new(ReadOnly(Remote(nodes.clone(), offer)));
-        let (seal, ..) = seal_of(&file)?.context("a file of the node has no hash chain")?;
-        let newest = *newest.get_or_insert(seal.generation.0);
-        if seal.generation.0 + files.len() as u64 != newest {
+    let bases = lock(&nodes).provenance().unwrap_or_default().bases;
+    let newest = offers.first().map_or(0, |offer| u64::from(offer.id));
+    let (source, mut files, mut oldest): (Shared, _, _) = (nodes, Vec::new(), Seq(0));
+    for (offer, generation) in offers.iter().zip((1..=newest).rev()) {
+        if u64::from(offer.id) != generation {
             break;
         }
+        let file = source_file::open(&source, offer);
+        // In an imported file, transactions of stock Durus may lie between the base and the seal.
+        oldest = match bases.iter().find(|base| base.generation.0 == generation) {
+            Some(base) => base.cut,
+            None => seal_of(&file)?.map_or(Seq(0), |(seal, ..)| seal.cut),
+        };
         files.push(file);
-        if seal.cut < seq {
+        if oldest < seq {
             return Ok((files, newest));
         }
-        oldest = seal.cut;
     }
     bail!(
         "seq {seq} is from before a pack, and the node's files have only the transactions after seq {oldest}"
@@ -149,6 +144,9 @@ fn record_at(transaction: &[u8], offset: usize) -> Vec<u8> {
 impl Undo {
     fn note_changes(&mut self, found: &Found<'_>, seq: Seq) {
         let Found::Chained { records, meta, .. } = found else { return };
+        if meta.seq > seq && !records.is_empty() {
+            self.later.insert(meta.seq);
+        }
         for at in records.iter().filter(|at| meta.seq > seq && self.objects.contains_key(&at.oid)) {
             self.changed_by.entry(at.oid).or_insert(meta.seq);
         }
@@ -159,6 +157,7 @@ impl Undo {
         if let Some(restored) = seal_of(&file)?.and_then(|(_, seal, _)| seal.restored_seq()) {
             ensure!(seq <= restored, "seq {seq} was given up by a restore");
             self.changed_by.retain(|_, by| *by <= restored);
+            self.later.retain(|later| *later <= restored);
         }
         let mut gone =
             BTreeSet::from_iter(self.objects.keys().chain(self.referred.keys()).copied());
