@@ -28,14 +28,15 @@ use packmaster_core::replica::{
 };
 use packmaster_core::storage::view::ReadOnly;
 use packmaster_core::storage::{Disk, DiskError};
-use packmaster_proto::admin::NoteBackup;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{BackupNoted, NoteBackup};
 use packmaster_server::config::Output;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 use part::Part;
+use prost::Message;
 use retention::Retention;
 use serde_json::json;
 use transfer::{Copied, Plan, Transfer};
@@ -124,7 +125,7 @@ fn write(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure
     }
     check_local(dest).map_err(refused)?;
     if dest.is_dir() {
-        return to_directory(&transfer, dest, args.retention);
+        return to_directory(client, &transfer, dest, args.retention);
     }
     if args.retention.is_given() || names_directory(dest) {
         let dir = dest.to_string_lossy();
@@ -156,7 +157,12 @@ fn to_standard_output(transfer: &Transfer<'_>) -> Result<Answer, Failure> {
     Ok(answer("standard output", &copied))
 }
 
-fn to_directory(transfer: &Transfer<'_>, dir: &Path, keep: Retention) -> Result<Answer, Failure> {
+fn to_directory(
+    client: &Client,
+    transfer: &Transfer<'_>,
+    dir: &Path,
+    keep: Retention,
+) -> Result<Answer, Failure> {
     // Only files that were complete before this backup began are its predecessors. So two backups that run at the same
     // time never remove each other.
     let before = rotation::files_in(dir)?;
@@ -177,7 +183,19 @@ fn to_directory(transfer: &Transfer<'_>, dir: &Path, keep: Retention) -> Result<
         answer.text += "\nnothing was removed: --keep applies only to backups of the present state";
         return Ok(answer);
     }
-    let lineage = Lineage::new(transfer.source(), &copied.plan);
+    let noted = match client.look(Verb::NoteBackup(NoteBackup {})) {
+        // Nodes before 0.4.0 refuse the request, or answer without data.
+        Err(Failure::Refused(_)) => Ok(BackupNoted::default()),
+        reply => reply.and_then(|reply| BackupNoted::decode(reply.data).map_err(refused)),
+    };
+    let noted = noted.map_err(|why| {
+        refused(format!("{} is complete, but no older backup was removed: {why}", file.display()))
+    })?;
+    if let Some(why) = rotation::why_not_now(&noted, &copied.plan, keep) {
+        answer.text += &format!("\nnothing was removed, since {why}");
+        return Ok(answer);
+    }
+    let lineage = Lineage::new(transfer.source(), &copied.plan, &noted.restores);
     let rotated = rotation::rotate(dir, &before, &file, keep, &lineage);
     let rotated =
         rotated.map_err(|why| refused(format!("{} is complete, but {why}", file.display())))?;
@@ -187,6 +205,12 @@ fn to_directory(transfer: &Transfer<'_>, dir: &Path, keep: Retention) -> Result<
         "left alone, since nothing proves them to be earlier states of this database",
         &rotated.unproved,
     );
+    answer.add(
+        "discarded",
+        "left alone, since they have commits that a restore has discarded",
+        &rotated.discarded,
+    );
+    answer.add("misdated", "left alone, since a wrong clock has dated them", &rotated.misdated);
     answer.add(
         "incomplete",
         "left alone, since they are unreadable or incomplete",
@@ -223,7 +247,7 @@ fn answer(file: &str, copied: &Copied) -> Answer {
         "outcome": "done", "file": file, "bytes": len, "seq": seq.0, "time": rfc3339(*time_us),
         "node": plan.provenance.node, "stale": !plan.provenance.confirmed,
         "stale_seconds": stale_for(copied).map(|age| age.as_secs()),
-        "removed": [], "cleared": [], "unproved": [], "incomplete": [],
+        "removed": [], "cleared": [], "unproved": [], "incomplete": [], "discarded": [], "misdated": [],
     });
     Answer { text, json, code: 0 }
 }

@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use packmaster_core::replica::{KnownBase, Origin, Shared, base_of, locked};
 use packmaster_core::shelf::{Moment, Scan};
 use packmaster_core::storage::DiskFile;
-use packmaster_core::types::{Chain, Generation};
+use packmaster_core::types::{Chain, Generation, Seq};
+use packmaster_proto::control::Restore;
+use packmaster_server::node::admin::restore::plan::Restores;
 
 use super::transfer::Plan;
 use crate::tools::last::Last;
@@ -27,6 +29,7 @@ pub(super) struct Backup {
 pub(super) struct Lineage<'a> {
     source: Shared,
     plan: &'a Plan,
+    restores: Restores,
 }
 
 impl Backup {
@@ -50,9 +53,20 @@ impl Backup {
     }
 }
 
-impl Lineage<'_> {
-    pub fn new(source: Shared, plan: &Plan) -> Lineage<'_> {
-        Lineage { source, plan }
+impl<'a> Lineage<'a> {
+    /// `restores`: oldest first.
+    pub fn new(source: Shared, plan: &'a Plan, restores: &[Restore]) -> Lineage<'a> {
+        let of = |restore: &Restore| {
+            let first = Some(restore.opened_seq).filter(|seq| *seq > 0).unwrap_or(u64::MAX);
+            // The seq is 0 for a state from a file, which need not have any of the cluster's commits.
+            (Seq(first), Seq(restore.source.as_ref().map_or(0, |source| source.seq)))
+        };
+        Lineage { source, plan, restores: Restores(restores.iter().rev().map(of).collect()) }
+    }
+
+    /// Whether it has commits that a restore has discarded. It may then be their only copy.
+    pub fn is_discarded(&self, backup: &Backup) -> bool {
+        self.restores.give_up(backup.last.seq)
     }
 
     pub fn origin(&self) -> Option<Origin> {

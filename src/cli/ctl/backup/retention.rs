@@ -27,6 +27,11 @@ impl Retention {
         *self != Retention::default()
     }
 
+    /// Whether the dates of the backups matter, and not only their number.
+    pub fn uses_dates(&self) -> bool {
+        self.keep_daily.or(self.keep_weekly).or(self.keep_monthly).is_some()
+    }
+
     /// For each of the `days` on which backups were made, the newest state first: whether that one stays. The first always does.
     pub fn keeps(&self, days: &[Date]) -> Vec<bool> {
         let mut keeps =

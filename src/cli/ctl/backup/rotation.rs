@@ -1,17 +1,21 @@
 //! Removes what a new backup makes needless: the oldest backups, and the unfinished files of earlier runs.
 //!
-//! Backups are ordered by the states in them, so a clock that went back removes no newer one.
+//! Backups are ordered by the states in them, so a clock that went back removes no newer one. Their days count only if
+//! the cluster confirms this host's clock.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use packmaster_core::replica::{Origin, note_name};
+use packmaster_proto::admin::BackupNoted;
+use packmaster_server::system::wall_us;
 
 use super::lineage::{Backup, Lineage};
 use super::name::{Kind, Named, day_of, recognise};
 use super::part;
 use super::retention::Retention;
+use super::transfer::Plan;
 use crate::client::{Failure, refused};
 
 /// Names of files in the directory.
@@ -22,6 +26,34 @@ pub(super) struct Rotated {
     pub unproved: Vec<String>,
     /// They must not take the place of a good backup, and a person should look at them.
     pub incomplete: Vec<String>,
+    pub discarded: Vec<String>,
+    /// Their days do not fit the order of their states. They must not take the place of another day's backup.
+    pub misdated: Vec<String>,
+}
+
+/// Clocks that differ by less put a backup on the right day, or next to it.
+const CLOCKS_APART_US_MAX: u64 = 3_600_000_000;
+
+/// Why no backup may be removed now. `noted` is empty if the node is older than 0.4.0.
+pub(super) fn why_not_now(
+    noted: &BackupNoted,
+    plan: &Plan,
+    keep: Retention,
+) -> Option<&'static str> {
+    let time = noted.time?;
+    if noted.generation < u64::from(plan.files[0].id) {
+        Some("the node that was asked is behind, and may not know of a restore")
+    } else if !keep.uses_dates() {
+        None
+    } else if time.wall_us.abs_diff(wall_us()) > CLOCKS_APART_US_MAX {
+        Some("the clock of this host disagrees with the cluster's: check both with `date -u`")
+    } else if time.wall_us.saturating_sub(time.ages_wall_us) > CLOCKS_APART_US_MAX {
+        Some(
+            "the cluster's clock has jumped, or is not confirmed since a restart; a later backup catches up",
+        )
+    } else {
+        None
+    }
 }
 
 /// The names of the regular files in `dir`, sorted.
@@ -95,6 +127,17 @@ pub(super) fn rotate(
     }
     rotated.unproved.sort();
     own.sort();
+    rotated.discarded.extend(
+        own.extract_if(.., |backup| lineage.is_discarded(backup)).map(|backup| backup.name),
+    );
+    if keep.uses_dates() {
+        let (today, mut before) = (day_of(&new.name), None);
+        let misdated = own.extract_if(.., |backup| {
+            let day = day_of(&backup.name);
+            day > today || before.replace(day).is_some_and(|before| day < before)
+        });
+        rotated.misdated.extend(misdated.map(|backup| backup.name));
+    }
     let days = Vec::from_iter(
         [&new].into_iter().chain(own.iter().rev()).map(|backup| day_of(&backup.name)),
     );

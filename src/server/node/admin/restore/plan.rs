@@ -11,10 +11,12 @@ use packmaster_core::shelf::{Found, Moment, Scan};
 use packmaster_core::storage::task::upload_name;
 use packmaster_core::types::{Oid, Seq};
 use packmaster_proto::admin::plan_restore::State;
+use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{Point, words};
-
+use crate::disk::last::Last;
+use crate::false_times;
 use crate::node::admin::files::{Asker, DataFile, Files};
 
 /// So many commits are listed, and classes for each.
@@ -34,6 +36,18 @@ pub struct Plan {
     pub given_up: Option<Commits>,
     /// The newest transaction when this was made.
     pub present_seq: u64,
+    /// All that the root reaches is as it is now. 0.3.0 does not send this and the following fields.
+    #[serde(default)]
+    pub is_present_state: bool,
+    /// Why the present state cannot be read, so that nothing was compared.
+    #[serde(default)]
+    pub damage: Option<String>,
+    /// The references to objects that the state lacks: their number, and the oids at both ends of the first.
+    #[serde(default)]
+    pub dangling: Option<(u64, (u64, u64))>,
+    /// The length of the state's records.
+    #[serde(default)]
+    pub bytes: u64,
 }
 
 /// A state in a file of the cluster. Hashes are hexadecimal.
@@ -90,11 +104,36 @@ pub(in crate::node::admin) fn make(state: Option<State>, asker: &Asker) -> Resul
         earlier.place(Oid::ROOT).is_some(),
         "that state has no root object: the database was still empty"
     );
-    let mut present = objects(current, current.len, None)?;
-    plan.present_seq = present.reached().sealed.map_or(0, |(_, tip)| tip.seq.0);
+    let last = Last::read(current.len, |offset, buf| current.file.read_at(offset, buf));
+    plan.present_seq = last.ok().flatten().map_or(0, |last| last.seq.0);
+    let mut missing = Vec::new();
+    let reached = earlier.walk(&mut |from, to| missing.push((from, to)))?;
+    plan.dangling = missing.first().map(|(from, to)| (missing.len() as u64, (from.0, to.0)));
+    for oid in &reached {
+        plan.bytes += earlier.record(Oid(oid))?.map_or(0, <[u8]>::len) as u64;
+    }
+    let compared = objects(current, current.len, None).and_then(|mut present| {
+        let is_same = compare(&mut earlier, &mut present, &reached, is_current, &mut plan.classes)?;
+        Ok(is_same && missing.iter().all(|(_, to)| present.place(*to).is_none()))
+    });
+    // A restore needs nothing of the present state, and may be the way out of its damage.
+    plan.is_present_state = matches!(compared, Ok(true));
+    plan.damage = compared.err().map(|error| error.to_string());
+    Ok(plan)
+}
+
+/// Counts the differences by class. Returns whether the `reached` objects of the earlier state are all as they are now.
+fn compare(
+    earlier: &mut Objects,
+    present: &mut Objects,
+    reached: &RoaringTreemap,
+    is_current: bool,
+    classes: &mut BTreeMap<String, Changes>,
+) -> Result<bool> {
     // What the root did not reach may have been packed away since, and does not come back.
-    let mut oids = if is_current { Default::default() } else { earlier.walk(&mut |_, _| {})? };
+    let mut oids = if is_current { RoaringTreemap::new() } else { reached.clone() };
     oids.extend(present.oids().map(|oid| oid.0));
+    let mut is_same = true;
     for oid in oids.iter().map(Oid) {
         if is_current && earlier.place(oid) == present.place(oid) {
             continue;
@@ -106,9 +145,10 @@ pub(in crate::node::admin) fn make(state: Option<State>, asker: &Asker) -> Resul
                 (None, Some(now)) => (now, |changes| &mut changes.removed),
                 _ => continue,
             };
-        *count(plan.classes.entry(class(record)).or_default()) += 1;
+        *count(classes.entry(class(record)).or_default()) += 1;
+        is_same &= !reached.contains(oid.0);
     }
-    Ok(plan)
+    Ok(is_same)
 }
 
 fn class(record: &[u8]) -> String {
@@ -134,6 +174,7 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
         else {
             break;
         };
+        false_times::check(&file.file, end, Some(moment))?;
         let earlier = objects(file, end, Some(moment))?;
         let (_, tip) = earlier.reached().sealed.context("the file has no seal")?;
         let last = Point { seq: tip.seq.0, time_us: earlier.reached().time_us };
@@ -151,7 +192,8 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
         }
         let (base_hash, chain) = (file.base_hash.to_string(), tip.chain.to_string());
         plan.state = Some(PastState { generation: file.generation.0, base_hash, chain, last });
-        plan.given_up = Some(commits(files, Moment::Seq(tip.seq), false)?);
+        // Later transactions may be damaged.
+        plan.given_up = commits(files, Moment::Seq(tip.seq), false).ok();
         return Ok((earlier, later.is_none()));
     }
     let oldest = later.map(|(_, first)| first).unwrap_or_default();
@@ -159,7 +201,7 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
 }
 
 /// For each restore, newest first: its first transaction, and the one whose state it has.
-struct Restores(Vec<(Seq, Seq)>);
+pub struct Restores(pub Vec<(Seq, Seq)>);
 
 impl Restores {
     fn of(files: &Files) -> Result<Restores> {
@@ -172,7 +214,7 @@ impl Restores {
     }
 
     /// Whether the present state does not descend from this commit. One restore may have taken back another.
-    fn give_up(&self, seq: Seq) -> bool {
+    pub fn give_up(&self, seq: Seq) -> bool {
         let mut newest = Seq(u64::MAX);
         for (first, restored) in &self.0 {
             if (seq.next()..=newest).contains(first) {
