@@ -3,13 +3,15 @@
 use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table};
 use packmaster_core::admin::config::{Shown, readable};
-use packmaster_core::control::{ARCHIVE_RECIPIENT, check_setting};
+use packmaster_core::control::{ARCHIVE_RECIPIENT, ARCHIVE_URL, check_setting};
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb as Ask;
 
+use packmaster_server::errln;
+
 use super::{Answer, done};
 use crate::client::{Client, Failure, refused};
-use crate::tools::archive::recipient;
+use crate::tools::archive::Keys;
 
 /// Width of the table in characters when the output is not a terminal.
 const WIDTH: u16 = 120;
@@ -43,14 +45,34 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
             if name == ARCHIVE_RECIPIENT {
                 // The nodes check only how a key looks.
                 let keys = check_setting(name, value).map_err(refused)?.unwrap_or_default();
-                keys.split_terminator(',')
-                    .try_for_each(|key| recipient(key).map(drop))
-                    .map_err(refused)?;
+                Keys::for_recipients(&keys).map_err(refused)?;
             }
-            let set = admin::ConfigSet { name: name.clone(), value: value.clone() };
-            client.change(Ask::ConfigSet(set)).map(done)
+            if name == ARCHIVE_URL && is_faulty_archive(client, value) {
+                return begin_archive_again(client, value);
+            }
+            set(client, name, value)
         }
     }
+}
+
+fn set(client: &Client, name: &str, value: &str) -> Result<Answer, Failure> {
+    let set = admin::ConfigSet { name: name.to_owned(), value: value.to_owned() };
+    client.change(Ask::ConfigSet(set)).map(done)
+}
+
+fn is_faulty_archive(client: &Client, url: &str) -> bool {
+    let archive = client.status().ok().and_then(|status| status.backups.archive);
+    let url = check_setting(ARCHIVE_URL, url).ok().flatten();
+    archive.is_some_and(|archive| archive.fault.is_some() && Some(archive.url) == url)
+}
+
+/// The nodes forget what they know of an archive when the setting changes.
+fn begin_archive_again(client: &Client, url: &str) -> Result<Answer, Failure> {
+    errln!("the archive is turned off and on again; if this is interrupted, repeat it");
+    set(client, ARCHIVE_URL, "default")?;
+    let mut answer = set(client, ARCHIVE_URL, url)?;
+    answer.text += ". What is there now is continued; if nothing is, a new copy begins";
+    Ok(answer)
 }
 
 fn show(client: &Client) -> Result<Answer, Failure> {

@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use indicatif::HumanBytes;
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::admin::shell::{printable, quoted};
 pub(crate) use packmaster_server::archive::{
     Current, IdentityOption, Keys, Reader, RestoreError, UpTo, Update, Whole, Wish, WriteError,
-    Writer, Written, open, recipient, restore,
+    Writer, Written, newest_settings, open, restore,
 };
-use packmaster_server::archive::{Findings, Point, Range, gap, inspect_with, words};
+use packmaster_server::archive::{Encryption, Findings, Point, Range, gap, inspect_with, words};
 use packmaster_server::errln;
 use serde_json::json;
 
@@ -112,12 +112,12 @@ fn as_text(found: &Findings, place: &str, reads_all: bool) -> String {
                 words::time(current_us)
             ));
         }
+        lines.push(format!("    {}", printable(&encryption_text(&range.encryption))));
         match &range.fault {
             Some(fault) => lines.push(format!("    NOT WHOLE: {fault}")),
-            None if reads_all && range.needs_identity => lines.push(
-                "    encrypted; its checksums are right. --identity also tries the key".to_owned(),
-            ),
-            None if range.needs_identity => lines.push("    encrypted".to_owned()),
+            None if reads_all && range.needs_identity => {
+                lines.push("    its checksums are right. --identity also tries the key".to_owned())
+            }
             None if reads_all => lines.push("    verified: can be restored".to_owned()),
             None => {}
         }
@@ -134,6 +134,22 @@ fn as_text(found: &Findings, place: &str, reads_all: bool) -> String {
     lines.join("\n")
 }
 
+fn encryption_text(encryption: &Encryption) -> String {
+    match encryption {
+        Encryption::To(keys) if keys.is_empty() => "not encrypted".to_owned(),
+        Encryption::To(keys) => format!("encrypted; needs the secret key of {}", keys.join(" or ")),
+        Encryption::Unknown(keys) if keys.is_empty() => {
+            "encrypted by an earlier version, which has not recorded the key".to_owned()
+        }
+        Encryption::Unknown(keys) => {
+            format!(
+                "encrypted by an earlier version, with changing keys; may need the secret keys of {}",
+                keys.join(" and ")
+            )
+        }
+    }
+}
+
 fn as_json(found: &Findings, reads_all: bool) -> serde_json::Value {
     let time = |point: Option<Point>| {
         point.filter(|point| point.time_us > 0).map(|point| words::time(point.time_us))
@@ -141,7 +157,9 @@ fn as_json(found: &Findings, reads_all: bool) -> serde_json::Value {
     let range = |range: &Range| {
         let last = range.whole.as_ref().and_then(|whole| whole.last);
         let first = range.first.filter(|_| last.is_some());
+        let (Encryption::To(recipients) | Encryption::Unknown(recipients)) = &range.encryption;
         json!({
+            "encrypted": range.encryption != Encryption::To(Vec::new()), "recipients": recipients,
             "folder": range.folder, "timeline": range.timeline, "cluster": range.cluster, "origin": range.origin,
             "first_seq": first.map(|first| first.seq), "first_time": time(first),
             "last_seq": last.map(|last| last.seq), "last_time": time(last),

@@ -1,12 +1,12 @@
 //! Writes one state of an archive into a new file, for `serve --restore` and `ctl restore --from`.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail};
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{Options, Replica, note_name};
+use packmaster_server::archive::Summary;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
@@ -15,14 +15,14 @@ use packmaster_server::system::lock;
 use super::archive::{self, IdentityOption, Reader, RestoreError, Wish};
 use super::{command_replacing, place, progress};
 
-/// Returns the settings that the cluster had. `command` begins messages.
+/// Returns what the archive says about the cluster of that state. `command` begins messages.
 pub(crate) fn take_state(
     command: &str,
     archive: &str,
     wish: Wish,
     identity: &IdentityOption,
     file: &Path,
-) -> Result<BTreeMap<String, String>> {
+) -> Result<Summary> {
     let until = wish.moment;
     let (directory, name) = place(file)?;
     let reader = Reader::new(archive::open(archive, false, identity.keys()?)?, archive, wish);
@@ -47,5 +47,5 @@ pub(crate) fn take_state(
     // Nobody keeps this file up to date.
     let _ = std::fs::remove_file(directory.join(note_name(name)));
     lock(&reader).remark().iter().for_each(|remark| errln!("packmaster {command}: {remark}"));
-    Ok(lock(&reader).settings())
+    Ok(lock(&reader).summary())
 }

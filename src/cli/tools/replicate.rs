@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, bail, ensure};
 use archiving::Archiver;
 use local::LocalFiles;
 use nodes::Nodes;
@@ -254,18 +254,13 @@ fn prepare(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
         .hashed_by(HashBehind::start)
         .stamped_by(Box::new(move || stamp(&dest)));
     let Some(place) = &args.archive else { return Ok((replica, None)) };
-    let recipients =
-        args.archive_recipient.iter().flat_map(|list| list.split(',')).map(archive::recipient);
-    let recipients = recipients
-        .collect::<Result<_, _>>()
-        .map_err(|why| anyhow!("--archive-recipient: {why}"))?;
-    let mut archiver = Archiver::new(
-        place,
-        Keys { recipients, ..Keys::default() },
-        &args.dest,
-        rebase,
-        verify_all,
-    )?;
+    let keys = Keys::for_recipients(&args.archive_recipient.join(","));
+    let keys = keys.map_err(|why| anyhow!("--archive-recipient: {why}"))?;
+    ensure!(
+        keys.encrypts() || args.archive_recipient.is_empty(),
+        "--archive-recipient is empty: give a public key as age-keygen prints it"
+    );
+    let mut archiver = Archiver::new(place, keys, &args.dest, rebase, verify_all)?;
     archiver.keep = args.archive_keep;
     let waiting = archiver.handover().waiting;
     Ok((replica.retiring_to(Box::new(move |held| waiting.retire(held))), Some(archiver)))

@@ -8,6 +8,8 @@ use super::names::{FolderName, Piece};
 use super::object::Point;
 use super::survey::Survey;
 use super::words;
+use crate::false_times::FUTURE_US;
+use crate::system::wall_us;
 
 /// A folder, and perhaps the piece at which its file is to end.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,7 +84,8 @@ pub fn choose(survey: &mut Survey, moment: Option<Moment>) -> Result<Choice, Sou
     };
     let folders = in_effect(survey, moment)?;
     let mut lack: Option<(u32, Lack)> = None;
-    let mut first = None;
+    // Where the folder after the present one begins, and its timeline.
+    let (mut first, mut first_timeline) = (None::<Point>, 0);
     for nth in (0..folders).rev() {
         let is_last = nth + 1 == survey.folders.len();
         let folder = &mut survey.folders[nth];
@@ -93,11 +96,15 @@ pub fn choose(survey: &mut Survey, moment: Option<Moment>) -> Result<Choice, Sou
         folder.examine()?;
         let begins = folder.furthest().1.first;
         if begins.is_some_and(|begins| is_before(moment, begins)) {
-            first = begins;
+            (first, first_timeline) = (begins, folder.name.timeline);
             continue;
         }
         let fault = folder.fault();
-        if !folder.is_forked() && has(folder, moment) {
+        // If the next folder begins with the next transaction, the last state of this one has lasted until then.
+        let adjoins = first.zip(folder.summary().last()).is_some_and(|(next, last)| {
+            next.seq == last.seq + 1 && first_timeline == folder.name.timeline && fault.is_none()
+        });
+        if !folder.is_forked() && (adjoins || has(folder, moment)) {
             return Ok(Ok(nth));
         }
         let why = fault.or(survey.doubt.clone().filter(|_| is_last));
@@ -153,9 +160,11 @@ fn is_before(moment: Moment, point: Point) -> bool {
 /// Whether the part of the file that is there reaches the moment.
 fn has(folder: &Folder, moment: Moment) -> bool {
     let summary = folder.summary();
+    // A writer with a fast clock has not seen the future.
+    let current_us = summary.current_us.filter(|current_us| *current_us <= wall_us() + FUTURE_US);
     summary.last().is_some_and(|last| match moment {
         Moment::Seq(seq) => seq.0 <= last.seq,
-        Moment::Time(time_us) => time_us <= last.time_us.max(summary.current_us.unwrap_or(0)),
+        Moment::Time(time_us) => time_us <= last.time_us.max(current_us.unwrap_or(0)),
     })
 }
 

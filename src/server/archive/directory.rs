@@ -114,6 +114,14 @@ impl Store for Directory {
         }
     }
 
+    fn probe(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
+        let path = self.root.join(folder).join(name);
+        match fs::File::open(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            opened => opened.map(|_| true).map_err(failed("read", &path)),
+        }
+    }
+
     fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError> {
         let folder = self.root.join(folder);
         match fs::remove_file(folder.join(name)) {

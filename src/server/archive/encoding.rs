@@ -1,5 +1,6 @@
 //! Compresses the payloads of objects with zstd, and encrypts them with age.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -27,8 +28,10 @@ type Identity = Box<dyn age::Identity + Send + Sync>;
 /// To whom objects are encrypted, and with what they are decrypted. Either may be missing.
 #[derive(Default)]
 pub struct Keys {
-    pub recipients: Vec<Recipient>,
-    pub identities: Vec<Identity>,
+    pub(super) recipients: Vec<Recipient>,
+    /// The `key_name` of each recipient, sorted.
+    pub(super) names: Vec<String>,
+    pub(super) identities: Vec<Identity>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -38,9 +41,22 @@ pub struct IdentityOption {
     pub identity: Option<PathBuf>,
 }
 
+/// The names of the public keys in a list with commas, sorted. A post-quantum key has two thousand characters, so its
+/// name has only the first and the last ones.
+pub(super) fn key_names(list: &str) -> Vec<String> {
+    let name = |key: &str| match (key.get(..20), key.get(key.len().saturating_sub(12)..)) {
+        (Some(head), Some(tail)) if key.len() > 100 => format!("{head}...{tail}"),
+        _ => key.to_owned(),
+    };
+    Vec::from_iter(BTreeSet::from_iter(keys_in(list).map(|key| name(&key.to_ascii_lowercase()))))
+}
+
+fn keys_in(list: &str) -> impl Iterator<Item = &str> {
+    list.split_terminator(',').map(|key| key.trim().trim_start_matches("# public key:").trim())
+}
+
 /// Reads a public key. No error quotes it, since it may be a secret one.
-pub fn recipient(text: &str) -> Result<Recipient> {
-    let text = text.trim().trim_start_matches("# public key:").trim();
+fn recipient(text: &str) -> Result<Recipient> {
     if text.to_ascii_uppercase().contains(IDENTITY_BEGINS) {
         bail!(
             "this is a secret key, which no writer needs: give the public one, which `age-keygen -y FILE` prints"
@@ -92,6 +108,16 @@ fn identities(file: &Path) -> Result<Vec<Identity>> {
 }
 
 impl Keys {
+    /// For a writer. `list` has public keys with commas between them, or is empty.
+    pub fn for_recipients(list: &str) -> Result<Keys> {
+        let recipients = keys_in(list).map(recipient).collect::<Result<_>>()?;
+        let keys = Keys { recipients, names: key_names(list), identities: Vec::new() };
+        keys.encode(&[]).map_err(|why| {
+            anyhow!("age cannot encrypt to these keys together: use only post-quantum keys (age1pq1...), or only others ({why})")
+        })?;
+        Ok(keys)
+    }
+
     pub fn encrypts(&self) -> bool {
         !self.recipients.is_empty()
     }
@@ -141,7 +167,8 @@ impl Keys {
         let identities = self.identities.iter().map(|identity| &**identity as &dyn age::Identity);
         let mut reader = age::Decryptor::new_buffered(payload).and_then(|object| object.decrypt(identities)).map_err(|error| match error {
             age::DecryptError::NoMatchingKeys => SourceError::Refused(format!(
-                "{name} is encrypted to another key than that of --identity. If the key was changed, put both into the file")).into(),
+                "{name} is encrypted to another key than that of --identity. `packmaster archive list` shows which key each range \
+                 needs; the file may have several")).into(),
             _ => damaged(),
         })?;
         let mut bytes = Vec::new();

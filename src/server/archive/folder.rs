@@ -3,15 +3,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use packmaster_core::control::ARCHIVE_RECIPIENT;
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_core::shelf::ShelfError;
 use packmaster_core::types::Chain;
 
+use super::encoding::key_names;
 use super::fetch::Fetcher;
 use super::names::{FolderName, HEAD, NEXT, Piece};
 use super::object::{self, Head, Next, ObjectError, Summary, get_piece};
 use super::store::Store;
 use super::version_1;
+
+/// Which keys open the pieces of a folder.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Encryption {
+    /// Any one of these; none if it is not encrypted.
+    To(Vec<String>),
+    /// A version before 0.4.0 has not recorded the keys, or has changed them within the folder. These are known to be among them.
+    Unknown(Vec<String>),
+}
 
 /// A folder as it is listed, and what has been read of it.
 pub struct Folder {
@@ -131,6 +142,29 @@ impl Folder {
             (Some(piece), Some(head)) if piece.to > self.end() => (Some(piece), &head.summary),
             _ => (self.row.last().copied(), &self.summary),
         }
+    }
+
+    /// Whether any piece from the first `end` bytes of the file was listed.
+    pub fn has_part_of(&self, end: u64) -> bool {
+        self.pieces.iter().chain(self.bad.keys()).any(|piece| piece.to <= end)
+    }
+
+    pub fn encryption(&self) -> Result<Encryption, SourceError> {
+        let last = self.furthest().1;
+        if !last.encrypted || !last.recipients.is_empty() {
+            return Ok(Encryption::To(last.recipients.clone()));
+        }
+        // A cluster has recorded its settings with each piece.
+        let set =
+            |summary: &Summary| summary.settings.get(ARCHIVE_RECIPIENT).map(|list| key_names(list));
+        let Some((newest, first)) = set(last).zip(self.row.first()) else {
+            return Ok(Encryption::Unknown(Vec::new()));
+        };
+        let first = of_object(object::get_summary(&*self.store, &self.name, first))?;
+        Ok(match first.ok().as_ref().and_then(set) {
+            Some(oldest) if oldest == newest => Encryption::To(newest),
+            oldest => Encryption::Unknown([oldest.unwrap_or_default(), newest].concat()),
+        })
     }
 
     pub fn is_forked(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Finds out what can be restored from an archive.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use packmaster_core::admin::shell::printable;
@@ -7,7 +8,7 @@ use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_core::shelf::{Found, Progress, Scan};
 
 use super::choice::{Whole, whole_part};
-use super::folder::Folder;
+use super::folder::{Encryption, Folder};
 use super::names::NEXT;
 use super::object::{ObjectError, Point, get_piece};
 use super::store::Store;
@@ -30,6 +31,7 @@ pub struct Range {
     pub fault: Option<String>,
     /// It is encrypted, and there is no identity.
     pub needs_identity: bool,
+    pub encryption: Encryption,
 }
 
 /// What can be restored from an archive.
@@ -47,6 +49,7 @@ impl Findings {
     }
 }
 
+#[cfg(test)]
 pub fn inspect(store: &Arc<dyn Store>, reads_all: bool) -> Result<Findings, ReplicaError> {
     inspect_with(store, reads_all, &mut |_, _| {})
 }
@@ -57,7 +60,16 @@ pub fn inspect_with(
     reads_all: bool,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Findings, ReplicaError> {
-    let mut survey = Survey::of(store)?;
+    inspect_survey(store, &mut Survey::of(store)?, reads_all, progress)
+}
+
+/// There is one range for each folder of the survey.
+pub(super) fn inspect_survey(
+    store: &Arc<dyn Store>,
+    survey: &mut Survey,
+    reads_all: bool,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Findings, ReplicaError> {
     if survey.folders.is_empty() && survey.unfinished.is_empty() {
         let why =
             "this is not an archive: the setting archive.url or replicate --archive creates one";
@@ -97,6 +109,7 @@ pub fn inspect_with(
             current_us: folder.summary().current_us.filter(|current_us| *current_us > 0),
             fault: folder.fault(),
             needs_identity: !folder.can_read(known),
+            encryption: folder.encryption()?,
         });
     }
     Ok(Findings { ranges, faults, remarks })
@@ -144,4 +157,15 @@ fn damaged_spares(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, Sou
 pub fn gap(before: &Range, after: &Range) -> Option<(Point, Point)> {
     let (last, first) = (before.whole.as_ref()?.last?, after.first?);
     (before.timeline == after.timeline && first.seq > last.seq + 1).then_some((last, first))
+}
+
+/// The settings that the cluster had when it last wrote to the archive.
+pub fn newest_settings(store: &Arc<dyn Store>) -> Result<BTreeMap<String, String>, SourceError> {
+    for folder in Survey::of(store)?.folders.iter_mut().rev() {
+        folder.examine()?;
+        if let (Some(_), summary) = folder.furthest() {
+            return Ok(summary.settings.clone());
+        }
+    }
+    Ok(BTreeMap::new())
 }

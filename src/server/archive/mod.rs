@@ -2,12 +2,13 @@
 //!
 //! From the bottom up:
 //!
-//! * `store`, `directory`, `s3`: where the objects are
+//! * `store`, `directory`, `s3`, `s3_settings`, `credentials`: where the objects are
 //! * `names`, `object`, `encoding`, `version_1`: what they are called and what they contain
 //! * `fetch`, `folder`, `survey`: which files they form, and what is missing
 //! * `choice`, `reader`: restores; `inspect`: what can be restored
 //! * `relation`, `upload`, `writer`: whether a replica continues the archive, and its upload
 //! * `prune`: removes old folders
+//! * `health`, `verification`: what a cluster's status may say about its archive
 //!
 //! Nothing else removes an object, and no clock decides which history is the newest.
 
@@ -18,6 +19,7 @@ mod directory;
 mod encoding;
 mod fetch;
 mod folder;
+mod health;
 mod inspect;
 mod names;
 mod object;
@@ -25,13 +27,17 @@ mod prune;
 mod reader;
 mod relation;
 mod s3;
+mod s3_settings;
 mod store;
 mod survey;
 mod upload;
+mod verification;
 mod version_1;
 pub mod words;
 mod writer;
 
+#[cfg(test)]
+mod health_tests;
 #[cfg(test)]
 mod property_tests;
 #[cfg(test)]
@@ -40,9 +46,11 @@ mod testing;
 mod tests;
 
 pub use choice::{UpTo, Whole};
-pub use encoding::{IdentityOption, Keys, recipient};
-pub use inspect::{Findings, Range, gap, inspect, inspect_with};
-pub use object::Point;
+pub use encoding::{IdentityOption, Keys};
+pub use folder::Encryption;
+pub use health::{Health, Review};
+pub use inspect::{Findings, Range, gap, inspect_with, newest_settings};
+pub use object::{Point, Summary};
 pub use prune::prune;
 pub use reader::{Reader, RestoreError, Wish, restore};
 pub use store::{Store, open};

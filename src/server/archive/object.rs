@@ -51,6 +51,9 @@ pub struct Summary {
     /// Its writer had recipients.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
+    /// Their names. All pieces of the folder have the same ones. Before 0.4.0 they were not recorded, and could change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recipients: Vec<String>,
     /// The settings of the cluster that were changed, if a node has written it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
@@ -186,6 +189,15 @@ pub fn get<T: DeserializeOwned>(
     name: &str,
 ) -> Result<T, ObjectError> {
     Ok(get_stored(store, folder, name)?.0.fields)
+}
+
+/// The summary of a piece of version 2, which takes no key.
+pub fn get_summary(
+    store: &dyn Store,
+    folder: &FolderName,
+    piece: &Piece,
+) -> Result<Summary, ObjectError> {
+    get(store, folder, &piece.to_string())
 }
 
 /// Its header, and its payload as it is stored.

@@ -38,6 +38,11 @@ pub fn prune(
     Ok(Some((needless.len(), first)))
 }
 
+/// Whether a folder has only moments before `since_us`.
+pub fn would_remove(store: &Arc<dyn Store>, since_us: u64) -> Result<bool, SourceError> {
+    Ok(first_needed(&mut Survey::of(store)?.folders, since_us)?.is_some_and(|(kept, _)| kept > 0))
+}
+
 /// The index of the newest folder that has the state at that moment, and its first transaction.
 fn first_needed(
     folders: &mut [Folder],

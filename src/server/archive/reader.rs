@@ -1,11 +1,11 @@
 //! An archive as the source of a replica.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::Duration;
 
+use crate::false_times;
 use crate::system::lock;
 use indicatif::HumanBytes;
 use packmaster_core::replica::{
@@ -18,6 +18,7 @@ use sha1::{Digest, Sha1};
 use super::choice::{self, Lack, UpTo, Whole};
 use super::encoding::NEEDS_IDENTITY;
 use super::fetch::Fetcher;
+use super::object::Summary;
 use super::store::Store;
 use super::survey::Survey;
 use super::words;
@@ -118,6 +119,8 @@ impl Reader {
         if !folder.can_read(folder.summary()) {
             return Err(SourceError::Refused(NEEDS_IDENTITY.to_owned()));
         }
+        false_times::check(&folder.open().as_file(), folder.end(), self.wish.moment)
+            .map_err(|why| SourceError::Refused(why.to_string()))?;
         let timeline = survey.folders[chosen].name.timeline;
         let oldest = if self.wish.with_older { 0 } else { chosen };
         for nth in (oldest..=chosen).rev() {
@@ -149,12 +152,10 @@ impl Reader {
         offered.ok_or_else(|| self.refused("that file was not listed"))
     }
 
-    /// The settings that the cluster had at the end of the folder that was offered.
-    pub fn settings(&self) -> BTreeMap<String, String> {
+    /// About the end of the folder that was offered.
+    pub fn summary(&self) -> Summary {
         let chosen = self.survey.as_ref().zip(self.offered.first());
-        chosen
-            .map(|(survey, (nth, _))| survey.folders[*nth].summary().settings.clone())
-            .unwrap_or_default()
+        chosen.map(|(survey, (nth, _))| survey.folders[*nth].summary().clone()).unwrap_or_default()
     }
 
     /// What people should know about the state that was offered.

@@ -1,22 +1,24 @@
-//! An archive in S3, or in another service with its protocol. Settings come from the variables `AWS_*`.
+//! An archive in S3, or in another service with its protocol.
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
-use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{GetResult, ObjectStore, ObjectStoreExt, RetryConfig};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::replica::SourceError;
 use reqwest::Url;
 use tokio::runtime::{Builder, Runtime};
 
-use super::credentials;
 use super::encoding::Keys;
+use super::s3_settings::{NO_KEYS, Settings};
 use super::store::Store;
+use crate::system::lock;
 
 /// A request fails when nothing has arrived for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -28,112 +30,44 @@ const PAGE_BYTES: u64 = 512 << 10;
 /// Length of the service's own words in an error.
 const DETAIL_CHARS_MAX: usize = 300;
 
-const NO_KEYS: &str = "no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-
 pub struct S3 {
-    client: AmazonS3,
+    settings: Settings,
+    /// Without the settings and the keys.
+    builder: AmazonS3Builder,
+    client: Mutex<Client>,
     root: Path,
     runtime: Runtime,
     /// Without keys, the client asks for those of the machine's role.
     asks_machine: bool,
+    proxy_variable: Option<&'static str>,
     keys: Keys,
 }
 
-/// The variables `AWS_*` that have a value.
-struct Settings(BTreeMap<String, String>);
+/// The library's client, with what it was built from.
+struct Client {
+    inner: AmazonS3,
+    keys_in_file: BTreeMap<String, String>,
+    /// A bucket with Object Lock demands checksums. Some other stores refuse them, so they are only sent on demand.
+    sends_checksums: bool,
+}
 
-impl Settings {
-    fn of_environment() -> Result<Settings, String> {
-        let mut settings = BTreeMap::new();
-        for (name, value) in std::env::vars_os() {
-            let Some(name) = name.to_str().filter(|name| name.starts_with("AWS_")) else {
-                continue;
-            };
-            let value = value.to_str().ok_or_else(|| format!("{name} is not UTF-8"))?.trim();
-            if value.contains(char::is_control) && name != "AWS_PROXY_CA_CERTIFICATE" {
-                return Err(format!("{name} contains a control character"));
-            }
-            if !value.is_empty() {
-                settings.insert(name.to_owned(), value.to_owned());
-            }
+impl Client {
+    fn build(
+        builder: &AmazonS3Builder,
+        settings: &Settings,
+        keys_in_file: BTreeMap<String, String>,
+        sends_checksums: bool,
+    ) -> Result<Client, String> {
+        let mut builder = builder.clone();
+        if sends_checksums {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
-        let mut settings = Settings(settings);
-        if let Some(path) = settings
-            .get("AWS_SHARED_CREDENTIALS_FILE")
-            .filter(|_| settings.get("AWS_ACCESS_KEY_ID").is_none())
-        {
-            let profile = settings.get("AWS_PROFILE").unwrap_or("default");
-            let keys = credentials::read(path, profile)
-                .map_err(|why| format!("AWS_SHARED_CREDENTIALS_FILE, {path}: {why}"))?;
-            settings.0.extend(keys);
-        }
-        Ok(settings)
-    }
-
-    fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
-    }
-
-    fn is_on(&self, name: &str) -> bool {
-        let value = self.get(name).unwrap_or_default().to_ascii_lowercase();
-        matches!(value.as_str(), "1" | "true" | "on" | "yes" | "y")
-    }
-
-    fn endpoint(&self) -> Result<Option<Url>, String> {
-        let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
-        let Some((name, text)) = names.iter().find_map(|name| Some((name, self.get(name)?))) else {
-            return Ok(None);
-        };
-        let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-        let url = url.ok_or_else(|| format!("{name} must begin with https:// or http://"))?;
-        if url.scheme() == "http" && !self.is_on("AWS_ALLOW_HTTP") {
-            return Err(format!(
-                "plain HTTP is not allowed, and {name} is {text}: use https://, or set AWS_ALLOW_HTTP=true to send \
-                 the database without encryption"
-            ));
-        }
-        Ok(Some(url))
-    }
-
-    /// Whether the keys are to come from the role of this machine, which only Amazon's own service accepts.
-    fn asks_machine(&self, has_endpoint: bool) -> Result<bool, String> {
-        let others = [
-            "AWS_WEB_IDENTITY_TOKEN_FILE",
-            "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-        ];
-        match (self.get("AWS_ACCESS_KEY_ID"), self.get("AWS_SECRET_ACCESS_KEY")) {
-            (Some(_), Some(_)) => Ok(false),
-            (Some(_), None) => Err(format!("{NO_KEYS}; the second is missing")),
-            (None, Some(_)) => Err(format!("{NO_KEYS}; the first is missing")),
-            _ if others.iter().any(|name| self.get(name).is_some()) => Ok(false),
-            _ if self.is_on("AWS_SKIP_SIGNATURE") => Ok(false),
-            _ if self.is_on("AWS_EC2_METADATA_DISABLED") => Err(NO_KEYS.to_owned()),
-            _ if has_endpoint && self.get("AWS_METADATA_ENDPOINT").is_none() => {
-                Err(NO_KEYS.to_owned())
-            }
-            _ => Ok(true),
-        }
-    }
-
-    fn client_options(&self, is_plain: bool) -> Result<ClientOptions, String> {
-        let mut options = ClientOptions::new().with_timeout_disabled();
-        let Some(path) = self.get("AWS_CA_BUNDLE") else {
-            // A host without root certificates can still speak plain HTTP.
-            let uses_tls = !is_plain || self.get("AWS_WEB_IDENTITY_TOKEN_FILE").is_some();
-            return Ok(options.with_no_system_certificates(!uses_tls));
-        };
-        let pem = std::fs::read(path);
-        let pem = pem.map_err(|error| format!("cannot read AWS_CA_BUNDLE, {path}: {error}"))?;
-        let pem = pem.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&pem);
-        let roots = Certificate::from_pem_bundle(pem).unwrap_or_default();
-        if roots.is_empty() {
-            return Err(format!("AWS_CA_BUNDLE, {path}, has no certificate in PEM format"));
-        }
-        for root in roots {
-            options = options.with_root_certificate(root);
-        }
-        Ok(options.with_no_system_certificates(true))
+        let inner = settings.configure(builder, &keys_in_file).build();
+        Ok(Client {
+            inner: inner.map_err(|error| explain(&error, false))?,
+            keys_in_file,
+            sends_checksums,
+        })
     }
 }
 
@@ -147,25 +81,51 @@ impl S3 {
         let settings = Settings::of_environment()?;
         let endpoint = settings.endpoint()?;
         let asks_machine = settings.asks_machine(endpoint.is_some())?;
+        let proxy_variable = settings.proxy_variable(endpoint.as_ref());
         let is_plain = endpoint.is_some_and(|endpoint| endpoint.scheme() == "http");
         // Fails if it was installed before, which is fine.
         #[expect(deprecated, reason = "the other library takes minutes to build, and needs C++")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let retry =
             RetryConfig { max_retries: 4, retry_timeout: SILENCE_MAX, ..RetryConfig::default() };
-        let mut builder = AmazonS3Builder::new()
+        // Objects are removed one at a time, and not every store knows the request that removes several.
+        let builder = AmazonS3Builder::new()
             .with_url(url.as_str())
             .with_retry(retry)
+            .with_disable_bulk_delete(true)
             .with_client_options(settings.client_options(is_plain)?);
-        for (name, value) in &settings.0 {
-            if let Ok(key) = name.to_ascii_lowercase().parse() {
-                builder = builder.with_config(key, value);
-            }
-        }
-        let client = builder.build().map_err(|error| explain(&error, false))?;
+        let client =
+            Mutex::new(Client::build(&builder, &settings, settings.keys_in_file()?, false)?);
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
-        Ok(S3 { client, root, runtime, asks_machine, keys })
+        Ok(S3 { settings, builder, client, root, runtime, asks_machine, proxy_variable, keys })
+    }
+
+    /// With the present keys of the credentials file. While that is being replaced, the former ones stay in use.
+    fn client(&self, needs_checksums: bool) -> Result<AmazonS3, SourceError> {
+        let mut client = lock(&self.client);
+        let keys = self.settings.keys_in_file().unwrap_or_else(|_| client.keys_in_file.clone());
+        let sends_checksums = client.sends_checksums || needs_checksums;
+        if keys != client.keys_in_file || sends_checksums != client.sends_checksums {
+            *client = Client::build(&self.builder, &self.settings, keys, sends_checksums)
+                .map_err(SourceError::Refused)?;
+        }
+        Ok(client.inner.clone())
+    }
+
+    fn with_proxy(&self, why: String) -> String {
+        match self.proxy_variable {
+            Some(name) => format!("through the proxy that {name} names: {why}"),
+            None => why,
+        }
+    }
+
+    /// None if there is no such object.
+    fn begin_get(&self, folder: &str, name: &str) -> Result<Option<GetResult>, SourceError> {
+        match self.wait(0, self.client(false)?.get(&self.path(folder, name)))? {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            answer => answer.map(Some).map_err(|error| self.failed(&error)),
+        }
     }
 
     /// Waits for one step of a request, in which `bytes` may travel unseen.
@@ -176,13 +136,15 @@ impl S3 {
     ) -> Result<object_store::Result<T>, SourceError> {
         let limit = SILENCE_MAX + Duration::from_secs(bytes / DRAIN_RATE_MIN);
         self.runtime.block_on(async { tokio::time::timeout(limit, step).await }).map_err(|_| {
-            SourceError::Lost(format!("the server has been silent for {} s", limit.as_secs()))
+            SourceError::Lost(
+                self.with_proxy(format!("the server has been silent for {} s", limit.as_secs())),
+            )
         })
     }
 
     fn failed(&self, error: &object_store::Error) -> SourceError {
         use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
-        let why = explain(error, self.asks_machine);
+        let why = self.with_proxy(explain(error, self.asks_machine));
         match error {
             NotFound { .. } | PermissionDenied { .. } | Unauthenticated { .. } => {
                 SourceError::Refused(why)
@@ -216,6 +178,14 @@ fn explain(error: &object_store::Error, asks_machine: bool) -> String {
             "SignatureDoesNotMatch",
             "the server refuses the signature: check AWS_SECRET_ACCESS_KEY and AWS_REGION",
         ),
+        (
+            "InvalidObjectState",
+            "the object is in a storage class such as Glacier, and must be restored there first",
+        ),
+        (
+            "ExpiredToken",
+            "the keys have expired: put new ones into AWS_SHARED_CREDENTIALS_FILE, which needs no restart",
+        ),
         ("NoSuchBucket", "the bucket does not exist: create it first"),
         (
             "AccessDenied",
@@ -244,7 +214,8 @@ impl Store for S3 {
     ) -> Result<(), SourceError> {
         let prefix =
             folder.map_or_else(|| self.root.clone(), |folder| self.root.clone().join(folder));
-        let mut objects = self.client.list(Some(&prefix).filter(|path| !path.as_ref().is_empty()));
+        let mut objects =
+            self.client(false)?.list(Some(&prefix).filter(|path| !path.as_ref().is_empty()));
         let mut unseen = 0;
         while let Some(object) =
             self.wait(unseen, objects.try_next())?.map_err(|error| self.failed(&error))?
@@ -261,9 +232,8 @@ impl Store for S3 {
     }
 
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError> {
-        let mut chunks = match self.wait(0, self.client.get(&self.path(folder, name)))? {
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            answer => answer.map_err(|error| self.failed(&error))?.into_stream(),
+        let Some(mut chunks) = self.begin_get(folder, name)?.map(GetResult::into_stream) else {
+            return Ok(None);
         };
         let mut bytes = BytesMut::new();
         while let Some(chunk) =
@@ -274,8 +244,13 @@ impl Store for S3 {
         Ok(Some(bytes.freeze()))
     }
 
+    /// HEAD would succeed for an object in Glacier. The body is not read.
+    fn probe(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
+        Ok(self.begin_get(folder, name)?.is_some())
+    }
+
     fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError> {
-        match self.wait(0, self.client.delete(&self.path(folder, name)))? {
+        match self.wait(0, self.client(false)?.delete(&self.path(folder, name)))? {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed(&error)),
         }
@@ -287,7 +262,17 @@ impl Store for S3 {
 
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError> {
         let (path, len) = (self.path(folder, name), bytes.len() as u64);
-        let put = self.wait(len, self.client.put(&path, bytes.into()))?;
+        let send = |with_checksum| {
+            self.wait(len, self.client(with_checksum)?.put(&path, bytes.clone().into()))
+        };
+        let mut put = send(false)?;
+        // The library keeps the store's error code in the text only.
+        let refusal = put.as_ref().err().map(|error| error.to_string().to_ascii_lowercase());
+        if refusal.is_some_and(|text| {
+            ["content-md5", "contentmd5", "x-amz-checksum"].iter().any(|sign| text.contains(sign))
+        }) {
+            put = send(true)?;
+        }
         put.map(drop).map_err(|error| self.failed(&error))
     }
 }

@@ -22,6 +22,10 @@ pub trait Store: Send + Sync {
     ) -> Result<(), SourceError>;
     /// None if there is no such object.
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError>;
+    /// Whether an object exists and can be read.
+    fn probe(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
+        Ok(self.get(folder, name)?.is_some())
+    }
     /// Creates or replaces an object, durably and in one step.
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError>;
 

@@ -391,10 +391,7 @@ fn an_encrypted_archive_is_written_and_checked_without_its_secret() {
         super::encoding::identity(age::secrecy::ExposeSecret::expose_secret(&key.to_string()))
             .unwrap()
     };
-    let public = || Keys {
-        recipients: vec![super::recipient(&secret.to_public().to_string()).unwrap()],
-        ..Keys::default()
-    };
+    let public = || Keys::for_recipients(&secret.to_public().to_string()).unwrap();
     let mut site = Site::new(Flavor::Cluster, 0);
     site.store = site.store.with_keys(public());
     site.standby = Standby::new(&site.store, 256);

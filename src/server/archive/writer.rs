@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::system::wall_us;
+use packmaster_core::clock::{JumpFilter, START_GRACE_US};
 use packmaster_core::replica::{Held, Origin, ReplicaError, SourceError};
 use packmaster_core::storage::DiskFile;
-use packmaster_core::types::Epoch;
+use packmaster_core::types::{Epoch, Now};
 
-use super::folder::Folder;
+use super::folder::{Encryption, Folder};
 use super::names::{Base, FolderName, HEAD, NEXT, Piece};
 use super::object::{self, Head, Next, Summary};
 use super::relation::{self, Candidate, Relation};
@@ -73,6 +74,9 @@ pub enum WriteError {
     NeedsRebase(String),
     #[error("{0}: give this database an archive of its own")]
     OtherDatabase(String),
+    /// It lacks what `Writer::expected` names.
+    #[error("{0}")]
+    Missing(String),
     #[error(transparent)]
     Failed(#[from] ReplicaError),
 }
@@ -80,6 +84,27 @@ pub enum WriteError {
 impl From<SourceError> for WriteError {
     fn from(error: SourceError) -> WriteError {
         WriteError::Failed(error.into())
+    }
+}
+
+/// How far some writer is known to have brought the archive.
+pub struct Expected {
+    /// None if that writer has not recorded it.
+    pub(super) folder: Option<FolderName>,
+    pub(super) end: u64,
+}
+
+impl Expected {
+    /// Why this is not that archive any more. One that has only lost some objects of its newest folder still is.
+    fn why_missing(&self, survey: &Survey) -> Option<String> {
+        let Some(newest) = survey.folders.last() else {
+            return Some("it is empty, although it was written before".to_owned());
+        };
+        let folder = self.folder.as_ref()?;
+        let reaches_end = newest.end() >= self.end || newest.fault().is_some();
+        let is_there = newest.name > *folder
+            || newest.name == *folder && newest.has_part_of(self.end) && reaches_end;
+        (!is_there).then(|| format!("it lacks what was last written to {folder}"))
     }
 }
 
@@ -94,6 +119,12 @@ pub struct Writer {
     pub settings: Option<BTreeMap<String, String>>,
     /// The database was restored from this archive, and may begin a timeline under any name.
     pub takes_over: bool,
+    /// If the archive lacks this, nothing is written. None: an empty or older archive is simply written again.
+    pub expected: Option<Expected>,
+    /// The newest time in the archive when it was first listed.
+    first_seen_us: Option<u64>,
+    /// For `prune`: the clock, and the zero of its monotonic time.
+    clock: Option<(JumpFilter, Instant)>,
     /// None: the next update lists the archive.
     survey: Option<Survey>,
     /// When the archive had all that the survey says.
@@ -119,6 +150,9 @@ impl Writer {
             verifies_all: false,
             settings: None,
             takes_over: false,
+            expected: None,
+            first_seen_us: None,
+            clock: None,
             survey: None,
             seen: Instant::now(),
             updates_since_listing: 0,
@@ -136,9 +170,41 @@ impl Writer {
         self.archived.as_ref().map(|(copy, folder, piece)| (*copy, format!("{folder}/{piece}")))
     }
 
-    /// Removes what no restore of a moment from `since_us` on needs.
-    pub fn prune(&mut self, since_us: u64) -> Result<(), ReplicaError> {
-        let removed = super::prune::prune(&self.store, since_us)?;
+    /// The folder that was written last, and the length of its file.
+    pub fn position(&self) -> Option<(String, u64)> {
+        self.archived.as_ref().map(|(_, folder, piece)| (folder.to_string(), piece.to))
+    }
+
+    /// The number of objects before the newest folder, at the last listing; None if one is due.
+    pub fn older_objects(&self) -> Option<usize> {
+        let (_, older) = self.survey.as_ref()?.folders.split_last()?;
+        let objects = |folder: &Folder| {
+            folder.pieces.len() + usize::from(folder.lists_head) + usize::from(folder.lists_next)
+        };
+        Some(older.iter().map(objects).sum())
+    }
+
+    /// Removes what no restore within `keep_us` needs, for a writer that has only its own clock. That is believed as far
+    /// as the times of the archive and of the newest commit, `last_us`, confirm it.
+    pub fn prune(&mut self, keep_us: u64, last_us: u64) -> Result<(), ReplicaError> {
+        let mut now = Now { mono_us: 0, wall_us: wall_us() };
+        let first_seen_us = self.first_seen_us.unwrap_or(0);
+        let (filter, zero) = self
+            .clock
+            .get_or_insert_with(|| (JumpFilter::starting(now, first_seen_us), Instant::now()));
+        now.mono_us = zero.elapsed().as_micros() as u64;
+        filter.observe(now);
+        let ages_us = filter.ages_us(now).min(last_us.saturating_add(START_GRACE_US));
+        let removed = super::prune::prune(&self.store, ages_us.saturating_sub(keep_us))?;
+        if ages_us < now.wall_us
+            && super::prune::would_remove(&self.store, now.wall_us.saturating_sub(keep_us))?
+        {
+            self.remarks.push(format!(
+                "some folders stay for now: they are too old only by this host's clock, and no commit or earlier update \
+                 confirms a time after {}",
+                words::time(ages_us)
+            ));
+        }
         if let Some((folders, first)) = removed {
             self.survey = None;
             self.remarks.push(format!(
@@ -195,6 +261,10 @@ impl Writer {
             if self.verifies_all { newest.check_row()? } else { newest.check_beyond_head()? }
         }
         (self.seen, self.updates_since_listing) = (Instant::now(), 0);
+        let said = survey.folders.last().map(|newest| newest.furthest().1);
+        let said_us =
+            said.and_then(|said| said.current_us.max(said.last().map(|last| last.time_us)));
+        self.first_seen_us.get_or_insert(said_us.unwrap_or(0));
         Ok(survey)
     }
 
@@ -204,6 +274,10 @@ impl Writer {
         update: &Update,
         idle_us: u64,
     ) -> Result<Written, WriteError> {
+        if let Some(why) = self.expected.as_ref().and_then(|expected| expected.why_missing(&survey))
+        {
+            return Err(WriteError::Missing(why));
+        }
         let held = &update.held;
         let base = self.base_of(held)?;
         let archived = self.archived().filter(|(copy, _)| *copy == held.copy);
@@ -237,8 +311,17 @@ impl Writer {
         let relation = if is_given_up { Relation::GivenUp } else { file.relation(newest)? };
         let FolderName { timeline, number, .. } = newest.name;
         let database = newest.name.database.clone().unwrap_or_else(|| file.database());
+        // One key must open a whole folder. What is left of a lost folder says nothing about its keys.
+        let has_same_keys = newest.furthest().0.is_none()
+            || newest.encryption()? == Encryption::To(self.store.keys().names.clone());
         match relation {
             _ if is_other_cluster || split.is_some() => {}
+            Relation::Continues if !has_same_keys => {
+                self.remarks
+                    .push("the recipients have changed, so a new full copy begins".to_owned());
+                let name = FolderName::new(timeline, number + 1, base.clone(), database);
+                return self.begin(survey, name, update);
+            }
             Relation::Continues if !newest.name.is_version_1() && survey.doubt.is_none() => {
                 return self.append(survey, update, idle_us);
             }
@@ -328,7 +411,10 @@ impl Writer {
         let last = folder.row().last().copied();
         let plan = upload::plan(&update.held, last, summary.clone(), self.piece_bytes, u64::MAX)?;
         let said_us = folder.summary().current_us.unwrap_or(0);
-        let is_worth_saying = summary.current_us.unwrap_or(0) > said_us.saturating_add(idle_us)
+        let current_us = summary.current_us.unwrap_or(0);
+        let is_worth_saying = current_us > said_us.saturating_add(idle_us)
+            // A writer with a fast clock has said it.
+            || current_us > 0 && said_us > current_us + START_GRACE_US
             || summary.settings != folder.summary().settings;
         let mut added = 0;
         let is_head_behind = folder.head_piece().is_some_and(|head| head.to < folder.end());
@@ -374,6 +460,15 @@ impl Writer {
             Some(nth) => survey.unfinished.remove(nth),
             None => Folder::new(&self.store, name),
         };
+        // An interrupted upload may have used other keys.
+        if self.store.keys().encrypts() {
+            let names = &self.store.keys().names;
+            let (store, name) = (&*self.store, folder.name.clone());
+            folder.pieces.retain(|piece| {
+                object::get_summary(store, &name, piece)
+                    .is_ok_and(|summary| summary.recipients == *names)
+            });
+        }
         let added = self.upload(&folder, update, &plan.pieces)?;
         let (last, summary) = plan.pieces.last().cloned().expect("a file is not empty");
         // Another writer may have begun the same folder meanwhile.
@@ -423,6 +518,7 @@ impl Writer {
             cluster: update.cluster.clone().or(known.cluster.clone()),
             current_us: Some(update.current.map_or(0, |current| current.wall_us)),
             encrypted: self.store.keys().encrypts(),
+            recipients: self.store.keys().names.clone(),
             settings: self.settings.clone().unwrap_or_else(|| known.settings.clone()),
             ..position.clone()
         }

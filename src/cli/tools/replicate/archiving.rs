@@ -6,9 +6,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
-use packmaster_core::replica::{Provenance, Replica, ReplicaError};
+use packmaster_core::replica::{Held, Provenance, Replica, ReplicaError};
+use packmaster_server::disk::last::Last;
 use packmaster_server::errln;
-use packmaster_server::system::{lock, wall_us};
+use packmaster_server::system::lock;
 
 use super::Failure;
 use super::lag::Lag;
@@ -123,10 +124,11 @@ impl Archiver {
                 Some(Next::Present(update)) => {
                     let copy = Some(update.held.copy);
                     let rebase = self.rebase && self.accepted != copy;
+                    let held = update.held.clone();
                     let has_it = self.write(&Update { rebase, ..update }, idle)?;
                     self.accepted = if has_it { copy } else { self.accepted };
                     if has_it {
-                        self.prune_if_due();
+                        self.prune_if_due(&held);
                     }
                     return Ok(Some(has_it));
                 }
@@ -146,12 +148,14 @@ impl Archiver {
     }
 
     /// A failure costs only space, and is reported.
-    fn prune_if_due(&mut self) {
+    fn prune_if_due(&mut self, held: &Held) {
         let is_due =
             |keep: &Duration| self.pruned.is_none_or(|at| at.elapsed() >= PRUNE_EVERY.min(*keep));
         let Some(keep) = self.keep.filter(is_due) else { return };
         self.pruned = Some(Instant::now());
-        if let Err(error) = self.writer.prune(wall_us().saturating_sub(keep.as_micros() as u64)) {
+        let last = Last::read(held.end, |offset, buf| held.file.read_at(offset, buf));
+        let last_us = last.ok().flatten().map_or(0, |last| last.time_us);
+        if let Err(error) = self.writer.prune(keep.as_micros() as u64, last_us) {
             errln!("{}: old folders are not removed: {error}", self.place);
         }
         for remark in self.writer.take_remarks() {
@@ -175,7 +179,7 @@ impl Archiver {
                 command_with("--rebase")
             ),
             WriteError::OtherDatabase(_) => "The replica was not archived.".to_owned(),
-            WriteError::Failed(_) => {
+            WriteError::Missing(_) | WriteError::Failed(_) => {
                 "The archive lacks the newest commits; the next update adds them.".to_owned()
             }
         };

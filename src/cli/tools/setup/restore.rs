@@ -2,12 +2,13 @@
 //! only read, unless the new cluster is told to take it over.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, check_setting};
+use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, Settings, check_setting};
 use packmaster_server::outln;
 
-use crate::tools::archive::{IdentityOption, UpTo, Wish};
+use crate::tools::archive::{self, IdentityOption, UpTo, Wish};
 use crate::tools::destination::check_file;
 use crate::tools::from_archive::take_state;
 use crate::tools::last::Last;
@@ -75,12 +76,18 @@ impl Restore {
         );
         let url = self.take_over_archive.then(|| own_url(archive)).transpose()?;
         let wish = Wish { moment: self.at.moment(), up_to: self.up_to.clone(), with_older: false };
-        let mut settings =
-            Vec::from_iter(take_state("serve", archive, wish, &self.identity, file)?);
+        let mut settings = take_state("serve", archive, wish, &self.identity, file)?.settings;
+        settings.retain(|name, _| !name.starts_with(ARCHIVE));
+        if self.take_over_archive {
+            // Those of an earlier state could remove what is kept now, or encrypt to a key that was replaced.
+            let newest =
+                archive::newest_settings(&archive::open(archive, false, self.identity.keys()?)?)?;
+            settings.extend(newest.into_iter().filter(|(name, _)| name.starts_with(ARCHIVE)));
+        }
         // A later version may have written settings that this one does not know.
-        settings.retain(|(name, value)| {
-            check_setting(name, value).is_ok() && (url.is_some() || !name.starts_with(ARCHIVE))
-        });
+        settings.retain(|name, value| check_setting(name, value).is_ok());
+        let in_use = Settings::from_texts(&settings);
+        let mut settings = Vec::from_iter(settings);
         // Last, so that nothing is written before it is known how to encrypt it.
         settings.extend(url.map(|url| (ARCHIVE_URL.to_owned(), url)));
         let restored = open_read_only(file)?;
@@ -99,6 +106,17 @@ impl Restore {
             settings.len(),
             if self.take_over_archive { "takes over the archive" } else { "has no archive" }
         );
+        if self.take_over_archive {
+            let duration = |us| humantime::format_duration(Duration::from_micros(us));
+            let recipients = Some(&*in_use.archive_recipients).filter(|keys| !keys.is_empty());
+            outln!(
+                "It uses the newest settings of the archive:\n  archive.every {}\n  archive.keep {}{}\n  archive.recipient {}",
+                duration(in_use.archive_every_ms * 1000),
+                duration(in_use.archive_keep_us),
+                if in_use.archive_keep_us == 0 { " (nothing is removed)" } else { "" },
+                recipients.unwrap_or("(none: it is not encrypted)")
+            );
+        }
         Ok(settings)
     }
 }

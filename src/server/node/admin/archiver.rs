@@ -3,6 +3,7 @@
 //! One thread asks the core for its orders and reports to it. The uploads have a thread of their own, and so has the `upkeep`, so that a
 //! store that hangs delays nothing else. Neither is waited for when it is no longer wanted: writers of one history need no lock.
 
+mod stored;
 mod upkeep;
 
 use std::path::{Path, PathBuf};
@@ -13,22 +14,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use packmaster_core::admin::generations::Generations;
-use packmaster_core::admin::shell::printable;
 use packmaster_core::control::{ARCHIVE_URL, Settings};
 use packmaster_core::delays::ARCHIVE_FAILED_MS;
 use packmaster_core::replica::{Held, ReplicaError};
 use packmaster_core::storage::Disk;
 use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn};
+use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn, ClusterTime};
 use packmaster_proto::control::ArchiveReport;
 use prost::Message;
 use slog::{Logger, info, warn};
 use tokio::runtime::Handle;
 
+use self::stored::StoredReport;
 use super::admin_gateway::AdminGateway;
 use super::files::{Asker, DataFile, Files};
-use crate::archive::{self, Current, Keys, Store, Update, WriteError, Writer, Written};
+use crate::archive::{self, Current, Health, Keys, Store, Update, WriteError, Writer, Written};
 use crate::disk::last::Last;
 use crate::system::lock;
 
@@ -41,13 +42,13 @@ const TURN_EVERY: Duration = Duration::from_millis(200);
 const IDLE_TURN_EVERY: Duration = Duration::from_secs(1);
 /// While nobody commits, the archive itself is told this often that it is still current.
 const CURRENT_EVERY_US: u64 = 60_000_000;
+/// In S3, where requests cost money, an idle archive is looked at only this often.
+const IDLE_S3_EVERY: Duration = Duration::from_secs(540);
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
 /// After this time a gap is better than no update. A node that could not write is named again by then.
 const HOLDER_PATIENCE: Duration = Duration::from_millis(ARCHIVE_FAILED_MS + 60_000);
 /// How long to look for a node with an older file. A busy node may be silent for a moment, and a gap is final.
 const SEARCH_FOR: Duration = Duration::from_secs(10);
-/// A longer error is cut, since every report carries it.
-const ERROR_CHARS_MAX: usize = 400;
 
 /// One term of this node as the archiver, with unchanged settings.
 struct Term {
@@ -56,10 +57,16 @@ struct Term {
     asker: Asker,
     directory: PathBuf,
     log: Logger,
-    report: Mutex<ArchiveReport>,
+    health: Health,
+    /// The cluster's time in the last orders, and when they came.
+    time: Mutex<(ClusterTime, Instant)>,
     is_over: AtomicBool,
-    /// The upkeep has found damage, which the next update is to mend.
+    /// The upkeep has found damage, which the next update is to repair.
     is_damaged: AtomicBool,
+    /// The upkeep has found any fault, so the next update looks at the store even if nobody has committed.
+    is_doubted: AtomicBool,
+    /// An update has changed more than the end of the newest folder, or has seen such a change.
+    needs_review: AtomicBool,
 }
 
 /// The threads end when the core no longer answers.
@@ -87,16 +94,18 @@ fn take_turns(asker: &Asker, directory: &Path, log: &Logger) {
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0);
     let (mut term, mut reported) = (None::<Arc<Term>>, None);
+    let (mut on_disk, mut stored) = StoredReport::read(directory);
     while !asker.gateway.is_closed() {
-        let present = term.as_ref().map(|term| lock(&term.report).clone());
+        let present = term.as_ref().map(|term| term.health.report());
         let report = present.clone().filter(|_| present != reported);
-        let answer = asker.ask(Verb::ArchiveTurn(ArchiveTurn { report, backup_wall_us, stored: None }));
+        let turn = ArchiveTurn { report, backup_wall_us, stored: stored.clone() };
+        let answer = asker.ask(Verb::ArchiveTurn(turn));
         let Some(mut orders) = answer.ok().and_then(|reply| ArchiveOrders::decode(reply.data).ok())
         else {
             sleep(IDLE_TURN_EVERY);
             continue;
         };
-        reported = present;
+        (reported, stored) = (present, None);
         if orders.backup_wall_us > backup_wall_us {
             backup_wall_us = orders.backup_wall_us;
             // The other nodes remember it too.
@@ -104,13 +113,19 @@ fn take_turns(asker: &Asker, directory: &Path, log: &Logger) {
         }
         let (known, pause) =
             (orders.known.take(), if orders.url.is_empty() { IDLE_TURN_EVERY } else { TURN_EVERY });
-        (orders.backup_wall_us, orders.time) = (0, None);
+        let time = orders.time.take().unwrap_or_default();
+        orders.backup_wall_us = 0;
+        if let Some(Err(error)) = known.as_ref().map(|known| on_disk.update(known)) {
+            warn!(log, "cannot store the state of the archive: after a restart of all nodes, its loss may not be noticed";
+                "why" => %error);
+        }
         if let Some(ended) = term.take_if(|term| term.orders != orders) {
             ended.is_over.store(true, Ordering::Relaxed);
         }
         if term.is_none() && orders.is_archiver {
-            term = Some(Term::begin(orders, known, asker, directory, log));
+            term = Some(Term::begin(orders, known, time, asker, directory, log));
         }
+        term.iter().for_each(|term| *lock(&term.time) = (time, Instant::now()));
         sleep(pause);
     }
     term.inspect(|term| term.is_over.store(true, Ordering::Relaxed));
@@ -120,24 +135,25 @@ impl Term {
     fn begin(
         orders: ArchiveOrders,
         known: Option<ArchiveReport>,
+        time: ClusterTime,
         asker: &Asker,
         directory: &Path,
         log: &Logger,
     ) -> Arc<Term> {
-        let report = ArchiveReport {
-            url_changed: orders.url_changed,
-            error: String::new(),
-            ..known.unwrap_or_default()
-        };
+        let known = ArchiveReport { url_changed: orders.url_changed, ..known.unwrap_or_default() };
+        let settings = Settings::from_texts(&orders.settings);
         let term = Arc::new(Term {
-            settings: Settings::from_texts(&orders.settings),
+            health: Health::new(&orders.url, known, &settings.archive_recipients),
+            settings,
             orders,
             asker: asker.clone(),
             directory: directory.to_owned(),
             log: log.clone(),
-            report: Mutex::new(report),
+            time: Mutex::new((time, Instant::now())),
             is_over: AtomicBool::new(false),
             is_damaged: AtomicBool::new(false),
+            is_doubted: AtomicBool::new(false),
+            needs_review: AtomicBool::new(true),
         });
         let worker = term.clone();
         if let Err(error) = spawn("archive", move || worker.upload()) {
@@ -154,18 +170,26 @@ impl Term {
         !self.is_over.load(Ordering::Relaxed)
     }
 
+    /// This host's own clock may be wrong.
+    fn time(&self) -> ClusterTime {
+        let (time, at) = *lock(&self.time);
+        ClusterTime { wall_us: time.wall_us + at.elapsed().as_micros() as u64, ..time }
+    }
+
+    fn is_s3(&self) -> bool {
+        self.orders.url.starts_with("s3://")
+    }
+
     fn fail(&self, why: &str) {
-        let why: String = printable(why).chars().take(ERROR_CHARS_MAX).collect();
-        if std::mem::replace(&mut lock(&self.report).error, why.clone()).is_empty() {
+        if self.health.note_error(why) {
             warn!(self.log, "the archive can't be updated"; "url" => &self.orders.url, "why" => why);
         }
     }
 
     fn open(&self) -> Result<Arc<dyn Store>> {
-        let texts = self.settings.archive_recipients.split(',').filter(|text| !text.is_empty());
-        let recipients = texts.map(archive::recipient).collect::<Result<_>>();
-        let recipients = recipients.map_err(|why| anyhow!("archive.recipient: {why}"))?;
-        Ok(archive::open(&self.orders.url, true, Keys { recipients, ..Keys::default() })?)
+        let keys = Keys::for_recipients(&self.settings.archive_recipients);
+        let keys = keys.map_err(|why| anyhow!("archive.recipient: {why}"))?;
+        Ok(archive::open(&self.orders.url, true, keys)?)
     }
 
     fn upload(self: Arc<Term>) {
@@ -182,7 +206,7 @@ impl Term {
                 Ok(false) => Instant::now() + TURN_EVERY,
                 Err(error) => {
                     self.fail(&error.to_string());
-                    // The file with the keys is read again until they have worked.
+                    // The store is opened again until it has worked, since that reads files such as AWS_CA_BUNDLE.
                     uploads.take_if(|it| it.current.is_none() && it.lacks_since.is_none());
                     Instant::now() + every.min(RETRY_WITHIN)
                 }
@@ -200,6 +224,10 @@ struct Uploads {
     store: Option<Arc<dyn Store>>,
     /// Since when this node waits for another one to take over, which has an older file.
     lacks_since: Option<Instant>,
+    /// When the store was last found to have all of `current`; None after a failure.
+    confirmed: Option<Instant>,
+    /// As the writer has last counted them.
+    older_objects: Option<usize>,
 }
 
 impl Uploads {
@@ -212,34 +240,51 @@ impl Uploads {
         writer.settings = Some(settings);
         writer.takes_over = std::fs::read_to_string(term.directory.join(TAKES_OVER))
             .is_ok_and(|url| url == term.orders.url);
-        Uploads { writer, current: None, store: Some(store), lacks_since: None }
+        Uploads {
+            writer,
+            current: None,
+            store: Some(store),
+            lacks_since: None,
+            confirmed: None,
+            older_objects: None,
+        }
     }
 
     /// Returns whether the archive has everything that was acknowledged before the call.
     fn update(&mut self, term: &Arc<Term>) -> Result<bool> {
-        let asked = Current::now();
+        let asked = Current { at: Instant::now(), wall_us: term.time().wall_us };
         // If the cluster has no master, the status says so.
         let Ok(files) = Files::list(&term.asker, self.current.as_ref()) else {
             return Ok(false);
         };
         let newest = &files.all[0];
-        if self.current.as_ref().is_none_or(|current| current.generation != newest.generation) {
-            self.finish_older(term, &files)?;
-        }
         self.writer.verifies_all |= term.is_damaged.swap(false, Ordering::Relaxed);
-        // The archive is looked at after the list was made, so a refusal needs a second list.
-        if !self.write(term, &files, newest, newest.len, Some(asked))? {
-            return Ok(false);
-        }
-        if std::mem::take(&mut self.writer.takes_over) {
-            std::fs::remove_file(term.directory.join(TAKES_OVER))?;
+        let is_unchanged = self.current.as_ref().is_some_and(|current| {
+            (current.generation, current.len) == (newest.generation, newest.len)
+        });
+        let is_doubted = term.is_doubted.swap(false, Ordering::Relaxed) || self.writer.verifies_all;
+        let may_rest = term.is_s3() && is_unchanged && !is_doubted;
+        self.confirmed.take_if(|at| !may_rest || at.elapsed() >= IDLE_S3_EVERY);
+        let mut needs_review = false;
+        if self.confirmed.is_none() {
+            needs_review = is_doubted;
+            match self.write_all(term, &files, asked) {
+                Err(error) => return self.on_failure(term, error),
+                Ok(false) => return Ok(false),
+                Ok(true) => self.confirmed = Some(asked.at),
+            }
+            let older_objects = self.writer.older_objects();
+            let before = std::mem::replace(&mut self.older_objects, older_objects);
+            needs_review |=
+                older_objects.is_none() || before.is_some_and(|_| before != older_objects);
         }
         let last = Last::read(newest.len, |offset, buf| newest.file.read_at(offset, buf))?;
-        let mut report = lock(&term.report);
-        (report.generation, report.seq) = (newest.generation.0, last.map_or(0, |last| last.seq.0));
-        report.current_wall_us = asked.wall_us;
-        if !std::mem::take(&mut report.error).is_empty() || self.current.is_none() {
-            info!(term.log, "the archive is up to date"; "url" => &term.orders.url, "seq" => report.seq);
+        let seq = last.map_or(0, |last| last.seq.0);
+        let had_error =
+            term.health.note_written(&self.writer, newest.generation.0, seq, asked.wall_us);
+        term.needs_review.fetch_or(needs_review || had_error, Ordering::Relaxed);
+        if had_error || self.current.is_none() {
+            info!(term.log, "the archive is up to date"; "url" => &term.orders.url, "seq" => seq);
         }
         self.current = Some(newest.clone());
         if let Some(store) = self.store.take() {
@@ -247,6 +292,32 @@ impl Uploads {
             spawn("archive upkeep", move || upkeep::run(&term, store))?;
         }
         Ok(true)
+    }
+
+    fn write_all(&mut self, term: &Term, files: &Files, asked: Current) -> Result<bool> {
+        let newest = &files.all[0];
+        self.writer.expected = term.health.expected();
+        if self.current.as_ref().is_none_or(|current| current.generation != newest.generation) {
+            self.finish_older(term, files)?;
+        }
+        // The archive is looked at after the list was made, so a refusal needs a second list.
+        if !self.write(term, files, newest, newest.len, Some(asked))? {
+            return Ok(false);
+        }
+        if std::mem::take(&mut self.writer.takes_over) {
+            std::fs::remove_file(term.directory.join(TAKES_OVER))?;
+        }
+        Ok(true)
+    }
+
+    /// If the archive lacks what was written, a directory may only be unmounted on this host. S3 is the same for all nodes.
+    fn on_failure(&mut self, term: &Term, error: anyhow::Error) -> Result<bool> {
+        let Some(WriteError::Missing(why)) = error.downcast_ref() else { return Err(error) };
+        ensure!(term.is_s3(), term.health.note_missing(why));
+        warn!(term.log, "the archive has lost its history, so a new copy begins"; "url" => &term.orders.url, "why" => why);
+        term.health.note_lost(why);
+        self.current = None;
+        Ok(false)
     }
 
     /// Adds what only the files from before packs have.

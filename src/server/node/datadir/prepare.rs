@@ -294,11 +294,12 @@ mod tests {
         assert_eq!(here.matches("PosixDisk::").count(), 1);
         assert!(here.contains("CheckedDisk::new(Arc::new(disk))"));
         // No other code can open a file of a data directory: the remaining places open a configuration, a log, a
-        // socket, an imported file, a certificate, a token, a key, an upload, or a proxy's sessions and members.
+        // socket, an imported file, a certificate, a token, a key, an upload, an archive, or a proxy's sessions and members.
         // `release` only closes files, and `private` creates copies outside of data directories.
         for word in ["fs::File", "File::open", "OpenOptions"] {
             for user in users(word) {
                 let may = [
+                    "archive/directory.rs",
                     "archive/encoding.rs",
                     "node/admin/restore.rs",
                     "config/file.rs",

@@ -1,4 +1,4 @@
-//! Reads the archive back as often and as fast as a node reads its own file (`scrub.*`), and removes what `archive.keep` does not keep.
+//! Lists the archive, reads it back (`scrub.*`), and removes what `archive.keep` does not keep.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,89 +8,170 @@ use bytes::Bytes;
 use packmaster_core::replica::{ReplicaError, SourceError};
 use slog::{info, warn};
 
-use super::Term;
+use super::{IDLE_S3_EVERY, Term};
 use crate::archive::{self, Keys, Store, words};
-use crate::system::{lock, wall_us};
+use crate::system::lock;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// The archive is listed this often, and after each pack.
-const LIST_EVERY: Duration = Duration::from_secs(3600);
-/// After a fault or a failure, it is read again after this time.
+/// The archive is listed this often, and whenever the writer has seen a change.
+const REVIEW_EVERY: Duration = Duration::from_secs(86_400);
+/// While there is a fault or an error, it is listed this often.
 const AGAIN_AFTER: Duration = Duration::from_secs(600);
+/// Old folders are removed at most this often. An attempt reads a whole folder, so after a failure it takes a day.
+const PRUNE_EVERY: Duration = Duration::from_secs(3600);
+
+struct Upkeep<'a> {
+    term: &'a Term,
+    store: Arc<dyn Store>,
+    /// Of the last review.
+    next_removal_us: Option<u64>,
+    oldest_piece: Option<(String, String)>,
+    reviewed: Instant,
+    probed: Instant,
+    /// When folders may be removed again.
+    prune_due: Instant,
+    /// When a verification may begin again, after one that has not ended well.
+    verification_due: Instant,
+    /// Why the last one has failed. A listing that works does not refute it.
+    verification_error: Option<String>,
+}
 
 pub(super) fn run(term: &Arc<Term>, store: Arc<dyn Store>) {
-    let store: Arc<dyn Store> =
-        Arc::new(Paced { store, term: term.clone(), due: Instant::now().into() });
-    let (keep, every_us) =
-        (Duration::from_micros(term.settings.archive_keep_us), term.settings.scrub_every_ms * 1000);
-    let list_every = if keep.is_zero() { LIST_EVERY } else { LIST_EVERY.min(keep) };
-    let again_after = AGAIN_AFTER.min(Duration::from_micros(every_us));
-    let (mut listed, mut tried) = (None::<(Instant, u64)>, None::<Instant>);
+    let now = Instant::now();
+    let mut upkeep = Upkeep {
+        term,
+        store: Arc::new(Paced { store, term: term.clone(), due: now.into() }),
+        next_removal_us: None,
+        oldest_piece: None,
+        reviewed: now,
+        probed: now,
+        prune_due: now,
+        verification_due: now,
+        verification_error: None,
+    };
     while term.rest_until(Instant::now() + LOOK_EVERY) {
-        let report = lock(&term.report).clone();
-        let is_old = wall_us().saturating_sub(report.verified_wall_us) >= every_us
-            || !report.fault.is_empty();
-        let reads_all =
-            every_us > 0 && is_old && tried.is_none_or(|at| at.elapsed() >= again_after);
-        if !reads_all
-            && listed.is_some_and(|(at, generation)| {
-                at.elapsed() < list_every && generation == report.generation
-            })
-        {
-            continue;
-        }
-        if !keep.is_zero() {
-            remove_old(term, &store, keep);
-        }
-        if let Err(error) = look(term, &store, reads_all)
-            && !term.is_over.load(Ordering::Relaxed)
-        {
-            warn!(term.log, "the archive can't be read back"; "why" => %error);
-        }
-        listed = Some((Instant::now(), report.generation));
-        tried = reads_all.then(Instant::now).or(tried);
-    }
-}
-
-fn remove_old(term: &Term, store: &Arc<dyn Store>, keep: Duration) {
-    match archive::prune(store, wall_us().saturating_sub(keep.as_micros() as u64)) {
-        Ok(Some((folders, first))) => {
-            info!(term.log, "removed old folders of the archive"; "folders" => folders, "begins_with" => words::point(first));
-        }
-        Ok(None) => {}
-        Err(error) => {
-            warn!(term.log, "old folders of the archive are not removed"; "why" => %error)
+        // What is there instead of a missing archive is none of our business.
+        if term.health.report().missing.is_empty() {
+            upkeep.step();
         }
     }
 }
 
-fn look(term: &Term, store: &Arc<dyn Store>, reads_all: bool) -> Result<(), ReplicaError> {
-    let began_us = wall_us();
-    let found = archive::inspect(store, reads_all)?;
-    let fault = found
-        .ranges
-        .iter()
-        .rev()
-        .find_map(|range| range.fault.clone())
-        .or(found.faults.first().cloned());
-    let gap = found.ranges.windows(2).rev().find_map(|pair| archive::gap(&pair[0], &pair[1]));
-    let first =
-        found.ranges.iter().filter(|range| range.whole.is_some()).find_map(|range| range.first);
-    let mut report = lock(&term.report);
-    report.first_wall_us = first.map_or(0, |first| first.time_us);
-    report.gap = gap
-        .map(|(last, first)| format!("between {} and {}", words::point(last), words::point(first)))
-        .unwrap_or_default();
-    match fault {
-        Some(fault) => {
-            warn!(term.log, "the archive is not whole"; "why" => &fault);
-            term.is_damaged.store(true, Ordering::Relaxed);
-            report.fault = fault;
-        }
-        None if reads_all => (report.verified_wall_us, report.fault) = (began_us, String::new()),
-        None => {}
+impl Upkeep<'_> {
+    /// At most `longest`, and no longer than `scrub.every`.
+    fn pause(&self, longest: Duration) -> Duration {
+        let every = Duration::from_millis(self.term.settings.scrub_every_ms);
+        if every.is_zero() { longest } else { longest.min(every) }
     }
-    Ok(())
+
+    fn has_trouble(&self) -> bool {
+        let report = self.term.health.report();
+        let has_damage = report.verification.is_some_and(|pass| !pass.fault.is_empty());
+        has_damage || !report.incomplete.is_empty() || !report.read_error.is_empty()
+    }
+
+    fn step(&mut self) {
+        let (term, every_us) = (self.term, self.term.settings.scrub_every_ms * 1000);
+        let has_changed = term.needs_review.swap(false, Ordering::Relaxed) | self.prune();
+        let may_verify = Instant::now() >= self.verification_due;
+        let verifies = may_verify && term.health.is_verification_due(every_us, term.time().wall_us);
+        let pause = if self.has_trouble() { self.pause(AGAIN_AFTER) } else { REVIEW_EVERY };
+        let is_due = verifies || self.reviewed.elapsed() >= pause || !self.probe();
+        if !has_changed && !is_due {
+            return;
+        }
+        let failure = self.review(verifies).err().map(|error| error.to_string());
+        if term.is_over.load(Ordering::Relaxed) {
+            return;
+        }
+        let failure = failure.or(self.verification_error.clone());
+        term.health.note_read_error(failure.clone());
+        self.reviewed = Instant::now();
+        if !self.has_trouble() {
+            self.verification_due = self.reviewed;
+            return;
+        }
+        let report = term.health.report();
+        warn!(term.log, "the archive is not whole, or can't be read back"; "why" => failure.unwrap_or(report.fault));
+        if may_verify {
+            self.verification_due = self.reviewed + self.pause(AGAIN_AFTER);
+        }
+        // The writer can only repair the newest folder. It asks for a review afterwards, which must not ask it again.
+        let damaged = report.verification.map(|pass| pass.fault_folder).unwrap_or_default();
+        term.is_damaged.fetch_or(is_due && damaged == report.folder, Ordering::Relaxed);
+        term.is_doubted.fetch_or(is_due, Ordering::Relaxed);
+    }
+
+    fn review(&mut self, verifies: bool) -> Result<(), ReplicaError> {
+        let (term, now_us) = (self.term, self.term.time().wall_us);
+        let keep_us = Some(term.settings.archive_keep_us).filter(|keep_us| *keep_us > 0);
+        let review = term
+            .health
+            .review(&self.store, keep_us.map_or(0, |keep_us| now_us.saturating_sub(keep_us)))?;
+        (self.next_removal_us, self.oldest_piece) =
+            (review.next_removal_us(), review.oldest_piece());
+        if verifies {
+            let every_us = term.settings.scrub_every_ms * 1000;
+            let verified = term.health.verify(&*self.store, &review, every_us, now_us);
+            self.verification_error = verified.err().map(|error| error.to_string());
+        }
+        Ok(())
+    }
+
+    /// Returns false if the oldest piece was asked for, and not provided.
+    fn probe(&mut self) -> bool {
+        let every = if self.term.is_s3() {
+            IDLE_S3_EVERY
+        } else {
+            Duration::from_millis(self.term.settings.archive_every_ms)
+        };
+        if self.probed.elapsed() < self.pause(every) || self.has_trouble() {
+            return true;
+        }
+        self.probed = Instant::now();
+        self.oldest_piece
+            .as_ref()
+            .is_none_or(|piece| self.term.health.probe(&*self.store, piece) == Ok(true))
+    }
+
+    /// Returns whether it has tried to remove folders.
+    fn prune(&mut self) -> bool {
+        let (term, keep_us, time) =
+            (self.term, self.term.settings.archive_keep_us, self.term.time());
+        let is_old_at = |now_us: u64| {
+            keep_us > 0
+                && self.next_removal_us.is_some_and(|at| at <= now_us.saturating_sub(keep_us))
+        };
+        if !is_old_at(time.wall_us) {
+            if self.oldest_piece.is_some() {
+                term.health.note_prune_error(None);
+            }
+            return false;
+        }
+        if Instant::now() < self.prune_due {
+            return false;
+        }
+        let keep = Duration::from_micros(keep_us);
+        self.prune_due = Instant::now() + PRUNE_EVERY.min(keep);
+        if !is_old_at(time.ages_wall_us) {
+            info!(term.log, "old folders of the archive stay until the time of the clock is confirmed";
+                "confirmed_until" => words::time(time.ages_wall_us));
+            return false;
+        }
+        let pruned = archive::prune(&self.store, time.ages_wall_us.saturating_sub(keep_us));
+        match &pruned {
+            Ok(Some((folders, first))) => {
+                info!(term.log, "removed old folders of the archive"; "folders" => folders, "begins_with" => words::point(*first));
+            }
+            Ok(None) => {}
+            Err(error) => {
+                warn!(term.log, "old folders of the archive are not removed"; "why" => %error);
+                self.prune_due = Instant::now() + self.pause(REVIEW_EVERY).min(keep);
+            }
+        }
+        term.health.note_prune_error(pruned.err().map(|error| error.to_string()));
+        true
+    }
 }
 
 /// A store that is read no faster than `scrub.rate`, and not used after the term.
@@ -127,6 +208,10 @@ impl Store for Paced {
         let micros = (bytes.as_ref().map_or(0, Bytes::len) as u64 * 1_000_000).checked_div(rate);
         *due = began + Duration::from_micros(micros.unwrap_or(0));
         Ok(bytes)
+    }
+
+    fn probe(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
+        self.store.probe(folder, name)
     }
 
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError> {

@@ -1,0 +1,221 @@
+//! What a cluster's status may say about its archive.
+//!
+//! The report passes from one archiver to the next, and each node keeps it on its disk. So an archiver knows what was
+//! written before it, and can tell a new archive from one that is gone. The writer and the reviews add what they find.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::replica::{ReplicaError, SourceError};
+use packmaster_proto::control::ArchiveReport;
+
+use super::encoding::key_names;
+use super::folder::Encryption;
+use super::inspect::{Findings, gap, inspect_survey};
+use super::names::FolderName;
+use super::store::Store;
+use super::survey::Survey;
+use super::words;
+use super::writer::{Expected, Writer};
+use crate::system::lock;
+
+/// A longer text is cut, since every heartbeat's report carries it.
+const TEXT_CHARS_MAX: usize = 400;
+
+pub struct Health {
+    url: String,
+    report: Mutex<ArchiveReport>,
+}
+
+/// One listing of the archive, with its findings.
+pub struct Review {
+    pub(super) survey: Survey,
+    pub(super) findings: Findings,
+}
+
+impl Review {
+    /// A folder can be removed when no moment before this time is kept. None: there is only one.
+    pub fn next_removal_us(&self) -> Option<u64> {
+        let firsts = self.findings.ranges.iter().skip(1).filter_map(|range| range.first);
+        firsts.map(|first| first.time_us).filter(|time_us| *time_us > 0).min()
+    }
+
+    /// Folder and name of the oldest piece, which a store's lifecycle rules take first.
+    pub fn oldest_piece(&self) -> Option<(String, String)> {
+        let folder = self.survey.folders.first()?;
+        Some((folder.name.to_string(), folder.row().first()?.to_string()))
+    }
+}
+
+pub(super) fn shortened(text: &str) -> String {
+    printable(text).chars().take(TEXT_CHARS_MAX).collect()
+}
+
+impl Health {
+    /// `known` is the newest report of any node, and `recipients` the present setting.
+    pub fn new(url: &str, mut known: ArchiveReport, recipients: &str) -> Health {
+        let keys = key_names(recipients).join(",");
+        // 0.3.0 has not reported its keys.
+        if known.keys != keys && !known.folder.is_empty() {
+            (known.current_wall_us, known.first_wall_us, known.verified_wall_us) = (0, 0, 0);
+            known.verification = None;
+        }
+        let report = ArchiveReport { keys, error: String::new(), ..known };
+        Health { url: url.to_owned(), report: Mutex::new(report) }
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, ArchiveReport> {
+        lock(&self.report)
+    }
+
+    pub fn report(&self) -> ArchiveReport {
+        let report = self.lock();
+        let damage = report.verification.as_ref().map(|pass| &pass.fault);
+        let mut faults =
+            [&report.missing, &report.lost, &report.incomplete].into_iter().chain(damage);
+        let fault = faults.find(|fault| !fault.is_empty()).cloned().unwrap_or_default();
+        ArchiveReport { fault, ..report.clone() }
+    }
+
+    /// For the next update.
+    pub fn expected(&self) -> Option<Expected> {
+        let report = self.lock();
+        let expected = Expected { folder: FolderName::parse(&report.folder), end: report.end };
+        (expected.folder.is_some() || report.current_wall_us > 0).then_some(expected)
+    }
+
+    /// The archive has everything up to this generation and seq, which was all at `current_us`. Returns whether it had an error.
+    pub fn note_written(
+        &self,
+        writer: &Writer,
+        generation: u64,
+        seq: u64,
+        current_us: u64,
+    ) -> bool {
+        let mut report = self.lock();
+        let (folder, end) = writer.position().unwrap_or_default();
+        if (&folder, end) != (&report.folder, report.end) {
+            report.verification.get_or_insert_default().uploads += 1;
+        }
+        (report.folder, report.end) = (folder, end);
+        (report.generation, report.seq, report.current_wall_us) = (generation, seq, current_us);
+        report.missing.clear();
+        !std::mem::take(&mut report.error).is_empty()
+    }
+
+    /// Returns whether the last update had succeeded.
+    pub fn note_error(&self, why: &str) -> bool {
+        std::mem::replace(&mut self.lock().error, shortened(why)).is_empty()
+    }
+
+    fn set_again(&self) -> String {
+        format!("packmaster ctl config set archive.url {}", quoted(&self.url))
+    }
+
+    /// A directory lacks what was written, and may only be unmounted. Returns the text of the fault.
+    pub fn note_missing(&self, why: &str) -> String {
+        let text = format!(
+            "{why}, so nothing is written. Mount it on every node. If it is gone for good, begin a new one: {}",
+            self.set_again()
+        );
+        self.lock().missing = shortened(&text);
+        text
+    }
+
+    /// A store that all nodes share has lost what was written. Nothing that was known of it holds any more.
+    pub fn note_lost(&self, why: &str) {
+        let lost = self.lost_text(&format!("{why}, so a new copy was begun"));
+        let mut report = self.lock();
+        let ArchiveReport { url_changed, generation, seq, .. } = *report;
+        let keys = report.keys.clone();
+        *report = ArchiveReport { url_changed, generation, seq, keys, lost, ..Default::default() };
+    }
+
+    fn lost_text(&self, why: &str) -> String {
+        shortened(&format!(
+            "{why}. Earlier states may be lost. To accept that: {}",
+            self.set_again()
+        ))
+    }
+
+    pub fn note_read_error(&self, why: Option<String>) {
+        let text = why.map(|why| shortened(&format!("cannot read it back: {why}")));
+        self.lock().read_error = text.unwrap_or_default();
+    }
+
+    pub fn note_prune_error(&self, why: Option<String>) {
+        let text =
+            why.map(|why| shortened(&format!("cannot remove old folders (archive.keep): {why}")));
+        self.lock().prune_error = text.unwrap_or_default();
+    }
+
+    /// Lists the archive. Folders with only moments before `kept_since_us` may have been removed on purpose.
+    pub fn review(
+        &self,
+        store: &Arc<dyn Store>,
+        kept_since_us: u64,
+    ) -> Result<Review, ReplicaError> {
+        let mut survey = Survey::of(store)?;
+        let findings = inspect_survey(store, &mut survey, false, &mut |_, _| {})?;
+        let review = Review { survey, findings };
+        let Findings { ranges, faults, .. } = &review.findings;
+        let fault = ranges.iter().rev().find_map(|range| range.fault.as_ref()).or(faults.first());
+        let gap = ranges.windows(2).rev().find_map(|pair| gap(&pair[0], &pair[1]));
+        let gap = gap.map(|(last, first)| {
+            format!("between {} and {}", words::point(last), words::point(first))
+        });
+        let mut report = self.lock();
+        report.incomplete = fault.map(|fault| shortened(fault)).unwrap_or_default();
+        report.gap = gap.unwrap_or_default();
+        if let Some((oldest, range)) = review.survey.folders.first().zip(ranges.first()) {
+            let was_pruned = range.first.is_some_and(|first| first.time_us <= kept_since_us);
+            let gone = FolderName::parse(&report.oldest_folder)
+                .filter(|known| *known < oldest.name && !was_pruned);
+            if let Some(gone) = gone {
+                report.lost = self.lost_text(&format!("its oldest folder, {gone}, is gone"));
+            }
+            report.oldest_folder = oldest.name.to_string();
+        }
+        drop(report);
+        self.note_reach(&review);
+        Ok(review)
+    }
+
+    /// The status says how far back all folders are whole, can be read, and open with the present key.
+    pub(super) fn note_reach(&self, review: &Review) {
+        let mut report = self.lock();
+        let damaged = report.verification.as_ref().map_or("", |pass| &pass.fault_folder);
+        let is_usable = |range: &&super::Range| {
+            let opens = matches!(&range.encryption, Encryption::To(keys) if keys.is_empty() || keys.join(",") == report.keys);
+            opens && range.fault.is_none() && range.whole.is_some() && range.folder != damaged
+        };
+        let usable = review.findings.ranges.iter().rev().take_while(is_usable);
+        let first_us =
+            usable.filter_map(|range| range.first).last().map_or(0, |first| first.time_us);
+        report.first_wall_us = first_us;
+    }
+
+    /// Asks the store for the oldest piece, which costs one request. Returns false if that is gone.
+    pub fn probe(
+        &self,
+        store: &dyn Store,
+        (folder, piece): &(String, String),
+    ) -> Result<bool, SourceError> {
+        let probed = store.probe(folder, piece);
+        if let Err(SourceError::Refused(why)) = &probed {
+            self.note_damage(folder, 0, &format!("{folder}/{piece} cannot be read: {why}"));
+            return Ok(false);
+        }
+        probed
+    }
+
+    /// It counts until a verification has got past that folder.
+    pub(super) fn note_damage(&self, folder: &str, offset: u64, why: &str) {
+        let mut report = self.lock();
+        let pass = report.verification.get_or_insert_default();
+        if FolderName::parse(&pass.fault_folder) <= FolderName::parse(folder) {
+            (pass.fault_folder, pass.fault_offset, pass.fault) =
+                (folder.to_owned(), offset, shortened(why));
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Reads a cluster's archive back, piece by piece, from the newest folder to the oldest.
+//!
+//! Each request to a store may cost money. So a pass has a daily budget, and may take many days. Its position is in the
+//! report, and the next archiver continues there. A pass stops at the first bad piece, and tries that one again later.
+
+use packmaster_core::replica::SourceError;
+use packmaster_proto::control::ArchiveVerification;
+
+use super::health::{Health, Review};
+use super::names::{FolderName, Piece};
+use super::object::{ObjectError, get_piece};
+use super::store::Store;
+
+const DAY_US: u64 = 86_400_000_000;
+/// The budget of a day: this many requests, and more for each update of the day before that had new data.
+const REQUESTS: u64 = 300;
+const REQUESTS_PER_UPLOAD: u64 = 4;
+/// And this many times the length of the newest file, or the minimum.
+const FILE_LENGTHS: u64 = 4;
+const BYTES_MIN: u64 = 256 << 20;
+
+impl Health {
+    /// Whether `verify` has something to do. `every_us` is the setting `scrub.every`.
+    pub fn is_verification_due(&self, every_us: u64, now_us: u64) -> bool {
+        let verified_us = self.lock().verified_wall_us;
+        let pass = self.change_pass(|pass| pass.clone());
+        let is_due = pass.started_wall_us > 0
+            || !pass.fault.is_empty()
+            || now_us.abs_diff(verified_us) >= every_us;
+        every_us > 0 && is_due && self.has_budget(every_us, now_us)
+    }
+
+    fn change_pass<T>(&self, change: impl FnOnce(&mut ArchiveVerification) -> T) -> T {
+        change(self.lock().verification.get_or_insert_default())
+    }
+
+    fn has_budget(&self, every_us: u64, now_us: u64) -> bool {
+        let report = &mut *self.lock();
+        let pass = report.verification.get_or_insert_default();
+        if now_us.abs_diff(pass.day_wall_us) >= DAY_US {
+            pass.day_wall_us = now_us;
+            pass.bytes_left = BYTES_MIN.max(FILE_LENGTHS * report.end);
+            pass.requests_left = REQUESTS + REQUESTS_PER_UPLOAD * std::mem::take(&mut pass.uploads);
+        }
+        // The first pass shows whether the archive works at all.
+        let is_first =
+            report.verified_wall_us == 0 && pass.fault.is_empty() && report.incomplete.is_empty();
+        every_us < DAY_US || is_first || pass.bytes_left > 0 && pass.requests_left > 0
+    }
+
+    /// Continues the pass until it ends, finds a bad piece, or has used up the budget.
+    pub fn verify(
+        &self,
+        store: &dyn Store,
+        review: &Review,
+        every_us: u64,
+        now_us: u64,
+    ) -> Result<(), SourceError> {
+        let (position, offset) = self.change_pass(|pass| {
+            // Damage that stays must not keep the newer folders from being verified again.
+            let is_stuck = !pass.fault.is_empty()
+                && pass.folder == pass.fault_folder
+                && now_us.abs_diff(pass.started_wall_us) >= every_us;
+            if pass.started_wall_us == 0 || is_stuck {
+                (pass.started_wall_us, pass.folder, pass.offset) = (now_us, String::new(), 0);
+            }
+            (FolderName::parse(&pass.folder), pass.offset)
+        });
+        let folders = review.survey.folders.iter().rev();
+        for folder in folders.filter(|folder| position.as_ref().is_none_or(|at| folder.name <= *at))
+        {
+            let from = if position.as_ref() == Some(&folder.name) { offset } else { 0 };
+            for piece in folder.row().iter().filter(|piece| piece.to > from) {
+                self.change_pass(|pass| {
+                    (pass.folder, pass.offset) = (folder.name.to_string(), piece.from)
+                });
+                if !self.has_budget(every_us, now_us) || !self.read(store, &folder.name, piece)? {
+                    self.note_reach(review);
+                    return Ok(());
+                }
+            }
+            self.change_pass(|pass| {
+                // A pass that continued in this folder has not seen what a probe has found at its beginning.
+                if pass.fault_folder == folder.name.as_str() && from <= pass.fault_offset {
+                    (pass.fault, pass.fault_folder) = Default::default();
+                }
+            });
+        }
+        let is_listed =
+            |name: &str| review.survey.folders.iter().any(|folder| folder.name.as_str() == name);
+        let started_us = self.change_pass(|pass| {
+            if !is_listed(&pass.fault_folder) {
+                (pass.fault, pass.fault_folder) = Default::default();
+            }
+            Some(std::mem::take(&mut pass.started_wall_us)).filter(|_| pass.fault.is_empty())
+        });
+        if let Some(started_us) = started_us.filter(|_| review.findings.is_sound()) {
+            self.lock().verified_wall_us = started_us;
+        }
+        self.note_reach(review);
+        Ok(())
+    }
+
+    /// Returns whether the piece is sound.
+    fn read(
+        &self,
+        store: &dyn Store,
+        folder: &FolderName,
+        piece: &Piece,
+    ) -> Result<bool, SourceError> {
+        self.change_pass(|pass| {
+            pass.bytes_left = pass.bytes_left.saturating_sub(piece.len());
+            pass.requests_left = pass.requests_left.saturating_sub(1);
+        });
+        let why = match get_piece(store, folder, piece) {
+            Ok(_) => return Ok(true),
+            Err(ObjectError::Store(SourceError::Refused(why))) => format!("cannot be read: {why}"),
+            Err(ObjectError::Store(error)) => return Err(error),
+            Err(why) => why.to_string(),
+        };
+        self.note_damage(folder.as_str(), piece.from, &format!("{folder}/{piece} {why}"));
+        Ok(false)
+    }
+}
