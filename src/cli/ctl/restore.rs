@@ -3,7 +3,9 @@
 //! A node finds the state in its files and says what would change (`plan`). A file that no node has is sent to one of them first. Then
 //! the Raft leader is asked, and the rest is a pack.
 
+mod interrupt;
 pub(super) mod plan;
+mod warnings;
 
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -11,13 +13,14 @@ use std::time::{Duration, Instant};
 
 use packmaster_core::admin::render;
 use packmaster_core::shelf::Moment;
-use packmaster_proto::admin::Restore;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;
+use packmaster_proto::admin::{Pack, PackVerb, Restore};
 use packmaster_server::errln;
 
+use self::interrupt::Interrupt;
 use self::plan::Planned;
-use super::{Answer, POLL};
+use super::{Answer, POLL, done};
 use crate::client::{Client, Failure, refused};
 use crate::tools::archive::{IdentityOption, UpTo, Wish};
 use crate::tools::from_archive::take_state;
@@ -28,12 +31,12 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 #[command(
-    group = clap::ArgGroup::new("state").args(["at_seq", "at_time", "from"]).multiple(true).required(true),
-    override_usage = "packmaster ctl restore [OPTIONS] <--at-seq|--at-time|--from> <STATE>",
+    group = clap::ArgGroup::new("state").args(["at_seq", "at_time", "from", "release"]).multiple(true).required(true),
+    override_usage = "packmaster ctl restore [OPTIONS] <--at-seq|--at-time|--from> <STATE>\n       packmaster ctl restore --release",
     after_help = "\
 It shows what would change, and asks. All later commits are given up, also those that are made while it runs. Clients stay \
-connected, and their next transaction sees the restored state. Members and settings stay. The state before is kept like any older \
-generation, so the restore can be taken back. This needs the role admin.
+connected, and their next transaction sees the restored state. Members and settings stay. The state before is kept for a day, \
+so the restore can be taken back. Ctrl-C cancels a restore that has not taken effect yet. This needs the role admin.
 
 Examples:
   packmaster ctl restore --at-time 1h --dry-run
@@ -58,21 +61,44 @@ pub struct Args {
     /// Do not ask
     #[arg(long, short)]
     yes: bool,
+    /// Restore nothing, but stop keeping the states from before earlier restores, to free their space
+    #[arg(long, conflicts_with_all = ["at_seq", "at_time", "from", "dry_run"])]
+    release: bool,
 }
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+    if args.release {
+        // Without a source, an older node refuses it.
+        return client
+            .change(Verb::Restore(Restore { release: true, ..Restore::default() }))
+            .map(done);
+    }
+    let interrupt = Interrupt::watch(!args.yes && io::stdin().is_terminal())?;
     // First, so that a refusal does not wait for the files to be read.
-    client.look(Verb::Restore(Restore { source: Some(Default::default()), dry_run: true, release: false }))?;
-    let planned = match (&args.from, args.at.moment()) {
-        (Some(from), _) => plan_from(client, from, args)?,
+    client.look(Verb::Restore(Restore {
+        source: Some(Default::default()),
+        dry_run: true,
+        release: false,
+    }))?;
+    let mut planned = match (&args.from, args.at.moment()) {
+        (Some(from), _) => plan_from(client, from, args, &interrupt)?,
         (None, Some(Moment::Seq(seq))) => Planned::in_cluster(client, State::AtSeq(seq.0))?,
         (None, Some(Moment::Time(time_us))) => {
             Planned::in_cluster(client, State::AtWallUs(time_us))?
         }
         (None, None) => unreachable!("the parser requires a state"),
     };
+    let status = client.status()?;
+    planned.add_warnings(&status);
     let mut json = planned.json();
     json["dry_run"] = args.dry_run.into();
+    if planned.changes_nothing() {
+        let text =
+            format!("nothing to restore: the present state is the same as {}", planned.what());
+        json["generation"] = status.generation.map(|current| current.number).into();
+        json["message"] = text.clone().into();
+        return Ok(Answer { text, json, code: 0 });
+    }
     if args.dry_run {
         return Ok(Answer { text: planned.text(), json, code: 0 });
     }
@@ -81,24 +107,34 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         confirm()?;
     }
     let known = client.status()?.decisions;
-    client.change(Verb::Restore(Restore { source: Some(planned.source()), dry_run: false, release: false }))?;
-    let (text, generation) = follow(client, known)?;
+    interrupt.leftovers().is_requested = true;
+    client
+        .change(Verb::Restore(Restore { source: Some(planned.source()), ..Restore::default() }))?;
+    let (mut text, generation) =
+        follow(client, known, &interrupt).map_err(|failure| planned.with_way_out(failure))?;
     (json["generation"], json["message"]) = (generation.into(), text.clone().into());
+    text += "\nThe state before is kept for a day. To free its space earlier: packmaster ctl restore --release";
     Ok(Answer { text, json, code: 0 })
 }
 
-fn plan_from(client: &Client, from: &str, args: &Args) -> Result<Planned, Failure> {
+fn plan_from(
+    client: &Client,
+    from: &str,
+    args: &Args,
+    interrupt: &Interrupt,
+) -> Result<Planned, Failure> {
     let place = from.strip_prefix("archive:").unwrap_or(from);
     if place == from && !place.contains("://") && !Path::new(place).is_dir() {
-        return Planned::of_file(client, Path::new(from), args.at.moment(), from);
+        return Planned::of_file(client, Path::new(from), args.at.moment(), from, None, interrupt);
     }
     let scratch =
         tempfile::tempdir().map_err(|error| refused(format!("cannot use TMPDIR: {error}")))?;
+    interrupt.leftovers().scratch = Some(scratch.path().to_owned());
     let file: PathBuf = scratch.path().join("state.durus");
     let wish = Wish { moment: args.at.moment(), up_to: args.up_to.clone(), with_older: false };
-    take_state("ctl", place, wish, &args.identity, &file)
+    let summary = take_state("ctl", place, wish, &args.identity, &file)
         .map_err(|error| refused(error_text(&error)))?;
-    Planned::of_file(client, &file, None, place)
+    Planned::of_file(client, &file, None, place, Some(&summary), interrupt)
 }
 
 fn confirm() -> Result<(), Failure> {
@@ -116,8 +152,9 @@ fn confirm() -> Result<(), Failure> {
 }
 
 /// Waits for the end of the first restore after decision `known`. Returns what the history says, and the generation.
-fn follow(client: &Client, known: u64) -> Result<(String, u64), Failure> {
+fn follow(client: &Client, known: u64, interrupt: &Interrupt) -> Result<(String, u64), Failure> {
     let (mut told, mut heard) = (Instant::now(), Instant::now());
+    let mut is_cancelling = false;
     loop {
         match client.status().and_then(|status| Ok((client.history(0)?, status))) {
             Ok((history, status)) => {
@@ -125,6 +162,11 @@ fn follow(client: &Client, known: u64) -> Result<(String, u64), Failure> {
                 match new
                     .find(|decision| ["restore", "restore cancelled"].contains(&&*decision.what))
                 {
+                    Some(end) if end.what != "restore" && is_cancelling => {
+                        return Err(refused(
+                            "the restore is cancelled, and the state is unchanged",
+                        ));
+                    }
                     Some(end) if end.what != "restore" => {
                         return Err(refused(format!("the state is unchanged: {}", end.why)));
                     }
@@ -133,7 +175,19 @@ fn follow(client: &Client, known: u64) -> Result<(String, u64), Failure> {
                     {
                         let generation =
                             status.generation.map_or(0, |generation| generation.number);
+                        if interrupt.is_signalled() {
+                            errln!("too late to cancel: the restore has already taken effect");
+                        }
                         return Ok((format!("restored: {}", end.why), generation));
+                    }
+                    None if interrupt.is_signalled() && status.restoring.is_some() => {
+                        if !std::mem::replace(&mut is_cancelling, true) {
+                            errln!(
+                                "cancelling the restore; if you interrupt this too, it may still take effect"
+                            );
+                        }
+                        // It is refused while the new generation is being elected. The history tells the outcome.
+                        let _ = client.change(Verb::Pack(Pack { verb: PackVerb::Cancel.into() }));
                     }
                     _ => {}
                 }

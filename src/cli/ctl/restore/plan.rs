@@ -5,20 +5,24 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
-use packmaster_core::admin::model::NodeStatus;
+use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::words::NodeRole;
+use packmaster_core::replica::Provenance;
 use packmaster_core::shelf::{Moment, Scan};
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;
-use packmaster_proto::admin::{ADMIN_BYTES_MAX, PlanRestore, Upload};
+use packmaster_proto::admin::{ADMIN_BYTES_MAX, ListFiles, PlanRestore, Upload};
 use packmaster_proto::control::RestoreSource;
-use packmaster_server::archive::{Point, words};
+use packmaster_server::archive::{Point, Summary, words};
+use packmaster_server::false_times;
 use packmaster_server::node::admin::restore::plan::{Plan, TOO_OLD};
 use serde_json::{Value, json};
 
+use super::interrupt::Interrupt;
+use super::warnings;
 use crate::client::{Client, Failure, refused};
 use crate::ctl::POLL;
 use crate::tools::shelf::past::check_reached;
@@ -26,24 +30,16 @@ use crate::tools::{error_text, open_read_only, progress};
 
 const REACHED_WITHIN: Duration = Duration::from_secs(3);
 
-/// A file that a node keeps until this is dropped.
-struct Sent {
-    node: Client,
-    id: u64,
-}
-
-impl Drop for Sent {
-    fn drop(&mut self) {
-        // Otherwise its next start or the next upload removes it.
-        let _ = self.node.look(Verb::Upload(Upload { id: self.id, ..Upload::default() }));
-    }
-}
-
 pub(super) struct Planned {
     plan: Plan,
     /// The state in words.
     what: String,
-    sent: Option<Sent>,
+    /// The id of the file that a node was sent.
+    upload: Option<u64>,
+    /// Whose database the source is, if it is known to be another one.
+    owner: Option<String>,
+    is_damaged: bool,
+    warnings: Vec<String>,
 }
 
 /// The voters that are in step and accept this client, with their names. The master comes first if `master_first`, and otherwise last,
@@ -121,18 +117,26 @@ impl Planned {
             ))
         })?;
         let what = plan.state.as_ref().map(|state| words::point(state.last)).unwrap_or_default();
-        Ok(Planned { plan, what, sent: None })
+        Ok(Planned::new(plan, what))
     }
 
-    /// `name` is what the user calls the file.
+    fn new(plan: Plan, what: String) -> Planned {
+        Planned { plan, what, upload: None, owner: None, is_damaged: false, warnings: Vec::new() }
+    }
+
+    /// `name` is what the user calls the file, and `archive` describes the archive that it was taken from.
     pub fn of_file(
         client: &Client,
         path: &Path,
         moment: Option<Moment>,
         name: &str,
+        archive: Option<&Summary>,
+        interrupt: &Interrupt,
     ) -> Result<Planned, Failure> {
         let read = || -> anyhow::Result<_> {
-            let mut scan = Scan::still(open_read_only(path)?)?.at_moment(moment);
+            let file = open_read_only(path)?;
+            false_times::check(&file, file.len()?, moment)?;
+            let mut scan = Scan::still(file.clone())?.at_moment(moment);
             let end = scan.finish(&mut |_| {})?;
             anyhow::ensure!(
                 end.torn.is_none(),
@@ -140,30 +144,79 @@ impl Planned {
             );
             let reached = scan.reached().unwrap_or_default();
             moment.map(|moment| check_reached(moment, &reached)).transpose()?;
-            Ok(reached)
+            Ok((file, reached))
         };
-        let reached = read()
+        let (file, reached) = read()
             .map_err(|error| refused(format!("cannot restore {name}: {}", error_text(&error))))?;
         let tip = reached.sealed.filter(|_| reached.foreign.is_none()).map(|(_, tip)| tip);
         let last = tip.map(|tip| Point { seq: tip.seq.0, time_us: reached.time_us });
         let what =
             last.map_or(name.to_owned(), |last| format!("{} from {name}", words::point(last)));
-        let own = tip.and_then(|tip| {
-            Some((ask_any(client, State::AtSeq(tip.seq.0)).ok()?, tip.chain.to_string()))
-        });
-        if let Some((plan, _)) = own
-            .filter(|(plan, chain)| plan.state.as_ref().is_some_and(|state| state.chain == *chain))
-        {
-            return Ok(Planned { plan, what, sent: None });
+        let own = tip.and_then(|tip| ask_any(client, State::AtSeq(tip.seq.0)).ok());
+        let own_state = own.as_ref().and_then(|plan| plan.state.as_ref());
+        let is_in_cluster =
+            own_state.zip(tip).is_some_and(|(state, tip)| state.chain == tip.chain.to_string());
+        // In one generation, a seq has only one chain.
+        let generation = reached.sealed.map(|(seal, _)| seal.generation.0);
+        let has_other_chain = own_state.is_some_and(|state| Some(state.generation) == generation);
+        if let Some(plan) = own.filter(|_| is_in_cluster) {
+            return Ok(Planned::new(plan, what));
         }
         let (_, node) = voters(client, true)?.swap_remove(0);
-        let sent = Sent { node, id: fastrand::u64(1..) };
-        send(&sent, path, reached.end)?;
-        let mut plan = ask(&sent.node, State::Upload(sent.id))?;
-        if let Some(last) = last {
-            plan.given_up = ask(&sent.node, State::CommitsSinceWallUs(last.time_us))?.given_up;
+        let id = fastrand::u64(1..);
+        interrupt.leftovers().upload = Some((node.clone(), id));
+        send(&node, id, path, reached.end, interrupt)?;
+        let mut plan = ask(&node, State::Upload(id))?;
+        let listed =
+            node.look(Verb::ListFiles(ListFiles { allow_stale: true, ..ListFiles::default() }))?;
+        let cluster = Provenance::from(listed.provenance.unwrap_or_default());
+        let is_ahead =
+            last.is_some_and(|last| last.seq > plan.present_seq && plan.damage.is_none());
+        let is_foreign = has_other_chain || is_ahead || warnings::has_foreign_base(&file, &cluster);
+        let owner = archive.and_then(|archive| warnings::other_cluster(archive, &cluster));
+        let owner = owner
+            .or(is_foreign.then(|| "another cluster, or of this one before a rescue".to_owned()));
+        if let Some(since_us) = owner.as_ref().map(|_| 0).or(last.map(|last| last.time_us)) {
+            // The transactions of a damaged file cannot be counted.
+            plan.given_up =
+                ask(&node, State::CommitsSinceWallUs(since_us)).ok().and_then(|plan| plan.given_up);
         }
-        Ok(Planned { plan, what, sent: Some(sent) })
+        Ok(Planned { upload: Some(id), owner, ..Planned::new(plan, what) })
+    }
+
+    pub fn add_warnings(&mut self, status: &Status) {
+        let owner = self.owner.as_ref().map(|owner| {
+            format!(
+                "That state is from the database of {owner}. It would replace all of this database."
+            )
+        });
+        let damage = warnings::damage(&self.plan, status);
+        self.is_damaged = damage.is_some();
+        let damage = damage.map(|why| {
+            format!("The present file is damaged ({why}), so not all changes may be listed.")
+        });
+        self.warnings.extend([owner, damage, warnings::dangling(&self.plan)].into_iter().flatten());
+        self.warnings.extend(warnings::space(&self.plan, status));
+    }
+
+    pub fn what(&self) -> &str {
+        &self.what
+    }
+
+    /// A restore of the present state still replaces a damaged file.
+    pub fn changes_nothing(&self) -> bool {
+        self.plan.is_present_state && !self.is_damaged
+    }
+
+    /// Adds what to do if damage may be the reason why the restore has failed.
+    pub fn with_way_out(&self, failure: Failure) -> Failure {
+        match failure {
+            Failure::Refused(why) if self.is_damaged => refused(format!(
+                "{why}\nIf the damage prevents a restore, run `packmaster ctl salvage` first, or create a new cluster with \
+                 `packmaster serve --restore ARCHIVE` or `packmaster serve --file BACKUP`."
+            )),
+            failure => failure,
+        }
     }
 
     pub fn source(&self) -> RestoreSource {
@@ -171,7 +224,7 @@ impl Planned {
             Chain::from_hex(hex).map(|chain| chain.0.to_vec().into()).unwrap_or_default()
         };
         let sent = RestoreSource {
-            upload: self.sent.as_ref().map_or(0, |sent| sent.id),
+            upload: self.upload.unwrap_or(0),
             what: self.what.clone(),
             ..Default::default()
         };
@@ -203,16 +256,23 @@ impl Planned {
                 words::point(last)
             ),
             Some(_) => "The nodes have no commit after it.".to_owned(),
+            None if self.is_damaged => "It is unknown which commits are given up.".to_owned(),
             None => "The file has no hash chain, so it is unknown which commits are given up."
                 .to_owned(),
         };
-        if self.sent.is_some() {
+        if self.upload.is_some() && self.owner.is_none() && !self.is_damaged {
             text += "\nNo node has that state: it is older than their files, or of another database. More may be given up.";
         }
+        text += &self.changes_text();
+        text.extend(self.warnings.iter().map(|warning| format!("\nwarning: {warning}")));
+        text
+    }
+
+    fn changes_text(&self) -> String {
         if self.plan.classes.is_empty() {
-            return text + "\nNo object differs.";
+            return if self.plan.damage.is_some() { "" } else { "\nNo object differs." }.to_owned();
         }
-        text += &format!("\n{:>8} {:>8} {:>12}  CLASS", "CHANGED", "REMOVED", "BROUGHT BACK");
+        let mut text = format!("\n{:>8} {:>8} {:>12}  CLASS", "CHANGED", "REMOVED", "BROUGHT BACK");
         for (class, changes) in &self.plan.classes {
             text += &format!(
                 "\n{:>8} {:>8} {:>12}  {}",
@@ -237,18 +297,28 @@ impl Planned {
             "given_up_from": time(commits.and_then(|commits| commits.first)),
             "given_up_to": time(commits.and_then(|commits| commits.last)),
             "classes": self.plan.classes,
+            "changes_nothing": self.changes_nothing(),
+            "warnings": self.warnings,
         })
     }
 }
 
-fn send(to: &Sent, path: &Path, len: u64) -> Result<(), Failure> {
+fn send(
+    node: &Client,
+    id: u64,
+    path: &Path,
+    len: u64,
+    interrupt: &Interrupt,
+) -> Result<(), Failure> {
     let failed = |error| refused(format!("cannot read {}: {error}", path.display()));
     let (mut file, mut offset, mut progress) = (File::open(path).map_err(failed)?, 0, progress());
     while offset < len {
         let mut data = vec![0; (len - offset).min(u64::from(ADMIN_BYTES_MAX) - 4096) as usize];
         file.read_exact(&mut data).map_err(failed)?;
         let end = offset + data.len() as u64;
-        to.node.change(Verb::Upload(Upload { id: to.id, offset, data: data.into() }))?;
+        // Otherwise a part could arrive after an interruption has removed the file.
+        let _uninterrupted = interrupt.leftovers();
+        node.change(Verb::Upload(Upload { id, offset, data: data.into() }))?;
         offset = end;
         progress(offset, len);
     }

@@ -1,0 +1,98 @@
+//! What Ctrl-C does to `ctl restore`.
+//!
+//! Until the restore is requested, the command may be blocked anywhere: in a download, or at the question. So a thread
+//! removes what the command has left, and ends the process. Afterwards the command itself cancels the restore.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use packmaster_proto::admin::Upload;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::errln;
+use packmaster_server::system::lock;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use crate::client::{Client, Failure, refused};
+use crate::ctl::POLL;
+
+/// What must not stay after the command.
+#[derive(Default)]
+pub(super) struct Leftovers {
+    /// A directory on this host.
+    pub scratch: Option<PathBuf>,
+    /// A node, and the id of the file that it was sent.
+    pub upload: Option<(Client, u64)>,
+    /// The cluster was asked to restore, so the outcome is not known here.
+    pub is_requested: bool,
+}
+
+impl Leftovers {
+    fn remove(&mut self) {
+        // Neither can be helped. The node also removes the file at its next start or upload.
+        if let Some(scratch) = self.scratch.take() {
+            let _ = std::fs::remove_dir_all(scratch);
+        }
+        if let Some((node, id)) = self.upload.take() {
+            let _ = node.look(Verb::Upload(Upload { id, ..Upload::default() }));
+        }
+    }
+}
+
+/// Removes the leftovers when it is dropped.
+pub(super) struct Interrupt {
+    is_signalled: Arc<AtomicBool>,
+    leftovers: Arc<Mutex<Leftovers>>,
+}
+
+impl Interrupt {
+    /// A second signal ends the process at once. SIGHUP counts only if `has_terminal`, so that `nohup` works.
+    pub fn watch(has_terminal: bool) -> Result<Interrupt, Failure> {
+        let (is_signalled, leftovers) =
+            (Arc::new(AtomicBool::new(false)), Arc::<Mutex<Leftovers>>::default());
+        for signal in [SIGINT, SIGTERM].into_iter().chain(has_terminal.then_some(SIGHUP)) {
+            signal_hook::flag::register_conditional_default(signal, is_signalled.clone())
+                .map_err(refused)?;
+            signal_hook::flag::register(signal, is_signalled.clone()).map_err(refused)?;
+        }
+        let interrupt =
+            Interrupt { is_signalled: is_signalled.clone(), leftovers: leftovers.clone() };
+        let watch = move || {
+            while !is_signalled.load(Ordering::Relaxed) {
+                std::thread::sleep(POLL / 5);
+            }
+            let mut leftovers = lock(&leftovers);
+            if !leftovers.is_requested {
+                leftovers.remove();
+                errln!(
+                    "packmaster ctl: interrupted; the restore is cancelled, and nothing was restored"
+                );
+                std::process::exit(1);
+            }
+        };
+        std::thread::Builder::new().name("interrupt".into()).spawn(watch).map_err(refused)?;
+        Ok(interrupt)
+    }
+
+    pub fn is_signalled(&self) -> bool {
+        self.is_signalled.load(Ordering::Relaxed)
+    }
+
+    /// While this is held, a signal does not end the process. After a signal it waits for that end, if one is to come.
+    pub fn leftovers(&self) -> MutexGuard<'_, Leftovers> {
+        loop {
+            let leftovers = lock(&self.leftovers);
+            if leftovers.is_requested || !self.is_signalled() {
+                return leftovers;
+            }
+            drop(leftovers);
+            std::thread::sleep(POLL);
+        }
+    }
+}
+
+impl Drop for Interrupt {
+    fn drop(&mut self) {
+        lock(&self.leftovers).remove();
+    }
+}

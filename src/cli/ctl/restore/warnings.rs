@@ -1,0 +1,72 @@
+//! What an operator should know before confirming a restore, beside the changes themselves.
+
+use std::sync::Arc;
+
+use indicatif::HumanBytes;
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::shell::printable;
+use packmaster_core::disk_space;
+use packmaster_core::replica::{Provenance, seal_of};
+use packmaster_core::storage::DiskFile;
+use packmaster_server::archive::Summary;
+use packmaster_server::node::admin::restore::plan::Plan;
+
+/// Names the other cluster, if the archive is of one.
+pub(super) fn other_cluster(archive: &Summary, own: &Provenance) -> Option<String> {
+    archive
+        .origin
+        .as_ref()
+        .zip(own.origin)
+        .filter(|(theirs, ours)| **theirs != ours.to_string())?;
+    let name = printable(archive.cluster.as_deref().unwrap_or_default());
+    let twin = if name == own.cluster { ", which only has the same name as this one" } else { "" };
+    Some(format!("another cluster, {name}{twin}"))
+}
+
+/// Whether the file begins with a base that this cluster is known not to have had.
+pub(super) fn has_foreign_base(file: &Arc<dyn DiskFile>, own: &Provenance) -> bool {
+    let Ok(Some((seal, _, base_hash))) = seal_of(file) else { return false };
+    match own.bases.iter().find(|base| base.generation == seal.generation) {
+        Some(base) => base.base_hash != base_hash,
+        None => own.bases.last().is_some_and(|newest| newest.generation < seal.generation),
+    }
+}
+
+/// Why the present state cannot be read completely, if it cannot.
+pub(super) fn damage(plan: &Plan, status: &Status) -> Option<String> {
+    let current = status.generation.as_ref().map(|current| current.number);
+    let mut unrepaired = status.nodes.iter().flat_map(|node| &node.rot.unrepaired);
+    let known = unrepaired
+        .find(|bad| Some(bad.generation) == current)
+        .map(|bad| format!("at offset {}", bad.offset));
+    known.or(plan.damage.as_deref().map(printable))
+}
+
+pub(super) fn dangling(plan: &Plan) -> Option<String> {
+    let (count, (from, to)) = plan.dangling?;
+    Some(format!(
+        "That state refers to missing objects ({count} references; oid {from} refers to oid {to}). Clients that follow such a \
+         reference get an error."
+    ))
+}
+
+/// The nodes whose disks cannot hold the present state beside the restored one.
+pub(super) fn space(plan: &Plan, status: &Status) -> Vec<String> {
+    let nodes = status.nodes.iter().filter(|node| node.answering && node.disk.file_bytes > 0);
+    let warning = |name: &str, free: u64| {
+        let left = free.saturating_sub(plan.bytes);
+        let when = if left < disk_space::for_commits(plan.bytes) {
+            "at once"
+        } else if left < disk_space::for_base(plan.bytes) {
+            "at the next pack"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "{name} has only {} of free disk space, so it cannot keep the present state for a day, and releases it {when}. To \
+             be able to take the restore back, free space or run `packmaster ctl backup` first.",
+            HumanBytes(free)
+        ))
+    };
+    nodes.filter_map(|node| warning(&node.name, node.disk.free_bytes)).collect()
+}
