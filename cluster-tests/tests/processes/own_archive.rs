@@ -15,12 +15,12 @@ use crate::s3::S3;
 use crate::standby::{Standby, flip, put};
 use crate::stock_client::StockClient;
 
-fn set(cluster: &Cluster, name: &str, value: &str) {
+pub fn set(cluster: &Cluster, name: &str, value: &str) {
     cluster.ctl(&["config", "set", name, value]).done();
 }
 
 #[track_caller]
-fn wait_archive(cluster: &Cluster, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+pub fn wait_archive(cluster: &Cluster, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
     cluster.wait_for(what, 60, |cluster| {
         let status: Value = serde_json::from_str(&cluster.ctl(&["status"]).stdout).ok()?;
         Some(status["backups"]["archive"].clone()).filter(&is_so)
@@ -29,7 +29,7 @@ fn wait_archive(cluster: &Cluster, what: &str, is_so: impl Fn(&Value) -> bool) -
 
 /// Commits `n`, and waits until the archive has it. Returns its seq, and the archiver.
 #[track_caller]
-fn archived(cluster: &Cluster, n: u32) -> (u64, usize) {
+pub fn archived(cluster: &Cluster, n: u32) -> (u64, usize) {
     let master = cluster.master();
     put(cluster.nodes[master].durus, n);
     let seq = cluster
@@ -71,7 +71,7 @@ fn every_state_is_archived(standby: &Standby, url: &str) {
         cluster.ctl(&["pack", "--wait"]).done();
     }
     seqs.push(archived(&cluster, 4).0);
-    restore(&cluster, &["--at-seq", &seqs[4].to_string()]);
+    restore(&cluster, &["--at-seq", &seqs[3].to_string()]);
     seqs.push(archived(&cluster, 5).0);
     for (n, seq) in (0..).zip(&seqs) {
         assert_eq!(standby.restored(url, &format!("--identity key --at-seq {seq}")), n);

@@ -66,7 +66,7 @@ fn network(name: &str, seed: u64) -> Option<Net> {
 }
 
 /// Whether this machine allows small disks. Prints why if not.
-fn small_disks(name: &str) -> bool {
+pub fn small_disks(name: &str) -> bool {
     let dir = tempfile::tempdir().expect("create a directory");
     let tried = SmallDisk::mount(&dir.path().join("disk"), 1);
     let why = tried.as_ref().err();

@@ -184,6 +184,11 @@ fn a_restored_cluster_has_the_old_settings_and_the_archive_only_if_it_takes_it_o
     );
     hosts.type_in(0, &format!("packmaster ctl config set keep.age 77h; packmaster ctl config set archive.url '{archive}'"));
     shows(&hosts, 0, "status", "at most");
+    hosts.type_in(0, "packmaster ctl pack --wait; packmaster ctl config set archive.keep 9days");
+    wait_for("the new setting in the archive", || {
+        let found = hosts.type_in(0, "grep -l 9days shop/*n000002*/* || true");
+        if found.is_empty() { Err(found) } else { Ok(()) }
+    });
     lost.stop();
 
     let sums = |hosts: &Hosts| hosts.type_in(0, "sha1sum shop/*/*");
@@ -195,8 +200,11 @@ fn a_restored_cluster_has_the_old_settings_and_the_archive_only_if_it_takes_it_o
     rehearsal.stop();
     assert_eq!(sums(&hosts), before);
 
-    let heir =
-        hosts.start(2, &format!("packmaster serve --restore '{archive}' --take-over-archive"));
+    let heir = hosts.start(
+        2,
+        &format!("packmaster serve --restore '{archive}' --at-seq 1 --take-over-archive"),
+    );
+    heir.wait_for_text("archive.keep 9days");
     heir.wait_for_text("the archive is up to date");
     assert_ne!(sums(&hosts), before);
     hosts.type_in(2, &format!("packmaster archive verify '{archive}'"));
