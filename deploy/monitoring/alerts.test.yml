@@ -478,7 +478,7 @@ tests:
       - series: packmaster_archive_interval_seconds{job="packmaster",instance="db1"}
         values: 10+0x160
       - series: packmaster_archive_verified_age_seconds{job="packmaster",instance="db1"}
-        values: 603600+300x149 0+300x10
+        values: 7774800+300x149 0+300x10
     alert_rule_test:
       - {alertname: PackmasterClusterArchiveUnverified, eval_time: 739m}
       - alertname: PackmasterClusterArchiveUnverified

@@ -208,10 +208,10 @@ groups:
           summary: "The archive of {{ $labels.job }} has a new gap."
           runbook_url: "{{ $externalLabels.runbooks }}/guides/trouble.md#packmasterclusterarchivegap"
       - alert: PackmasterClusterArchiveUnverified
-        # Also if it was never verified.
+        # Also if it was never verified. A pass over a large archive takes weeks; what it finds has other alerts.
         expr: |
           max by (job) (packmaster_archive_interval_seconds)
-            unless min by (job) (packmaster_archive_verified_age_seconds) < 7 * 86400
+            unless min by (job) (packmaster_archive_verified_age_seconds) < 90 * 86400
         for: 12h
         labels: {severity: warning}
         annotations:
