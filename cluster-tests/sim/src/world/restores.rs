@@ -34,7 +34,7 @@ pub(super) struct Restorer {
     is_stalled: bool,
     /// Node, generation and base hash of the files that were current while their nodes knew of the archive.
     needed: BTreeSet<(usize, u64, Hash)>,
-    /// The base hashes of all files that each node has had.
+    /// The base hashes of all files that have been each node's current one.
     seen: BTreeSet<(usize, Hash)>,
 }
 
@@ -89,7 +89,10 @@ impl World {
                 self.restorer.seen.retain(|(of, _)| *of != node);
                 continue;
             };
-            self.restorer.seen.extend(seals.keys().map(|seal| (node, *seal)));
+            // A node may drop a next file that it has never used, and build it again.
+            let current = self.ledger.current(node).map(|(generation, _)| generation);
+            let in_use = seals.iter().filter(|(_, generation)| Some(**generation) == current);
+            self.restorer.seen.extend(in_use.map(|(seal, _)| (node, *seal)));
             let is_gone = |seal: &Hash| {
                 self.restorer.seen.contains(&(node, *seal)) && !seals.contains_key(seal)
             };
