@@ -187,13 +187,20 @@ impl LocalFile {
     }
 }
 
+fn has_name(shelf: &Shelf, name: &str) -> bool {
+    shelf.name() == name || shelf.file().name() == name
+}
+
+pub fn is_of_current_file(error: &impl Doubtful, cx: &Context) -> bool {
+    error.doubted().is_some_and(|name| has_name(&cx.file.shelf, name))
+}
+
 /// Notes the damaged blocks that a job has found. False if its error has another reason, or if the file is not open
 /// here.
 pub fn doubted(error: &impl Doubtful, cx: &mut Context) -> bool {
     let Some(name) = error.doubted() else { return false };
-    let is_it = |shelf: &&Shelf| shelf.name() == name || shelf.file().name() == name;
-    let found = cx.file.shelves().find(is_it).map(|shelf| (shelf.generation(), shelf.tip()));
-    let Some((generation, tip)) = found else { return false };
+    let Some(shelf) = cx.file.shelves().find(|shelf| has_name(shelf, name)) else { return false };
+    let (generation, tip) = (shelf.generation(), shelf.tip());
     let blocks: Vec<u64> = error.blocks().into_iter().filter(|at| *at < tip.offset).collect();
     blocks.iter().for_each(|block| doubt(generation, *block, cx));
     !blocks.is_empty()

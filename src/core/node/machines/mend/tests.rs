@@ -618,6 +618,25 @@ fn a_node_with_damage_at_the_requested_place_refuses() {
 }
 
 #[test]
+fn a_read_of_an_older_file_for_another_node_starts_no_repair() {
+    use crate::node::ground::{JobPurpose, jobs};
+    let mut fixture = Fixture::new(3);
+    let mut old = Shelf::create(&fixture.disk, "old").unwrap();
+    for nth in 0..40u64 {
+        commit(&mut old, &[(nth, &[nth as u8; 1000], &[])]);
+    }
+    fixture.core.cx.file.keep_old(Generation(7), old);
+    fixture.disk.flip("old", 8200);
+    for (purpose, found) in [(JobPurpose::Lend, 0), (JobPurpose::Copy, 1)] {
+        let read = crate::pack::blocks::Read { name: "old".into(), offset: 8192, len: 4096 };
+        jobs::start_job(purpose, crate::pack::Job::Read(read), &mut fixture.core.cx);
+        let out = asked_for(&mut fixture.core);
+        fixture.carry_out(out);
+        assert_eq!(fixture.core.cx.damage.found(), found);
+    }
+}
+
+#[test]
 fn reads_for_peers_are_bounded() {
     let mut fixture = Fixture::new(3);
     let asks = request(&fixture, Seq(30), 8192, 4096);
