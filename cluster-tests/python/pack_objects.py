@@ -306,6 +306,9 @@ def reused_oid(servers):
         taker.commit()
         made.append(new)
         time.sleep(0.01)
+    # A slave may apply the commit later than the master, unless a client has synced there.
+    for _ in servers.ports:
+        servers.connect().abort()
     before = outcome(lambda: held.name)
     holder.abort()
     after = outcome(lambda: held.name)
