@@ -19,7 +19,7 @@ use crate::types::{NodeId, Now};
 /// Clocks agree if they differ by at most this. A heartbeat that was delayed looks like a clock that is behind.
 pub const TOLERANCE_US: u64 = 5_000_000;
 /// A jump is believed when the new time has held for as long as the jump, or for this long.
-const SETTLED_US: u64 = 86_400_000_000;
+pub const SETTLED_US: u64 = 86_400_000_000;
 /// At a start, the clock is believed up to this long after the last time that is known.
 pub const START_GRACE_US: u64 = 3_600_000_000;
 /// For how long the clock in a heartbeat counts.
@@ -115,12 +115,18 @@ pub(crate) struct Clock {
     was_confirmed: bool,
     /// Other clocks are known, but no majority agrees.
     is_disputed: bool,
+    /// The time that the previous process still believed, if it doubted its clock.
+    believed_before_us: Option<u64>,
 }
 
 impl Clock {
     /// What this node's own clock shows.
     pub fn own_us(&self) -> u64 {
         self.own.wall_us
+    }
+
+    pub fn continue_doubt(&mut self, believed_us: u64) {
+        self.believed_before_us = Some(believed_us);
     }
 
     pub fn on_report(&mut self, from: NodeId, wall_us: u64) {
@@ -161,7 +167,8 @@ impl Clock {
         if voters.len() > 1 && !std::mem::replace(&mut self.was_confirmed, true) {
             self.filter = Some(JumpFilter::starting(now, 0));
         }
-        self.filter.get_or_insert_with(|| JumpFilter::starting(now, last_us)).observe(now);
+        let known_us = self.believed_before_us.unwrap_or(last_us);
+        self.filter.get_or_insert_with(|| JumpFilter::starting(now, known_us)).observe(now);
     }
 
     /// The time of the present step.
@@ -274,6 +281,14 @@ mod tests {
         let mut node = Fixture::new(1);
         assert_eq!(node.after(0, &[365 * DAY]), (365 * DAY, 3600));
         assert_eq!(node.clock.doubt(), None, "that is also what a long pause looks like");
+    }
+
+    #[test]
+    fn a_commit_under_the_wrong_clock_does_not_confirm_it_at_the_next_start() {
+        let mut node = Fixture::new(1);
+        node.last_commit = 30 * DAY;
+        node.clock.continue_doubt(START as u64 * SECOND);
+        assert_eq!(node.after(0, &[30 * DAY]), (30 * DAY, 3600));
     }
 
     #[test]

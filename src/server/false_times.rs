@@ -31,7 +31,8 @@ const STEP_BYTES: u64 = 1 << 20;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the state at that time is unknown, since the commits from then on have times of a wrong clock ({time}), or this host's \
-     clock is wrong. Choose it with --at-seq {first} (the last commit with a trusted time) up to --at-seq {last}. \
+     clock is wrong. Choose it with --at-seq {first} (the last commit with a trusted time) up to --at-seq {last}, \
+     or a later one if a pack or a restore has followed. \
      `packmaster ctl history --commits` and `packmaster shelf log` list the commits",
     time = rfc3339(*false_us).unwrap_or_default()
 )]

@@ -52,8 +52,13 @@ fn no_node_begins_a_second_archive_while_the_directory_is_away_also_after_a_rest
     (0..3).for_each(|node| cluster.wait_logged(node, "Mount it on every node", 1));
     wait_archive(&cluster, "the fault", is_missing);
     assert!(!archive.exists());
+    let is_unseen = |cluster: &Cluster| cluster.ctl(&["status"]).stdout.contains("not visible to");
+    cluster.wait_for("all nodes to miss it", 30, |cluster| {
+        cluster.ctl(&["status"]).stdout.contains("not visible to n1, n2, n3").then_some(())
+    });
 
     fs::rename(&away, &archive).unwrap();
+    cluster.wait_for("all nodes to see it", 30, |cluster| (!is_unseen(cluster)).then_some(()));
     archived(&cluster, 3);
     wait_archive(&cluster, "no fault", |archive| archive["fault"].is_null());
     assert_eq!(standby.restored("archive", ""), 3);
@@ -66,18 +71,24 @@ fn no_node_begins_a_second_archive_while_the_directory_is_away_also_after_a_rest
 }
 
 #[test]
-fn the_loss_of_the_oldest_folder_is_a_fault_until_it_is_accepted() {
+fn the_loss_of_the_oldest_folder_is_a_fault_until_it_is_back_or_accepted() {
     let (cluster, standby) = start(1);
     let before =
         wait_archive(&cluster, "its reach", |archive| archive["reaches_back_to"].is_string());
     cluster.ctl(&["pack", "--wait"]).done();
     archived(&cluster, 2);
-    fs::rename(standby.objects("archive")[0].parent().unwrap(), standby.path("gone")).unwrap();
-    let archive = wait_archive(&cluster, "the loss", |archive| {
-        archive["fault"].as_str().is_some_and(|fault| fault.contains("is gone"))
-            && archive["reaches_back_to"].as_str() > before["reaches_back_to"].as_str()
-    });
-    follow_advice(&cluster, &archive);
+    let oldest = standby.objects("archive")[0].parent().unwrap().to_owned();
+    let lose = || {
+        fs::rename(&oldest, standby.path("gone")).unwrap();
+        wait_archive(&cluster, "the loss", |archive| {
+            archive["fault"].as_str().is_some_and(|fault| fault.contains("is gone"))
+                && archive["reaches_back_to"].as_str() > before["reaches_back_to"].as_str()
+        })
+    };
+    lose();
+    fs::rename(standby.path("gone"), &oldest).unwrap();
+    wait_archive(&cluster, "no fault", |archive| archive["fault"].is_null());
+    follow_advice(&cluster, &lose());
     cluster.finish();
 }
 

@@ -59,6 +59,25 @@ fn the_state_before_a_restore_outlasts_limits_packs_and_restores_until_it_is_rel
 }
 
 #[test]
+fn a_plan_counts_commits_of_all_branches_and_refuses_a_time_before_the_first() {
+    let cluster = Builder::default().nodes(1).start();
+    let commit = |value| {
+        put(cluster.nodes[0].durus, value);
+        seq(&cluster)
+    };
+    let (fork, first_branch) = (commit(1), commit(2));
+    restore_to(&cluster, &fork);
+    let second_branch = commit(3);
+    restore_to(&cluster, &first_branch);
+    commit(4);
+    let plan = cluster.ctl(&["restore", "--dry-run", "--at-seq", &second_branch]).done().json();
+    assert_eq!(plan["commits_given_up"], 2, "those of the values 2 and 4");
+    let early = cluster.ctl(&["restore", "--dry-run", "--at-time", "2020-01-01"]);
+    assert!(early.code != Some(0) && format!("{early:?}").contains("--at-seq 0"), "{early:?}");
+    cluster.finish();
+}
+
+#[test]
 fn that_state_yields_to_a_pack_and_to_commits_that_need_its_space() {
     if !small_disks("way back") {
         return;
@@ -92,7 +111,7 @@ fn that_state_yields_to_a_pack_and_to_commits_that_need_its_space() {
     cluster.wait_for("the pack", 60, |cluster| {
         (cluster.ctl(&["pack", "--wait"]).code == Some(0)).then_some(())
     });
-    says("released the state from before a restore (generation 1)");
+    says("released states from before restores (up to generation 1)");
 
     disk.empty();
     let early = seq(&cluster);
@@ -101,7 +120,7 @@ fn that_state_yields_to_a_pack_and_to_commits_that_need_its_space() {
     restore_to(&cluster, &early);
     wait_generations(&cluster, &[3, 4]);
     disk.fill(20 << 20);
-    says("released the state from before a restore (generation 3)");
+    says("released states from before restores (up to generation 3)");
     cluster.finish();
 }
 

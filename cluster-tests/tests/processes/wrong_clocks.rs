@@ -120,11 +120,14 @@ fn long_run_a_single_node_with_a_fast_clock_keeps_its_history_and_refuses_false_
     wait_status(&cluster, "the clock has jumped");
     cluster.wait_logged(0, "stay until the time of the clock is confirmed", 1);
     assert!(why_first_file_stays(&cluster, 0).contains("until the clock"));
-    cluster.terminate(0);
-    launch(&mut cluster, 0);
-    cluster.wait_logged(0, "stay until the time of the clock is confirmed", 2);
-    assert!(why_first_file_stays(&cluster, 0).contains("until the clock"));
-    put(cluster.nodes[0].durus, 5);
+    // The second start follows a commit with the wrong time.
+    for starts in [2, 3] {
+        cluster.terminate(0);
+        launch(&mut cluster, 0);
+        cluster.wait_logged(0, "stay until the time of the clock is confirmed", starts);
+        assert!(why_first_file_stays(&cluster, 0).contains("until the clock"));
+        put(cluster.nodes[0].durus, 5);
+    }
     set_clock(&cluster, 0, 0);
     wait_status(&cluster, "dated commits in the future");
     let (last, _) = archived(&cluster, 6);
@@ -181,6 +184,10 @@ fn long_run_tools_with_a_wrong_clock_remove_nothing_by_its_age() {
         );
     }
     assert_eq!(standby.restored("archive", &format!("--at-seq {first}")), 1);
+    for (days, command) in [(-1, "restore --yes"), (1, "backup copy.durus")] {
+        let line = format!("{} ctl --nodes {} {command} --at-time 1s", at(days), node.peer);
+        standby.run(&line).refused("this host's clock shows");
+    }
     assert!(
         standby
             .run(&format!("packmaster {backup}"))

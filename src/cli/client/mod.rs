@@ -125,6 +125,13 @@ impl Client {
         understood(&self.status_raw()?)
     }
 
+    /// None if no node answers, or one of 0.3.0.
+    pub(crate) fn cluster_time_us(&self) -> Option<u64> {
+        let reply = self.look(Verb::Status(admin::Status {})).ok()?;
+        let time = <admin::ClusterTime as prost::Message>::decode(reply.data).ok()?;
+        Some(time.wall_us).filter(|wall_us| *wall_us > 0)
+    }
+
     /// The status of the node at this address.
     pub(super) fn status_of(&self, node: &str) -> Result<Status, NoStatus> {
         let deadline = Instant::now() + self.timeout;

@@ -102,6 +102,7 @@ struct State {
 }
 
 pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+    args.state.at.check_clock(client)?;
     let answer = write(client, args, output)?;
     if args.state.at.moment().is_none() && !args.state.allow_stale {
         // Only for the status. Nodes of 0.2.0 refuse it.
@@ -221,6 +222,7 @@ fn to_directory(
 
 /// Serves the database of that moment until the process is stopped.
 pub(super) fn at(client: &Client, args: &AtArgs) -> Result<Answer, Failure> {
+    args.state.at.check_clock(client)?;
     // Binds first, so that nothing is copied if the address is in use.
     let listener = TcpListener::bind(&args.listen)
         .map_err(|error| Failure::Refused(format!("cannot listen on {}: {error}", args.listen)))?;

@@ -80,6 +80,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         dry_run: true,
         release: false,
     }))?;
+    args.at.check_clock(client)?;
     let mut planned = match (&args.from, args.at.moment()) {
         (Some(from), _) => plan_from(client, from, args, &interrupt)?,
         (None, Some(Moment::Seq(seq))) => Planned::in_cluster(client, State::AtSeq(seq.0))?,
@@ -110,10 +111,12 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     interrupt.leftovers().is_requested = true;
     client
         .change(Verb::Restore(Restore { source: Some(planned.source()), ..Restore::default() }))?;
-    let (mut text, generation) =
+    let (text, generation) =
         follow(client, known, &interrupt).map_err(|failure| planned.with_way_out(failure))?;
     (json["generation"], json["message"]) = (generation.into(), text.clone().into());
-    text += "\nThe state before is kept for a day. To free its space earlier: packmaster ctl restore --release";
+    errln!(
+        "The state before is kept for a day. `packmaster ctl restore --release` frees its space earlier."
+    );
     Ok(Answer { text, json, code: 0 })
 }
 

@@ -13,8 +13,15 @@ pub fn time_us(text: &str) -> Result<u64> {
     Ok(repeated(text, moment_us(text, now, Side::Past)?, now))
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PastTime {
+    pub time_us: u64,
+    /// It was counted back from this host's clock.
+    pub is_relative: bool,
+}
+
 /// The same for an earlier state. Nobody knows the state of a time that has not come yet.
-pub(crate) fn past_us(text: &str) -> Result<u64> {
+pub(crate) fn past_time(text: &str) -> Result<PastTime> {
     let now = wall_us();
     let time = moment_us(text, now, Side::Past)?;
     if time > now {
@@ -24,7 +31,8 @@ pub(crate) fn past_us(text: &str) -> Result<u64> {
             written(now)
         );
     }
-    Ok(repeated(text, time, now))
+    let is_relative = moment_us(text, now + 1, Side::Past)? != time;
+    Ok(PastTime { time_us: repeated(text, time, now), is_relative })
 }
 
 /// A duration counts from now on. Never 0.
@@ -50,9 +58,10 @@ mod tests {
 
     #[test]
     fn an_earlier_state_cannot_be_in_the_future() {
-        assert!(past_us("0s").is_ok());
+        assert!(past_time("0s").unwrap().is_relative);
+        assert!(!past_time("2020-01-01").unwrap().is_relative);
         for text in ["2999-01-01", "in 1h"] {
-            assert!(past_us(text).unwrap_err().to_string().contains("in the future"));
+            assert!(past_time(text).unwrap_err().to_string().contains("in the future"));
         }
     }
 }

@@ -49,16 +49,17 @@ pub(super) fn warnings(view: &ClusterView) -> String {
         let evicted = beat.report().evicted_generation;
         if ways_back(view, beat).iter().any(|way| way.generations.contains(&evicted)) {
             text += &format!(
-                " {name} was short of disk space, and has released the state from before a restore (generation {evicted})."
+                " {name} was short of disk space, and has released states from before restores (up to generation {evicted})."
             );
         }
-        if beat.archive_failed
-            && beat.report().archive.as_ref().is_some_and(|own| !own.missing.is_empty())
-        {
-            text += &format!(
-                " {name} did not find the archive: check that it is mounted on that host."
-            );
-        }
+    }
+    let unseen = beats.iter().filter(|(_, beat)| beat.report().is_archive_unseen);
+    let names = Vec::from_iter(unseen.map(|(name, _)| name.as_str()));
+    if !names.is_empty() {
+        text += &format!(
+            " The archive's files are not visible to {}: check that the same directory is mounted on every host.",
+            names.join(", ")
+        );
     }
     text
 }

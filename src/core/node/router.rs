@@ -73,6 +73,11 @@ pub struct Core {
 }
 
 impl Core {
+    /// Call it before the first step if the previous process doubted its clock, and still believed this time.
+    pub fn continue_clock_doubt(&mut self, believed_us: u64) {
+        self.cx.clock.continue_doubt(believed_us);
+    }
+
     /// Whether its serialized form would have everything that a replay needs.
     pub(crate) fn can_be_recorded(&self) -> bool {
         self.cx.raft.driver().is_at_rest()

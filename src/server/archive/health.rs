@@ -171,8 +171,12 @@ impl Health {
             let was_pruned = range.first.is_some_and(|first| first.time_us <= kept_since_us);
             let gone = FolderName::parse(&report.oldest_folder)
                 .filter(|known| *known < oldest.name && !was_pruned);
-            if let Some(gone) = gone {
-                report.lost = self.lost_text(&format!("its oldest folder, {gone}, is gone"));
+            let why = |folder: &FolderName| format!("its oldest folder, {folder}, is gone");
+            if report.lost.starts_with(&why(&oldest.name)) {
+                report.lost.clear();
+            }
+            if let Some(gone) = gone.filter(|_| report.lost.is_empty()) {
+                report.lost = self.lost_text(&why(&gone));
             }
             report.oldest_folder = oldest.name.to_string();
         }

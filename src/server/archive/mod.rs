@@ -53,5 +53,5 @@ pub use inspect::{Findings, Range, gap, inspect_with, newest_settings};
 pub use object::{Point, Summary};
 pub use prune::prune;
 pub use reader::{Reader, RestoreError, Wish, restore};
-pub use store::{Store, open};
+pub use store::{Store, local_path, open};
 pub use writer::{Current, Update, WriteError, Writer, Written};

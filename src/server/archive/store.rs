@@ -41,6 +41,14 @@ pub trait Store: Send + Sync {
     }
 }
 
+/// The directory of an archive that `open` accepts. None for S3.
+pub fn local_path(place: &str) -> Option<PathBuf> {
+    match Url::parse(place).ok().filter(|_| place.contains("://")) {
+        Some(url) => url.to_file_path().ok().filter(|_| url.scheme() == "file"),
+        None => Some(PathBuf::from(place)),
+    }
+}
+
 /// Opens the place that a user has named. This checks the name and the settings, and sends no request.
 pub fn open(place: &str, writes: bool, keys: Keys) -> Result<Arc<dyn Store>, SourceError> {
     let refused = |why: &dyn std::fmt::Display| SourceError::Refused(format!("{place}: {why}"));

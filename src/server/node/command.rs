@@ -366,7 +366,10 @@ fn run_core(
         )
     };
     let begun = when_there_is_space(&config, log, begin)?;
-    let Begun { prepared, boot, core, raft_log } = begun;
+    let Begun { prepared, boot, mut core, raft_log } = begun;
+    if let Some(believed_us) = super::doubted_time::believed_us(&config.data) {
+        core.continue_clock_doubt(believed_us);
+    }
     let mut recorded_core = RecordedCore::new(core, &config, &process, log.clone());
 
     let me = Me::new(&config, boot, prepared.known.disk_uuid)?;

@@ -10,11 +10,13 @@ use packmaster_core::shelf::{Moment, Reached, Scan};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
-use packmaster_server::false_times;
+use packmaster_server::false_times::{self, FUTURE_US};
+use packmaster_server::system::wall_us;
 
 use super::progress_bar;
-use crate::tools::moments::past_us;
+use crate::client::{Client, Failure, refused};
 pub use crate::tools::moments::time_us;
+use crate::tools::moments::{PastTime, past_time};
 use crate::tools::open_read_only;
 
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -23,8 +25,8 @@ pub struct At {
     #[arg(long, value_name = "N", conflicts_with = "at_time")]
     at_seq: Option<u64>,
     /// State at this time: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00" (UTC), or a time ago such as 2h
-    #[arg(long, value_name = "T", value_parser = past_us)]
-    at_time: Option<u64>,
+    #[arg(long, value_name = "T", value_parser = past_time)]
+    at_time: Option<PastTime>,
 }
 
 impl At {
@@ -35,7 +37,25 @@ impl At {
 
     pub fn moment(&self) -> Option<Moment> {
         let seq = self.at_seq.map(|seq| Moment::Seq(Seq(seq)));
-        seq.or(self.at_time.map(Moment::Time))
+        seq.or(self.at_time.map(|time| Moment::Time(time.time_us)))
+    }
+
+    /// Refuses a time such as "2h" if this host's clock disagrees with the cluster's.
+    pub(crate) fn check_clock(&self, client: &Client) -> Result<(), Failure> {
+        if !self.at_time.is_some_and(|time| time.is_relative) {
+            return Ok(());
+        }
+        let before_us = wall_us();
+        // The command itself reports a cluster that does not answer.
+        let Some(cluster_us) = client.cluster_time_us() else { return Ok(()) };
+        if (before_us.saturating_sub(FUTURE_US)..=wall_us() + FUTURE_US).contains(&cluster_us) {
+            return Ok(());
+        }
+        let [own, cluster] = [before_us, cluster_us].map(|us| rfc3339(us).unwrap_or_default());
+        Err(refused(format!(
+            "this host's clock shows {own}, but the cluster's shows {cluster}, so a time ago is ambiguous. Correct the \
+             clock, or give a date and time, or use --at-seq"
+        )))
     }
 
     /// Refuses unless a scan of `file` up to this moment has `reached` exactly the state of that moment.

@@ -18,6 +18,7 @@ pub struct Archive {
     /// The shell's last report, and when it came.
     report: Option<(ArchiveReport, Now)>,
     backup_wall_us: u64,
+    is_unseen: bool,
 }
 
 fn peers(cx: &Context) -> impl Iterator<Item = &NodeReport> {
@@ -56,6 +57,8 @@ pub fn has_failed(cx: &Context) -> bool {
 pub fn put_report(report: &mut NodeReport, cx: &Context) {
     report.archive = own_report(cx).cloned();
     report.backup_wall_us = cx.archive.backup_wall_us;
+    report.is_archive_unseen =
+        cx.archive.is_unseen && cx.control.data_members().any(|member| member.id == cx.setup.id);
 }
 
 /// None if the request is about something else.
@@ -74,6 +77,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         }
         _ => return None,
     };
+    cx.archive.is_unseen = turn.is_unseen;
     if let Some(stored) = turn.stored.clone() {
         // After a rescue, a position of the former cluster would hide all new reports.
         let own = (cx.file.generation().0, cx.file.tip().seq.0);

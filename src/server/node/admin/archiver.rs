@@ -3,6 +3,7 @@
 //! One thread asks the core for its orders and reports to it. The uploads have a thread of their own, and so has the `upkeep`, so that a
 //! store that hangs delays nothing else. Neither is waited for when it is no longer wanted: writers of one history need no lock.
 
+mod mount;
 mod stored;
 mod upkeep;
 
@@ -26,11 +27,13 @@ use prost::Message;
 use slog::{Logger, info, warn};
 use tokio::runtime::Handle;
 
+use self::mount::MountCheck;
 use self::stored::StoredReport;
 use super::admin_gateway::AdminGateway;
 use super::files::{Asker, DataFile, Files};
 use crate::archive::{self, Current, Health, Keys, Store, Update, WriteError, Writer, Written};
 use crate::disk::last::Last;
+use crate::node::doubted_time::DoubtedTime;
 use crate::system::lock;
 
 /// A file in the data directory with the URL of an archive that another cluster has written, and that this one may continue.
@@ -95,10 +98,16 @@ fn take_turns(asker: &Asker, directory: &Path, log: &Logger) {
         .unwrap_or(0);
     let (mut term, mut reported) = (None::<Arc<Term>>, None);
     let (mut on_disk, mut stored) = StoredReport::read(directory);
+    let (mut mount, mut doubted_time) = (MountCheck::default(), DoubtedTime::open(directory));
     while !asker.gateway.is_closed() {
         let present = term.as_ref().map(|term| term.health.report());
         let report = present.clone().filter(|_| present != reported);
-        let turn = ArchiveTurn { report, backup_wall_us, stored: stored.clone() };
+        let turn = ArchiveTurn {
+            report,
+            backup_wall_us,
+            stored: stored.clone(),
+            is_unseen: mount.is_unseen(),
+        };
         let answer = asker.ask(Verb::ArchiveTurn(turn));
         let Some(mut orders) = answer.ok().and_then(|reply| ArchiveOrders::decode(reply.data).ok())
         else {
@@ -115,6 +124,8 @@ fn take_turns(asker: &Asker, directory: &Path, log: &Logger) {
             (orders.known.take(), if orders.url.is_empty() { IDLE_TURN_EVERY } else { TURN_EVERY });
         let time = orders.time.take().unwrap_or_default();
         orders.backup_wall_us = 0;
+        doubted_time.update(time, Instant::now());
+        mount.begin_if_due(&orders.url, known.as_ref());
         if let Some(Err(error)) = known.as_ref().map(|known| on_disk.update(known)) {
             warn!(log, "cannot store the state of the archive: after a restart of all nodes, its loss may not be noticed";
                 "why" => %error);

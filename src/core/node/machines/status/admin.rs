@@ -24,7 +24,7 @@ use crate::failover::controller::{PromoteAsked, may_promote, preflight};
 use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
 use crate::node::ground::members::{believes_to_be_alone, other_disk, waiting_elsewhere};
-use crate::node::ground::{Context, Event, Handled, consensus};
+use crate::node::ground::{Context, Event, Handled, consensus, time};
 use crate::node::machines::status::admin::members::{
     ask_accept_loss, ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
 };
@@ -260,7 +260,10 @@ impl Admin {
 /// Answers requests that every node can answer.
 fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<AdminReply> {
     match request.verb.as_ref() {
-        Some(Verb::Status(_)) => Some(status_reply(request.id, &cluster_view(own, cx))),
+        Some(Verb::Status(_)) => {
+            let data = time::cluster_time(cx).unwrap_or_default().encode_to_vec().into();
+            Some(AdminReply { data, ..status_reply(request.id, &cluster_view(own, cx)) })
+        }
         Some(Verb::History(history)) => {
             let state = cx.control.message();
             Some(history_reply(request.id, &cx.setup.cluster, &state, history.number))

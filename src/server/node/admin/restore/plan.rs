@@ -90,7 +90,7 @@ pub(in crate::node::admin) fn make(state: Option<State>, asker: &Asker) -> Resul
     let (mut plan, current) = (Plan::default(), &files.all[0]);
     let (mut earlier, is_current) = match state.context("the request names no state")? {
         State::CommitsSinceWallUs(since_us) => {
-            let given_up = Some(commits(&files, Moment::Time(since_us), true)?);
+            let given_up = Some(commits(&files, Moment::Time(since_us))?);
             return Ok(Plan { given_up, ..plan });
         }
         State::Upload(id) => {
@@ -179,6 +179,11 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
         let (_, tip) = earlier.reached().sealed.context("the file has no seal")?;
         let last = Point { seq: tip.seq.0, time_us: earlier.reached().time_us };
         match (moment, later) {
+            // The seal of a first generation has no time, so every time seems to be after it.
+            (Moment::Time(_), _) if last.time_us == 0 => bail!(
+                "{TOO_OLD} a later time: --at-seq {} names the state with which they begin",
+                last.seq
+            ),
             (Moment::Seq(seq), None) => {
                 ensure!(seq <= tip.seq, "there is no seq {seq} yet: the newest is {}", tip.seq)
             }
@@ -193,11 +198,14 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
         let (base_hash, chain) = (file.base_hash.to_string(), tip.chain.to_string());
         plan.state = Some(PastState { generation: file.generation.0, base_hash, chain, last });
         // Later transactions may be damaged.
-        plan.given_up = commits(files, Moment::Seq(tip.seq), false).ok();
+        plan.given_up = commits(files, Moment::Seq(tip.seq)).ok();
         return Ok((earlier, later.is_none()));
     }
     let oldest = later.map(|(_, first)| first).unwrap_or_default();
-    bail!("{TOO_OLD} {}", words::point(oldest))
+    let has_older = later.is_some_and(|(file, _)| {
+        files.all.last().is_some_and(|last| last.generation < file.generation)
+    });
+    bail!("{TOO_OLD} {}{}", words::point(oldest), if has_older { " without a gap" } else { "" })
 }
 
 /// For each restore, newest first: its first transaction, and the one whose state it has.
@@ -215,7 +223,12 @@ impl Restores {
 
     /// Whether the present state does not descend from this commit. One restore may have taken back another.
     pub fn give_up(&self, seq: Seq) -> bool {
-        let mut newest = Seq(u64::MAX);
+        self.is_outside(Seq(u64::MAX), seq)
+    }
+
+    /// Whether the state after the commit `state` does not descend from the commit `seq`.
+    fn is_outside(&self, state: Seq, seq: Seq) -> bool {
+        let mut newest = state;
         for (first, restored) in &self.0 {
             if (seq.next()..=newest).contains(first) {
                 newest = *restored;
@@ -225,9 +238,15 @@ impl Restores {
     }
 }
 
-/// The commits after a moment, as far as this node has them. Only a list has those that are given up already.
-fn commits(files: &Files, after: Moment, lists: bool) -> Result<Commits> {
+/// The commits that a restore of a seq would give up, or a list of those after a time, as far as this node has them.
+fn commits(files: &Files, after: Moment) -> Result<Commits> {
     let (mut commits, restores) = (Commits::default(), Restores::of(files)?);
+    let state = if let Moment::Seq(seq) = after { Some(seq) } else { None };
+    // A state that was given up may also lack earlier commits of the present one.
+    let after =
+        if state.is_some_and(|seq| restores.give_up(seq)) { Moment::Seq(Seq(0)) } else { after };
+    let is_unaffected =
+        |seq| state.is_some_and(|state| restores.give_up(seq) || !restores.is_outside(state, seq));
     for (nth, file) in files.all.iter().enumerate().rev() {
         let is_covered = nth > 0
             && files.all[nth - 1].first_state()?.is_none_or(|first| !after.is_before(&first));
@@ -240,14 +259,14 @@ fn commits(files: &Files, after: Moment, lists: bool) -> Result<Commits> {
             if records.is_empty()
                 || !after.is_before(&meta)
                 || commits.last.is_some_and(|last| last.seq >= meta.seq.0)
-                || !lists && restores.give_up(meta.seq)
+                || is_unaffected(meta.seq)
             {
                 return;
             }
             let at = Point { seq: meta.seq.0, time_us: meta.time_us };
             (commits.count, commits.first, commits.last) =
                 (commits.count + 1, commits.first.or(Some(at)), Some(at));
-            if lists {
+            if state.is_none() {
                 let classes: BTreeSet<String> =
                     records.iter().map(|record| class(record.record(bytes))).collect();
                 let classes = classes.into_iter().take(CLASSES_MAX).collect();

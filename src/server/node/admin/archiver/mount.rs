@@ -1,0 +1,48 @@
+//! Checks that this host sees an archive in a directory, also while another node writes it.
+//!
+//! An archiver that lacks the mount from the start writes to its own disk, and cannot know that. The other nodes can.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use packmaster_proto::control::ArchiveReport;
+
+use crate::archive::local_path;
+
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct MountCheck {
+    /// A check that still runs has a clone. It has a thread of its own, since a network file system may hang.
+    is_unseen: Arc<AtomicBool>,
+    began: Option<Instant>,
+}
+
+impl MountCheck {
+    /// The result of the last check.
+    pub fn is_unseen(&self) -> bool {
+        self.is_unseen.load(Ordering::Relaxed)
+    }
+
+    /// `known` is the newest report about the archive at `url`.
+    pub fn begin_if_due(&mut self, url: &str, known: Option<&ArchiveReport>) {
+        let known = known.filter(|known| !known.folder.is_empty());
+        let Some((path, known)) = local_path(url).zip(known) else {
+            *self = MountCheck::default();
+            return;
+        };
+        let is_running = Arc::strong_count(&self.is_unseen) > 1;
+        if is_running || self.began.is_some_and(|at| at.elapsed() < CHECK_EVERY) {
+            return;
+        }
+        self.began = Some(Instant::now());
+        // A host may see the newest folder late, and the oldest one may just have been removed.
+        let folders = [known.folder.clone(), known.oldest_folder.clone()];
+        let is_unseen = self.is_unseen.clone();
+        let _ = super::spawn("archive mount", move || {
+            let is_seen = |folder: &String| !folder.is_empty() && path.join(folder).is_dir();
+            is_unseen.store(!folders.iter().any(is_seen), Ordering::Relaxed);
+        });
+    }
+}
