@@ -572,15 +572,23 @@ fn a_peer_that_does_not_read_gets_a_new_connection_and_an_empty_queue() {
     peer.kill();
     one.wait_for(&Event::Down { peer: NodeId(2), refused: true });
     let two = Node::start(&configs, 2);
-    one.wait_for(&Event::Up(NodeId(2)));
-    one.send(2, 2);
+    let until = Instant::now() + SOON;
+    let first = loop {
+        // The lane for appends may open after the control lane. It drops messages until then, and the core is told again.
+        if one.events.try_iter().any(|event| event == Event::Up(NodeId(2))) {
+            one.send(2, 2);
+        }
+        if let Some(heard) =
+            two.events.try_iter().find(|event| matches!(event, Event::Heard { .. }))
+        {
+            break heard;
+        }
+        assert!(Instant::now() < until, "nothing arrives");
+        std::thread::sleep(Duration::from_millis(5));
+    };
     let bytes = message(2).encoded_len();
     let wanted = Event::Heard { from: NodeId(1), disk: 1, kind: "append", bytes };
-    assert_eq!(
-        two.events.iter().find(|event| matches!(event, Event::Heard { .. })),
-        Some(wanted),
-        "nothing from before the new connection arrives"
-    );
+    assert_eq!(first, wanted, "nothing from before the new connection arrives");
 }
 
 #[test]
