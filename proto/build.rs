@@ -16,6 +16,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".packmaster.control.PeerMessage.kind.beat")
         .boxed(".packmaster.control.Beat.report")
         .boxed(".packmaster.control.Beat.rot")
+        .boxed(".packmaster.control.ArchiveReport.verification")
+        .boxed(".packmaster.admin.ArchiveTurn.stored")
         .boxed(".packmaster.replication.Append.piece")
         .boxed(".packmaster.replication.AppendReply.incoming")
         .boxed(".packmaster.replication.AppendReply.bad_after")

@@ -115,7 +115,7 @@ pub(crate) struct Clock {
     was_confirmed: bool,
     /// Other clocks are known, but no majority agrees.
     is_disputed: bool,
-    /// The time that the previous process still believed, if it doubted its clock.
+    /// The last time that the previous process has believed, if it has stored one.
     believed_before_us: Option<u64>,
 }
 
@@ -125,7 +125,7 @@ impl Clock {
         self.own.wall_us
     }
 
-    pub fn continue_doubt(&mut self, believed_us: u64) {
+    pub fn remember_believed(&mut self, believed_us: u64) {
         self.believed_before_us = Some(believed_us);
     }
 
@@ -287,7 +287,7 @@ mod tests {
     fn a_commit_under_the_wrong_clock_does_not_confirm_it_at_the_next_start() {
         let mut node = Fixture::new(1);
         node.last_commit = 30 * DAY;
-        node.clock.continue_doubt(START as u64 * SECOND);
+        node.clock.remember_believed(START as u64 * SECOND);
         assert_eq!(node.after(0, &[30 * DAY]), (30 * DAY, 3600));
     }
 

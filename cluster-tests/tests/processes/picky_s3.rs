@@ -191,6 +191,23 @@ fn an_idle_archive_sends_no_requests_and_an_emptied_one_begins_again_with_a_faul
 }
 
 #[test]
+fn a_bucket_that_comes_back_empty_gets_the_generations_that_were_kept_for_it() {
+    let site = Site::start(None);
+    site.bucket().refusal = Some(|_| Some((404, "NoSuchBucket")));
+    site.bucket().objects.clear();
+    for n in [3, 4] {
+        crate::standby::put(site.cluster.nodes[0].durus, n);
+        site.cluster.ctl(&["pack", "--wait"]).done();
+    }
+    site.bucket().refusal = None;
+    archived(&site.cluster, 5);
+    let folder = |key: &String| key.rsplit_once('/').unwrap().0.to_owned();
+    let folders = std::collections::BTreeSet::from_iter(site.bucket().objects.keys().map(folder));
+    assert_eq!(folders.len(), 3, "one for each of the generations 2 to 4: {folders:?}");
+    site.cluster.finish();
+}
+
+#[test]
 fn objects_in_a_cold_storage_class_are_a_fault_and_not_vouched_for() {
     let site = Site::start(None);
     let before = site.wait("its reach", |archive| archive["reaches_back_to"].is_string());

@@ -73,7 +73,10 @@ fn a_plan_counts_commits_of_all_branches_and_refuses_a_time_before_the_first() {
     let plan = cluster.ctl(&["restore", "--dry-run", "--at-seq", &second_branch]).done().json();
     assert_eq!(plan["commits_given_up"], 2, "those of the values 2 and 4");
     let early = cluster.ctl(&["restore", "--dry-run", "--at-time", "2020-01-01"]);
-    assert!(early.code != Some(0) && format!("{early:?}").contains("--at-seq 0"), "{early:?}");
+    assert!(
+        early.code != Some(0) && format!("{early:?}").contains("began after that time"),
+        "{early:?}"
+    );
     cluster.finish();
 }
 

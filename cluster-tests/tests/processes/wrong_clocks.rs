@@ -104,7 +104,7 @@ fn long_run_one_wrong_clock_of_three_dates_no_commit_and_makes_nothing_old() {
     cluster.wait_for("a commit that is clearly later", 60, |cluster| {
         put(cluster.nodes[0].durus, 7);
         let plan = cluster.ctl(&["restore", "--dry-run", "--at-time", &wanted]).done().json();
-        (plan["seq"].to_string() == wanted_seq).then_some(())
+        (plan["seq"].as_u64() == wanted_seq.parse().ok()).then_some(())
     });
     cluster.wait_level();
     cluster.finish();
@@ -130,6 +130,14 @@ fn long_run_a_single_node_with_a_fast_clock_keeps_its_history_and_refuses_false_
     }
     set_clock(&cluster, 0, 0);
     wait_status(&cluster, "dated commits in the future");
+    // The same wrong time is not believed at a later start either, although the last commit has it.
+    for ahead_s in [YEAR_S, 0] {
+        cluster.terminate(0);
+        set_clock(&cluster, 0, ahead_s);
+        launch(&mut cluster, 0);
+        cluster.wait_logged(0, "stay until the time of the clock is confirmed", 4);
+    }
+    cluster.wait_healthy();
     let (last, _) = archived(&cluster, 6);
     assert_eq!(standby.restored("archive", &format!("--at-seq {first}")), 1);
 

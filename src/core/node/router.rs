@@ -73,9 +73,9 @@ pub struct Core {
 }
 
 impl Core {
-    /// Call it before the first step if the previous process doubted its clock, and still believed this time.
-    pub fn continue_clock_doubt(&mut self, believed_us: u64) {
-        self.cx.clock.continue_doubt(believed_us);
+    /// Call it before the first step with the last time that the previous process has believed.
+    pub fn remember_believed_time(&mut self, believed_us: u64) {
+        self.cx.clock.remember_believed(believed_us);
     }
 
     /// Whether its serialized form would have everything that a replay needs.

@@ -367,8 +367,8 @@ fn run_core(
     };
     let begun = when_there_is_space(&config, log, begin)?;
     let Begun { prepared, boot, mut core, raft_log } = begun;
-    if let Some(believed_us) = super::doubted_time::believed_us(&config.data) {
-        core.continue_clock_doubt(believed_us);
+    if let Some(believed_us) = super::datadir::believed_time::believed_us(&config.data) {
+        core.remember_believed_time(believed_us);
     }
     let mut recorded_core = RecordedCore::new(core, &config, &process, log.clone());
 

@@ -13,7 +13,6 @@ pub mod clients;
 mod command;
 pub mod datadir;
 mod disk_space;
-mod doubted_time;
 pub mod init;
 pub mod peers;
 pub(crate) mod recording;

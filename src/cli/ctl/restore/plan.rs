@@ -255,7 +255,7 @@ impl Planned {
                 words::point(first),
                 words::point(last)
             ),
-            Some(_) => "The nodes have no commit after it.".to_owned(),
+            Some(_) => "No commit of the present state is given up.".to_owned(),
             None if self.is_damaged => "It is unknown which commits are given up.".to_owned(),
             None => "The file has no hash chain, so it is unknown which commits are given up."
                 .to_owned(),

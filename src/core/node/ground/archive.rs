@@ -82,7 +82,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         // After a rescue, a position of the former cluster would hide all new reports.
         let own = (cx.file.generation().0, cx.file.tip().seq.0);
         let (generation, seq) = own.min((stored.generation, stored.seq));
-        let report = ArchiveReport { generation, seq, error: String::new(), ..stored };
+        let report = ArchiveReport { generation, seq, error: String::new(), ..*stored };
         cx.archive.report = Some((report, cx.now));
     }
     if let Some(report) = turn.report.clone() {

@@ -33,7 +33,7 @@ use super::admin_gateway::AdminGateway;
 use super::files::{Asker, DataFile, Files};
 use crate::archive::{self, Current, Health, Keys, Store, Update, WriteError, Writer, Written};
 use crate::disk::last::Last;
-use crate::node::doubted_time::DoubtedTime;
+use crate::node::datadir::believed_time::BelievedTime;
 use crate::system::lock;
 
 /// A file in the data directory with the URL of an archive that another cluster has written, and that this one may continue.
@@ -98,14 +98,14 @@ fn take_turns(asker: &Asker, directory: &Path, log: &Logger) {
         .unwrap_or(0);
     let (mut term, mut reported) = (None::<Arc<Term>>, None);
     let (mut on_disk, mut stored) = StoredReport::read(directory);
-    let (mut mount, mut doubted_time) = (MountCheck::default(), DoubtedTime::open(directory));
+    let (mut mount, mut believed_time) = (MountCheck::default(), BelievedTime::open(directory));
     while !asker.gateway.is_closed() {
         let present = term.as_ref().map(|term| term.health.report());
         let report = present.clone().filter(|_| present != reported);
         let turn = ArchiveTurn {
             report,
             backup_wall_us,
-            stored: stored.clone(),
+            stored: stored.clone().map(Box::new),
             is_unseen: mount.is_unseen(),
         };
         let answer = asker.ask(Verb::ArchiveTurn(turn));
@@ -124,7 +124,7 @@ fn take_turns(asker: &Asker, directory: &Path, log: &Logger) {
             (orders.known.take(), if orders.url.is_empty() { IDLE_TURN_EVERY } else { TURN_EVERY });
         let time = orders.time.take().unwrap_or_default();
         orders.backup_wall_us = 0;
-        doubted_time.update(time, Instant::now());
+        believed_time.update(time, Instant::now());
         mount.begin_if_due(&orders.url, known.as_ref());
         if let Some(Err(error)) = known.as_ref().map(|known| on_disk.update(known)) {
             warn!(log, "cannot store the state of the archive: after a restart of all nodes, its loss may not be noticed";
@@ -263,7 +263,8 @@ impl Uploads {
 
     /// Returns whether the archive has everything that was acknowledged before the call.
     fn update(&mut self, term: &Arc<Term>) -> Result<bool> {
-        let asked = Current { at: Instant::now(), wall_us: term.time().wall_us };
+        let time = term.time();
+        let asked = Current { at: Instant::now(), wall_us: time.wall_us };
         // If the cluster has no master, the status says so.
         let Ok(files) = Files::list(&term.asker, self.current.as_ref()) else {
             return Ok(false);
@@ -279,7 +280,8 @@ impl Uploads {
         let mut needs_review = false;
         if self.confirmed.is_none() {
             needs_review = is_doubted;
-            match self.write_all(term, &files, asked) {
+            // Until a majority of the clocks has agreed, the archive is not told for which time it is complete.
+            match self.write_all(term, &files, (time.ages_wall_us > 0).then_some(asked)) {
                 Err(error) => return self.on_failure(term, error),
                 Ok(false) => return Ok(false),
                 Ok(true) => self.confirmed = Some(asked.at),
@@ -305,14 +307,14 @@ impl Uploads {
         Ok(true)
     }
 
-    fn write_all(&mut self, term: &Term, files: &Files, asked: Current) -> Result<bool> {
+    fn write_all(&mut self, term: &Term, files: &Files, asked: Option<Current>) -> Result<bool> {
         let newest = &files.all[0];
         self.writer.expected = term.health.expected();
         if self.current.as_ref().is_none_or(|current| current.generation != newest.generation) {
             self.finish_older(term, files)?;
         }
         // The archive is looked at after the list was made, so a refusal needs a second list.
-        if !self.write(term, files, newest, newest.len, Some(asked))? {
+        if !self.write(term, files, newest, newest.len, asked)? {
             return Ok(false);
         }
         if std::mem::take(&mut self.writer.takes_over) {
@@ -333,7 +335,11 @@ impl Uploads {
 
     /// Adds what only the files from before packs have.
     fn finish_older(&mut self, term: &Term, files: &Files) -> Result<()> {
-        let Some((first, seq)) = self.writer.end_of(files.provenance.origin)? else {
+        // A store that has lost everything also gets the generations that the nodes have kept for it.
+        let known = Some(term.health.report())
+            .filter(|known| !known.lost.is_empty() && known.generation > 0);
+        let end = self.writer.end_of(files.provenance.origin)?;
+        let Some((first, seq)) = end.or(known.map(|known| (known.generation, known.seq))) else {
             return Ok(());
         };
         let mut search_ends = None;

@@ -1,7 +1,8 @@
 //! The data directory before the core uses it. `prepare` locks it, checks its `identity`, carries out a rescue or
 //! a `salvage` that was decided, and imports a file. `import_mark` keeps a single node from importing twice.
 
+pub(super) mod believed_time;
 pub mod identity;
-pub(crate) mod import_mark;
+pub mod import_mark;
 pub mod prepare;
 pub mod salvage;

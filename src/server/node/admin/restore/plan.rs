@@ -180,10 +180,9 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
         let last = Point { seq: tip.seq.0, time_us: earlier.reached().time_us };
         match (moment, later) {
             // The seal of a first generation has no time, so every time seems to be after it.
-            (Moment::Time(_), _) if last.time_us == 0 => bail!(
-                "{TOO_OLD} a later time: --at-seq {} names the state with which they begin",
-                last.seq
-            ),
+            (Moment::Time(_), _) if last.time_us == 0 => {
+                bail!("this cluster began after that time, with seq {}", last.seq)
+            }
             (Moment::Seq(seq), None) => {
                 ensure!(seq <= tip.seq, "there is no seq {seq} yet: the newest is {}", tip.seq)
             }

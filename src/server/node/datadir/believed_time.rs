@@ -1,0 +1,96 @@
+//! Remembers through a restart which time the node has believed.
+//!
+//! Without this, a single node measures ages from its last commit on. That commit may have the time of a wrong clock. So
+//! from the core's first doubt on, a file in the data directory has a time that it believes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use packmaster_core::clock::{SETTLED_US, START_GRACE_US, TOLERANCE_US};
+use packmaster_proto::admin::ClusterTime;
+
+/// It has two numbers: the believed time, and for how long processes have run with a doubt, both in microseconds.
+const NAME: &str = "believed-time";
+const WRITE_EVERY: Duration = Duration::from_secs(300);
+
+fn read(path: &Path) -> Option<(u64, u64)> {
+    let text = fs::read_to_string(path).ok()?;
+    let (believed_us, doubted_us) = text.trim().split_once(' ')?;
+    believed_us.parse().ok().zip(doubted_us.parse().ok())
+}
+
+/// What the previous process has stored.
+pub(in crate::node) fn believed_us(directory: &Path) -> Option<u64> {
+    read(&directory.join(NAME)).map(|(believed_us, _)| believed_us)
+}
+
+pub(in crate::node) struct BelievedTime {
+    path: PathBuf,
+    /// None while there is no file.
+    doubted_us: Option<u64>,
+    /// When it was written, and whether there was a doubt.
+    written: Option<(Instant, bool)>,
+}
+
+impl BelievedTime {
+    pub fn open(directory: &Path) -> BelievedTime {
+        let path = directory.join(NAME);
+        BelievedTime {
+            doubted_us: read(&path).map(|(_, doubted_us)| doubted_us),
+            path,
+            written: None,
+        }
+    }
+
+    /// Takes the core's present time. A node that is restarted often believes a new time after a day of running too.
+    pub fn update(&mut self, time: ClusterTime, now: Instant) {
+        let has_doubt = time.wall_us.saturating_sub(time.ages_wall_us) > TOLERANCE_US;
+        let unchanged = self.written.filter(|(_, had_doubt)| *had_doubt == has_doubt);
+        let passed = unchanged.map(|(at, _)| now.duration_since(at));
+        let is_needed = time.ages_wall_us > 0 && (has_doubt || self.doubted_us.is_some());
+        if !is_needed || passed.is_some_and(|passed| passed < WRITE_EVERY) {
+            return;
+        }
+        let so_far_us =
+            self.doubted_us.unwrap_or(0) + passed.unwrap_or_default().as_micros() as u64;
+        let doubted_us = if has_doubt { so_far_us } else { 0 };
+        (self.doubted_us, self.written) = (Some(doubted_us), Some((now, has_doubt)));
+        let text = match has_doubt && doubted_us < SETTLED_US {
+            // The next start adds its grace, which must not add up over many restarts.
+            true => format!("{} {doubted_us}\n", time.ages_wall_us.saturating_sub(START_GRACE_US)),
+            false => format!("{} 0\n", time.wall_us),
+        };
+        // Without the file, only this process doubts.
+        let _ = fs::write(&self.path, text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DOUBTED: ClusterTime =
+        ClusterTime { wall_us: 9 * START_GRACE_US, ages_wall_us: START_GRACE_US + 7 };
+
+    #[test]
+    fn the_believed_time_is_stored_from_the_first_doubt_on() {
+        let directory = tempfile::tempdir().unwrap();
+        let corrected = ClusterTime { wall_us: 99, ages_wall_us: 99 };
+        for (time, believed) in [(corrected, None), (DOUBTED, Some(7)), (corrected, Some(99))] {
+            BelievedTime::open(directory.path()).update(time, Instant::now());
+            assert_eq!(believed_us(directory.path()), believed);
+        }
+    }
+
+    #[test]
+    fn the_running_times_of_several_processes_add_up_to_a_day() {
+        let (directory, start) = (tempfile::tempdir().unwrap(), Instant::now());
+        for believed in [7, 7, DOUBTED.wall_us] {
+            let mut process = BelievedTime::open(directory.path());
+            process.update(DOUBTED, start);
+            process.update(DOUBTED, start + Duration::from_secs(8 * 3600));
+            assert_eq!(believed_us(directory.path()), Some(believed));
+        }
+    }
+}
