@@ -33,6 +33,22 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
+/// The absolute path without `.` and `..`. A link is followed only where `..` comes after it.
+pub fn normalised(path: &Path) -> io::Result<PathBuf> {
+    let mut result = PathBuf::new();
+    for component in std::path::absolute(path)?.components() {
+        if component != std::path::Component::ParentDir {
+            result.push(component);
+            continue;
+        }
+        if result.is_symlink() {
+            result = result.canonicalize()?;
+        }
+        result.pop();
+    }
+    Ok(result)
+}
+
 /// The failure of `verb` on the file `name`.
 pub fn disk_error(verb: &'static str, name: &str, source: io::Error) -> DiskError {
     DiskError::Io { verb, name: name.to_owned(), source }

@@ -71,10 +71,10 @@ impl<'a> Greetings<'a> {
         loop {
             if let Some(node) = self.waiting.pop_front() {
                 let (ends, deadline, address) = (self.ends.0.clone(), self.deadline, node.clone());
-                let credentials = self.client.credentials.clone();
+                let client = self.client.clone();
                 self.under_way.push(node);
                 thread::spawn(move || {
-                    let greeted = greet(&address, deadline, &credentials).map(|(stream, _)| stream);
+                    let greeted = client.greet(&address, deadline);
                     // Fails if the caller no longer waits.
                     let _ = ends.send((address, greeted));
                 });
@@ -160,6 +160,18 @@ pub(crate) fn greet(
     Err(NoGreeting::Unreachable(why))
 }
 
+/// A connection to the member at `node` that the node at this `socket` relays. None if it does not.
+pub(super) fn greet_through(socket: &str, node: &str, deadline: Instant) -> Option<Stream> {
+    let mut stream = connect_here(socket, left(deadline).min(GREETING_MAX)).ok()?;
+    let answer = exchange(&mut stream, node).ok()?;
+    (answer.relay_to == node).then_some(stream)
+}
+
+/// The hello of the node at this socket, also if it refuses this user.
+pub(super) fn hello_here(socket: &str, deadline: Instant) -> Option<Hello> {
+    hello(&mut connect_here(socket, left(deadline)).ok()?).ok()
+}
+
 fn connect(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(address, patience)?;
     stream.set_nodelay(true)?;
@@ -181,7 +193,16 @@ fn connect_here(path: &str, patience: Duration) -> Result<Stream, ConnectionErro
 
 /// Exchanges hellos, and returns that of the other side.
 pub(crate) fn hello(stream: &mut (impl Read + Write)) -> Result<Hello, ConnectionError> {
-    let ours = Hello { node: 0, lane: Lane::Control.into(), ..versions::hello() };
+    exchange(stream, "")
+}
+
+fn exchange(stream: &mut (impl Read + Write), relay_to: &str) -> Result<Hello, ConnectionError> {
+    let ours = Hello {
+        node: 0,
+        lane: Lane::Control.into(),
+        relay_to: relay_to.to_owned(),
+        ..versions::hello()
+    };
     send(stream, &ours)?;
     let theirs: Hello = receive(stream)?;
     versions::negotiate(&theirs)?;

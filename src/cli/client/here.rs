@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_core::admin::shell::quoted;
 use packmaster_server::enrolment::findable;
 use packmaster_server::enrolment::home::Home;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -31,20 +31,6 @@ pub(super) fn connect(address: &str) -> std::io::Result<UnixStream> {
         Some(name) => UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?),
         None => UnixStream::connect(address),
     }
-}
-
-/// Their sockets. It is an error if they belong to several clusters.
-pub(crate) fn addresses() -> Result<Vec<String>> {
-    let all = findable::all();
-    if all.first().map(|node| &node.cluster) != all.last().map(|node| &node.cluster) {
-        let choices = String::from_iter(
-            all.iter().map(|node| format!("\n  --node {}", quoted(&printable(&node.address)))),
-        );
-        bail!(
-            "nodes of several clusters run on this host. Name one with --config DIR/packmaster.toml, or with:{choices}"
-        );
-    }
-    Ok(all.into_iter().map(|node| node.address).collect())
 }
 
 pub(crate) fn running() -> Vec<Running> {

@@ -7,6 +7,7 @@ pub(crate) mod fake_node;
 mod frame;
 mod greeting;
 pub(crate) mod here;
+pub(crate) mod nearest;
 mod other_port;
 
 use std::collections::BTreeSet;
@@ -47,6 +48,8 @@ pub struct Client {
     /// For nodes without TLS; the others take it from the certificate.
     asked_by: String,
     credentials: Credentials,
+    /// The socket of a node on this host, which may relay requests to `nodes`.
+    relay: Option<String>,
     /// Nodes that answered later than others after them.
     slow: Arc<Mutex<BTreeSet<String>>>,
 }
@@ -72,7 +75,7 @@ impl Client {
     /// `nodes` are peer addresses, HOST:PORT. `timeout` is for one request with all its attempts.
     pub fn new(nodes: Vec<String>, timeout: Duration) -> Client {
         let (asked_by, credentials) = (whoami(), Credentials::default());
-        Client { nodes, timeout, asked_by, credentials, slow: Arc::default() }
+        Client { nodes, timeout, asked_by, credentials, relay: None, slow: Arc::default() }
     }
 
     pub fn with(self, credentials: Credentials) -> Client {
@@ -85,7 +88,19 @@ impl Client {
 
     /// A client that only asks this node.
     pub fn only(&self, node: &str) -> Client {
-        Client { nodes: vec![node.to_owned()], ..self.clone() }
+        let socket = self.nodes.iter().find(|given| given.starts_with(['/', '@']));
+        let relay =
+            self.relay.as_ref().or(socket).filter(|_| !node.starts_with(['/', '@'])).cloned();
+        Client { nodes: vec![node.to_owned()], relay, ..self.clone() }
+    }
+
+    /// A certificate of the user's own may allow more than the role on this host.
+    fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, NoGreeting> {
+        let relay = self.relay.as_ref().filter(|_| self.credentials.is_empty());
+        match relay.and_then(|socket| greeting::greet_through(socket, node, deadline)) {
+            Some(stream) => Ok(stream),
+            None => greet(node, deadline, &self.credentials).map(|(stream, _)| stream),
+        }
     }
 
     /// A client that waits no longer than this.
@@ -135,11 +150,10 @@ impl Client {
     /// The status of the node at this address.
     pub(super) fn status_of(&self, node: &str) -> Result<Status, NoStatus> {
         let deadline = Instant::now() + self.timeout;
-        let (stream, _) =
-            greet(node, deadline, &self.credentials).map_err(|error| match error {
-                NoGreeting::Unreachable(why) => NoStatus::Absent(why),
-                NoGreeting::Failed(why) | NoGreeting::TurnedAway(why) => NoStatus::Running(why),
-            })?;
+        let stream = self.greet(node, deadline).map_err(|error| match error {
+            NoGreeting::Unreachable(why) => NoStatus::Absent(why),
+            NoGreeting::Failed(why) | NoGreeting::TurnedAway(why) => NoStatus::Running(why),
+        })?;
         let reply = self.ask_one(stream, Verb::Status(admin::Status {}), false, deadline);
         let reply =
             reply.map_err(|(Trouble::Before(why) | Trouble::After(why))| NoStatus::Running(why))?;
@@ -268,12 +282,11 @@ impl Client {
             ));
         };
         let lost = |why: &dyn std::fmt::Display| Failure::Unreachable(format!("{node}: {why}"));
-        let (mut stream, _) = greet(node, Instant::now() + self.timeout, &self.credentials)
-            .map_err(
-                |(NoGreeting::Unreachable(why)
-                 | NoGreeting::Failed(why)
-                 | NoGreeting::TurnedAway(why))| lost(&why),
-            )?;
+        let mut stream = self.greet(node, Instant::now() + self.timeout).map_err(
+            |(NoGreeting::Unreachable(why)
+             | NoGreeting::Failed(why)
+             | NoGreeting::TurnedAway(why))| lost(&why),
+        )?;
         let request = AdminRequest {
             id: 1,
             asked_by: self.asked_by.clone(),

@@ -10,7 +10,7 @@ use packmaster_server::config::{
 use packmaster_server::enrolment::keeper::renew_if_due;
 use packmaster_server::security::{Files, TlsOption};
 
-use crate::client::{Client, here};
+use crate::client::{Client, nearest};
 
 /// The peer ports of a playground.
 const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
@@ -20,7 +20,7 @@ const HOST_SOCKET: &str = "/run/packmaster/ctl.sock";
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
     /// Peer addresses of nodes, which are tried one after the other, or the path of a node's socket on this host [default: the
-    /// node on this host, or else a playground]
+    /// node of this directory or on this host, or else a playground]
     #[arg(long, visible_alias = "nodes", global = true, env = "PACKMASTER_NODES", value_name = "HOST:PORT", value_delimiter = ',',
           value_parser = checked_list)]
     node: Vec<String>,
@@ -51,10 +51,13 @@ impl Options {
             Some(file) => addresses_in(file)?,
             None => peer_addresses(&self.node),
         };
-        Ok(match given {
-            given if !given.is_empty() => given,
+        if !given.is_empty() {
+            return Ok(given);
+        }
+        Ok(match nearest::of_working_directory()? {
+            near if !near.is_empty() => near,
             _ if Path::new(HOST_SOCKET).exists() => vec![HOST_SOCKET.to_owned()],
-            _ => Some(here::addresses()?)
+            _ => Some(nearest::of_host()?)
                 .filter(|found| !found.is_empty())
                 .unwrap_or_else(|| peer_addresses(&[PLAYGROUND.to_owned()])),
         })

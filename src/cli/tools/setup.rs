@@ -1,6 +1,7 @@
 //! The way without a configuration: `serve` begins a cluster, `join` adds a host, `service` hands either to systemd, and
 //! `leave` goes back to stock Durus. `serve` and `join` write a configuration, and then become `packmaster node`.
 
+mod imported;
 pub mod join;
 pub mod leave;
 mod restore;
@@ -42,8 +43,10 @@ fn refuse_if_left(home: &Home) -> Result<()> {
     anyhow::ensure!(
         !home.left().exists(),
         "`packmaster leave` has written the data of {} into a file for stock Durus, which may have newer commits. To come back, \
-         give that file to `packmaster serve --file`. To start this node as it was: mv {} {}",
+         give that file to `packmaster serve --file`. If it has the old file's name, first: {}\n\
+         To start this node as it was: mv {} {}",
         home.path().display(),
+        imported::move_away(home),
         word(&home.left()),
         word(&home.configuration())
     );

@@ -636,6 +636,11 @@ impl State {
         self.origin
     }
 
+    /// All values that the status has shown as `cluster_id`.
+    pub fn cluster_ids(&self) -> impl Iterator<Item = &[u8; 16]> {
+        self.origin.iter().chain(&self.rescues)
+    }
+
     /// Raft index of the last command that was applied or refused.
     pub fn applied(&self) -> u64 {
         self.applied

@@ -10,6 +10,7 @@ use super::{
     Config, ConfigError, OneOrMore, RawConfig, RawLimits, RawListen, RawLog, RawMember, RawUnix,
     host_and_port,
 };
+use crate::system::normalised;
 
 /// The defaults of a stock Durus server.
 const HOST: &str = "127.0.0.1";
@@ -64,10 +65,10 @@ pub struct Single {
     allow_quit: bool,
     /// Address for `packmaster ctl` [default: 127.0.0.1, port + 1000]
     #[arg(long, value_name = "HOST:PORT")]
-    peer: Option<String>,
+    pub peer: Option<String>,
     /// Address for the status pages [default: 127.0.0.1, port + 2000]
     #[arg(long, value_name = "HOST:PORT")]
-    http: Option<String>,
+    pub http: Option<String>,
 }
 
 /// Returns the text of a checked configuration.
@@ -112,7 +113,7 @@ pub fn raw(options: &Single) -> Result<RawConfig, ConfigError> {
         port.map(|port| format!("{HOST}:{port}"))
     };
     let durus = match options.address.is_empty() {
-        false => options.address.clone(),
+        false => options.address.iter().map(|given| socket(given)).collect::<Result<_, _>>()?,
         true => vec![tcp(&options.host, options.port)],
     };
     let member = RawMember {
@@ -158,7 +159,15 @@ pub fn raw(options: &Single) -> Result<RawConfig, ConfigError> {
 
 /// The node may be started in any directory.
 fn absolute(key: &str, path: &Path) -> Result<PathBuf, ConfigError> {
-    std::path::absolute(path).map_err(|error| invalid(key, error.to_string()))
+    normalised(path).map_err(|error| invalid(key, error.to_string()))
+}
+
+/// As for stock Durus, the path of a socket may be relative.
+pub fn socket(given: &str) -> Result<String, ConfigError> {
+    if given.starts_with(['/', '@']) || given.is_empty() || host_and_port(given).is_some() {
+        return Ok(given.to_owned());
+    }
+    Ok(absolute("address", Path::new(given))?.to_string_lossy().into_owned())
 }
 
 fn tcp(host: &str, port: u16) -> String {

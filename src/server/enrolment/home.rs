@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use super::original::Original;
 use super::{EnrolmentError, Result};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
-use crate::security::issuing::{Issued, replace};
+use crate::security::issuing::{Bundle, Issued, replace};
 use crate::security::{Files, Role};
-use crate::system::with_suffix;
+use crate::system::{normalised, with_suffix};
 
 const TLS: &str = "tls";
 const NOTE: &str = "enrolment.json";
@@ -36,6 +36,8 @@ pub struct Home(PathBuf);
 pub struct Note {
     /// SHA-256 of the secret of its invitation, in hexadecimal.
     pub invitation: String,
+    /// As in that invitation, in hexadecimal. Empty in directories of 0.3.0.
+    pub cluster_id: String,
     /// The peer addresses of the members, as it last heard them.
     pub nodes: Vec<String>,
     /// The address of this host on the way to the node that has invited it.
@@ -54,8 +56,7 @@ pub struct Note {
 
 impl Home {
     pub fn new(directory: &Path) -> Result<Home> {
-        let path = std::path::absolute(directory).map_err(|source| failed(directory, source))?;
-        Ok(Home(path.components().collect()))
+        normalised(directory).map(Home).map_err(|source| failed(directory, source))
     }
 
     /// None if these files of a certificate are not in a home.
@@ -105,6 +106,12 @@ impl Home {
 
     pub fn is_node(&self) -> bool {
         self.role() == Some(Role::Node)
+    }
+
+    /// False also if this user cannot read one of the two.
+    pub fn shares_authority(&self, other: &Home) -> bool {
+        let [own, theirs] = [self, other].map(|home| Bundle::read(&home.tls()).ok());
+        own.zip(theirs).is_some_and(|(own, theirs)| own.shares_root(&theirs))
     }
 
     pub fn has_note(&self) -> bool {

@@ -163,6 +163,7 @@ impl Issuer {
             role: role.into(),
             name: invitation.name.clone(),
             secret: secret.into(),
+            cluster_id: token::short_id(status.cluster_id.as_deref().unwrap_or_default()).into(),
         };
         Ok(Invited {
             token: token::encode(&token),

@@ -30,6 +30,11 @@ impl Original {
         Original { path: path.to_owned(), len: 0, modified: (0, 0) }
     }
 
+    /// Whatever their paths are.
+    pub fn is_same_version(&self, other: &Original) -> bool {
+        (self.len, self.modified) == (other.len, other.modified)
+    }
+
     /// Whether it was written since, or a program has it open for writing. Renaming or removing it ends this.
     pub fn is_used(&self) -> bool {
         Original::of(&self.path).is_some_and(|now| now != *self || is_held(&self.path))

@@ -3,7 +3,10 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use data_encoding::HEXLOWER;
+use packmaster_core::admin::model::STARTING;
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::datadir::rescue::known_state;
 use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{Redeem, Reply, Token};
 
@@ -12,6 +15,7 @@ use super::home::{Home, failed};
 use super::ledger::hash;
 use super::token::certified_role;
 use super::{EnrolmentError, Result, refuse};
+use crate::disk::posix::PosixDisk;
 use crate::errln;
 use crate::security::issuing::{Bundle, Issued, own_key, replace};
 use crate::security::{Files, Role, entry};
@@ -49,6 +53,7 @@ pub fn redeem(home: &Home, token: &Token) -> Result<()> {
     files.load()?;
     home.change_note(|note| {
         note.invitation = invitation;
+        note.cluster_id = HEXLOWER.encode(&token.cluster_id);
         note.nodes.clone_from(&reply.nodes);
         note.own_address = Some(own);
         note.is_joining = issued.identity.role == Role::Node;
@@ -63,6 +68,12 @@ fn check_owner(home: &Home, token: &Token) -> Result<()> {
     let role = certified_role(token.role());
     let is_same_kind =
         role == identity.role || (role.is_administrator() && identity.role.is_administrator());
+    if identity.cluster == token.cluster && !is_same_cluster(home, token)? {
+        return refuse(format!(
+            "{path} has the keys of another cluster that is also named {}: name a new directory with --data",
+            token.cluster
+        ));
+    }
     if identity.cluster == token.cluster
         && is_same_kind
         && (role != Role::Node || identity.name == token.name)
@@ -79,12 +90,32 @@ fn check_owner(home: &Home, token: &Token) -> Result<()> {
     ))
 }
 
+/// A rescue changes a cluster's id, and a replacement changes its authority. One of the two must be the same.
+fn is_same_cluster(home: &Home, token: &Token) -> Result<bool> {
+    if Bundle::read(&home.tls()).is_ok_and(|bundle| bundle.has_root(&token.authority)) {
+        return Ok(true);
+    }
+    if token.cluster_id.is_empty() {
+        // A token of 0.3.0. Nodes must be able to return after the authority was lost.
+        return Ok(home.is_node());
+    }
+    let state = known_state(&PosixDisk::read_only(home.path())).ok().flatten();
+    let mut ids = state.iter().flat_map(|state| state.cluster_ids());
+    Ok(home.note()?.cluster_id == HEXLOWER.encode(&token.cluster_id)
+        || ids.any(|id| id.starts_with(&token.cluster_id)))
+}
+
 fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
     let tls = entry::invited(&token.authority, &token.cluster, &token.issuer)
         .or_else(|error| refuse(error.to_string()))?;
-    let (began, mut has_told) = (Instant::now(), false);
+    let (mut began, mut has_told) = (Instant::now(), false);
     for address in token.addresses.iter().cycle() {
-        match call(address, &tls, Kind::Redeem(redeem.clone())) {
+        let answer = call(address, &tls, Kind::Redeem(redeem.clone()));
+        // A node with a large file takes minutes to start.
+        if matches!(&answer, Err(EnrolmentError::NotNow(why)) if why == STARTING) {
+            began = Instant::now();
+        }
+        match answer {
             Err(EnrolmentError::NotNow(why)) if began.elapsed() >= PATIENCE => {
                 return Err(EnrolmentError::NotNow(format!(
                     "cannot reach {} ({why}). Check that it runs and that no firewall blocks this port, and repeat the command",

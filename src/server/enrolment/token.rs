@@ -19,6 +19,12 @@ pub(super) const SECRET_BYTES: usize = 16;
 /// Far more than a token with the words around it.
 const TEXT_BYTES_MAX: u64 = 16 << 10;
 
+/// The first 8 bytes of a hexadecimal id, which keep the token short.
+pub(super) fn short_id(id: &str) -> Vec<u8> {
+    let digits = id.as_bytes().get(..16).unwrap_or_default();
+    data_encoding::HEXLOWER.decode(digits).unwrap_or_default()
+}
+
 pub fn encode(token: &Token) -> String {
     let mut bytes = token.encode_to_vec();
     bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());

@@ -13,6 +13,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use packmaster_core::admin::model::STARTING;
 use packmaster_core::{milestones, versions};
 use packmaster_proto::control::Hello;
+use packmaster_proto::entry::Reply;
 use slog::{Logger, info};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use super::admin::http_port::HttpPort;
 use super::peers::{host_socket, listener};
 use crate::config::Config;
+use crate::enrolment::home::Home;
 use crate::net::admission::{Admission, Port};
 use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
 use crate::net::strangers::Places;
@@ -44,6 +46,9 @@ pub(super) struct Starting {
 impl Starting {
     /// To be called on the thread that reads the data file.
     pub fn begin(config: &Config, guard: &Guard, log: &Logger) -> Result<Starting, ServeError> {
+        if let (Some(_), Guard::Tls { keys, .. }) = (Home::of_node(config), guard) {
+            keys.open_entry();
+        }
         startup::preparing();
         milestones::watch_passes(Some(startup::passing));
         let (runtime, quiet) = (super::server::runtime()?, Logger::root(slog::Discard, slog::o!()));
@@ -158,6 +163,12 @@ async fn accept(port: TcpListener, admission: Arc<Admission>, guard: Guard, clus
 
 async fn greet(stream: TcpStream, guard: &Guard, cluster: &str) -> Option<()> {
     let socket = guard.accept(stream).await.ok()?;
+    if socket.is_entry() {
+        let mut frames = FrameReader::new(socket);
+        frames.next(HELLO_BYTES_MAX).await.ok()??;
+        let reply = Reply { refused: STARTING.to_owned(), may_pass: true, ..Reply::default() };
+        return frame::send(frames.stream(), &reply).await.ok();
+    }
     let is_stranger = listener::identify(guard, cluster, &socket).is_err();
     answer(socket, is_stranger.then_some("it tells more only to holders of a certificate"), cluster)
         .await

@@ -158,6 +158,14 @@ impl Bundle {
         &self.roots[0]
     }
 
+    pub fn has_root(&self, fingerprint: &[u8]) -> bool {
+        self.roots.iter().any(|root| root.fingerprint[..] == *fingerprint)
+    }
+
+    pub fn shares_root(&self, other: &Bundle) -> bool {
+        self.roots.iter().any(|root| other.roots.contains(root))
+    }
+
     pub fn has_older(&self) -> bool {
         self.roots.len() > 1
     }

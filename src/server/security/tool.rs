@@ -63,6 +63,11 @@ impl Credentials {
         Ok(keys.transpose().map_err(io::Error::other)?.map(Arc::new))
     }
 
+    /// Whether no directory was given.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
     /// Protects a connection to the node at `address`, if there is a certificate for it.
     pub fn connect(&self, address: &str, mut stream: TcpStream) -> io::Result<Stream> {
         let Some(keys) = self.to(address)? else { return Ok(Stream::Plain(stream)) };

@@ -2,6 +2,7 @@
 
 mod authority;
 mod hosts;
+mod right_database;
 mod serve;
 mod tokens;
 

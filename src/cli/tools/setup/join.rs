@@ -52,8 +52,11 @@ fn join(args: &Args) -> Result<()> {
     let given = args.token_file.as_ref().or(args.token.as_ref()).filter(|given| !given.is_empty());
     let Some(token) = given.map(|given| token::read(given)).transpose()? else {
         args.data.iter().try_for_each(|data| refuse_if_left(&Home::new(data)?))?;
-        let home = here::home(args.data.as_deref(), Home::is_node, "--data ")
-            .context("there is no token; `packmaster invite` prints one")?;
+        let home = here::home(args.data.as_deref(), Home::is_node, "--data ").map_err(|why| {
+            anyhow::anyhow!(
+                "a new node needs a token, which `packmaster invite` prints. Without one, {why}"
+            )
+        })?;
         return start_node(&home, None, args);
     };
     let home = |suffix: &str| {

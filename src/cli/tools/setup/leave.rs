@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use indicatif::HumanBytes;
+use packmaster_core::admin::model::NodeStatus;
 use packmaster_core::admin::words::NodeRole;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::storage::task::CURRENT;
@@ -17,6 +18,8 @@ use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::Home;
+use packmaster_server::node::datadir::import_mark::earlier_imports;
+use packmaster_server::system::with_suffix;
 use packmaster_server::{errln, outln};
 
 use super::{claim, exit, refuse_if_left, word};
@@ -61,7 +64,9 @@ fn leave(args: &Args) -> Result<()> {
     tempfile::tempfile_in(place(&file)?.0)
         .with_context(|| format!("cannot write {}: name another file", file.display()))?;
     if let Some(node) = here::running_in(&home) {
-        remove_others(&node, args.yes)?;
+        check_others(&node, args.yes)?;
+        try_writing(&home, &file)?;
+        remove_others(&node)?;
         node.stop()?;
     }
     let _lock = claim(&home)?;
@@ -73,6 +78,10 @@ fn leave(args: &Args) -> Result<()> {
         raw.node
     );
     let described = write(&home.path().join(CURRENT), &file)?;
+    // A file with the old name is not the one that was imported.
+    for earlier in earlier_imports(&file).iter().filter(|earlier| earlier.data == home.path()) {
+        let _ = std::fs::remove_file(&earlier.mark);
+    }
     std::fs::rename(home.configuration(), home.left())?;
     packmaster_server::disk::private::sync_dir(home.path())?;
     outln!(
@@ -83,9 +92,24 @@ fn leave(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn remove_others(node: &Running, is_confirmed: bool) -> Result<()> {
-    let (me, status) = (&node.status.answered_by, &node.status);
-    let mut others = Vec::from_iter(status.nodes.iter().filter(|other| other.name != *me));
+fn others(node: &Running) -> Vec<&NodeStatus> {
+    node.status.nodes.iter().filter(|other| other.name != node.status.answered_by).collect()
+}
+
+/// Writes the file once while the cluster still runs, so that whatever can fail does so now.
+fn try_writing(home: &Home, file: &Path) -> Result<()> {
+    let trial = with_suffix(file, ".trial");
+    // An interrupted command may have left it.
+    let _ = std::fs::remove_file(&trial);
+    let written = write(&home.path().join(CURRENT), &trial);
+    let _ = std::fs::remove_file(&trial);
+    written
+        .map(drop)
+        .with_context(|| format!("the cluster goes on, since {} cannot be written", file.display()))
+}
+
+fn check_others(node: &Running, is_confirmed: bool) -> Result<()> {
+    let (me, status, others) = (&node.status.answered_by, &node.status, others(node));
     if others.is_empty() {
         return Ok(());
     }
@@ -100,6 +124,11 @@ fn remove_others(node: &Running, is_confirmed: bool) -> Result<()> {
         status.cluster,
         command_with("--yes")
     );
+    Ok(())
+}
+
+fn remove_others(node: &Running) -> Result<()> {
+    let mut others = others(node);
     // A majority must remain at each step.
     others.sort_by_key(|other| (other.answering, !other.is(NodeRole::Witness)));
     for other in others {

@@ -17,15 +17,20 @@ use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::node::admin::archiver::TAKES_OVER;
 use packmaster_server::node::datadir::prepare::check_import;
 use packmaster_server::outln;
+use packmaster_server::system::normalised;
 
 use super::restore::Restore;
-use super::{claim, exit, refuse_if_left, word, write_node};
+use super::{claim, exit, imported, refuse_if_left, word, write_node};
 use crate::client::here;
 use crate::tools::place;
 use crate::tools::shelf::{past, serve, verify};
 
+/// How many ports are tried in place of a default one that is taken.
+const OTHER_PORTS: u16 = 20;
+
 #[derive(Debug, clap::Args)]
 #[command(
+    infer_long_args = true,
     mut_arg("file", |file| file.required(false).required_unless_present_any(["stop", "restore"])),
     after_help = "\
 The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` writes a \
@@ -84,7 +89,7 @@ fn start(args: &Args, file: &Path) -> Result<()> {
         args.restore.refuse_again(home.path(), file)?;
     }
     let settings = args.restore.write(file)?;
-    let (mut given, file) = (single::raw(&args.single)?, std::path::absolute(file)?);
+    let (mut given, file) = (single::raw(&args.single)?, normalised(file)?);
     given.cluster = given.cluster.trim_start_matches(['.', '-']).to_owned();
     let config = given.clone().check()?;
     ensure!(
@@ -101,9 +106,14 @@ fn start(args: &Args, file: &Path) -> Result<()> {
     let is_first = !home.configuration().exists();
     if is_new && (is_first || home.read_node()?.join.is_none()) {
         check_import(&config)?;
+        imported::check_earlier(&file, Some(&home), args.single.data.is_some())?;
         config.import.iter().try_for_each(|file| check_kind(file))?;
     }
     let lock = claim(&home)?;
+    if !is_new && !is_first {
+        imported::check_unused_copy(&file, &home)?;
+    }
+    choose_ports(&args.single, &mut given, &home);
     let raw = if is_first { begin(&home, given)? } else { resume(&home, given, &file)? };
     let imports = is_new && raw.join.is_none();
     home.change_note(|note| {
@@ -128,6 +138,29 @@ fn start(args: &Args, file: &Path) -> Result<()> {
     }
     drop(lock);
     Err(home.exec("node", &[]).into())
+}
+
+/// Another server on this host may have the default ports for `ctl` and the pages. A node keeps those that it has chosen
+/// instead, so that a script does not reach the other database after a restart.
+fn choose_ports(single: &Single, given: &mut RawConfig, home: &Home) {
+    let Some(member) = given.member.first_mut() else { return };
+    let before = home.read_node().ok().and_then(|raw| raw.member.into_iter().next());
+    let before = before.filter(|before| before.durus == member.durus).unwrap_or_default();
+    for (option, wanted, before) in [
+        (&single.peer, &mut member.peer, &before.peer),
+        (&single.http, &mut member.http, &before.http),
+    ] {
+        let Some((_, first)) = host_and_port(wanted).filter(|_| option.is_none()) else { continue };
+        let all = (first..first.saturating_add(OTHER_PORTS))
+            .map(|port| address::joined(address::LOOPBACK, port));
+        let mut all = Vec::from_iter(all);
+        all.sort_by_key(|address| address != before);
+        if let Some(free) =
+            all.into_iter().find(|address| std::net::TcpListener::bind(address).is_ok())
+        {
+            *wanted = free;
+        }
+    }
 }
 
 /// Refuses a file of another kind by its beginning, so that no directory is left for it.
@@ -194,7 +227,7 @@ fn stop(single: &Single) -> Result<()> {
             let address = node.status.own().map_or("", |own| &own.addresses.durus);
             single.address.first().map_or(
                 host_and_port(address).is_some_and(|(_, port)| port == single.port),
-                |given| given == address,
+                |given| single::socket(given).is_ok_and(|given| given == address),
             )
         };
     let node = match directory {
@@ -211,8 +244,14 @@ fn stop(single: &Single) -> Result<()> {
 
 fn serve_read_only(single: &Single, file: &Path) -> Result<()> {
     // After an import, the file itself is stale.
-    let current = single::raw(single)?.data.join(CURRENT);
-    let file = if current.exists() { &current } else { file };
+    let home = Home::new(&single::raw(single)?.data)?;
+    let current = home.path().join(CURRENT);
+    let file = if current.exists() && !home.left().exists() {
+        &current
+    } else {
+        imported::check_earlier(file, None, true)?;
+        file
+    };
     let address = address::joined(&single.host, single.port);
     let listener = std::net::TcpListener::bind(&address)
         .with_context(|| format!("cannot listen on {address}"))?;

@@ -21,7 +21,7 @@ use slog::Logger;
 use tokio::sync::{mpsc, oneshot};
 
 use super::admin_gateway::AdminGateway;
-use crate::config::Config;
+use crate::config::{Config, HostSocket};
 use crate::enrolment::home::Home;
 use crate::enrolment::issuer::Issuer;
 use crate::enrolment::{EnrolmentError, Result};
@@ -36,8 +36,9 @@ pub(crate) struct Enrolment {
     home: Home,
     keys: Arc<KeysInUse>,
     issuer: Mutex<Issuer>,
-    /// Its peer port is on loopback, and accepts connections without TLS as well.
+    /// Its peer port is on loopback, and accepts these users of its host without TLS as well.
     is_private: AtomicBool,
+    pub(in crate::node) host_users: HostSocket,
     /// The peer address that it has got since its start.
     moved_to: Mutex<Option<String>>,
     moves: (mpsc::Sender<Move>, tokio::sync::Mutex<mpsc::Receiver<Move>>),
@@ -66,6 +67,7 @@ impl Enrolment {
             issuer: Mutex::new(Issuer::new(home.clone())),
             is_private: AtomicBool::new(home.note()?.is_private && is_on_loopback),
             home,
+            host_users: config.ctl.clone(),
             moved_to: Mutex::default(),
             moves: (sender, receiver.into()),
             ordering: Default::default(),

@@ -25,6 +25,8 @@ use crate::disk::posix::PosixDisk;
 use crate::runtime::whereabouts::IN_PLAYGROUND;
 use crate::system::{wall_us, with_suffix};
 
+const SUFFIX: &str = ".imported-";
+
 /// The mark for one file and one data directory. It need not exist.
 pub(in crate::node) struct Mark {
     file: PathBuf,
@@ -50,7 +52,7 @@ impl Mark {
         let file = absolute(config.import.as_ref().filter(|_| is_single && is_lasting)?);
         let data = absolute(&config.data);
         let hash = crc32c::crc32c(data.as_os_str().as_bytes());
-        Some(Mark { path: with_suffix(&file, &format!(".imported-{hash:08x}")), file, data })
+        Some(Mark { path: with_suffix(&file, &format!("{SUFFIX}{hash:08x}")), file, data })
     }
 
     /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be mounted there.
@@ -103,13 +105,7 @@ impl Mark {
 
     /// The line of the mark that tells versions of the file apart; None if the file is gone.
     fn version(&self) -> Option<String> {
-        let file = fs::metadata(&self.file).ok()?;
-        Some(format!(
-            "file: {} bytes, modified at {}.{:09} s",
-            file.len(),
-            file.mtime(),
-            file.mtime_nsec()
-        ))
+        version(&self.file)
     }
 
     fn write(&self) -> Result<(), DiskError> {
@@ -127,6 +123,66 @@ impl Mark {
         );
         whole::write(&PosixDisk::new(directory), &name.to_string_lossy(), text.as_bytes())
     }
+}
+
+fn version(file: &Path) -> Option<String> {
+    let file = fs::metadata(file).ok()?;
+    Some(format!(
+        "file: {} bytes, modified at {}.{:09} s",
+        file.len(),
+        file.mtime(),
+        file.mtime_nsec()
+    ))
+}
+
+/// What a mark says about a file.
+pub struct EarlierImport {
+    pub mark: PathBuf,
+    /// The file under the name that it had then.
+    pub file: PathBuf,
+    pub data: PathBuf,
+    /// The file has not been written since, or is gone.
+    pub is_unchanged: bool,
+}
+
+/// The marks in a directory: the path of each, the file that it is about, and its text.
+fn marks_in(directory: &Path) -> impl Iterator<Item = (PathBuf, PathBuf, String)> {
+    fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
+        let (mark, name) = (entry.path(), entry.file_name().into_string().ok()?);
+        let (file, _) = name.rsplit_once(SUFFIX).filter(|(_, hash)| hash.len() == 8)?;
+        Some((mark.clone(), mark.with_file_name(file), fs::read_to_string(mark).ok()?))
+    })
+}
+
+fn marked_directory(text: &str) -> Option<PathBuf> {
+    text.lines().find_map(|line| line.strip_prefix("data: ")).map(PathBuf::from)
+}
+
+/// The data directories that files of this directory were imported into.
+pub fn directories_marked_in(directory: &Path) -> Vec<PathBuf> {
+    marks_in(directory).filter_map(|(_, _, text)| marked_directory(&text)).collect()
+}
+
+/// The imports of this file into any directory, also through a link, or before the file was renamed.
+pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
+    let (version, mut names) = (version(file), vec![absolute(file)]);
+    // The target of a link may be gone.
+    let target = fs::read_link(file).map(|target| names[0].with_file_name("").join(target));
+    names.extend(file.canonicalize().or(target));
+    names.dedup();
+    let mut found = Vec::new();
+    for name in names {
+        for (mark, marked, text) in name.parent().into_iter().flat_map(marks_in) {
+            let is_same_version = text.lines().any(|line| Some(line) == version.as_deref());
+            let Some(data) = marked_directory(&text).filter(|_| marked == name || is_same_version)
+            else {
+                continue;
+            };
+            let is_unchanged = is_same_version || version.is_none();
+            found.push(EarlierImport { mark, file: marked, data, is_unchanged });
+        }
+    }
+    found
 }
 
 /// Links are not followed, since they lead nowhere while the disk is missing.

@@ -18,6 +18,8 @@ use tokio::time::{sleep, timeout};
 
 use super::hello::{HelloError, Visitor};
 use super::listener::{PeerPort, ProtocolError, answer_admin};
+use super::loopback_user;
+use super::relay::{self, Route};
 use crate::config::{Config, Host, HostSocket, UnixSockets};
 use crate::enrolment::findable;
 use crate::enrolment::home::Home;
@@ -144,11 +146,25 @@ async fn converse(
         Err(why) => Err(why.into()),
     };
     let refused = shown.as_ref().err().map(ToString::to_string).unwrap_or_default();
-    let answer = Hello { refused, ..port.me.hello(Lane::Control) };
+    let route = match &shown {
+        Ok(shown) if !hello.relay_to.is_empty() => {
+            relay::open(port, &hello.relay_to, shown, user).await
+        }
+        _ => None,
+    };
+    let relay_to = if route.is_some() { hello.relay_to } else { String::new() };
+    let answer = Hello { refused, relay_to, ..port.me.hello(Lane::Control) };
     frame::send(frames.stream(), &answer).await.map_err(frame::FrameError::Io)?;
     let shown = shown.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
+    let serve = async {
+        let Some(Route::Through(mut member)) = route else {
+            return answer_admin(port, frames, Shown::User(shown, user)).await;
+        };
+        let copied = tokio::io::copy_bidirectional(frames.stream(), &mut member).await;
+        Ok(copied.map(drop).map_err(frame::FrameError::Io)?)
+    };
     tokio::select! {
-        ended = answer_admin(port, frames, Shown::User(shown, user)) => ended,
+        ended = serve => ended,
         _ = place => Err(ProtocolError::Crowded),
     }
 }
@@ -165,6 +181,39 @@ enum AccessError {
          such as viewers = [\"adm\"]"
     )]
     NoRole(String),
+    #[error(
+        "{0} has the role {1} on this host, but this needs the role {2}, or a certificate from `packmaster invite`"
+    )]
+    LowRole(String, &'static str, &'static str),
+    #[error(
+        "without a certificate, this node accepts only users of its own host, and it cannot tell whose connection this is"
+    )]
+    NoUser,
+}
+
+/// The user behind a connection without TLS to the loopback peer port of a node that has invited nobody yet. `ends` are
+/// the client's address and this node's.
+pub(super) async fn identify_on_loopback(
+    hello: &Hello,
+    ends: (std::net::SocketAddr, std::net::SocketAddr),
+    rules: &HostSocket,
+    cluster: &str,
+) -> Result<Shown, String> {
+    let needed = match hello {
+        _ if hello.node != 0 => Role::Admin,
+        _ if hello.proxy => Role::Operator,
+        _ => Role::Viewer,
+    };
+    let (rules, cluster) = (rules.clone(), cluster.to_owned());
+    let found = tokio::task::spawn_blocking(move || {
+        let uid = loopback_user::uid(ends.0, ends.1).ok_or(AccessError::NoUser)?;
+        let user = identify(uid, &rules, &cluster)?;
+        if user.role < needed {
+            return Err(AccessError::LowRole(user.name, user.role.name(), needed.name()));
+        }
+        Ok(Shown::User(user, uid))
+    });
+    found.await.unwrap_or(Err(AccessError::NoUser)).map_err(|why| why.to_string())
 }
 
 /// The role of a user of this host.

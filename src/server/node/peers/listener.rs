@@ -31,7 +31,9 @@ use tokio::time::{sleep, timeout};
 use self::hearing::{Speaker, take_messages};
 use super::book::Book;
 use super::hello::{Me, Visitor};
+use super::host_socket::identify_on_loopback;
 use super::links::Bells;
+use super::relay;
 use crate::config::host_and_port;
 pub use crate::net::ACCEPT_PAUSE;
 use crate::net::admission::{Admission, Port};
@@ -243,6 +245,7 @@ async fn converse(
     mut place: Place,
 ) -> Result<(), ProtocolError> {
     tune(&stream).map_err(FrameError::Io)?;
+    let ends = (from, stream.local_addr().map_err(FrameError::Io)?);
     let greeted = tokio::select! {
         greeted = timeout(HELLO_WITHIN, greet(port, stream)) => greeted,
         _ = &mut place => return Err(ProtocolError::Crowded),
@@ -261,8 +264,12 @@ async fn converse(
     let hello: Hello = frame::decode("hello", first)?;
     let lane = Lane::try_from(hello.lane).unwrap_or(Lane::Control);
     let certificate = frames.stream().peer_certificate();
-    let shown = match identify(&port.accepting(), &port.me.cluster, frames.stream()) {
-        Ok(shown) => shown,
+    let identified = match identify(&port.accepting(), &port.me.cluster, frames.stream()) {
+        Ok(shown) => host_user(port, &hello, shown.as_ref(), ends).await.map(|user| (shown, user)),
+        Err(refusal) => Err(refusal),
+    };
+    let (shown, user) = match identified {
+        Ok(identified) => identified,
         Err((why, needs_tls)) => {
             // Strangers learn no more than they need for the right connection.
             let answer = Hello {
@@ -280,7 +287,10 @@ async fn converse(
     let admitted =
         port.me.admit(&hello, &port.book).map_err(|why| ProtocolError::Stranger(why.to_string()));
     let admitted = admitted.and_then(|visitor| {
-        let certified = shown.as_ref().map(|it| port.me.certify(&visitor, it, &port.book));
+        let certified = shown
+            .as_ref()
+            .filter(|_| user.is_none())
+            .map(|it| port.me.certify(&visitor, it, &port.book));
         certified
             .unwrap_or(Ok(()))
             .map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
@@ -316,7 +326,8 @@ async fn converse(
     let answer = Hello { refused: refused_text, members, proxy: hello.proxy, ..hello_back };
     frame::send(frames.stream(), &answer).await.map_err(FrameError::Io)?;
     let address = from.ip().to_canonical();
-    let shown = shown.map_or(Shown::Address(address), |it| Shown::Certificate(it, address));
+    let shown =
+        user.or(shown.map(|it| Shown::Certificate(it, address))).unwrap_or(Shown::Address(address));
     match admitted? {
         Visitor::Newcomer(member) => {
             // Its ids say something about this cluster only if it belongs to it.
@@ -361,6 +372,24 @@ async fn converse(
             }
             ended
         }
+    }
+}
+
+/// The user of a member's host who is behind a connection, on a node that `serve` or `join` has made. The error is that
+/// of `identify`.
+async fn host_user(
+    port: &PeerPort,
+    hello: &Hello,
+    shown: Option<&Identity>,
+    ends: (SocketAddr, SocketAddr),
+) -> Result<Option<Shown>, (String, bool)> {
+    match (shown, port.gateway.enrolment()) {
+        (Some(shown), _) => Ok(relay::relayed_user(port, hello, shown)),
+        (None, Some(enrolment)) => {
+            let user = identify_on_loopback(hello, ends, &enrolment.host_users, &port.me.cluster);
+            user.await.map(Some).map_err(|why| (why, false))
+        }
+        (None, None) => Ok(None),
     }
 }
 
@@ -409,7 +438,7 @@ pub(in crate::node) fn identify(
     match socket.identity() {
         Ok(None) if guard.is_strict() => Err((
             "this node accepts only connections with TLS and a certificate: for ctl, name its directory with --tls DIR or \
-             in PACKMASTER_TLS"
+             in PACKMASTER_TLS. In a cluster made with `serve`, `packmaster invite --role operator` gives you one"
                 .to_owned(),
             true,
         )),

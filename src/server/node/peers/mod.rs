@@ -11,4 +11,6 @@ pub(crate) mod host_socket;
 pub(crate) mod join;
 pub mod links;
 pub mod listener;
+mod loopback_user;
+mod relay;
 pub(crate) mod tokens;

@@ -1,0 +1,215 @@
+//! Commands reach the database that is meant, and only for the users who may have it.
+
+use cluster_tests::fixture::print;
+
+use super::hosts::{Hosts, SERVE, Terminal, wait_for};
+
+/// A command that sets the value in a file, or through a server if `place` is a port.
+fn set(place: &str, value: &str) -> String {
+    python(place, &format!("c.root['v'] = {value}; c.commit()"))
+}
+
+fn get(place: &str) -> String {
+    python(place, "print(c.root.get('v'))")
+}
+
+fn python(place: &str, code: &str) -> String {
+    let storage = match place.parse::<u16>() {
+        Ok(port) => format!("ClientStorage(port={port})"),
+        Err(_) => format!("'{place}'"),
+    };
+    format!(
+        "python -c \"import os; from durus.connection import Connection; from durus.client_storage import ClientStorage
+c = Connection({storage}); {code}\""
+    )
+}
+
+fn start(hosts: &mut Hosts, host: usize, line: &str) -> Terminal {
+    let node = hosts.start(host, line);
+    node.wait_for_text("serving as master");
+    node
+}
+
+fn after<'a>(printed: &'a str, words: &str) -> &'a str {
+    printed.split_once(words).unwrap_or_else(|| panic!("{printed}")).1.lines().next().unwrap()
+}
+
+/// Returns the beginning of a command that runs the program as `nobody`. None unless the tests run as root.
+fn as_nobody(hosts: &Hosts) -> Option<&'static str> {
+    if !rustix::process::geteuid().is_root() {
+        print("SKIPPED: users of a host: only root can become another user");
+        return None;
+    }
+    hosts.type_in(
+        0,
+        "chmod 755 . ..; install \"$(command -v packmaster)\" program; mkdir -m 777 open",
+    );
+    Some("setpriv --reuid=65534 --regid=65534 --clear-groups ./program")
+}
+
+fn give_nobody(hosts: &Hosts, role: &str) {
+    let path = hosts.path(0, "site.packmaster/packmaster.toml");
+    let text = std::fs::read_to_string(&path).unwrap();
+    assert!(!text.contains("[ctl]"), "{text}");
+    std::fs::write(path, format!("{text}\n[ctl]\n{role} = [\"65534\"]\n")).unwrap();
+}
+
+#[test]
+fn other_users_have_their_role_on_the_loopback_port_and_at_other_members() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let Some(nobody) = as_nobody(&hosts) else { return };
+    let node = hosts.serve();
+    let by_port = format!("{nobody} ctl --node 127.0.0.1:3972");
+    hosts.refuses(0, &format!("{by_port} status"), "has no role on this host");
+    hosts.refuses(
+        0,
+        &format!("{nobody} replicate -s node:127.0.0.1:3972 -d open/copy"),
+        "has no role",
+    );
+    let proxy =
+        hosts.start(0, &format!("{nobody} proxy --nodes 127.0.0.1:3972 --listen 127.0.0.1:5000"));
+    proxy.wait_for_text("has no role on this host");
+    drop(proxy);
+    let proxy = hosts.start(0, "packmaster proxy --nodes 127.0.0.1:3972 --listen 127.0.0.1:5000");
+    proxy.wait_for_text("following a node");
+    hosts.type_in(
+        0,
+        &format!("{}; packmaster ctl --node 127.0.0.1:3972 backup copy.durus", set("5000", "1")),
+    );
+    drop(proxy);
+    node.stop();
+
+    give_nobody(&hosts, "viewers");
+    let _node = hosts.serve();
+    hosts.type_in(0, &format!("{by_port} status"));
+    hosts.refuses(0, &format!("{by_port} backup open/copy.durus"), "has the role viewer");
+    let _second = hosts.join(0, 1);
+    hosts.wait_healthy(0, 2);
+    let printed = hosts.refuses(0, &format!("{nobody} ctl verify n2"), "has the role viewer");
+    assert!(printed.contains("nobody@"), "{printed}");
+}
+
+#[test]
+fn a_members_host_reaches_all_members_without_a_certificate() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let _nodes = hosts.three_nodes();
+    for command in ["verify --wait", "log", "orphans list", "top --for 1s", "support"] {
+        let printed = hosts.type_in(2, &format!("packmaster ctl {command} 2>&1"));
+        assert!(!printed.contains("only connections with TLS"), "{command}: {printed}");
+    }
+    assert!(hosts.type_in(2, "packmaster ctl log n1 --lines 1000").contains("made an invitation"));
+}
+
+#[test]
+fn two_databases_with_one_name_on_one_host_are_told_apart() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let line = |name| format!("packmaster serve --file {name}/data.durus --address {name}/socket");
+    let [blog, shop] = ["blog", "shop"].map(|name| {
+        hosts.type_in(
+            0,
+            &format!("mkdir {name}; {}", set(&format!("{name}/data.durus"), &format!("'{name}'"))),
+        );
+        start(&mut hosts, 0, &line(name))
+    });
+    for name in ["blog", "shop"] {
+        let saved =
+            format!("cd {name}; packmaster ctl backup copy.durus >&2; {}", get("copy.durus"));
+        assert_eq!(hosts.type_in(0, &saved), name);
+    }
+    let printed = hosts.refuses(0, "packmaster ctl backup copy.durus", "several clusters");
+    assert!(printed.contains("shop/data.packmaster"), "{printed}");
+
+    let invite = |name| {
+        let line = format!("cd {name}; packmaster invite --role admin --name ann");
+        hosts.type_in(0, &line)
+    };
+    hosts.type_in(1, &invite("blog"));
+    hosts.refuses(1, &invite("shop"), "keys of another cluster");
+
+    shop.stop();
+    let printed = hosts.attempt(0, "cd shop; packmaster ctl backup second.durus").unwrap_err();
+    drop(blog);
+    let _shop = start(&mut hosts, 0, after(&printed, "does not run. To start it: "));
+}
+
+#[test]
+fn an_imported_file_is_not_served_again_by_a_slightly_different_command() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(
+        0,
+        &format!("mkdir other; ln -s ../site.durus other; {}", set("site.durus", "'stale'")),
+    );
+    let node = start(&mut hosts, 0, "packmaster serve --file site.durus --data disk/site");
+    hosts.type_in(0, &set("2972", "'new'"));
+    node.stop();
+    for file in ["site.durus", "other/site.durus", "other/../site.durus"] {
+        let printed =
+            hosts.refuses(0, &format!("packmaster serve --file {file}"), "lacks all commits since");
+        let node = start(&mut hosts, 0, after(&printed, "To serve the present data: "));
+        assert_eq!(hosts.type_in(0, &get("2972")), "new");
+        node.stop();
+    }
+    hosts.type_in(0, "mv disk unmounted");
+    hosts.start(0, "packmaster serve --file site.durus --readonly").wait_for_text("warning: ");
+    hosts.type_in(0, "mv site.durus renamed.durus");
+    for file in ["site.durus --data disk/site", "site.durus", "other/site.durus", "renamed.durus"] {
+        hosts.refuses(0, &format!("packmaster serve --file {file}"), "mount its disk");
+    }
+}
+
+#[test]
+fn the_copy_of_a_first_start_that_has_failed_is_not_served_once_the_file_is_newer() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, &set("site.durus", "'monday'"));
+    let other = hosts.start(0, "python -m durus -s --file other.durus --port 2972");
+    wait_for("the other server", || hosts.attempt(0, &get("2972")));
+    hosts.refuses(0, SERVE, "2972");
+    drop(other);
+    hosts.type_in(0, &set("site.durus", "'friday'"));
+    let printed = hosts.refuses(0, SERVE, "has never served");
+    hosts.type_in(0, after(&printed, "command after: "));
+    let _node = hosts.serve();
+    assert_eq!(hosts.type_in(0, &get("2972")), "friday");
+}
+
+#[test]
+fn leave_tries_the_disk_first_and_serve_comes_back_from_the_old_name() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, &set("site.durus", "os.urandom(2000000)"));
+    let _nodes = (hosts.serve(), hosts.join(0, 1));
+    let limited = "trap '' XFSZ; ulimit -f 1000; packmaster leave --yes";
+    assert!(hosts.attempt(0, limited).unwrap_err().contains("the cluster goes on"));
+    hosts.wait_healthy(0, 2);
+
+    hosts.type_in(
+        0,
+        &format!(
+            "rm site.durus; packmaster leave site.durus --yes; {}",
+            set("site.durus", "'stock'")
+        ),
+    );
+    let printed = hosts.refuses(0, SERVE, "`packmaster leave` has written");
+    hosts.type_in(0, after(&printed, "name, first: "));
+    let node = start(&mut hosts, 0, SERVE);
+    assert_eq!(hosts.type_in(0, &get("2972")), "stock");
+    assert!(!node.text().contains("OLD data"), "{}", node.text());
+}
+
+#[test]
+fn join_waits_for_an_inviter_that_is_starting() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let node = hosts.serve();
+    let join = hosts.type_in(0, "packmaster invite --role viewer");
+    node.stop();
+    // With this note, a number and its CRC-32C, the start waits for free space.
+    let (note, needed) = (hosts.path(0, "site.packmaster/room"), (1u64 << 60).to_be_bytes());
+    std::fs::write(&note, [&needed[..], &0x085e_bb3e_u32.to_be_bytes()].concat()).unwrap();
+    let starting = hosts.start(0, SERVE);
+    starting.wait_for_text("the disk is full");
+    let mut joining = hosts.start(1, &join);
+    joining.wait_for_text("waiting for n1 (it is starting)");
+    drop(starting);
+    std::fs::remove_file(note).unwrap();
+    let _node = hosts.serve();
+    assert!(joining.wait_ended().success(), "{}", joining.text());
+}

@@ -1,0 +1,143 @@
+//! Chooses the nodes on this host that a command without `--node` is meant for.
+//!
+//! Two clusters may have the same name. They differ in their origin and in their certificate authority.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use bytes::Bytes;
+use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_server::enrolment::findable;
+use packmaster_server::enrolment::home::Home;
+use packmaster_server::errln;
+use packmaster_server::node::datadir::import_mark::directories_marked_in;
+
+use super::{greeting, here};
+
+const HELLO_WITHIN: Duration = Duration::from_secs(1);
+
+/// A node that runs on this host, or is starting.
+struct Candidate {
+    address: String,
+    /// None if this user cannot see the process.
+    home: Option<Home>,
+}
+
+impl Candidate {
+    fn at(address: String) -> Candidate {
+        Candidate { home: home_of_process(&address), address }
+    }
+
+    /// None if the node does not know it yet, or does not answer.
+    fn origin(&self) -> Option<Bytes> {
+        let hello = greeting::hello_here(&self.address, Instant::now() + HELLO_WITHIN)?;
+        Some(hello.origin).filter(|origin| !origin.is_empty())
+    }
+
+    fn shares_authority(&self, home: &Home) -> bool {
+        self.home.as_ref().is_some_and(|own| own.shares_authority(home))
+    }
+
+    fn is_in_cluster_of(&self, other: &Candidate) -> bool {
+        self.address == other.address
+            || other.home.as_ref().is_some_and(|home| self.shares_authority(home))
+            || self.origin().is_some_and(|origin| Some(origin) == other.origin())
+    }
+}
+
+/// From the `--config` of the process that listens at this socket.
+fn home_of_process(address: &str) -> Option<Home> {
+    let pid = rustix::net::sockopt::socket_peercred(here::connect(address).ok()?).ok()?.pid;
+    let process = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
+    let line = std::fs::read(process.join("cmdline")).ok()?;
+    let mut words = line.split(|byte| *byte == 0).skip_while(|word| !word.starts_with(b"--config"));
+    let config = words.next()?.strip_prefix(b"--config=").or_else(|| words.next())?;
+    let config = process.join("cwd").join(std::ffi::OsStr::from_bytes(config));
+    Home::new(&real(config.parent()?)).ok()
+}
+
+fn real(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}
+
+fn running() -> Vec<Candidate> {
+    Vec::from_iter(findable::all().into_iter().map(|node| Candidate::at(node.address)))
+}
+
+/// The directories that may be those of nodes here: those in the working directory, those that a file in it was
+/// imported into, and the working directory with its parents.
+fn directories_here() -> Vec<PathBuf> {
+    let Ok(here) = std::env::current_dir() else { return Vec::new() };
+    let entries = std::fs::read_dir(&here).into_iter().flatten().flatten();
+    let inside = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
+    let all = inside.map(|entry| entry.path()).chain(directories_marked_in(&here));
+    Vec::from_iter(all.map(|path| real(&path)).chain(here.ancestors().map(Path::to_owned)))
+}
+
+/// The sockets of the nodes of the working directory; empty if it has none. It is an error if they belong to several
+/// clusters.
+pub(crate) fn of_working_directory() -> Result<Vec<String>> {
+    let directories = directories_here();
+    let is_here = |node: &Candidate| {
+        node.home.as_ref().is_some_and(|home| directories.iter().any(|path| path == home.path()))
+    };
+    let (near, far): (Vec<_>, Vec<_>) = running().into_iter().partition(is_here);
+    if !near.is_empty() {
+        return of_one_cluster(near);
+    }
+    let homes = directories.iter().filter_map(|path| Home::new(path).ok());
+    let mut stopped = Vec::from_iter(
+        homes.filter(|home| home.configuration().exists() && home.has_note() && home.is_node()),
+    );
+    stopped.sort_by(|one, other| one.path().cmp(other.path()));
+    stopped.dedup_by(|one, other| one.path() == other.path());
+    let is_fellow = |node: &Candidate| stopped.iter().any(|home| node.shares_authority(home));
+    let fellows = Vec::from_iter(far.into_iter().filter(is_fellow));
+    if !fellows.is_empty() {
+        return of_one_cluster(fellows);
+    }
+    // A node in another network namespace is only found by the socket in its directory.
+    let socket = |home: &Home| home.path().join("ctl.sock").to_string_lossy().into_owned();
+    let (hidden, stopped): (Vec<_>, Vec<_>) =
+        stopped.into_iter().partition(|home| here::connect(&socket(home)).is_ok());
+    if !hidden.is_empty() {
+        let candidate = |home: Home| Candidate { address: socket(&home), home: Some(home) };
+        return of_one_cluster(hidden.into_iter().map(candidate).collect());
+    }
+    for home in &stopped {
+        let Ok(raw) = home.read_node() else { continue };
+        errln!(
+            "{} of {} does not run. To start it: packmaster join --data {}",
+            printable(&raw.node),
+            printable(&raw.cluster),
+            quoted(&home.path().to_string_lossy())
+        );
+    }
+    Ok(stopped.iter().map(socket).collect())
+}
+
+/// The sockets of all nodes that `serve` or `join` has started on this host.
+pub(crate) fn of_host() -> Result<Vec<String>> {
+    of_one_cluster(running())
+}
+
+fn of_one_cluster(nodes: Vec<Candidate>) -> Result<Vec<String>> {
+    if nodes.iter().any(|node| !node.is_in_cluster_of(&nodes[0])) {
+        let choice = |node: &Candidate| {
+            let place = node.home.as_ref().map(|home| format!("  # {}", home.path().display()));
+            format!(
+                "\n  --node {}{}",
+                quoted(&printable(&node.address)),
+                printable(&place.unwrap_or_default())
+            )
+        };
+        bail!(
+            "nodes of several clusters run on this host. Type the command in the directory of one, or name it with \
+             --config DIR/packmaster.toml, or with:{}",
+            String::from_iter(nodes.iter().map(choice))
+        );
+    }
+    Ok(nodes.into_iter().map(|node| node.address).collect())
+}

@@ -1,0 +1,89 @@
+//! Keeps `serve` from serving old data because a command differs a little from the first one.
+
+use std::path::Path;
+
+use anyhow::{Result, bail, ensure};
+use packmaster_core::datadir::rescue::known_state;
+use packmaster_core::raft::RaftLog;
+use packmaster_core::storage::task::CURRENT;
+use packmaster_server::disk::last::Last;
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::enrolment::home::Home;
+use packmaster_server::enrolment::original::Original;
+use packmaster_server::errln;
+use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_imports};
+use packmaster_server::system::with_suffix;
+
+use super::word;
+use crate::tools::{command_replacing, open_read_only};
+
+/// The command that frees the name of a directory, and keeps its files.
+pub(super) fn move_away(home: &Home) -> String {
+    let mut names = (1..).map(|nth| with_suffix(home.path(), &format!(".old{nth}")));
+    let free = names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default();
+    format!("mv {} {}", word(home.path()), word(&free))
+}
+
+/// To be called before `file` is imported into `home`, or served as it is without one. With `is_deliberate`, a file that another
+/// directory has imported only causes a warning.
+pub(super) fn check_earlier(file: &Path, home: Option<&Home>, is_deliberate: bool) -> Result<()> {
+    for earlier in earlier_imports(file) {
+        let other = Home::new(&earlier.data)?;
+        if !earlier.is_unchanged && other.left().exists() {
+            continue;
+        }
+        let text = format!(
+            "{} was imported into {}, and {} all commits since. {}",
+            earlier.file.display(),
+            earlier.data.display(),
+            if earlier.is_unchanged { "lacks" } else { "may lack" },
+            way_to_present_data(&earlier, &other)
+        );
+        let is_same_home = home.is_some_and(|home| home.path() == other.path());
+        if earlier.is_unchanged && (is_same_home || !is_deliberate) {
+            bail!("{text}\nTo use the old file on purpose: rm {}", word(&earlier.mark));
+        }
+        errln!("warning: {text}");
+    }
+    Ok(())
+}
+
+fn way_to_present_data(earlier: &EarlierImport, home: &Home) -> String {
+    if home.left().exists() {
+        return "They are in the file that `packmaster leave` has written.".to_owned();
+    }
+    if home.path().join(CURRENT).symlink_metadata().is_err() {
+        return "That directory is missing or empty: mount its disk, or put it back.".to_owned();
+    }
+    let options = format!("--file {} --data {}", word(&earlier.file), word(home.path()));
+    format!("To serve the present data: {}", command_replacing(&["--file", "--data"], &options))
+}
+
+/// A first start may have failed after its import. If stock Durus has gone on since, the copy is the stale one.
+pub(super) fn check_unused_copy(file: &Path, home: &Home) -> Result<()> {
+    let note = home.note()?;
+    let now = Original::of(file);
+    let has_changed = note.original.zip(now).is_some_and(|(then, now)| !then.is_same_version(&now));
+    ensure!(
+        !(note.is_private && has_changed && has_never_served(home)?),
+        "{} has changed since it was copied into {}, and that node has never served. To import the file again, repeat \
+         this command after: {}",
+        file.display(),
+        home.path().display(),
+        move_away(home)
+    );
+    Ok(())
+}
+
+fn has_never_served(home: &Home) -> Result<bool> {
+    let disk = PosixDisk::read_only(home.path());
+    if RaftLog::exists(&disk)? {
+        // The start says what is wrong with a log that cannot be read.
+        return Ok(
+            known_state(&disk).is_ok_and(|state| state.is_none_or(|state| state.epoch().0 == 0))
+        );
+    }
+    let Ok(file) = open_read_only(&home.path().join(CURRENT)) else { return Ok(false) };
+    let last = Last::read(file.len()?, |offset, buf| file.read_at(offset, buf));
+    Ok(last.ok().flatten().is_some_and(|last| last.seq.0 == 0))
+}

@@ -1,0 +1,69 @@
+//! Lets a user of a member's host ask the other members, without a certificate of their own.
+//!
+//! `ctl` names another member in its hello on the host's socket. This node connects there with its own certificate,
+//! names the user and the role, and then copies bytes in both directions. The other member checks each request against
+//! that role. Only nodes made by `serve` or `join` take part.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use packmaster_core::admin::shell::printable;
+use packmaster_core::versions;
+use packmaster_proto::control::{Hello, HostUser};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::listener::PeerPort;
+use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
+use crate::security::{Identity, Role, Shown, Socket};
+
+/// `ctl` waits 2 s for the answer to its hello.
+const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
+
+pub(super) enum Route {
+    /// The address is this node's own.
+    Here,
+    Through(Socket),
+}
+
+/// None if this node does not relay to that address, or cannot. Then `ctl` connects there itself.
+pub(super) async fn open(
+    port: &PeerPort,
+    address: &str,
+    user: &Identity,
+    uid: u32,
+) -> Option<Route> {
+    let moved_to = port.gateway.enrolment()?.moved_to();
+    if address == moved_to.as_ref().unwrap_or(&port.me.member.peer) {
+        return Some(Route::Here);
+    }
+    let member = port.book.members().into_iter().find(|member| member.peer == address)?;
+    let user = HostUser { name: user.name.clone(), uid, role: user.role.name().to_owned() };
+    let hello =
+        Hello { cluster: port.me.cluster.clone(), on_behalf_of: Some(user), ..versions::hello() };
+    let connect = async {
+        let stream = TcpStream::connect(address).await.ok()?;
+        stream.set_nodelay(true).ok()?;
+        let mut frames = FrameReader::new(port.guard.connect(stream).await.ok()?);
+        let shown = frames.stream().identity().ok()??;
+        port.me
+            .check_certificate(&shown, &port.book.certified_name(member.id, &shown.name))
+            .ok()?;
+        frame::send(frames.stream(), &hello).await.ok()?;
+        let answer: Hello =
+            frame::decode("hello", frames.next(HELLO_BYTES_MAX).await.ok()??).ok()?;
+        answer.refused.is_empty().then(|| Route::Through(frames.into_parts().0))
+    };
+    timeout(CONNECT_WITHIN, connect).await.ok()?
+}
+
+/// The user for whom the owner of this certificate speaks, if that is a member.
+pub(super) fn relayed_user(port: &PeerPort, hello: &Hello, shown: &Identity) -> Option<Shown> {
+    port.gateway.enrolment()?;
+    let user = hello.on_behalf_of.as_ref().filter(|_| hello.node == 0 && !hello.proxy)?;
+    let is_it =
+        |id| port.me.check_certificate(shown, &port.book.certified_name(id, &shown.name)).is_ok();
+    port.book.members().into_iter().find(|member| is_it(member.id))?;
+    let (role, name) = (Role::from_str(&user.role, false).ok()?, printable(&user.name));
+    Some(Shown::User(Identity { cluster: shown.cluster.clone(), role, name }, user.uid))
+}
