@@ -211,21 +211,27 @@ fn a_bucket_that_comes_back_empty_gets_the_generations_that_were_kept_for_it() {
 fn objects_in_a_cold_storage_class_are_a_fault_and_not_vouched_for() {
     let site = Site::start(None);
     let before = site.wait("its reach", |archive| archive["reaches_back_to"].is_string());
-    site.bucket().refusal = Some(|head| {
-        let line = head.lines().next()?;
-        let is_old_piece =
-            line.starts_with("get") && line.contains("-n000001-") && line.contains("/0000");
-        is_old_piece.then_some((403, "InvalidObjectState"))
-    });
+    // Lifecycle rules may spare small objects, or take the whole folder.
+    fn is_old(head: &str) -> bool {
+        head.lines()
+            .next()
+            .is_some_and(|line| line.starts_with("get /bucket/") && line.contains("-n000001-"))
+    }
+    let pieces: Refusal =
+        |head| (is_old(head) && head.contains("/0000")).then_some((403, "InvalidObjectState"));
+    let folder: Refusal = |head| is_old(head).then_some((403, "InvalidObjectState"));
     set(&site.cluster, "scrub.every", "2s");
-    site.wait_text("fault", "Glacier");
-    site.wait("a shorter reach", |archive| {
-        archive["reaches_back_to"].as_str() > before["reaches_back_to"].as_str()
-    });
-    assert_eq!(site.cluster.metric(0, "packmaster_archive_damaged"), Some(1));
-    site.bucket().refusal = None;
-    site.wait("all of it", |archive| {
-        archive["fault"].is_null() && archive["reaches_back_to"] == before["reaches_back_to"]
-    });
+    for refusal in [pieces, folder] {
+        site.bucket().refusal = Some(refusal);
+        site.wait_text("fault", "Glacier");
+        site.wait("a shorter reach", |archive| {
+            archive["reaches_back_to"].as_str() > before["reaches_back_to"].as_str()
+        });
+        assert_eq!(site.cluster.metric(0, "packmaster_archive_damaged"), Some(1));
+        site.bucket().refusal = None;
+        site.wait("all of it", |archive| {
+            archive["fault"].is_null() && archive["reaches_back_to"] == before["reaches_back_to"]
+        });
+    }
     site.cluster.finish();
 }

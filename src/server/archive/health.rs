@@ -10,7 +10,7 @@ use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_proto::control::ArchiveReport;
 
 use super::encoding::key_names;
-use super::folder::Encryption;
+use super::folder::{Encryption, Folder};
 use super::inspect::{Findings, gap, inspect_survey};
 use super::names::FolderName;
 use super::store::Store;
@@ -34,6 +34,30 @@ pub struct Review {
 }
 
 impl Review {
+    /// Also returns whether it is of all folders. If the store refuses to read an older one, as after a move to cold
+    /// storage, that is a fault, and the review is of the newer ones.
+    fn of(store: &Arc<dyn Store>) -> Result<(Review, bool), ReplicaError> {
+        let mut survey = Survey::of(store)?;
+        let refusal = match inspect_survey(store, &mut survey, false, &mut |_, _| {}) {
+            Ok(findings) => return Ok((Review { survey, findings }, true)),
+            Err(refusal @ ReplicaError::Source(SourceError::Refused(_))) => refusal,
+            Err(error) => return Err(error),
+        };
+        // A folder is examined only once, also if that has failed.
+        let mut survey = Survey::of(store)?;
+        let is_refused =
+            |folder: &mut Folder| folder.examine().and_then(|()| folder.encryption()).is_err();
+        let refused = survey.folders.iter_mut().rposition(is_refused);
+        let Some(last) = refused.filter(|at| at + 1 < survey.folders.len()) else {
+            return Err(refusal);
+        };
+        let fault = format!("{} cannot be read: {refusal}", survey.folders[last].name);
+        survey.folders.drain(..=last);
+        let mut findings = inspect_survey(store, &mut survey, false, &mut |_, _| {})?;
+        findings.faults.push(fault);
+        Ok((Review { survey, findings }, false))
+    }
+
     /// A folder can be removed when no moment before this time is kept. None: there is only one.
     pub fn next_removal_us(&self) -> Option<u64> {
         let firsts = self.findings.ranges.iter().skip(1).filter_map(|range| range.first);
@@ -155,9 +179,7 @@ impl Health {
         store: &Arc<dyn Store>,
         kept_since_us: u64,
     ) -> Result<Review, ReplicaError> {
-        let mut survey = Survey::of(store)?;
-        let findings = inspect_survey(store, &mut survey, false, &mut |_, _| {})?;
-        let review = Review { survey, findings };
+        let (review, is_of_all) = Review::of(store)?;
         let Findings { ranges, faults, .. } = &review.findings;
         let fault = ranges.iter().rev().find_map(|range| range.fault.as_ref()).or(faults.first());
         let gap = ranges.windows(2).rev().find_map(|pair| gap(&pair[0], &pair[1]));
@@ -167,7 +189,9 @@ impl Health {
         let mut report = self.lock();
         report.incomplete = fault.map(|fault| shortened(fault)).unwrap_or_default();
         report.gap = gap.unwrap_or_default();
-        if let Some((oldest, range)) = review.survey.folders.first().zip(ranges.first()) {
+        if let Some((oldest, range)) =
+            review.survey.folders.first().zip(ranges.first()).filter(|_| is_of_all)
+        {
             let was_pruned = range.first.is_some_and(|first| first.time_us <= kept_since_us);
             let gone = FolderName::parse(&report.oldest_folder)
                 .filter(|known| *known < oldest.name && !was_pruned);
