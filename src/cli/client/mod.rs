@@ -103,6 +103,10 @@ impl Client {
         }
     }
 
+    pub(super) fn waiting(self, timeout: Duration) -> Client {
+        Client { timeout, ..self }
+    }
+
     /// A client that waits no longer than this.
     pub(super) fn within(&self, limit: Duration) -> Client {
         Client { timeout: self.timeout.min(limit), ..self.clone() }

@@ -44,11 +44,9 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         if !node.answering {
             return Err(refused(&node.state));
         }
-        // The given address may be the only one that this user can reach, such as the socket on this host.
-        let address = client_of(client, &status, node).nodes().to_vec();
         // It may join a longer count of somebody else. Only `change` waits for that long.
         let patience = client.timeout() + Duration::from_millis(COUNT_MS_MAX.into());
-        let client = Client::new(address, patience).with(client.credentials().clone());
+        let client = client_of(client, &status, node).waiting(patience);
         serde_json::from_slice(&client.change(Verb::Top(Top { for_ms: args.for_ms }))?.json)
             .map_err(refused)
     };
