@@ -16,7 +16,7 @@ use crate::stock_client::StockClient;
 
 const YEAR_S: i64 = 365 * 86_400;
 
-fn library() -> Option<PathBuf> {
+pub fn library() -> Option<PathBuf> {
     let places = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let found =
         places.map(|dir| dir.path().join("faketime/libfaketimeMT.so.1")).find(|file| file.exists());

@@ -92,6 +92,20 @@ impl Issuer {
         Ok((Authority::open(&self.home.authority())?, trusted.joined(own)))
     }
 
+    /// For the start of a node whose certificate cannot be used, such as after a year without running. Returns whether
+    /// it has a new one, which needs the authority's key.
+    pub(crate) fn renew_own(&self) -> Result<bool> {
+        let files = self.home.files();
+        let (Ok(own), Ok((authority, bundle))) = (Issued::read(&files.cert), self.open()) else {
+            return Ok(false);
+        };
+        if own.is_valid_now() || bundle.has_revoked(&own) {
+            return Ok(false);
+        }
+        replace(&files.cert, &authority.renew(&own)?, 0o644)?;
+        Ok(true)
+    }
+
     fn ledger_file(&self) -> PathBuf {
         self.home.authority().join(LEDGER)
     }

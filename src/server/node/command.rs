@@ -48,6 +48,7 @@ use crate::config::{Config, ConfigError, Finding, Host, Tls};
 use crate::disk::HashBehind;
 use crate::enrolment::EnrolmentError;
 use crate::enrolment::home::Home;
+use crate::enrolment::issuer::Issuer;
 use crate::errln;
 use crate::net::activation::{ActivationError, Passed};
 use crate::net::admission::Admission;
@@ -331,6 +332,11 @@ fn run_core(
     let version = env!("CARGO_PKG_VERSION");
     let name = config.me().name.clone();
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
+    if let Some(home) = Home::of_node(&config)
+        && Issuer::new(home).renew_own()?
+    {
+        info!(log, "the certificate was not valid at this time, and has been renewed");
+    }
     let host = check_host(&config, log)?;
     let (guard, certificate) = guard(&config.tls)?;
     let starting = Starting::begin(&config, &guard, log)?;

@@ -34,6 +34,7 @@ pub(crate) struct Issued {
     pub renews_itself: bool,
     pub public_key: Vec<u8>,
     hosts: Vec<String>,
+    begins: i64,
     expires: i64,
     issuer: Vec<u8>,
 }
@@ -51,6 +52,7 @@ impl Issued {
             renews_itself,
             public_key: parsed.public_key().raw.to_vec(),
             hosts: hosts(&parsed),
+            begins: parsed.validity().not_before.timestamp(),
             expires: parsed.validity().not_after.timestamp(),
             issuer: parsed.issuer().as_raw().to_vec(),
         })
@@ -62,6 +64,10 @@ impl Issued {
 
     pub fn parse(text: &str) -> Result<Issued, SecurityError> {
         Issued::of(&CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?)
+    }
+
+    pub fn is_valid_now(&self) -> bool {
+        (self.begins..self.expires).contains(&(crate::system::wall_us() / 1_000_000).cast_signed())
     }
 
     pub fn is_due(&self) -> bool {
@@ -246,6 +252,11 @@ impl Authority {
         let key = SubjectPublicKeyInfo::from_der(public_key)?;
         let identity = Identity { cluster: self.cluster().to_owned(), role, name: name.to_owned() };
         let mut params = params(name, DAY * VALID_DAYS);
+        // So it is also valid after a clock that is ahead has been corrected.
+        let since = Bundle::read(&self.directory)?.newest().since;
+        let since =
+            std::time::UNIX_EPOCH + std::time::Duration::from_secs(since.try_into().unwrap_or(0));
+        params.not_before = params.not_before.min(since.into());
         params.distinguished_name.push(DnType::OrganizationalUnitName, RENEWS_ITSELF);
         let certificate = self.sign(&identity, &key, hosts, params)?;
         // `packmaster cert revoke` finds names by this file.

@@ -106,3 +106,21 @@ fn long_run_a_lost_authority_is_replaced_while_clients_commit() {
     writers.wait_for_commits();
     hosts.check_undisturbed(writers, 0);
 }
+
+#[test]
+fn the_holder_of_the_key_starts_after_a_year_and_after_a_wrong_clock() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let Some(library) = crate::wrong_clocks::library() else { return };
+    hosts.serve().stop();
+    // The certificate of the first start has expired. The one that replaces it must be valid at the true time too.
+    for (days, is_renewed) in [(400, true), (0, false)] {
+        let clock = format!(
+            "LD_PRELOAD={} FAKETIME=+{days}d FAKETIME_DONT_FAKE_MONOTONIC=1",
+            library.display()
+        );
+        let node = hosts.start(0, &format!("env {clock} {}", super::hosts::SERVE));
+        node.wait_for_text("serving as master");
+        assert_eq!(node.text().contains("has been renewed"), is_renewed, "{}", node.text());
+        node.stop();
+    }
+}
