@@ -227,10 +227,15 @@ mod tests {
     }
 
     #[test]
+    fn a_relative_socket_is_in_the_working_directory() {
+        let wanted = std::env::current_dir().unwrap().join("run/durus");
+        assert_eq!(socket("run/durus").unwrap(), wanted.to_string_lossy());
+    }
+
+    #[test]
     fn impossible_options_are_refused() {
         let why = |args: &[&str]| written(args).unwrap_err().to_string();
         assert!(why(&["--port", "65000"]).contains("--peer"), "{}", why(&["--port", "65000"]));
-        assert!(why(&["--address", "run/durus"]).contains("HOST:PORT"));
         assert!(why(&["--address", "/s", "--umask", "9"]).contains("octal"));
         assert!(why(&["--owner", "www"]).contains("--address"));
         assert!(why(&["--address", "@x", "--host", "h"]).contains("--host"));

@@ -277,11 +277,12 @@ mod tests {
             names.sort();
             names
         };
-        // The code that waits for free space, marks an import or looks for the cluster reads no data file.
+        // The code that waits for free space, marks an import, or looks for the cluster or its id reads no data file.
         assert_eq!(
             users("PosixDisk"),
             [
                 "disk/posix.rs",
+                "enrolment/redeem.rs",
                 "node/datadir/import_mark.rs",
                 "node/datadir/prepare.rs",
                 "node/disk_space.rs",
