@@ -26,6 +26,8 @@ struct Upkeep<'a> {
     /// Of the last review.
     next_removal_us: Option<u64>,
     oldest_piece: Option<(String, String)>,
+    /// The oldest piece before the archive lost it. It may come back before the writer has seen it go.
+    lost_piece: Option<(String, String)>,
     reviewed: Instant,
     probed: Instant,
     /// When folders may be removed again.
@@ -43,6 +45,7 @@ pub(super) fn run(term: &Arc<Term>, store: Arc<dyn Store>) {
         store: Arc::new(Paced { store, term: term.clone(), due: now.into() }),
         next_removal_us: None,
         oldest_piece: None,
+        lost_piece: None,
         reviewed: now,
         probed: now,
         prune_due: now,
@@ -108,8 +111,12 @@ impl Upkeep<'_> {
         let review = term
             .health
             .review(&self.store, keep_us.map_or(0, |keep_us| now_us.saturating_sub(keep_us)))?;
-        (self.next_removal_us, self.oldest_piece) =
-            (review.next_removal_us(), review.oldest_piece());
+        self.next_removal_us = review.next_removal_us();
+        let before = std::mem::replace(&mut self.oldest_piece, review.oldest_piece());
+        let is_lost = |piece: &_| {
+            Some(piece) != self.oldest_piece.as_ref() && !term.health.report().lost.is_empty()
+        };
+        self.lost_piece = self.lost_piece.take().filter(is_lost).or(before.filter(is_lost));
         if verifies {
             let every_us = term.settings.scrub_every_ms * 1000;
             let verified = term.health.verify(&*self.store, &review, every_us, now_us);
@@ -118,7 +125,7 @@ impl Upkeep<'_> {
         Ok(())
     }
 
-    /// Returns false if the oldest piece was asked for, and not provided.
+    /// Returns false if the oldest piece was asked for and not provided, or a lost one is back.
     fn probe(&mut self) -> bool {
         let every = if self.term.is_s3() {
             IDLE_S3_EVERY
@@ -129,9 +136,10 @@ impl Upkeep<'_> {
             return true;
         }
         self.probed = Instant::now();
-        self.oldest_piece
-            .as_ref()
-            .is_none_or(|piece| self.term.health.probe(&*self.store, piece) == Ok(true))
+        let is_back =
+            self.lost_piece.take_if(|(folder, name)| self.store.probe(folder, name) == Ok(true));
+        let is_there = |piece| self.term.health.probe(&*self.store, piece) == Ok(true);
+        is_back.is_none() && self.oldest_piece.as_ref().is_none_or(is_there)
     }
 
     /// Returns whether it has tried to remove folders.
